@@ -3,7 +3,7 @@ name: mux
 description: Receives Lightning payments over several LND nodes, with a cluster of replicas that survives the loss of a zone
 type: application
 version: 0.1.0
-appVersion: 0.6.0
+appVersion: 0.7.0
 # The pause before a pod's end (lifecycle.preStop.sleep) and the budget that lets unhealthy pods go are known from here on.
 kubeVersion: ">=1.30.0-0"
 keywords: [lightning, lnd, payments, raft]

@@ -18,7 +18,7 @@ use std::fmt;
 
 /// The highest feature level that this version knows, see [`super::level`]. An entry with a greater one stops
 /// the replica.
-pub const COMMAND_FORMAT: u16 = 6;
+pub const COMMAND_FORMAT: u16 = 7;
 
 /// A command as it stands in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,6 +12,7 @@
 //! | 4 | 0.4.0 | whoever holds a stream may claim its link; a front node whose height is not known is waited for, not refused; replicas with names come back with empty disks, and join when they are wanted |
 //! | 5 | 0.5.0 | open invoices that nobody has tried to pay rest in the archive |
 //! | 6 | 0.6.0 | invoices with a caller's preimage, deleted ones, root keys of macaroons, webhooks; a hold invoice that nobody decides in time is cancelled |
+//! | 7 | 0.7.0 | an accepted hold invoice is a commitment; an accepted set keeps its block deadline |
 
 use super::apply::Step;
 use super::command::{COMMAND_FORMAT, Command};
@@ -54,6 +55,9 @@ pub const RESTING: u16 = 5;
 /// From this level on the log has what applications leave there: see `clients`.
 pub const CLIENTS: u16 = 6;
 
+/// From this level on only a cancel or the block deadline ends an accepted hold invoice: see `commitments`.
+pub const COMMITMENTS: u16 = 7;
+
 /// The first version that knows a level, for the message of one that does not.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -64,6 +68,7 @@ pub fn version_of(level: u16) -> &'static str {
         4 => "0.4.0",
         5 => "0.5.0",
         6 => "0.6.0",
+        7 => "0.7.0",
         _ => "a later version",
     }
 }

@@ -13,7 +13,7 @@ spec:
         # It starts before LND and ends after it.
         - name: mux-proxy
           restartPolicy: Always
-          image: registry.example/mux:0.6.0
+          image: registry.example/mux:0.7.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102"]
           ports:
             - {name: mux, containerPort: 10019}
