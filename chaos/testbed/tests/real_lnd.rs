@@ -1,5 +1,5 @@
-//! The cluster on real LND nodes. With `lnd` and `btcd` on the PATH, `cargo test --test real_lnd -- --nocapture` checks the
-//! versions that you run.
+//! Tests of the cluster on real LND nodes. Put `lnd` and `btcd` on the PATH, then run
+//! `cargo test --test real_lnd -- --ignored --skip figures`.
 
 #![allow(clippy::unwrap_used, clippy::panic)] // test code, outside of test functions
 
@@ -11,7 +11,7 @@ mod network;
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::types::PaymentHash;
 use network::{Firewall, Network, Payment, Payments, Programs, SendPayment, invoice};
-use std::{io::Write as _, time::Duration};
+use std::time::Duration;
 
 /// How long the front nodes' chain backend stands still: longer than anybody waits for an answer that needs it.
 const STANDSTILL: Duration = Duration::from_secs(20);
@@ -29,8 +29,9 @@ const MEANWHILE: usize = 20;
 const MOST_MSAT: u64 = 5_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
 async fn payers_of_real_lnd_nodes_are_served_through_every_fault() {
-    let Some(programs) = programs() else { return };
+    let programs = Programs::find().unwrap();
     let mut network = Network::start(&programs, &["payer"], &["alice", "bob"], false).await;
 
     network.step("payments arrive over each front node");
@@ -58,8 +59,9 @@ async fn payers_of_real_lnd_nodes_are_served_through_every_fault() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
 async fn behind_proxies_no_payment_fails_and_others_intercept_too() {
-    let Some(programs) = programs() else { return };
+    let programs = Programs::find().unwrap();
     let mut network = Network::start(&programs, &["payer", "carol"], &["alice", "bob"], true).await;
     let firewall = Firewall::start(&network.proxies[0], &network.fronts[0], MOST_MSAT).await;
 
@@ -100,19 +102,6 @@ async fn behind_proxies_no_payment_fails_and_others_intercept_too() {
     network.step("payer and cluster agree on every payment");
     network.agree(&ended).await;
     network.end().await;
-}
-
-fn programs() -> Option<Programs> {
-    match Programs::find() {
-        Ok(programs) => Some(programs),
-        Err(missing) => {
-            // Past the test runner, which keeps to itself what a passing test prints.
-            let told =
-                format!("real_lnd did NOT run: put {missing} on the PATH to try the cluster on real nodes\n");
-            std::io::stderr().write_all(told.as_bytes()).unwrap();
-            None
-        }
-    }
 }
 
 /// LND numbers the HTLCs of a package wrongly when it is started again: one that was held then, beside others that were

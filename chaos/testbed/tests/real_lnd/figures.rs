@@ -100,7 +100,7 @@ async fn payers_while_thousands_of_blocks_come_at_once() {
 }
 
 async fn start() -> Network {
-    let programs = Programs::find().unwrap_or_else(|missing| panic!("put {missing} on the PATH"));
+    let programs = Programs::find().unwrap();
     let proxied = std::env::var_os(PROXIES).is_some();
     Network::start(&programs, &["payer-1", "payer-2"], &["alice", "bob", "carol"], proxied).await
 }

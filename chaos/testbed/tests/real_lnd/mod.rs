@@ -35,6 +35,9 @@ use tempfile::TempDir;
 /// What may take a while on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Environment variable: the `demo` executable that runs replicas and proxies, if not the one of this build.
+const EXECUTABLE: &str = "MUX_TEST_EXECUTABLE";
+
 /// So many blocks, and simnet has segregated witness.
 const BLOCKS_FIRST: u32 = 400;
 
@@ -67,7 +70,7 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Those on the PATH; or the names of what is missing.
+    /// Finds them on the PATH. The error names what is missing.
     pub fn find() -> Result<Self, String> {
         let on_path = |name: &str| {
             let path = std::env::var_os("PATH").unwrap_or_default();
@@ -75,9 +78,9 @@ impl Programs {
         };
         match (on_path("lnd"), on_path("btcd")) {
             (Some(lnd), Some(btcd)) => Ok(Self { lnd, btcd }),
-            (None, Some(_)) => Err("lnd".to_owned()),
-            (Some(_), None) => Err("btcd".to_owned()),
-            (None, None) => Err("lnd and btcd".to_owned()),
+            (None, Some(_)) => Err("put lnd on the PATH".to_owned()),
+            (Some(_), None) => Err("put btcd on the PATH".to_owned()),
+            (None, None) => Err("put lnd and btcd on the PATH".to_owned()),
         }
     }
 }
@@ -121,7 +124,8 @@ impl Network {
         let fronts = start_all(programs, dir.0.path(), fronts, &fronts_chain, node::FRONT_NODE).await;
         // Replicas are started again later: a build meanwhile must not change what they are.
         let executable = dir.0.path().join("demo");
-        std::fs::copy(env!("CARGO_BIN_EXE_demo"), &executable).unwrap();
+        let source = std::env::var_os(EXECUTABLE).unwrap_or_else(|| env!("CARGO_BIN_EXE_demo").into());
+        std::fs::copy(source, &executable).unwrap();
         let options = ClusterOptions {
             lnds: 0,
             dir: Some(dir.0.path().join("mux")),
