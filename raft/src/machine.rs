@@ -17,6 +17,7 @@
 //!
 //! * `invoices`: made and cancelled; `offer`: an HTLC comes; `sets`: it joins others; `settle`: the decision; `finals`: how
 //!   HTLCs ended; `timers`: what time and height bring about; `events`: what subscribers hear of it.
+//! * `commitments`: the rules for accepted hold invoices; `deadlines`: the height at which an undecided set is failed.
 //! * `front_nodes`: added and removed; `links`: who is connected to them; `heights`: which height counts.
 //! * `archiving`, `retention`: what leaves the state, and what is forgotten; `recall`: what an entry needs back; `resting`: open
 //!   invoices that are not in memory.
@@ -34,6 +35,8 @@ pub mod archive;
 mod archiving;
 mod clients;
 pub mod command;
+mod commitments;
+mod deadlines;
 mod events;
 mod finals;
 mod front_nodes;

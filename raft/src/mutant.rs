@@ -108,6 +108,13 @@ mutants! {
     ProxyAsksNoMore "proxy-asks-no-more" "A proxy asks nobody else about an HTLC that comes again once an interceptor has refused it.",
     ProxyAnswersGhosts "proxy-answers-ghosts" "A proxy answers HTLCs that LND offers again though they ended long ago.",
     PassesProxyOver "passes-proxy-over" "While a proxy is away replicas call LND itself, whoever else intercepts there.",
+    HoldFailsOnChain "hold-fails-on-chain" "An accepted hold invoice is failed when one of its parts goes on chain.",
+    HoldWaitsForChannels "hold-waits-for-channels" "The preimage of an accepted hold invoice is not decided until its links and channels are up.",
+    HoldDropsLostPart "hold-drops-lost-part" "An accepted hold invoice returns to OPEN when one of its parts is lost.",
+    ClosesTooLate "closes-too-late" "The protective force-close happens after LND has started to fail replays by itself.",
+    PreimageNotStored "preimage-not-stored" "LND is not given the preimage before a protective force-close.",
+    MarginAdvancesDeadline "margin-advances-deadline" "A larger margin_blocks advances the deadline of sets that are already accepted.",
+    ReportsRealExpiry "reports-real-expiry" "LND's API reports an expiry height from which applications compute a deadline that is too late.",
 }
 
 impl Mutant {

@@ -6,6 +6,8 @@
 mod archive;
 #[path = "machine_rules/clients.rs"]
 mod clients;
+#[path = "machine_rules/commitments.rs"]
+mod commitments;
 #[path = "machine_rules/doubts.rs"]
 mod doubts;
 #[path = "machine_rules/finals.rs"]

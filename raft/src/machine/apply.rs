@@ -273,6 +273,7 @@ impl State {
         if let Some(why) = unusable(settings) {
             return Reply::Rejected(Rejection::Invalid(why.to_owned()));
         }
+        self.pin_deadlines();
         settings.clone_into(&mut self.core.settings);
         // Timers, deadlines and pending sets follow from the settings.
         self.rebuild_index();

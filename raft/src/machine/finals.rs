@@ -1,13 +1,15 @@
 //! How HTLCs ended, by LND's or an operator's word, and what that makes of their invoices.
 //!
 //! A decided HTLC waits for its end and keeps its SETTLE whatever comes; an undecided one that LND let go
-//! of leaves its set. SETTLED needs every part settled; a decided part that is lost makes it PARTIAL.
+//! of leaves its set, unless that is the set of an accepted hold invoice.
+//! SETTLED needs every part settled; a decided part that is lost makes it PARTIAL.
 
 use super::apply::Step;
 use super::command::{FinalOutcome, HtlcFinal};
 use super::model::{EventKind, FinalState, Htlc, InvoiceState, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use super::reply::{Alarm, Rejection, Reply};
 use super::state::State;
+use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, Msat, NodePubkey, PaymentHash};
 
 impl State {
@@ -24,6 +26,7 @@ impl State {
                 None => unknown.push((*chan_id, *htlc_id)),
                 Some(Some(Verdict::Settle)) => self.final_of_decided(step, key, *outcome),
                 Some(Some(Verdict::Fail(_))) => self.final_of_failed(step, key, *outcome),
+                Some(None) if self.stays_in_set(&key) => self.final_of_committed(step, key, *outcome),
                 Some(None) => self.final_of_undecided(step, key, *outcome),
             }
         }
@@ -42,6 +45,21 @@ impl State {
             }
         };
         self.finish_htlc(step, key, state);
+    }
+
+    /// Whether this undecided HTLC stays in its set however it is resolved.
+    fn stays_in_set(&self, key: &CircuitKey) -> bool {
+        self.htlc(key).is_some_and(|htlc| self.is_committed(&htlc.hash))
+            && !planted(Mutant::HoldDropsLostPart)
+    }
+
+    /// A part of an accepted hold invoice is accounted for like a decided one: the application counts on its amount.
+    fn final_of_committed(&mut self, step: &mut Step, key: CircuitKey, outcome: FinalOutcome) {
+        let is_news = self.htlc(&key).is_some_and(|htlc| !htlc.final_state.is_final());
+        if is_news && outcome == FinalOutcome::Settled {
+            step.alarms.push(Alarm::SettledWithoutDecision(key));
+        }
+        self.final_of_decided(step, key, outcome);
     }
 
     /// Its end stands; LND may say the same again.
@@ -187,6 +205,7 @@ impl State {
         }
         match htlc.verdict {
             Some(Verdict::Settle) => self.finish_htlc(step, key, state),
+            None if self.stays_in_set(&key) => self.finish_htlc(step, key, state),
             None | Some(Verdict::Fail(_)) => {
                 let hash = htlc.hash;
                 if htlc.verdict.is_none() {
@@ -206,7 +225,7 @@ impl State {
         over || htlc.final_state == FinalState::Unconfirmed
     }
 
-    /// Decided HTLCs that are long past their expiry without a word from LND become UNCONFIRMED.
+    /// Marks HTLCs as UNCONFIRMED because LND can no longer report their resolution.
     pub(super) fn mark_unconfirmed(&mut self, step: &mut Step, keys: Vec<CircuitKey>) {
         for key in keys {
             self.finish_htlc(step, key, FinalState::Unconfirmed);

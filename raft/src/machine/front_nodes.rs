@@ -13,7 +13,7 @@ use super::model::{FrontNodeAccess, FrontNodeExtra, FrontNodeMode, FrontNodePoli
 use super::reply::Reply;
 use super::sets::SetFailure;
 use super::state::State;
-use crate::types::{NodePubkey, PaymentHash};
+use crate::types::{CircuitKey, NodePubkey, PaymentHash};
 
 impl State {
     /// What the cluster does with a front node.
@@ -95,22 +95,23 @@ impl State {
 
     /// Fails the undecided sets with a part at a front node that was removed: that part is not offered again, so their
     /// gates stay closed. In the entry that removes the node, so that no other part joins in between. A set in doubt
-    /// after a restoration stays until LND has said how its other parts ended.
+    /// after a restoration stays until LND has said how its other parts ended. An accepted hold invoice keeps its set,
+    /// and the unreachable parts become UNCONFIRMED.
     pub(super) fn fail_sets_at_removed(&mut self, step: &mut Step) {
-        let undecided = self.index.sets.iter().copied();
-        let lost: Vec<_> = undecided.filter(|hash| self.has_part_at_removed(hash)).collect();
-        for hash in lost {
-            if !self.is_set_in_doubt(&hash) {
+        for hash in self.index.sets.clone() {
+            let unreachable = self.parts_at_removed(&hash);
+            if self.is_committed(&hash) {
+                self.mark_unconfirmed(step, unreachable);
+            } else if !unreachable.is_empty() && !self.is_set_in_doubt(&hash) {
                 self.fail_set(step, hash, SetFailure::Temporary(TemporaryCause::FrontNodeRemoved));
             }
         }
     }
 
-    fn has_part_at_removed(&self, hash: &PaymentHash) -> bool {
+    fn parts_at_removed(&self, hash: &PaymentHash) -> Vec<CircuitKey> {
         let set = self.invoice(hash).and_then(|invoice| invoice.set.as_ref());
-        set.is_some_and(|set| {
-            set.parts.iter().any(|key| self.front_node_mode(&key.node) == FrontNodeMode::Removed)
-        })
+        let parts = set.into_iter().flat_map(|set| &set.parts).copied();
+        parts.filter(|key| self.front_node_mode(&key.node) == FrontNodeMode::Removed).collect()
     }
 }
 

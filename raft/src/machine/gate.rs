@@ -3,6 +3,8 @@
 //! Before the decision nothing was revealed and everything can still be failed safely; after it every part
 //! must be settled. So each part must be known to be there, reachable, and to have blocks enough, by word
 //! that is recent in log time and given in the present leader's term.
+//!
+//! None of this applies to an accepted hold invoice: see `commitments`.
 
 use super::apply::Step;
 use super::model::{Htlc, Invoice, InvoiceState};
@@ -86,7 +88,8 @@ impl State {
 
     fn obstacles(&self, invoice: &Invoice) -> impl Iterator<Item = GateObstacle> {
         let parts = invoice.set.as_ref().map_or(0, |set| set.parts.len());
-        let keys = invoice.set.iter().flat_map(|set| &set.parts);
+        let is_exempt = self.is_commitment(invoice) && !planted(Mutant::HoldWaitsForChannels);
+        let keys = invoice.set.iter().filter(move |_| !is_exempt).flat_map(|set| &set.parts);
         keys.filter_map(move |key| {
             let cause = match self.core.htlcs.get(key) {
                 Some(htlc) => self.obstacle(htlc, parts > 1)?,
@@ -105,7 +108,7 @@ impl State {
             return None;
         }
         let Some(session) = &front.session else { return Some(ObstacleCause::LinkDown) };
-        let deadline = htlc.settle_deadline(self.core.settings.margin_blocks);
+        let deadline = self.htlc_deadline(htlc);
         if self.awaits_ends(&htlc.hash) {
             Some(ObstacleCause::Reconciling)
         } else if htlc.gone || htlc.on_chain || htlc.verdict.is_some() {

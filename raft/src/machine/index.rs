@@ -6,6 +6,7 @@
 //! records, so that kept and rebuilt indexes cannot differ as long as nothing else writes.
 
 use super::command::RequestId;
+use super::deadlines::PinnedDeadlines;
 use super::model::{
     FAIL_KEPT_BLOCKS, FinalState, Htlc, Invoice, InvoiceState, Settings, UNCONFIRMED_AFTER_BLOCKS, Verdict,
 };
@@ -64,13 +65,13 @@ pub(super) struct Index {
 
 impl Index {
     /// Rebuilds everything from the records, except for the heights (see `State::refresh_heights`).
-    pub(super) fn of(core: &Core) -> Self {
+    pub(super) fn of(core: &Core, deadlines: &PinnedDeadlines) -> Self {
         let mut index = Self::default();
         for invoice in core.invoices.values() {
             index.add_invoice(invoice, &core.settings);
         }
         for htlc in core.htlcs.values() {
-            index.add_htlc(htlc, &core.settings);
+            index.add_htlc(htlc, deadlines.of(htlc, &core.settings));
         }
         index.requests = core.requests.iter().map(|(id, (time_ms, _))| (*time_ms, *id)).collect();
         index
@@ -134,7 +135,7 @@ impl Index {
         }
     }
 
-    fn add_htlc(&mut self, htlc: &Htlc, settings: &Settings) {
+    fn add_htlc(&mut self, htlc: &Htlc, deadline: BlockHeight) {
         let key = htlc.key;
         if !htlc.final_state.is_final() {
             self.unresolved.insert(key);
@@ -143,7 +144,7 @@ impl Index {
             None => {
                 let held = self.held.entry((key.node, key.chan_id)).or_default();
                 *held = held.saturating_add(1);
-                self.deadlines.insert((key.node, htlc.settle_deadline(settings.margin_blocks), key));
+                self.deadlines.insert((key.node, deadline, key));
             }
             Some(Verdict::Settle) => {
                 if htlc.final_state == FinalState::Open {
@@ -162,7 +163,7 @@ impl Index {
         }
     }
 
-    fn remove_htlc(&mut self, htlc: &Htlc, settings: &Settings) {
+    fn remove_htlc(&mut self, htlc: &Htlc, deadline: BlockHeight) {
         let key = htlc.key;
         self.unresolved.remove(&key);
         match htlc.verdict {
@@ -174,7 +175,7 @@ impl Index {
                         self.held.remove(&channel);
                     }
                 }
-                self.deadlines.remove(&(key.node, htlc.settle_deadline(settings.margin_blocks), key));
+                self.deadlines.remove(&(key.node, deadline, key));
             }
             Some(Verdict::Settle) => {
                 self.unconfirmed_after.remove(&(key.node, unconfirmed_after(htlc), key));
@@ -221,7 +222,7 @@ impl State {
     /// An HTLC leaves memory.
     pub(super) fn take_htlc(&mut self, key: &CircuitKey) -> Option<Htlc> {
         let htlc = self.core.htlcs.remove(key)?;
-        self.index.remove_htlc(&htlc, &self.core.settings);
+        self.index.remove_htlc(&htlc, self.deadlines.of(&htlc, &self.core.settings));
         Some(htlc)
     }
 
@@ -239,22 +240,25 @@ impl State {
         change: impl FnOnce(&mut Htlc) -> T,
     ) -> Option<T> {
         let htlc = self.core.htlcs.get_mut(key)?;
-        self.index.remove_htlc(htlc, &self.core.settings);
+        self.index.remove_htlc(htlc, self.deadlines.of(htlc, &self.core.settings));
         let result = change(htlc);
-        self.index.add_htlc(htlc, &self.core.settings);
+        if htlc.verdict.is_some() {
+            self.deadlines.remove(key);
+        }
+        self.index.add_htlc(htlc, self.deadlines.of(htlc, &self.core.settings));
         Some(result)
     }
 
     /// A new HTLC.
     pub(super) fn insert_htlc(&mut self, htlc: Htlc) {
-        self.index.add_htlc(&htlc, &self.core.settings);
+        self.index.add_htlc(&htlc, self.deadlines.of(&htlc, &self.core.settings));
         self.core.htlcs.insert(htlc.key, htlc);
     }
 
     /// Forgets an HTLC.
     pub(super) fn remove_htlc(&mut self, key: &CircuitKey) {
         if let Some(htlc) = self.core.htlcs.remove(key) {
-            self.index.remove_htlc(&htlc, &self.core.settings);
+            self.index.remove_htlc(&htlc, self.deadlines.of(&htlc, &self.core.settings));
         }
     }
 }

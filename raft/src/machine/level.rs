@@ -152,6 +152,10 @@ impl State {
         if now < RESTING && level >= RESTING {
             self.begin_sweep();
         }
+        if now < COMMITMENTS && level >= COMMITMENTS {
+            // Hold invoices whose preimage was waiting for a link or a channel.
+            self.decide_pending(step, None);
+        }
         Reply::Done
     }
 }

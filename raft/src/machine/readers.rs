@@ -111,8 +111,7 @@ impl State {
     pub fn settle_deadline_height(&self, hash: &PaymentHash) -> Option<BlockHeight> {
         let invoice = self.invoice(hash).filter(|invoice| !invoice.state.is_decided())?;
         let parts = invoice.set.iter().flat_map(|set| &set.parts);
-        let margin_blocks = self.core.settings.margin_blocks;
-        parts.filter_map(|key| self.core.htlcs.get(key)).map(|htlc| htlc.settle_deadline(margin_blocks)).min()
+        parts.filter_map(|key| self.core.htlcs.get(key)).map(|htlc| self.htlc_deadline(htlc)).min()
     }
 
     /// When the height of [`Self::settle_deadline_height`] is probably reached: log time, at ten minutes for each block that is

@@ -118,7 +118,7 @@ pub enum Alarm {
     /// LND says it settled an HTLC that the cluster never decided to settle. Kept for ever, see
     /// [`super::State::unexpected_settles`].
     SettledWithoutDecision(CircuitKey),
-    /// An HTLC of a decided set is final and its money did not arrive.
+    /// An HTLC of a decided set, or of an accepted hold invoice, is final and its money did not arrive.
     DecidedPartLost(CircuitKey),
     /// Nobody can tell how a decided HTLC ended; an operator must.
     Unconfirmed(CircuitKey),

@@ -27,6 +27,15 @@ pub(super) enum SetFailure {
 }
 
 impl SetFailure {
+    /// Whether it fails an accepted hold invoice too.
+    fn ends_commitment(self) -> bool {
+        match self {
+            Self::Canceled | Self::Details(DetailsCause::Canceled | DetailsCause::Deadline) => true,
+            Self::OnChain(_) => planted(Mutant::HoldFailsOnChain),
+            Self::MppTimeout | Self::Details(_) | Self::Temporary(_) => false,
+        }
+    }
+
     /// What one part is told.
     fn reason(self, key: &CircuitKey, height: BlockHeight) -> FailReason {
         let details = |cause| FailReason::IncorrectDetails { height, cause };
@@ -103,8 +112,12 @@ impl State {
     }
 
     /// Fails the undecided set of an invoice; without one, nothing happens. The invoice is OPEN again, or
-    /// EXPIRED if its time is over, or CANCELED if that is the reason.
+    /// EXPIRED if its time is over, or CANCELED if that is the reason. An accepted hold invoice survives every failure
+    /// except a cancel and its block deadline.
     pub(super) fn fail_set(&mut self, step: &mut Step, hash: PaymentHash, failure: SetFailure) {
+        if self.is_committed(&hash) && !failure.ends_commitment() {
+            return;
+        }
         let time_ms = self.core.time_ms;
         let cancels = failure == SetFailure::Canceled || self.ends_hold(&hash, failure);
         let taken = self.change_invoice(&hash, take_undecided_set);
@@ -197,6 +210,8 @@ fn take_undecided_set(invoice: &mut Invoice) -> Option<HtlcSet> {
         InvoiceState::Settling if planted(Mutant::CancelAfterDecision) => invoice.set.take(),
         InvoiceState::Open | InvoiceState::Accepted => {
             let set = invoice.set.take()?;
+            // A part that LND claimed without a decision is an unexpected settle from now on, not a payment of this invoice.
+            invoice.received_msat = Msat::ZERO;
             invoice.state = InvoiceState::Open;
             Some(set)
         }

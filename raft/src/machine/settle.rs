@@ -36,6 +36,8 @@ impl State {
         if let Some(set_id) = set.id {
             self.emit(step, hash, EventKind::Settling { set_id, amount_msat: set.sum_msat });
         }
+        // Every part of an accepted hold invoice may be final already.
+        self.finish_invoice(step, hash);
         decision_index
     }
 

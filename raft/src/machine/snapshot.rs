@@ -12,6 +12,7 @@
 
 use super::clients::Clients;
 use super::command::COMMAND_FORMAT;
+use super::deadlines::PinnedDeadlines;
 use super::index::Index;
 use super::level;
 use super::recall::Recalled;
@@ -89,7 +90,8 @@ impl State {
 
     /// What is there at a later level only follows, as far as there is something.
     fn extend_with_later(&self, bytes: Vec<u8>) -> Vec<u8> {
-        let clients = !self.clients.is_empty();
+        let deadlines = !self.deadlines.is_empty();
+        let clients = deadlines || !self.clients.is_empty();
         let resting = clients || !self.resting.is_empty();
         let wanted = resting || !self.wanted.is_empty();
         let seats = wanted || !self.seats.is_empty();
@@ -107,6 +109,9 @@ impl State {
         if clients {
             bytes = postcard::to_extend(&self.clients, bytes).expect(plain);
         }
+        if deadlines {
+            bytes = postcard::to_extend(&self.deadlines, bytes).expect(plain);
+        }
         bytes
     }
 
@@ -120,6 +125,7 @@ impl State {
             wanted: self.wanted.clone(),
             resting: self.resting.clone(),
             clients: self.clients.clone(),
+            deadlines: self.deadlines.clone(),
             index: Index::default(),
             recalled: Recalled::default(),
         }
@@ -190,18 +196,23 @@ impl State {
         } else {
             (Clients::default(), rest)
         };
+        let (deadlines, rest) = if format >= level::COMMITMENTS && !rest.is_empty() {
+            postcard::take_from_bytes::<PinnedDeadlines>(rest).map_err(malformed)?
+        } else {
+            (PinnedDeadlines::default(), rest)
+        };
         if !rest.is_empty() {
             return Err(SnapshotError::Malformed(format!("{} bytes too many", rest.len())));
         }
         let (index, recalled) = Default::default();
-        let mut state = Self { core, more, seats, wanted, resting, clients, index, recalled };
+        let mut state = Self { core, more, seats, wanted, resting, clients, deadlines, index, recalled };
         state.rebuild_index();
         Ok(state)
     }
 
     /// Rebuilds what follows from the records.
     pub(super) fn rebuild_index(&mut self) {
-        self.index = Index::of(&self.core);
+        self.index = Index::of(&self.core, &self.deadlines);
         self.refresh_heights();
     }
 }

@@ -6,6 +6,7 @@
 use super::archive::ArchiveTip;
 use super::clients::Clients;
 use super::command::RequestId;
+use super::deadlines::PinnedDeadlines;
 use super::index::Index;
 use super::level;
 use super::model::{
@@ -46,6 +47,8 @@ pub struct State {
     pub(super) resting: Resting,
     /// From feature level 6 on.
     pub(super) clients: Clients,
+    /// From feature level 7 on.
+    pub(super) deadlines: PinnedDeadlines,
     pub(super) index: Index,
     /// What the entry being applied needs from the archive; empty between entries.
     pub(super) recalled: Recalled,

@@ -3,7 +3,7 @@
 //! In the whole cluster a settled payment has one line at level info: the leader's, at the decision. All other
 //! steps are at level debug, on every replica. Alarms are errors on every replica.
 
-use crate::machine::model::{Event, EventKind};
+use crate::machine::model::{DetailsCause, Event, EventKind, FailReason, InvoiceState};
 use crate::machine::{Alarm, State};
 use crate::raft_types::LogId;
 use crate::types::CircuitKey;
@@ -33,7 +33,7 @@ pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<Decided> {
 pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<Decided>) {
     let (term, index) = (at.leader_id.term, at.index);
     let mut decided = decided.into_iter();
-    for Event { hash, kind, .. } in changes {
+    for Event { hash, kind, state, .. } in changes {
         match kind {
             EventKind::Settling { set_id, amount_msat } => {
                 let Decided { parts, keys } = decided.next().unwrap_or_default();
@@ -59,6 +59,13 @@ pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<Decid
             ),
             EventKind::HtlcFinal { key, state } => tracing::debug!(
                 payment_hash = %hash, circuit_key = %key, ?state, term, index, "HTLC is final"
+            ),
+            EventKind::SetFailed {
+                reason: FailReason::IncorrectDetails { cause: DetailsCause::Deadline, height },
+                amount_msat,
+            } if leads && *state == InvoiceState::Canceled => tracing::warn!(
+                payment_hash = %hash, amount_msat = amount_msat.0, height, term, index,
+                "canceled an accepted hold invoice: the application did not settle it before its block deadline"
             ),
             EventKind::SetFailed { reason, amount_msat } => tracing::debug!(
                 payment_hash = %hash, ?reason, amount_msat = amount_msat.0, term, index, "set failed"
@@ -92,7 +99,7 @@ pub(super) fn raise(at: LogId, alarm: Alarm) {
 fn meaning(alarm: Alarm) -> &'static str {
     match alarm {
         Alarm::SettledWithoutDecision(_) => "LND settled an HTLC that the cluster never decided to settle",
-        Alarm::DecidedPartLost(_) => "the money of a decided HTLC did not arrive",
+        Alarm::DecidedPartLost(_) => "an HTLC of a decided payment or of an accepted hold invoice was lost",
         Alarm::Unconfirmed(_) => {
             "nobody can tell how a decided HTLC ended: look at the node, then use `muxcli htlc resolve`"
         }

@@ -9,7 +9,11 @@ impl Reference {
     #[allow(clippy::too_many_lines, reason = "one arm for each command")]
     pub(super) fn command(&mut self, command: &Command) {
         match command {
-            Command::RaiseFeatureLevel { level, .. } => self.level = *level,
+            Command::RaiseFeatureLevel { level, .. } => {
+                if std::mem::replace(&mut self.level, *level) < 7 && *level >= 7 {
+                    self.try_all(None);
+                }
+            }
             Command::Tick
             | Command::SetRetention { .. }
             | Command::EnrolStore { .. }
@@ -115,12 +119,12 @@ impl Reference {
 
     fn offer(&mut self, node: NodePubkey, session: u64, offer: &HtlcOffer) {
         let key = CircuitKey { node, chan_id: offer.chan_id, htlc_id: offer.htlc_id };
-        let on_chain = offer.on_chain;
+        let (on_chain, committed) = (offer.on_chain, self.is_committed_part(&key));
         if let Some(part) = self.parts.iter_mut().find(|part| part.key == key) {
             part.session = session;
             part.on_chain |= on_chain;
             part.gone = part.end.is_some();
-            if part.verdict.is_none() && on_chain {
+            if part.verdict.is_none() && on_chain && !committed {
                 let hash = part.hash;
                 self.fail(&hash, |height, part| {
                     details(height, if part == key { Cause::OnChain } else { Cause::SetOnChain })
@@ -217,10 +221,15 @@ impl Reference {
         Ok(())
     }
 
+    fn is_committed_part(&self, key: &CircuitKey) -> bool {
+        self.parts.iter().any(|part| part.key == *key && part.verdict.is_none() && self.committed(&part.hash))
+    }
+
     fn end(&mut self, key: CircuitKey, outcome: FinalOutcome) {
+        let like_decided = self.is_committed_part(&key).then_some(Verdict::Settle);
         let Some(part) = self.parts.iter_mut().find(|part| part.key == key) else { return };
         let hash = part.hash;
-        match (part.verdict, outcome) {
+        match (part.verdict.or(like_decided), outcome) {
             (Some(Verdict::Settle), FinalOutcome::FailedByLnd) => part.gone = true,
             (Some(Verdict::Settle), FinalOutcome::Unconfirmed) => {
                 part.gone |= part.end.is_none();
@@ -264,14 +273,7 @@ impl Reference {
         part.end = Some(settled);
         part.gone = true;
         let hash = part.hash;
-        let won = |part: &&Part| part.hash == hash && part.verdict == Some(Verdict::Settle);
-        let ends: Vec<_> = self.parts.iter().filter(won).map(|part| (part.end, part.amount)).collect();
-        let bill = self.bill(&hash).unwrap();
-        bill.received = ends.iter().filter(|(end, _)| *end == Some(true)).map(|(_, amount)| amount).sum();
-        if ends.iter().all(|(end, _)| end.is_some()) {
-            let whole = ends.iter().all(|(end, _)| *end == Some(true));
-            bill.state = if whole { Is::Settled } else { Is::Partial };
-        }
+        self.add_up(&hash);
     }
 
     fn resolve(&mut self, key: &CircuitKey, settled: bool) {
@@ -282,7 +284,8 @@ impl Reference {
             return;
         }
         match part.verdict {
-            Some(Verdict::Settle) => self.finish(key, settled),
+            // Only a part of an accepted hold invoice can be both undecided and unconfirmed.
+            Some(Verdict::Settle) | None => self.finish(key, settled),
             _ => part.end = Some(settled),
         }
     }

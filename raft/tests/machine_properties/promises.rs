@@ -201,6 +201,9 @@ fn ends_are_honest(state: &Seen, invoice: &Invoice) {
 fn decided_only_through_an_open_gate(before: &Seen, after: &Seen, invoice: &Invoice) {
     let former = before.invoice(&invoice.hash).map(|invoice| invoice.state);
     assert!(former.is_none_or(|state| matches!(state, InvoiceState::Open | InvoiceState::Accepted)));
+    if after.feature_level() >= 7 && invoice.terms.kind == InvoiceKind::Hold {
+        return;
+    }
     let set = invoice.set.as_ref().expect("decided");
     for key in &set.parts {
         let htlc = after.htlc(key).expect("known");

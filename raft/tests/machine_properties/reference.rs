@@ -233,6 +233,12 @@ impl Reference {
         self.set(hash).iter().map(|part| part.amount).sum()
     }
 
+    /// An accepted hold invoice, from level 7 on.
+    fn committed(&self, hash: &PaymentHash) -> bool {
+        let held = |bill: &Bill| bill.state == Is::Accepted && bill.terms.kind == InvoiceKind::Hold;
+        self.level >= 7 && self.bills.iter().any(|bill| bill.hash == *hash && held(bill))
+    }
+
     fn due(&mut self) {
         self.refute();
         let margin = self.settings.margin_blocks;
@@ -289,7 +295,7 @@ impl Reference {
         let time_ms = self.time_ms;
         let bill = self.bill(hash).unwrap();
         if !keys.is_empty() {
-            bill.intent = false;
+            (bill.intent, bill.received) = (false, 0);
             bill.state = if time_ms >= bill.terms.expires_at_ms { Is::Expired } else { Is::Open };
         }
     }
@@ -305,16 +311,17 @@ impl Reference {
 
     fn gate(&self, hash: &PaymentHash) -> bool {
         let parts = self.set(hash);
-        parts.iter().all(|part| {
-            let node = self.nodes.iter().find(|node| node.node == part.key.node).unwrap();
-            let Some(link) = &node.session else { return false };
-            let live = link.id == part.session && link.term == self.term;
-            let heard = self.time_ms - link.heard_ms <= 3_000;
-            let deadline = part.expiry - 22 - self.settings.margin_blocks;
-            let in_time = self.decision_height(node).is_some_and(|height| height < deadline);
-            let active = parts.len() == 1 || !link.inactive.contains(&part.key.chan_id);
-            live && heard && !part.gone && !part.on_chain && in_time && active
-        })
+        self.committed(hash)
+            || parts.iter().all(|part| {
+                let node = self.nodes.iter().find(|node| node.node == part.key.node).unwrap();
+                let Some(link) = &node.session else { return false };
+                let live = link.id == part.session && link.term == self.term;
+                let heard = self.time_ms - link.heard_ms <= 3_000;
+                let deadline = part.expiry - 22 - self.settings.margin_blocks;
+                let in_time = self.decision_height(node).is_some_and(|height| height < deadline);
+                let active = parts.len() == 1 || !link.inactive.contains(&part.key.chan_id);
+                live && heard && !part.gone && !part.on_chain && in_time && active
+            })
     }
 
     fn try_all(&mut self, node: Option<NodePubkey>) {
@@ -340,6 +347,19 @@ impl Reference {
         }
         self.bill(hash).unwrap().state = Is::Settling;
         self.decisions.push(*hash);
+        self.add_up(hash);
+    }
+
+    /// Sums what the set has brought, and ends a decided invoice whose parts are all final.
+    fn add_up(&mut self, hash: &PaymentHash) {
+        let counts = |part: &&Part| part.hash == *hash && !matches!(part.verdict, Some(Verdict::Fail(_)));
+        let ends: Vec<_> = self.parts.iter().filter(counts).map(|part| (part.end, part.amount)).collect();
+        let bill = self.bill(hash).unwrap();
+        bill.received = ends.iter().filter(|(end, _)| *end == Some(true)).map(|(_, amount)| amount).sum();
+        if bill.state == Is::Settling && ends.iter().all(|(end, _)| end.is_some()) {
+            let whole = ends.iter().all(|(end, _)| *end == Some(true));
+            bill.state = if whole { Is::Settled } else { Is::Partial };
+        }
     }
 
     fn forget(&mut self) {

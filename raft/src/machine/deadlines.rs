@@ -1,0 +1,50 @@
+//! Block deadlines of undecided HTLCs.
+//!
+//! A deadline follows from the HTLC's expiry and the `margin_blocks` setting. An application may rely on the deadline of
+//! an accepted set, so from feature level 7 on a larger margin does not apply to sets that were already accepted.
+
+use super::level;
+use super::model::{Htlc, Settings};
+use super::state::State;
+use crate::mutant::{Mutant, planted};
+use crate::types::{BlockHeight, CircuitKey};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The deadlines that the parts of accepted sets had when the settings last changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PinnedDeadlines(BTreeMap<CircuitKey, BlockHeight>);
+
+impl PinnedDeadlines {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The deadline of an HTLC. A smaller margin still postpones a pinned deadline.
+    pub(super) fn of(&self, htlc: &Htlc, settings: &Settings) -> BlockHeight {
+        let pinned = self.0.get(&htlc.key).copied().unwrap_or(0);
+        htlc.settle_deadline(settings.margin_blocks).max(pinned)
+    }
+
+    pub(super) fn remove(&mut self, key: &CircuitKey) {
+        self.0.remove(key);
+    }
+}
+
+impl State {
+    /// The height at which the set of this HTLC is failed if it is still undecided.
+    #[must_use]
+    pub fn htlc_deadline(&self, htlc: &Htlc) -> BlockHeight {
+        self.deadlines.of(htlc, &self.core.settings)
+    }
+
+    /// Records the deadlines of all accepted sets. The caller then changes the settings and rebuilds the index.
+    pub(super) fn pin_deadlines(&mut self) {
+        if self.feature_level() < level::COMMITMENTS || planted(Mutant::MarginAdvancesDeadline) {
+            return;
+        }
+        let keys = self.accepted_sets().flat_map(|invoice| &invoice.set).flat_map(|set| &set.parts);
+        let pinned = keys.filter_map(|key| Some((*key, self.htlc_deadline(self.htlc(key)?))));
+        self.deadlines = PinnedDeadlines(pinned.collect());
+    }
+}

@@ -1,0 +1,163 @@
+//! An accepted hold invoice is a commitment, and an accepted set keeps its deadline.
+
+use crate::support::*;
+use mux_raft::machine::command::*;
+use mux_raft::machine::model::*;
+use mux_raft::machine::reply::*;
+use mux_raft::machine::{State, level};
+use mux_raft::types::*;
+
+const DEADLINE: BlockHeight = EXPIRY - 28;
+
+fn half() -> HtlcOffer {
+    of_kind(InvoiceKind::Hold, part(1, 0, 500, 1000))
+}
+
+fn at_level(level: u16) -> World {
+    let mut world = World::new(2);
+    world.run(Command::raise_feature_level_to(level));
+    world
+}
+
+/// Hold invoice 1, accepted with one part at each of two front nodes.
+fn accepted_at(level: u16) -> World {
+    let mut world = at_level(level);
+    world.add(1, InvoiceKind::Hold, 1000);
+    world.hold(1, half());
+    world.hold(2, half());
+    world
+}
+
+fn accepted() -> World {
+    accepted_at(level::COMMITMENTS)
+}
+
+fn settle(world: &mut World) -> Reply {
+    world.settle_with(1, None, Some(preimage(1)), true)
+}
+
+fn set_margin(world: &mut World, margin_blocks: BlockHeight) {
+    world.run(Command::Configure(Settings { margin_blocks, ..world.state.settings().clone() }));
+}
+
+#[test]
+fn the_preimage_is_decided_at_once_whatever_happened_to_links_and_channels() {
+    let mishaps: [fn(&mut World); 7] = [
+        |world| world.hold(1, on_chain(half())),
+        |world| drop(world.report_with(1, Some(HEIGHT), true, &[7])),
+        |world| world.down(1),
+        |world| drop(world.up(1, 1, 99)),
+        |world| world.next_term(),
+        |world| drop(world.end(1, 0, FinalOutcome::FailedByLnd)),
+        |world| world.state.begin_anew(),
+    ];
+    for (number, mishap) in mishaps.into_iter().enumerate() {
+        let mut world = accepted();
+        mishap(&mut world);
+        world.silence(120_000);
+        assert_eq!(settle(&mut world), decided(1), "{number}");
+        assert_eq!([world.verdict(1, 0), world.verdict(2, 0)], [Some(Verdict::Settle); 2]);
+        world.end(1, 0, FinalOutcome::Settled);
+        world.end(2, 0, FinalOutcome::Settled);
+        assert_eq!((world.state_of(1), world.alarms.len()), (InvoiceState::Settled, 0), "{number}");
+    }
+}
+
+#[test]
+fn a_cancel_or_the_deadline_ends_it() {
+    let mut world = accepted();
+    world.hold(1, on_chain(half()));
+    world.blocks(DEADLINE - 1);
+    assert_eq!(world.state_of(1), InvoiceState::Accepted);
+    world.blocks(DEADLINE);
+    assert_eq!((world.state_of(1), world.fail_of(2, 0)), (InvoiceState::Canceled, DetailsCause::Deadline));
+    for scope in [CancelScope::Invoice, CancelScope::Set(None)] {
+        let mut world = accepted();
+        assert_eq!(world.cancel(1, scope), Reply::Done);
+        assert_eq!(world.fail_of(2, 0), DetailsCause::Canceled);
+    }
+}
+
+#[test]
+fn a_lost_part_raises_an_alarm_and_the_other_parts_are_still_collected() {
+    let mut world = accepted();
+    world.end(1, 0, FinalOutcome::Failed);
+    assert_eq!(world.alarms, [Alarm::DecidedPartLost(key(1, 0))]);
+    assert_eq!(world.last_events(1), [EventKind::HtlcFinal { key: key(1, 0), state: FinalState::Failed }]);
+    world.pass(120_000);
+    assert_eq!(settle(&mut world), decided(1));
+    world.end(2, 0, FinalOutcome::Settled);
+    assert_eq!((world.state_of(1), world.find(1).received_msat), (InvoiceState::Partial, Msat(500)));
+}
+
+/// LND claims an HTLC on chain by itself if it learned the preimage from another payment.
+#[test]
+fn parts_that_were_final_before_the_decision_count() {
+    let mut world = accepted();
+    world.end(1, 0, FinalOutcome::Settled);
+    world.end(2, 0, FinalOutcome::Settled);
+    assert_eq!(world.state_of(1), InvoiceState::Accepted);
+    assert_eq!(settle(&mut world), decided(1));
+    assert_eq!((world.state_of(1), world.find(1).received_msat), (InvoiceState::Settled, Msat(1000)));
+}
+
+#[test]
+fn removing_a_front_node_gives_up_only_its_own_part() {
+    let mut world = accepted();
+    world.run(Command::RemoveFrontNode { node: node(1), force: true });
+    assert_eq!(world.alarms, [Alarm::Unconfirmed(key(1, 0))]);
+    assert_eq!(world.run(Command::ResolveHtlc { key: key(1, 0), settled: false }), Reply::Done);
+    assert_eq!(settle(&mut world), decided(1));
+    world.end(2, 0, FinalOutcome::Settled);
+    assert_eq!(world.state_of(1), InvoiceState::Partial);
+}
+
+#[test]
+fn an_incomplete_set_is_no_commitment() {
+    let mut world = at_level(level::COMMITMENTS);
+    world.add(1, InvoiceKind::Hold, 1000);
+    world.hold(1, half());
+    assert_eq!(details(world.judge(1, on_chain(half()))), DetailsCause::OnChain);
+}
+
+#[test]
+fn an_invoice_created_with_its_preimage_keeps_the_settlement_preconditions() {
+    let mut world = at_level(level::COMMITMENTS);
+    world
+        .run(Command::AddInvoiceWithPreimage(Box::new(new_invoice(1, InvoiceKind::Hold, 1000)), preimage(9)));
+    world.hold(1, half());
+    world.hold(2, half());
+    world.down(2);
+    assert_eq!(settle(&mut world), GATE_CLOSED);
+    assert_eq!(details(world.judge(1, on_chain(half()))), DetailsCause::OnChain);
+}
+
+#[test]
+fn raising_the_level_decides_a_preimage_that_was_waiting() {
+    let mut world = accepted_at(level::CLIENTS);
+    world.down(1);
+    assert_eq!(settle(&mut world), GATE_CLOSED);
+    world.run(Command::raise_feature_level_to(level::COMMITMENTS));
+    assert_eq!((world.state_of(1), world.find(1).preimage), (InvoiceState::Settling, Some(preimage(1))));
+}
+
+#[test]
+fn changing_the_margin_never_advances_the_deadline_of_an_accepted_set() {
+    let mut world = accepted();
+    for (margin, deadline) in [(144, DEADLINE), (20, DEADLINE), (2, DEADLINE + 4), (100, DEADLINE + 4)] {
+        set_margin(&mut world, margin);
+        assert_eq!(world.state.settle_deadline_height(&hash(1)), Some(deadline), "margin {margin}");
+        assert_eq!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap(), world.state);
+    }
+    world.hold(1, offer(2, 1));
+    assert_eq!(
+        world.state.settle_deadline_height(&hash(2)),
+        Some(EXPIRY - 122),
+        "a new set has the new margin"
+    );
+    world.blocks(DEADLINE + 3);
+    assert_eq!(world.state_of(1), InvoiceState::Accepted);
+    world.blocks(DEADLINE + 4);
+    assert_eq!(world.state_of(1), InvoiceState::Canceled);
+    assert_eq!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap(), world.state);
+}
