@@ -20,7 +20,9 @@ pub use create::{
 pub use fallback::{FallbackAddress, FallbackError, fallback_text};
 pub(crate) use parse::offers_alike;
 pub use parse::{OwnInvoice, ParseError, parse};
-pub(crate) use payable::{FEE_REMEDY, blocks_needed, dear_hop, make_payable};
+pub(crate) use payable::{
+    FEE_REMEDY, LND_HOLD_EXPIRY_DELTA, blocks_needed, dear_hop, keep_hold_time, make_payable,
+};
 
 use crate::keys::Network;
 use lightning_invoice::Currency;

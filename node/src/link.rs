@@ -22,6 +22,7 @@ mod status;
 mod supervisor;
 mod targets;
 
+pub(crate) use self::core::RESCUE_MARGIN_MIN;
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub(crate) use core::{Commitment, HtlcId, Listing, Numbers};
 pub use links::Links;

@@ -154,6 +154,9 @@ impl Context {
             spec => spec?,
         };
         let margin_blocks = self.read(|state| state.settings().margin_blocks);
+        if matches!(wanted.origin, Origin::Hold(_)) {
+            warnings.extend(invoice::keep_hold_time(&mut spec, margin_blocks));
+        }
         warnings.extend(invoice::make_payable(&mut spec, margin_blocks));
         let now_secs = self.now_secs();
         let issued = invoice::create(&self.keys, self.config.network, &spec, now_secs, &mut rand::rng())

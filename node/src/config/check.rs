@@ -12,6 +12,7 @@ use crate::invoice::{
     blocks_needed, dear_hop,
 };
 use crate::keys::{ClusterSeed, SeedError};
+use crate::link::RESCUE_MARGIN_MIN;
 use crate::telemetry;
 use mux_raft::machine::model::Settings;
 use mux_raft::types::Msat;
@@ -95,6 +96,19 @@ impl Config {
         if self.api.auth == super::ApiAuth::None && !self.api.listen.ip().is_loopback() {
             let wrong = "\"none\": whoever reaches api.listen controls the cluster";
             warnings.push(Problem::new("api.auth", wrong, "use \"macaroon\", or listen on loopback"));
+        }
+        if !self.links.rescue {
+            let wrong = "false: hold invoices are unprotected; a peer that stays offline or stops signing gets a settled HTLC back";
+            let remedy = "set it to true, or force-close the channel yourself when the alarm fires";
+            warnings.push(Problem::new("links.rescue", wrong, remedy));
+        }
+        let margin = self.links.rescue_margin_blocks;
+        if (*RESCUE_MARGIN_BLOCKS.start()..RESCUE_MARGIN_MIN).contains(&margin) {
+            let wrong = format!(
+                "{margin} is raised to {RESCUE_MARGIN_MIN}: LND could fail the HTLC before its channel is closed"
+            );
+            let remedy = format!("remove the line, or use {RESCUE_MARGIN_MIN} or more");
+            warnings.push(Problem::new("links.rescue_margin_blocks", wrong, remedy));
         }
         if self.lnmux.return_preimage {
             let wrong = "whoever sees an AddInvoice answer can take payments on the way";
@@ -257,9 +271,9 @@ impl Config {
             problems.push(Problem::new("links.degraded_after_ms", wrong, remedy));
         }
         if !RESCUE_MARGIN_BLOCKS.contains(&links.rescue_margin_blocks) {
-            let (least, most) = (RESCUE_MARGIN_BLOCKS.start(), RESCUE_MARGIN_BLOCKS.end());
+            let (least, most) = (RESCUE_MARGIN_MIN, RESCUE_MARGIN_BLOCKS.end());
             let wrong = format!("{} blocks are out of range", links.rescue_margin_blocks);
-            let remedy = format!("use {least} to {most}; 4 is the default");
+            let remedy = format!("use {least} to {most}; {least} is the default");
             problems.push(Problem::new("links.rescue_margin_blocks", wrong, remedy));
         }
     }

@@ -401,7 +401,12 @@ pub struct Links {
 
 impl Default for Links {
     fn default() -> Self {
-        Self { quorum_lost_after_ms: 3_000, degraded_after_ms: 10_000, rescue: true, rescue_margin_blocks: 4 }
+        Self {
+            quorum_lost_after_ms: 3_000,
+            degraded_after_ms: 10_000,
+            rescue: true,
+            rescue_margin_blocks: crate::link::RESCUE_MARGIN_MIN,
+        }
     }
 }
 

@@ -432,6 +432,20 @@ fn a_word_in_the_filter_that_chooses_nothing_is_warned_of() {
 }
 
 #[test]
+fn a_disabled_or_late_force_close_is_accepted_with_a_warning() {
+    let dir = dir_with_files();
+    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    for (setting, text) in [
+        ("links.rescue=false", "hold invoices are unprotected"),
+        ("links.rescue_margin_blocks=4", "4 is raised to 8"),
+    ] {
+        let examined = Config::examine(&file, &[setting.to_owned()]).unwrap();
+        assert_eq!((examined.problems.len(), examined.warnings.len()), (0, 1), "{setting}");
+        assert!(format!("{:?}", examined.warnings).contains(text), "{:?}", examined.warnings);
+    }
+}
+
+#[test]
 fn timings_of_links_have_bounds() {
     for (key, wrong) in [
         ("links.quorum_lost_after_ms", "0"),

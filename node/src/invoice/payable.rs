@@ -21,6 +21,10 @@ const FEE_PERCENT_MAX: u64 = 5;
 /// By this one fees are judged where the payer chooses the amount.
 const USUAL_MSAT: u64 = 100_000_000;
 
+/// LND cancels an accepted hold invoice this many blocks before its HTLC expires (`invoices.holdexpirydelta`). This is the
+/// default up to LND 0.20; an application that assumes the 18 blocks of later versions acts earlier.
+pub(crate) const LND_HOLD_EXPIRY_DELTA: u32 = 12;
+
 /// What to do about [`dear_hop`].
 pub(crate) const FEE_REMEDY: &str = "use a smaller fee: fee_base_msat counts thousandths of a satoshi, fee_ppm millionths of the \
                                      amount; 0 is the default of both";
@@ -45,6 +49,25 @@ pub(crate) fn dear_hop(fee_base_msat: u32, fee_ppm: u32, amount_msat: Msat) -> O
             format_amount(amount)
         )
     })
+}
+
+/// Raises the `min_final_cltv` of a hold invoice if the cluster would otherwise hold a payment for fewer blocks than LND does.
+/// With the default settings the route hints' `cltv_delta` already covers the difference. Returns a warning if it was raised.
+pub(crate) fn keep_hold_time(spec: &mut InvoiceSpec, margin_blocks: u32) -> Option<String> {
+    let delta = spec.hints.iter().map(|hint| hint.policy.cltv_delta).min()?;
+    let reserved =
+        margin_blocks.saturating_add(LND_INTERCEPT_DELTA + MIN_FINAL_SLACK_BLOCKS - LND_HOLD_EXPIRY_DELTA);
+    let missing = u16::try_from(reserved).unwrap_or(u16::MAX).saturating_sub(delta);
+    let wanted = spec.min_final_cltv;
+    if missing == 0 || !MIN_FINAL_CLTV_RANGE.contains(&wanted) {
+        return None;
+    }
+    let raised = wanted.saturating_add(missing).min(*MIN_FINAL_CLTV_RANGE.end());
+    spec.min_final_cltv = raised;
+    Some(format!(
+        "min_final_cltv is {raised} instead of {wanted} blocks: with margin_blocks = {margin_blocks} and a front node's \
+         cltv_delta of {delta}, the payment needs {missing} more blocks to be held as long as LND would hold it"
+    ))
 }
 
 /// Corrects what nobody could pay, and says that and everything else that payers may stumble over. `margin_blocks`: the
@@ -123,6 +146,20 @@ mod tests {
             let mut made = sound.clone();
             assert_eq!(make_payable(&mut made, 6), Vec::<String>::new());
             assert_eq!(made, sound);
+        }
+    }
+
+    #[test]
+    fn a_hold_invoice_is_held_as_long_as_on_lnd_with_any_margin() {
+        for (margin, delta, expected) in
+            [(6, 80, 144), (67, 80, 144), (68, 80, 145), (144, 80, 221), (6, 2, 161)]
+        {
+            let mut made = spec(1_000, 3_600, 144, &[90, delta]);
+            assert_eq!(keep_hold_time(&mut made, margin).is_some(), expected != 144);
+            assert_eq!(made.min_final_cltv, expected);
+            let held_blocks =
+                u32::from(expected + delta) - MIN_FINAL_SLACK_BLOCKS - LND_INTERCEPT_DELTA - margin;
+            assert!(held_blocks >= 144 - LND_HOLD_EXPIRY_DELTA);
         }
     }
 

@@ -76,7 +76,7 @@ impl Default for LinkTiming {
 /// See "Rescue": a SETTLE alone does not make LND go on chain for the money.
 #[derive(Clone, Copy, Debug)]
 pub struct RescueConfig {
-    /// Blocks before `incoming_expiry - 16` at which the alarm is raised.
+    /// Blocks before `incoming_expiry - 16` at which the alarm is raised. A value below the default is raised to it.
     pub margin_blocks: BlockHeight,
     /// Also force-close the channel, if the macaroon permits it.
     pub force_close: bool,
@@ -84,7 +84,7 @@ pub struct RescueConfig {
 
 impl Default for RescueConfig {
     fn default() -> Self {
-        Self { margin_blocks: 4, force_close: true }
+        Self { margin_blocks: super::RESCUE_MARGIN_MIN, force_close: true }
     }
 }
 

@@ -42,6 +42,7 @@ pub(crate) use numbers::{Commitment, Listing, Numbers};
 pub(crate) use offers::Checked;
 pub(crate) use output::{Action, Answer, Output};
 use rescue::Rescue;
+pub(crate) use rescue::{EndangeredHtlc, RESCUE_MARGIN_MIN};
 use standstill::Standstill;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

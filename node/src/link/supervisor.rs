@@ -276,9 +276,9 @@ impl Supervisor {
         self.parts.consensus.reaches(self.parts.front.node, reached);
     }
 
-    fn force_close_failed(&mut self, chan_id: u64) {
+    fn force_close_ended(&mut self, chan_id: u64) {
         let now = self.now();
-        self.core.force_close_failed(chan_id, now);
+        self.core.force_close_ended(chan_id, now);
     }
 
     fn scan_if_due(&mut self) {
@@ -306,7 +306,7 @@ impl Supervisor {
             Event::Screened(done) => {
                 self.tell(|core, state, now| core.screened(done, state, now));
             }
-            Event::ForceCloseFailed { chan_id } => self.force_close_failed(chan_id),
+            Event::ForceCloseEnded { chan_id } => self.force_close_ended(chan_id),
             Event::MayClose(permitted) => {
                 if self.core.closing_permitted(permitted) && !permitted {
                     rescue::tell_forbidden(&self.parts.front.alias);
@@ -379,7 +379,7 @@ impl Supervisor {
         self.parts.status.write().last_error = None;
         self.told.forget();
         if let Some(client) = self.client.clone().filter(|_| self.parts.config.rescue.force_close) {
-            self.jobs.ask_whether_to_close(client);
+            self.jobs.check_close_permissions(client, self.parts.front.alias.clone());
         }
         self.open_at = Instant::now();
         self.backoff.reset();

@@ -1,6 +1,7 @@
 //! Everything that a replica calls at an LND. `of_others`: what only a proxy does.
 
 mod of_others;
+mod preimages;
 
 use super::error::{LndError, Refusal};
 use super::gate;

@@ -125,6 +125,12 @@ async fn what_is_held_over_two_front_nodes_is_settled_with_the_preimage() {
         assert!(htlc.accept_height > 0, "ln-service takes 0 for a broken answer");
         let blocks = data["settle_deadline_height"].as_u64().unwrap() - u64::from(HEIGHT);
         assert_eq!(data["settle_deadline_time"], NOW_MS / 1_000 + blocks * 600);
+        assert_eq!(
+            data["settle_deadline_height"],
+            htlc.expiry_height - 12,
+            "as an LND application computes it"
+        );
+        assert_eq!(data["incoming_expiry"], htlc.expiry_height + 16);
     }
     assert!(held.r_preimage.is_empty());
     let unknown = (Code::Unknown, "unable to locate invoice".to_owned());

@@ -69,6 +69,8 @@ struct Database {
     /// By channel and index of the first HTLC.
     packages: BTreeMap<(u64, u64), Package>,
     witness: BTreeMap<PaymentHash, Preimage>,
+    /// Hashes whose preimage is in an invoice of this node.
+    invoices: BTreeSet<PaymentHash>,
     outcomes: Vec<Outcome>,
     complaints: Vec<String>,
 }
@@ -122,6 +124,7 @@ impl Core {
             forwards: BTreeSet::new(),
             packages: BTreeMap::new(),
             witness: BTreeMap::new(),
+            invoices: BTreeSet::new(),
             outcomes: Vec::new(),
             complaints: Vec::new(),
         };
@@ -163,6 +166,7 @@ impl Core {
             Record::Witness(preimage) => {
                 drop(self.db.witness.insert(preimage.payment_hash(), preimage));
             }
+            Record::Invoice(hash) => drop(self.db.invoices.insert(hash)),
             Record::Outcome(outcome) => self.db.outcomes.push(outcome),
             Record::Complaint(text) => self.db.complaints.push(text),
         }
@@ -180,6 +184,7 @@ impl Core {
         }
         records.extend(db.packages.iter().map(|(key, package)| Record::Package(*key, Some(package.clone()))));
         records.extend(db.witness.values().cloned().map(Record::Witness));
+        records.extend(db.invoices.iter().copied().map(Record::Invoice));
         records.extend(db.outcomes.iter().cloned().map(Record::Outcome));
         records.extend(db.complaints.iter().cloned().map(Record::Complaint));
         records
@@ -207,6 +212,7 @@ impl Core {
             Input::StreamAnswer(stream, response) => self.stream_answer(stream, response),
             Input::StreamClosed(stream) => self.stream_closed(stream),
             Input::CloseChannel(request) => return self.close_channel(&request),
+            Input::AddInvoice(hash) => self.add_invoice(hash)?,
             Input::BlocksAsked => self.blocks_asked(),
             Input::Tick => {}
             Input::Command(command) => return self.command(*command),
@@ -290,6 +296,14 @@ impl Core {
             .contains_key(&chan_id)
             .then(|| vec![chan_id])
             .ok_or_else(|| Rejected::NotFound(format!("no channel {chan_id}")))
+    }
+
+    fn add_invoice(&mut self, hash: PaymentHash) -> Result<(), Rejected> {
+        if !self.db.invoices.insert(hash) {
+            return Err(Rejected::Precondition("invoice with payment hash already exists".to_owned()));
+        }
+        self.dirty.records.push(Record::Invoice(hash));
+        Ok(())
     }
 
     fn complain(&mut self, text: String) {

@@ -12,12 +12,14 @@
 use super::decode;
 use crate::api::context::Context;
 use crate::api::view::{self, bytes};
+use crate::invoice::LND_HOLD_EXPIRY_DELTA;
 use bytes::Bytes;
 use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::lndapi::lnrpc;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState as Shown;
 use mux_raft::archive::FoundInvoice;
-use mux_raft::machine::model::{FinalState, Htlc, InvoiceState, Verdict};
+use mux_raft::machine::model::{FinalState, Htlc, InvoiceKind, InvoiceState, Verdict};
+use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogTimeMs, Msat};
 use serde_json::json;
 
@@ -127,7 +129,7 @@ fn htlcs(context: &Context, found: &FoundInvoice) -> Vec<lnrpc::InvoiceHtlc> {
             accept_height: accept_height(context, found, htlc),
             accept_time: seconds(set.started_at_ms),
             resolve_time: if is_resolved { seconds(resolved_ms) } else { 0 },
-            expiry_height: i32::try_from(htlc.incoming_expiry).unwrap_or(i32::MAX),
+            expiry_height: expiry_height(context, found, htlc),
             state: state.into(),
             custom_records: Default::default(),
             mpp_total_amt_msat: set.total_msat.0,
@@ -138,6 +140,17 @@ fn htlcs(context: &Context, found: &FoundInvoice) -> Vec<lnrpc::InvoiceHtlc> {
     let mut htlcs: Vec<_> = found.htlcs.iter().map(show).collect();
     htlcs.sort_by_key(|htlc| htlc.htlc_index);
     htlcs
+}
+
+/// Applications subtract LND's hold expiry delta from this height to find their deadline. The cluster must cancel earlier than
+/// LND would, so for a hold invoice this is lower than the HTLC's real expiry.
+fn expiry_height(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> i32 {
+    let height = if found.invoice.terms.kind == InvoiceKind::Hold && !planted(Mutant::ReportsRealExpiry) {
+        context.read(|state| state.htlc_deadline(htlc)).saturating_add(LND_HOLD_EXPIRY_DELTA)
+    } else {
+        htlc.incoming_expiry
+    };
+    i32::try_from(height).unwrap_or(i32::MAX)
 }
 
 /// Estimated, because it is not kept: what the payer left to the invoice counts from about there. Clients take 0 for a broken
@@ -170,6 +183,7 @@ fn custom_channel_data(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> 
     let node = htlc.key.node;
     let alias = context.read(|state| state.front_node(&node).map(|front| front.alias.clone()));
     let mut data = json!({ "front_node": node.to_string(), "front_node_alias": alias.unwrap_or_default() });
+    data["incoming_expiry"] = htlc.incoming_expiry.into();
     if let (Some(height), Some(at_ms)) = (found.settle_deadline_height, found.settle_deadline_ms) {
         data["settle_deadline_height"] = height.into();
         data["settle_deadline_time"] = seconds(at_ms).into();

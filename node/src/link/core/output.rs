@@ -1,4 +1,4 @@
-use super::rescue::Remedy;
+use super::rescue::{EndangeredHtlc, Remedy};
 use super::{HtlcId, MonoMs};
 use crate::screen::{Failure, RejectCause, ScreenContext};
 use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
@@ -82,6 +82,8 @@ pub(crate) enum Output {
     ForceClose {
         /// Which.
         chan_id: u64,
+        /// The channel stays open if LND has resolved all of these.
+        htlcs: Vec<EndangeredHtlc>,
     },
 }
 

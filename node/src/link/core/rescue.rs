@@ -1,46 +1,68 @@
-//! Decided HTLCs that do not become final in time.
+//! The protective force-close: collects decided HTLCs that do not become final off chain.
 //!
-//! A SETTLE off chain does not make LND defend the money on chain: if the peer takes the preimage and stops
-//! signing, LND waits until the peer may take the HTLC back. For its own invoices it closes the channel in time; here
-//! the link's owner asks it to.
+//! An off-chain SETTLE does not make LND defend the HTLC. If the peer stays offline or stops signing, or LND no longer
+//! replays the HTLC, the peer takes the money back. The link owner therefore has the channel force-closed, and settles the
+//! HTLC when LND delivers it from the chain.
 
 use super::{LinkCore, MonoMs, Output, Pending};
 use mux_raft::machine::command::HtlcOffer;
-use mux_raft::machine::model::{Htlc, Verdict};
+use mux_raft::machine::model::{Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::{Command, State};
 use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::{BlockHeight, CircuitKey, Msat};
-use std::collections::BTreeMap;
+use mux_raft::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// A channel must be closed this many blocks before an expiry, at the latest, as LND 0.21 does it for its own invoices
-/// (`lncfg.DefaultIncomingBroadcastDelta`): the close waits for its first block, LND acts on it after 3 to 6
-/// confirmations, by the channel's capacity, and then its claim must be in a block. LND 0.20 acts on the first
-/// confirmation and takes 10 blocks.
+/// How many blocks before an HTLC's expiry LND 0.21 force-closes for its own invoices
+/// (`lncfg.DefaultIncomingBroadcastDelta`). The configured margin is added to this.
 const LND_BROADCAST_DELTA: BlockHeight = 16;
+
+/// The smallest margin; a smaller one is raised to it. With fewer than [`LND_INTERCEPT_DELTA`] blocks left, a peer only has
+/// to reconnect to make LND fail the HTLC, so the channel must be closed by then. Two more blocks allow for a burst.
+pub(crate) const RESCUE_MARGIN_MIN: BlockHeight = LND_INTERCEPT_DELTA + 2 - LND_BROADCAST_DELTA;
+
+/// A set may be decided after the force-close height. A connected peer then gets this long to settle off chain.
+const OFF_CHAIN_GRACE_MS: LogTimeMs = 10_000;
 
 /// Less than this has no output on chain: LND's default limit of dust. (On a channel without anchors more than this is
 /// dust, by what a claim costs there.) It is paid off the chain or not at all, and is lost with its channel.
 const DUST_LIMIT: Msat = Msat(354_000);
 
-/// How soon a close that failed is tried again. LND may be restarting; it is not to be flooded meanwhile.
+/// The pause between two attempts to close a channel at the same height.
 const CLOSE_RETRY_MS: MonoMs = 10_000;
 
-/// What was alarmed about already.
+/// Alarms and force-closes so far.
 #[derive(Debug, Default)]
 pub(super) struct Rescue {
     alarmed: BTreeMap<CircuitKey, BlockHeight>,
-    closing: BTreeMap<u64, Closing>,
-    /// LND does not let this replica close channels.
+    /// Undecided HTLCs that were logged as being on chain.
+    held_on_chain: BTreeSet<CircuitKey>,
+    attempts: BTreeMap<u64, CloseAttempt>,
+    /// The macaroon does not permit `CloseChannel`.
     forbidden: bool,
 }
 
-/// A channel that is to be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Closing {
-    /// LND was asked; it has not failed to.
-    Asked,
-    /// Ask again, not before.
-    Failed(MonoMs),
+/// The last attempt to close a channel. An attempt can have no effect without failing (LND may not list the channel), so
+/// attempts are repeated until the HTLCs are on chain or final.
+#[derive(Clone, Copy, Debug)]
+struct CloseAttempt {
+    height: BlockHeight,
+    /// `None` while it is in flight.
+    ended_at: Option<MonoMs>,
+}
+
+impl CloseAttempt {
+    fn may_repeat(self, height: BlockHeight, now: MonoMs) -> bool {
+        self.ended_at.is_some_and(|at| height > self.height || now >= at.saturating_add(CLOSE_RETRY_MS))
+    }
+}
+
+/// A decided HTLC that needs a force-close, with the data that yields its preimage.
+#[derive(Debug)]
+pub(crate) struct EndangeredHtlc {
+    pub(crate) htlc_id: u64,
+    pub(crate) hash: PaymentHash,
+    pub(crate) secret: PaymentSecret,
+    pub(crate) preimage: Option<Preimage>,
 }
 
 /// Who saves an endangered HTLC.
@@ -76,53 +98,83 @@ impl Remedy {
 }
 
 impl LinkCore {
-    /// Raises the alarm for each endangered HTLC, once per block, and closes its channel, once, if there is anything to be
-    /// had on chain.
+    /// Raises an alarm for each endangered HTLC, once per block, and force-closes its channel if that can collect it.
     pub(super) fn check_rescue(&mut self, state: &State, now: MonoMs) {
+        self.log_holds_on_chain(state);
         let node = self.config.node;
-        let Some(height) = state.height_for(&node) else { return };
-        let before = LND_BROADCAST_DELTA.saturating_add(self.config.rescue_margin);
-        let endangered: Vec<_> = state
-            .unresolved_htlcs(&node)
-            .filter(|htlc| htlc.verdict == Some(Verdict::Settle))
-            .filter(|htlc| height.saturating_add(before) >= htlc.incoming_expiry)
-            // Past its expiry nobody can do anything for its claim. LND says how that ended when the time lock of its own
-            // output is over, up to 2,016 blocks later.
-            .filter(|htlc| !htlc.on_chain || height < htlc.incoming_expiry)
-            .collect();
+        // LND fails replays by its own height, which does not reach the Raft log without a quorum.
+        let Some(height) = state.height_for(&node).max(self.tip.map(|tip| tip.height)) else { return };
+        let endangered: Vec<_> =
+            state.unresolved_htlcs(&node).filter(|htlc| self.is_endangered(htlc, height, state)).collect();
         // Both are ordered by key.
         self.rescue.alarmed.retain(|key, _| endangered.binary_search_by(|htlc| htlc.key.cmp(key)).is_ok());
+        self.rescue.attempts.retain(|_, attempt| !attempt.may_repeat(height, now));
+        let mut to_close: BTreeMap<u64, Vec<EndangeredHtlc>> = BTreeMap::new();
         for htlc in endangered {
+            let Htlc { key, hash, incoming_expiry, .. } = *htlc;
             let remedy = self.remedy_for(htlc);
-            if self.rescue.alarmed.insert(htlc.key, height) != Some(height) {
-                self.outputs.push_back(Output::Alarm {
-                    key: htlc.key,
-                    hash: htlc.hash,
-                    incoming_expiry: htlc.incoming_expiry,
-                    height,
-                    remedy,
-                });
+            if self.rescue.alarmed.insert(key, height) != Some(height) {
+                self.outputs.push_back(Output::Alarm { key, hash, incoming_expiry, height, remedy });
             }
-            let due = match self.rescue.closing.get(&htlc.key.chan_id) {
-                None => true,
-                Some(Closing::Asked) => false,
-                Some(Closing::Failed(not_before)) => now >= *not_before,
-            };
-            if remedy == Remedy::Close && due {
-                self.rescue.closing.insert(htlc.key.chan_id, Closing::Asked);
-                self.outputs.push_back(Output::ForceClose { chan_id: htlc.key.chan_id });
+            if remedy == Remedy::Close
+                && !self.rescue.attempts.contains_key(&key.chan_id)
+                && let Some(invoice) = state.invoice(&hash)
+            {
+                let (secret, preimage) = (invoice.secret.clone(), invoice.preimage.clone());
+                let htlc = EndangeredHtlc { htlc_id: key.htlc_id, hash, secret, preimage };
+                to_close.entry(key.chan_id).or_default().push(htlc);
+            }
+        }
+        for (chan_id, htlcs) in to_close {
+            self.rescue.attempts.insert(chan_id, CloseAttempt { height, ended_at: None });
+            self.outputs.push_back(Output::ForceClose { chan_id, htlcs });
+        }
+    }
+
+    fn is_endangered(&self, htlc: &Htlc, height: BlockHeight, state: &State) -> bool {
+        let margin = self.config.rescue_margin.max(RESCUE_MARGIN_MIN);
+        let margin = if planted(Mutant::ClosesTooLate) { 4 } else { margin };
+        let blocks_left = htlc.incoming_expiry.saturating_sub(height);
+        if htlc.verdict != Some(Verdict::Settle) || blocks_left > LND_BROADCAST_DELTA.saturating_add(margin) {
+            return false;
+        }
+        if htlc.on_chain {
+            // After the expiry an operator can no longer help the claim.
+            return blocks_left > 0;
+        }
+        let is_connected = self.active_channels.as_ref().is_some_and(|all| all.contains(&htlc.key.chan_id));
+        let decided_at_ms = state.invoice(&htlc.hash).map_or(0, |invoice| invoice.decided_at_ms);
+        let is_recent = state.time_ms().saturating_sub(decided_at_ms) < OFF_CHAIN_GRACE_MS;
+        !(is_connected && is_recent && blocks_left > LND_INTERCEPT_DELTA)
+    }
+
+    fn log_holds_on_chain(&mut self, state: &State) {
+        if self.session().is_none() {
+            return;
+        }
+        let logged = std::mem::take(&mut self.rescue.held_on_chain);
+        let is_held_on_chain =
+            |htlc: &&Htlc| htlc.on_chain && htlc.verdict.is_none() && state.is_committed(&htlc.hash);
+        for htlc in state.unresolved_htlcs(&self.config.node).filter(is_held_on_chain) {
+            self.rescue.held_on_chain.insert(htlc.key);
+            if !logged.contains(&htlc.key) {
+                tracing::warn!(
+                    circuit_key = %htlc.key, payment_hash = %htlc.hash,
+                    "a part of an accepted hold invoice is on chain: LND claims it there if the invoice is settled"
+                );
             }
         }
     }
 
     fn remedy_for(&self, htlc: &Htlc) -> Remedy {
+        let is_owner = self.stream.as_ref().is_some_and(|stream| stream.up.is_some() || stream.degraded);
         if htlc.on_chain {
             Remedy::Claim
         } else if htlc.incoming_amount_msat < DUST_LIMIT {
             Remedy::Peer
         } else if !self.config.force_close {
             Remedy::Operator
-        } else if self.session().is_none() && !planted(Mutant::AllClose) {
+        } else if !is_owner && !planted(Mutant::AllClose) {
             // Whoever closes a channel must also be there to settle what LND then offers from the chain.
             Remedy::Owner
         } else if self.rescue.forbidden {
@@ -142,9 +194,11 @@ impl LinkCore {
         self.propose(pending, Command::OfferHtlcs { node: self.config.node, session: up.session, offers });
     }
 
-    /// The force-close did not go through: try again after a while.
-    pub(crate) fn force_close_failed(&mut self, chan_id: u64, now: MonoMs) {
-        self.rescue.closing.insert(chan_id, Closing::Failed(now.saturating_add(CLOSE_RETRY_MS)));
+    /// An attempt to force-close a channel ended, successfully or not.
+    pub(crate) fn force_close_ended(&mut self, chan_id: u64, now: MonoMs) {
+        if let Some(attempt) = self.rescue.attempts.get_mut(&chan_id) {
+            attempt.ended_at = Some(now);
+        }
     }
 
     /// Whether LND lets this replica close channels. Returns whether that is news; until it is known, it does.

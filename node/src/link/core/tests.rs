@@ -290,7 +290,7 @@ impl Rig {
                     self.alarms += 1;
                     self.remedies.push(remedy);
                 }
-                Output::ForceClose { chan_id } => self.closed_channels.push(chan_id),
+                Output::ForceClose { chan_id, .. } => self.closed_channels.push(chan_id),
             }
         }
     }

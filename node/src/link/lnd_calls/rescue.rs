@@ -2,31 +2,72 @@
 
 use crate::lnd::{LndClient, LndError};
 use mux_proto::lnrpc::{ChannelPoint, channel_point::FundingTxid};
+use mux_raft::mutant::{Mutant, planted};
+use mux_raft::types::Preimage;
 use tonic::Code;
 
-/// Force-closes the channel with this short id. One that is not open (any more) is being closed already, by
-/// the peer, an operator or the link's former owner: there is nothing left to do.
-pub(crate) async fn force_close(client: &LndClient, chan_id: u64) -> Result<(), LndError> {
+/// Force-closes a channel if one of these incoming HTLCs (index and preimage) is still pending on it.
+///
+/// LND gets the preimages first. It then bumps the commitment's fee to meet the HTLCs' expiry, and closes the channel by itself
+/// if this function cannot: a peer can make LND mark a channel as borked, and `ListChannels` omits such channels.
+pub(crate) async fn force_close(
+    client: &LndClient,
+    alias: &str,
+    chan_id: u64,
+    htlcs: Vec<(u64, Option<Preimage>)>,
+) -> Result<(), LndError> {
     const CALL: &str = "CloseChannel";
-    let refuse = |message: &str| LndError::Rpc { call: CALL, code: Code::NotFound, message: message.into() };
+    let mut unresolved = Vec::new();
+    for (htlc_id, preimage) in htlcs {
+        // The Raft log may lag behind LND, for example after an outage of the cluster.
+        if let Ok(Some(_)) = client.lookup_htlc(chan_id, htlc_id).await {
+            continue;
+        }
+        unresolved.push(htlc_id);
+        if let Some(preimage) = preimage.filter(|_| !planted(Mutant::PreimageNotStored))
+            && let Err(error) = client.store_preimage(&preimage).await
+        {
+            tracing::error!(
+                front_node = %alias, chan_id, htlc_id, %error,
+                "CRITICAL: could not store a preimage in LND; check with `lncli pendingchannels` that the channel is \
+                 closing, and use `lncli wallet bumpforceclosefee` if its commitment does not confirm"
+            );
+        }
+    }
     let channels = client.list_channels_patiently().await?;
-    let channel = channels.iter().find(|channel| channel.chan_id == chan_id);
-    let Some(channel) = channel else { return Ok(()) };
-    let point =
-        parse_point(&channel.channel_point).ok_or_else(|| refuse("LND's channel point is unreadable"))?;
+    let Some(channel) = channels.iter().find(|channel| channel.chan_id == chan_id) else { return Ok(()) };
+    if !channel.pending_htlcs.iter().any(|htlc| htlc.incoming && unresolved.contains(&htlc.htlc_index)) {
+        return Ok(());
+    }
+    let message = format!("invalid channel point {:?}", channel.channel_point);
+    let point = parse_point(&channel.channel_point).ok_or(LndError::Rpc {
+        call: CALL,
+        code: Code::NotFound,
+        message,
+    })?;
+    tracing::error!(front_node = %alias, chan_id, "force-closing a channel to save settled HTLCs");
     match client.force_close(point).await {
         Err(error) if error.is_closing_already() => Ok(()),
         closed => closed,
     }
 }
 
-/// LND's answer to a macaroon without the permission, told once, while nothing is lost yet.
+/// Warns that the macaroon lacks `CloseChannel`, before any money depends on it.
 pub(crate) fn tell_forbidden(alias: &str) {
     tracing::warn!(
         front_node = %alias,
-        "this replica's macaroon does not permit to close channels: if a peer takes a preimage and signs nothing, the HTLC \
-         is lost unless somebody force-closes its channel in time (an alarm will say so); bake a macaroon that permits \
-         uri:/lnrpc.Lightning/CloseChannel, too, or set links.rescue = false if that is as you want it"
+        "this replica's macaroon does not permit to close channels, so hold invoices are unprotected: a peer that stays \
+         offline or stops signing gets a settled HTLC back unless you force-close its channel when the alarm fires; bake a \
+         macaroon that also permits uri:/lnrpc.Lightning/CloseChannel and uri:/lnrpc.Lightning/AddInvoice"
+    );
+}
+
+/// Warns that the macaroon lacks `AddInvoice`.
+pub(crate) fn warn_cannot_store_preimages(alias: &str) {
+    tracing::warn!(
+        front_node = %alias,
+        "this replica's macaroon does not permit AddInvoice, so LND cannot bump the fee of a protective force-close or close \
+         a borked channel; bake a macaroon that also permits uri:/lnrpc.Lightning/AddInvoice"
     );
 }
 

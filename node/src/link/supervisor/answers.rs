@@ -4,7 +4,7 @@ use crate::link::core::{Action, Answer};
 use crate::onion::FAILURE_PACKET_BYTES;
 use crate::screen::{Failure, Screener};
 use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
-use mux_raft::types::Preimage;
+use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
 
 /// A decided HTLC whose preimage cannot be had: another seed, or a damaged record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,14 +38,8 @@ pub(super) fn response(
         Action::Bury => Ok(fail(Failure::Message(Box::new([0; FAILURE_PACKET_BYTES])))),
         Action::Fail(reason) => Ok(fail(screener.failure(&answer.request, *reason))),
         Action::Reject { failure, cause: _ } => Ok(fail(failure.clone())),
-        Action::Settle { hash, secret, preimage } => {
-            let preimage = match preimage {
-                Some(kept) => Some(screener.callers_preimage(hash, kept)),
-                None => screener.preimage(hash, secret),
-            };
-            // LND ends the stream for a wrong one, so it is checked here once more.
-            let preimage = preimage.filter(|preimage: &Preimage| preimage.payment_hash() == *hash);
-            let preimage = preimage.ok_or(NoPreimage)?;
+        Action::Settle { hash, secret, preimage: stored } => {
+            let preimage = preimage(hash, secret, stored.as_ref(), screener)?;
             Ok(ForwardHtlcInterceptResponse {
                 action: ResolveHoldForwardAction::Settle.into(),
                 preimage: preimage.0.to_vec().into(),
@@ -53,4 +47,19 @@ pub(super) fn response(
             })
         }
     }
+}
+
+/// The preimage of a decided invoice: the one stored in the Raft log, or else the one derived from its payment secret.
+pub(super) fn preimage(
+    hash: &PaymentHash,
+    secret: &PaymentSecret,
+    stored: Option<&Preimage>,
+    screener: &dyn Screener,
+) -> Result<Preimage, NoPreimage> {
+    let preimage = match stored {
+        Some(stored) => Some(screener.callers_preimage(hash, stored)),
+        None => screener.preimage(hash, secret),
+    };
+    // LND ends the stream for a wrong one, so it is checked here once more.
+    preimage.filter(|preimage| preimage.payment_hash() == *hash).ok_or(NoPreimage)
 }

@@ -3,7 +3,7 @@
 
 use super::answers;
 use super::stream::Answers;
-use crate::link::core::{Answer, Checked, HtlcId, Vetted};
+use crate::link::core::{Answer, Checked, EndangeredHtlc, HtlcId, Vetted};
 use crate::link::lnd_calls::rescue;
 use crate::link::lnd_calls::vet;
 use crate::link::spans;
@@ -56,8 +56,8 @@ pub(super) enum Event {
     LookedUp { number: u64, vetted: Vetted },
     /// The stateless checks of these are done.
     Screened(Vec<(u64, HtlcId, Checked)>),
-    /// LND did not take a force-close on.
-    ForceCloseFailed { chan_id: u64 },
+    /// An attempt to force-close a channel ended.
+    ForceCloseEnded { chan_id: u64 },
     /// Whether LND lets this replica close channels.
     MayClose(bool),
     /// Everything committed when it was asked is applied here, or that could not be found out.
@@ -208,21 +208,37 @@ impl Jobs {
         });
     }
 
-    pub(super) fn ask_whether_to_close(&self, client: LndClient) {
+    pub(super) fn check_close_permissions(&self, client: LndClient, alias: String) {
         let events = self.events.clone();
         tokio::spawn(async move {
-            let _ = events.send(Event::MayClose(client.may_close_channels().await)).await;
+            let may_close = client.may_close_channels().await;
+            let _ = events.send(Event::MayClose(may_close)).await;
+            if may_close && !client.may_store_preimages().await {
+                rescue::warn_cannot_store_preimages(&alias);
+            }
         });
     }
 
-    pub(super) fn force_close(&self, client: LndClient, alias: String, chan_id: u64) {
+    pub(super) fn force_close(
+        &self,
+        client: LndClient,
+        alias: String,
+        chan_id: u64,
+        htlcs: &[EndangeredHtlc],
+    ) {
         let events = self.events.clone();
+        let with_preimage = |htlc: &EndangeredHtlc| {
+            (
+                htlc.htlc_id,
+                answers::preimage(&htlc.hash, &htlc.secret, htlc.preimage.as_ref(), &*self.screener).ok(),
+            )
+        };
+        let htlcs = htlcs.iter().map(with_preimage).collect();
         tokio::spawn(async move {
-            tracing::error!(front_node = %alias, chan_id, "force-closing a channel to save settled HTLCs");
-            if let Err(error) = rescue::force_close(&client, chan_id).await {
+            if let Err(error) = rescue::force_close(&client, &alias, chan_id, htlcs).await {
                 tracing::error!(front_node = %alias, chan_id, %error, "CRITICAL: the force-close failed");
-                let _ = events.send(Event::ForceCloseFailed { chan_id }).await;
             }
+            let _ = events.send(Event::ForceCloseEnded { chan_id }).await;
         });
     }
 }

@@ -50,11 +50,11 @@ impl Supervisor {
                         "CRITICAL: a settled HTLC is not final and about to expire; {remedy}"
                     );
                 }
-                Output::ForceClose { chan_id } => match self.client.clone() {
+                Output::ForceClose { chan_id, htlcs } => match self.client.clone() {
                     Some(client) => {
-                        self.jobs.force_close(client, self.parts.front.alias.clone(), chan_id);
+                        self.jobs.force_close(client, self.parts.front.alias.clone(), chan_id, &htlcs);
                     }
-                    None => self.force_close_failed(chan_id),
+                    None => self.force_close_ended(chan_id),
                 },
             }
         }

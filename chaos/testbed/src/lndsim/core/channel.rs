@@ -22,6 +22,8 @@ pub struct Channel {
     pub online: bool,
     /// The peer does not come back by itself.
     pub stays_away: bool,
+    /// LND could not synchronize the commitments. It no longer uses or lists the channel, but does not close it.
+    pub borked: bool,
     /// Both sides together.
     pub capacity_sat: u64,
     /// The node's side, without HTLCs.
@@ -138,6 +140,7 @@ impl Channel {
             status: Status::Open,
             online: true,
             stays_away: false,
+            borked: false,
             capacity_sat,
             local_msat: local_sat.saturating_mul(1000),
             remote_msat: capacity_sat.saturating_sub(local_sat).saturating_mul(1000),

@@ -24,6 +24,10 @@ impl Core {
             Command::PeerDisconnect(request) => self.peers(&request, true, false)?,
             Command::PeerReconnect(request) => self.peers(&request, false, true)?,
             Command::PeerFlap(request) => self.peers(&request, true, true)?,
+            Command::PeerBorks(request) => {
+                self.peers(&request, true, false)?;
+                self.channel_mut(request.chan_id).into_iter().for_each(|channel| channel.borked = true);
+            }
             Command::ForceClose(request) => self.force_close(&request)?,
             Command::SetStageLimit(request) => self.set_stage_limit(&request)?,
             Command::StopSigning(request) => {

@@ -1,4 +1,5 @@
 use mux_proto::lndsim::{lnrpc, routerrpc, v1 as ctl};
+use mux_raft::types::PaymentHash;
 
 /// Number of an interceptor stream, given by whoever accepts it, never twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,6 +18,8 @@ pub enum Input {
     StreamClosed(StreamId),
     /// `Lightning.CloseChannel`.
     CloseChannel(lnrpc::CloseChannelRequest),
+    /// `Lightning.AddInvoice` with the preimage of this hash.
+    AddInvoice(PaymentHash),
     /// A client asks for the blocks since one that it knows.
     BlocksAsked,
     /// Time passed; see [`super::Core::next_deadline_ms`].
@@ -43,6 +46,8 @@ pub enum Command {
     PeerReconnect(ctl::ChannelRef),
     /// Both.
     PeerFlap(ctl::ChannelRef),
+    /// The peer sends an invalid `channel_reestablish`: see [`super::Channel::borked`].
+    PeerBorks(ctl::ChannelRef),
     /// A commitment goes to chain.
     ForceClose(ctl::ForceCloseRequest),
     /// How far answers get.

@@ -243,7 +243,7 @@ impl Core {
     /// The peer is back and the channel reestablished: the rest is replayed in order, and answers go on.
     pub(super) fn peer_online(&mut self, chan_id: u64) {
         let Some(channel) = self.channel_mut(chan_id) else { return };
-        if channel.status != Status::Open || std::mem::replace(&mut channel.online, true) {
+        if channel.status != Status::Open || channel.borked || std::mem::replace(&mut channel.online, true) {
             return;
         }
         let point = channel.point_message();

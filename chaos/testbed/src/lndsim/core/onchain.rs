@@ -204,14 +204,14 @@ impl Core {
         }
     }
 
-    /// The node goes to chain for an HTLC whose preimage is in its witness cache (never because of an
+    /// The node goes to chain for an HTLC whose preimage is in its witness cache or an invoice (never because of an
     /// interceptor's SETTLE); the peer does at the HTLC's expiry, when its commitment still has it.
     fn off_chain_block(&mut self, key: HtlcKey, stage: &Stage, expiry: u32, height: u32) {
         if !self.is_open(key.chan_id) {
             return;
         }
         let hash = self.db.htlcs[&key].terms.payment_hash;
-        let known = self.db.witness.contains_key(&hash);
+        let known = self.db.witness.contains_key(&hash) || self.db.invoices.contains(&hash);
         if known && height.saturating_add(self.rules().broadcast_delta) >= expiry {
             self.broadcast(key.chan_id, Commitment::Local);
         } else if height >= expiry && !matches!(stage, Stage::Revoked(_)) {

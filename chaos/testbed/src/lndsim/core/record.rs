@@ -5,7 +5,7 @@ use super::{
     package::Package,
     settings::Settings,
 };
-use mux_raft::types::Preimage;
+use mux_raft::types::{PaymentHash, Preimage};
 use serde::{Deserialize, Serialize};
 
 /// A change to the node's database (and to the simulation's ledger), in the order it happened. What is not
@@ -30,4 +30,6 @@ pub enum Record {
     Outcome(Outcome),
     /// A client did what no correct client does.
     Complaint(String),
+    /// An invoice was added with the preimage of this hash.
+    Invoice(PaymentHash),
 }

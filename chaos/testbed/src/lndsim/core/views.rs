@@ -61,7 +61,7 @@ impl Core {
             Status::Closing(commitment) => unknown(commitment),
             Status::ForceClosed(..) | Status::Resolved(..) => false,
         };
-        let channels = self.db.channels.values().filter(|channel| open(channel.status));
+        let channels = self.db.channels.values().filter(|channel| open(channel.status) && !channel.borked);
         let channels = channels
             .filter(|channel| !request.active_only || self.is_active(channel.chan_id))
             .filter(|channel| !request.inactive_only || !self.is_active(channel.chan_id))

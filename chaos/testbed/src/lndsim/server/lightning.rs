@@ -2,13 +2,14 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use mux_proto::lndsim::lnrpc::{
-    ChanInfoRequest, ChannelCloseUpdate, ChannelEdge, ChannelEventSubscription, ChannelEventUpdate,
-    CheckMacPermRequest, CheckMacPermResponse, CloseChannelRequest, CloseStatusUpdate, ClosedChannelsRequest,
-    ClosedChannelsResponse, GetInfoRequest, GetInfoResponse, ListChannelsRequest, ListChannelsResponse,
-    ListMacaroonIDsRequest, ListMacaroonIDsResponse, LookupHtlcResolutionRequest,
-    LookupHtlcResolutionResponse, PendingChannelsRequest, PendingChannelsResponse, PendingUpdate,
-    close_status_update::Update, lightning_server::Lightning,
+    AddInvoiceResponse, ChanInfoRequest, ChannelCloseUpdate, ChannelEdge, ChannelEventSubscription,
+    ChannelEventUpdate, CheckMacPermRequest, CheckMacPermResponse, CloseChannelRequest, CloseStatusUpdate,
+    ClosedChannelsRequest, ClosedChannelsResponse, GetInfoRequest, GetInfoResponse, Invoice,
+    ListChannelsRequest, ListChannelsResponse, ListMacaroonIDsRequest, ListMacaroonIDsResponse,
+    LookupHtlcResolutionRequest, LookupHtlcResolutionResponse, PendingChannelsRequest,
+    PendingChannelsResponse, PendingUpdate, close_status_update::Update, lightning_server::Lightning,
 };
+use mux_raft::types::Preimage;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
 use tonic::{Request, Response, Status};
@@ -123,6 +124,15 @@ impl Lightning for LightningService {
             ));
         }
         Ok(Response::new(ListMacaroonIDsResponse { root_key_ids: vec![0] }))
+    }
+
+    async fn add_invoice(&self, request: Request<Invoice>) -> Result<Response<AddInvoiceResponse>, Status> {
+        guard::check(&self.node, &request, "/lnrpc.Lightning/AddInvoice")?;
+        let bytes = request.get_ref().r_preimage.as_ref();
+        let invalid = |_| Status::unknown(format!("invalid preimage length of {}, want 32", bytes.len()));
+        let hash = Preimage(bytes.try_into().map_err(invalid)?).payment_hash();
+        self.node.apply(Input::AddInvoice(hash)).map_err(|rejected| Status::unknown(rejected.to_string()))?;
+        Ok(Response::new(AddInvoiceResponse { r_hash: hash.0.to_vec().into() }))
     }
 
     async fn close_channel(

@@ -50,17 +50,57 @@ fn without_the_permission_an_operator_is_told_to_close_the_channel() {
     assert_eq!(rig.closed_channels, [CHANNEL]);
 }
 
-/// The close may be in the next block but one; LND 0.21 acts on it after 6 confirmations, at most, and its claim needs a
-/// block or two.
+/// The rig is configured with a margin of 4 blocks, which is too small.
 #[test]
-fn a_channel_is_closed_early_enough_for_the_confirmations_that_lnd_waits_for() {
+fn a_channel_is_closed_before_lnd_can_fail_a_replay() {
     let mut rig = stranded();
-    let mut height = EXPIRY - 40;
-    while rig.closed_channels.is_empty() {
-        height += 1;
-        set_height(&mut rig, height);
-    }
-    assert!(height + 2 + 6 + 2 < EXPIRY - 6, "blocks are left for fees that are too low: {height}");
+    rig.tell(|core, state, now| core.channels(BTreeSet::new(), state, now));
+    set_height(&mut rig, EXPIRY - 25);
+    assert_eq!((rig.alarms, rig.closed_channels.len()), (0, 0));
+    set_height(&mut rig, EXPIRY - 24);
+    assert_eq!((rig.alarms, rig.closed_channels.as_slice()), (1, [CHANNEL].as_slice()));
+}
+
+#[test]
+fn a_connected_peer_gets_time_to_settle_off_chain_until_the_last_safe_block() {
+    let mut rig = stranded();
+    set_height(&mut rig, EXPIRY - 23);
+    assert_eq!((rig.alarms, rig.closed_channels.len()), (0, 0));
+    set_height(&mut rig, EXPIRY - 22);
+    assert_eq!(rig.closed_channels, [CHANNEL]);
+}
+
+#[test]
+fn a_close_is_repeated_until_the_htlc_is_on_chain() {
+    let mut rig = stranded();
+    let end_attempt = |rig: &mut Rig| rig.tell(|core, _, now| core.force_close_ended(CHANNEL, now));
+    set_height(&mut rig, EXPIRY - 22);
+    end_attempt(&mut rig);
+    rig.pass(50);
+    assert_eq!(rig.closed_channels.len(), 1, "LND is not flooded");
+    rig.pass(10_000);
+    assert_eq!(rig.closed_channels.len(), 2);
+    set_height(&mut rig, EXPIRY - 21);
+    assert_eq!((rig.alarms, rig.closed_channels.len()), (2, 2), "one alarm per block, one attempt at a time");
+    end_attempt(&mut rig);
+    rig.pass(50);
+    assert_eq!(rig.closed_channels.len(), 3, "a new block ends the pause");
+    end_attempt(&mut rig);
+    rig.offer(on_chain(with_an_output()));
+    set_height(&mut rig, EXPIRY - 20);
+    assert_eq!((rig.sent.len(), rig.closed_channels.len()), (2, 3));
+}
+
+#[test]
+fn a_decided_htlc_is_collected_without_a_quorum() {
+    let mut rig = stranded();
+    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.close();
+    rig.open_as(Opened::Degraded);
+    set_height(&mut rig, EXPIRY - 22);
+    assert_eq!(rig.closed_channels, [CHANNEL]);
+    rig.offer(on_chain(with_an_output()));
+    assert_eq!(rig.sent, [(htlc(0), "settle"); 2]);
 }
 
 /// LND says that it has the money only when the time lock of its own output is over, up to 2,016 blocks later.
