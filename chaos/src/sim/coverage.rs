@@ -128,6 +128,8 @@ conditions! {
     TwoPhasePaid Required "an application settled what had been accepted",
     HeldPaid Required "an application brought the preimage of what was held, and was paid",
     HeldReturned Required "an application cancelled what was held, and it was given back",
+    HoldCollectedOnChain Required "a part of a hold invoice was collected on chain from a hostile payer",
+    HoldLostDust Required "a hostile payer took back the dust part of a hold invoice, and the other part was collected",
     GivenPaid Required "an invoice with an application's own preimage was paid",
     CanceledInFlight Required "an invoice was cancelled while it was paid, and all was failed",
     PaidAgain Required "who paid a paid invoice again got it back",

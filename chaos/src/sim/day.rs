@@ -15,7 +15,7 @@ use fronts::Front;
 use holds::Hold;
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::machine::command::{COMMAND_FORMAT, Command, Envelope};
-use mux_raft::machine::model::{DetailsCause, Event, EventKind, FailReason, LND_INTERCEPT_DELTA};
+use mux_raft::machine::model::{DetailsCause, Event, EventKind, FailReason, LND_INTERCEPT_DELTA, Settings};
 use mux_raft::machine::reply::Reply;
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::types::{BlockHeight, LogTimeMs, PaymentHash};
@@ -74,6 +74,11 @@ impl Day {
             wrong: Vec::new(),
         };
         day.apply(Command::raise_feature_level());
+        day.apply(Command::Configure(Settings {
+            auto_settle: false,
+            accept_timeout_ms: DAY_MS,
+            ..Settings::default()
+        }));
         day.found();
         day
     }
@@ -124,7 +129,7 @@ impl Day {
                     Condition::OldHeight,
                     u64::from(self.fronts[hold.front].is_blind(self.time_ms)),
                 );
-                (height >= lnd_fails_at).then(|| {
+                (hold.is_preimage_given && height >= lnd_fails_at).then(|| {
                     format!("{hash} was decided when the chain was at {height}, and LND fails its HTLC at {lnd_fails_at}")
                 })
             }

@@ -8,6 +8,7 @@
 //!   who is well; `takeovers`: that streams are never without an owner for long; `spread`: that no replica has many more than another. `settlements`, `decisions`, `patience`,
 //!   `promises`, `ghosts`: what must hold of money. `rest`: the end of a run, when all must have ended and everybody's books agree; `replays`: that states are what the
 //!   log makes them. `outcome`: what a run reports.
+//! * `swaps`: a last phase, in which hostile payers try to get accepted hold invoices refunded.
 
 mod backends;
 mod blocks;
@@ -38,6 +39,7 @@ mod spread;
 mod stale;
 mod stranding;
 mod succession;
+mod swaps;
 mod takeovers;
 mod upgrading;
 mod wall_clocks;
@@ -214,6 +216,9 @@ impl World {
         }
         if self.watch.is_fine() {
             self.come_to_rest();
+        }
+        if self.watch.is_fine() {
+            self.run_hostile_swaps();
         }
         if self.watch.is_fine() {
             for text in day::pass(self.swarm.seed, &self.coverage) {

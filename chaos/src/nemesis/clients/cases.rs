@@ -98,7 +98,7 @@ impl Case<'_> {
         let mut other = StdRng::from_rng(rng);
         match script {
             Script::Pay(parts) => self.pay(&plan("history", parts)).await,
-            Script::Hold(parts) => self.pay(&plan("history, held", parts)).await,
+            Script::Hold(parts) => self.pay(&plan(crate::ledger::check::HOLD_LABEL, parts)).await,
             Script::PayTwice => {
                 // In one part each: parts of two payers could make up one set.
                 let (one, two) = (plan("history, first of two", 1), plan("history, second of two", 1));

@@ -19,13 +19,15 @@ const SETTLED_AT: RangeInclusive<i64> = -8..=20;
 /// LND fails what is held so many blocks before its expiry.
 const LND_FAILS: BlockHeight = 19;
 
-/// An invoice whose preimage an application keeps, with the one HTLC that pays it.
+/// An invoice that waits for its application, with the one HTLC that pays it.
 #[derive(Debug)]
 pub(super) struct Hold {
     /// Over which node.
     pub(super) front: usize,
     htlc_id: u64,
     preimage: Preimage,
+    /// The cluster has had the preimage from the start, so the settlement preconditions apply.
+    pub(super) is_preimage_given: bool,
     secret: PaymentSecret,
     pub(super) expiry: BlockHeight,
     /// The chain's height at which the application settles it.
@@ -71,6 +73,7 @@ impl Day {
             front,
             htlc_id: self.fronts[front].next_htlc,
             preimage,
+            is_preimage_given: self.rng.random_bool(0.8),
             secret,
             expiry,
             settled_at: BlockHeight::try_from(settled_at).unwrap_or(expiry),
@@ -79,7 +82,11 @@ impl Day {
             decided: false,
         };
         self.fronts[front].next_htlc += 1;
-        self.apply(Command::AddInvoice(Box::new(invoice)));
+        self.apply(if hold.is_preimage_given {
+            Command::AddInvoiceWithPreimage(Box::new(invoice), hold.preimage.clone())
+        } else {
+            Command::AddInvoice(Box::new(invoice))
+        });
         self.holds.insert(hash, hold);
     }
 
@@ -97,6 +104,10 @@ impl Day {
                 self.apply(Command::SettleInvoice { hash, set_id: None, preimage, keep_intent: true });
                 if let Some(hold) = self.holds.get_mut(&hash) {
                     hold.asked = true;
+                    if !hold.is_preimage_given && !hold.decided {
+                        self.wrong
+                            .push(format!("hold invoice {hash} was not decided when it got its preimage"));
+                    }
                 }
             }
         }

@@ -16,6 +16,7 @@ use rand::rngs::StdRng;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// A patient client's connection to the API.
 const API: ChannelSettings = ChannelSettings {
@@ -72,6 +73,26 @@ impl PaymentsHost {
     /// Lets it run until a moment.
     pub fn step(&mut self, now: SimTime, until: SimTime) {
         self.host.step(now, until);
+    }
+
+    /// Repeats a call at one replica after the other until it returns a value, or the receiver is dropped.
+    pub fn retry<T: Send + 'static, F: Future<Output = Option<T>> + Send>(
+        &self,
+        attempt: impl Fn(ReplicaClient) -> F + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, receiver) = oneshot::channel();
+        let Some(port) = self.host.port() else { return receiver };
+        let clients: Vec<_> = self.replicas.iter().map(|(_, address)| client(port, address)).collect();
+        self.host.spawn(async move {
+            for client in clients.into_iter().cycle() {
+                match Box::pin(attempt(client)).await {
+                    Some(value) => return drop(sender.send(value)),
+                    None if sender.is_closed() => return,
+                    None => tokio::time::sleep(TRY_AGAIN).await,
+                }
+            }
+        });
+        receiver
     }
 
     /// Asks all replicas for all invoices that were paid; see [`Payments::take_books`].

@@ -1,6 +1,7 @@
 use super::kind::Kind;
 use super::{Payments, UnderWay};
 use crate::check::invoice::{Action, Outcome};
+use crate::ledger::check::HOLD_LABEL;
 use crate::ledger::{Expectation, PaymentEnd};
 use crate::nemesis::clients::{Clients, Deed};
 use crate::payer::{Deviation, Payer, PaymentPlan};
@@ -180,7 +181,7 @@ impl Player {
                     self.clients.insist(hash, Deed::Cancel, &mut other).await;
                 });
             }
-            Kind::Held(parts) => self.pay(&plan("held", parts).expecting(Expectation::Any)).await,
+            Kind::Held(parts) => self.pay(&plan(HOLD_LABEL, parts).expecting(Expectation::Any)).await,
             Kind::Given(parts) => self.pay(&plan("given", parts)).await,
             Kind::Forward => {}
         }

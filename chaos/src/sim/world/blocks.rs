@@ -44,6 +44,8 @@ pub(super) struct Blocks {
     last: SimTime,
     /// Still to come, fast.
     fast: u32,
+    /// Blocks come only from [`World::find_blocks`].
+    pub(super) is_stopped: bool,
     /// An LND node is to fail the first HTLC that can be failed.
     pub(super) fails_one: bool,
     /// An entry that nobody had applied at this moment.
@@ -55,7 +57,16 @@ impl Blocks {
         let mut rng = random::stream(swarm.seed, "blocks");
         let mean = Duration::from_millis(swarm.lnds.block_ms);
         let next = SimTime::ZERO + random::interval(&mut rng, mean);
-        Self { rng, mean, next, last: SimTime::ZERO, fast: 0, fails_one: false, unapplied: None }
+        Self {
+            rng,
+            mean,
+            next,
+            last: SimTime::ZERO,
+            fast: 0,
+            is_stopped: false,
+            fails_one: false,
+            unapplied: None,
+        }
     }
 
     /// So many more come fast.
@@ -74,7 +85,7 @@ impl World {
     /// Blocks that are due.
     pub(super) fn find_blocks_in_time(&mut self) {
         let now = self.now;
-        if now < self.blocks.next && self.blocks.fast == 0 {
+        if self.blocks.is_stopped || (now < self.blocks.next && self.blocks.fast == 0) {
             return;
         }
         let decided = self.settlements.undone().next().is_some() || self.may_have_decided();

@@ -29,7 +29,8 @@ pub(super) fn is_own(htlc: &HtlcEntry) -> bool {
 impl World {
     /// Pays all nodes, in runs in which HTLCs are locked in together.
     pub(super) fn pay_nodes_in_time(&self) {
-        if !self.swarm.lnds.locks_together() || !self.now.is_multiple_of(EVERY) {
+        // These payments would land on the hostile payers' channels, and make LND close them by itself.
+        if self.blocks.is_stopped || !self.swarm.lnds.locks_together() || !self.now.is_multiple_of(EVERY) {
             return;
         }
         for lnd in &self.lnds {

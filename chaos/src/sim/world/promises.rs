@@ -9,6 +9,7 @@ use crate::sim::coverage::Condition;
 use crate::sim::net::FailSent;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
+use mux_raft::machine::level::COMMITMENTS;
 use mux_raft::machine::model::{Event, EventKind, FailReason, FrontNode, SESSION_FRESH_MS, Verdict};
 use mux_raft::replica::Replica;
 use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, SessionId};
@@ -119,6 +120,13 @@ pub(super) fn look_at_gates(links: &mut Links, state: &State, news: &[Event]) ->
         if matches!(event.kind, EventKind::Accepted { .. }) {
             let waits = !decided(&event.hash) && parts().any(|key: &CircuitKey| links.is_down(key.node));
             gates.met.extend(waits.then_some(Condition::WaitedForLink));
+            continue;
+        }
+        // An application's preimage is stored as it is, and decided whatever the links do. One given at creation is sealed.
+        let preimage = state.invoice(&event.hash).and_then(|invoice| invoice.preimage.as_ref());
+        if state.feature_level() >= COMMITMENTS
+            && preimage.is_some_and(|one| one.payment_hash() == event.hash)
+        {
             continue;
         }
         let wrong = parts().find_map(|key| Some((key, before.wrong(links, key.node, event.time_ms)?)));

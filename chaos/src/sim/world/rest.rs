@@ -51,7 +51,10 @@ impl World {
             }
             let undone = self.settlements.undone().next().is_some();
             let (blocks, every) = if undone { (1, A_BLOCK_EVERY) } else { (BLOCKS, BLOCKS_EVERY) };
-            let wait = undone || self.any_on_chain() || self.only_forgotten_are_left();
+            let wait = undone
+                || self.any_on_chain()
+                || self.only_forgotten_are_left()
+                || self.only_lost_holds_are_left();
             if wait && self.now.since(mined) >= every {
                 mined = self.now;
                 self.find_blocks(blocks);
@@ -157,6 +160,12 @@ impl World {
         let forgotten = open.iter().any(|htlc| htlc.never_offered_again);
         self.coverage.met_times(Condition::NeverOffered, u64::from(forgotten));
         forgotten && blocks_alone_end(&open)
+    }
+
+    /// A hold invoice that lost all its parts stays ACCEPTED until its block deadline.
+    fn only_lost_holds_are_left(&self) -> bool {
+        let has_hold = |state: &State| state.accepted_sets().any(|invoice| state.is_committed(&invoice.hash));
+        self.payments.under_way() == 0 && self.ahead().is_some_and(|seen| seen.replica.state().read(has_hold))
     }
 
     /// Whether a channel has been closed and not all of it is decided.

@@ -87,6 +87,19 @@ impl<'a> Books<'a> {
         self.by_hash.get(hash).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether the application decided on this invoice. The cluster then settles whatever is left of the set.
+    fn is_hold(&self, hash: &PaymentHash) -> bool {
+        self.payments.iter().any(|payment| payment.order.hash == *hash && payment.order.label == HOLD_LABEL)
+    }
+
+    /// A decided HTLC brought nothing, and the cluster could not help it.
+    fn is_lost(&self, hash: &PaymentHash, htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
+        is_lost_by_lnd(htlc)
+            || is_forgotten(htlc)
+            || is_lost_under_way(htlc, decided)
+            || (is_lost_before_decision(htlc, decided) && self.is_hold(hash))
+    }
+
     /// Hashes that were paid to the virtual node, each once.
     fn hashes(&self) -> Vec<PaymentHash> {
         let mut hashes: Vec<_> = self
@@ -100,6 +113,9 @@ impl<'a> Books<'a> {
         hashes
     }
 }
+
+/// The label of payments to hold invoices.
+pub const HOLD_LABEL: &str = "held";
 
 /// An HTLC for people.
 fn name(lnd: &LndView, htlc: &HtlcEntry) -> String {
@@ -117,9 +133,10 @@ fn is_lost_by_lnd(htlc: &HtlcEntry) -> bool {
     htlc.lost_as_dust && !htlc.node_paid && htlc.answers.iter().any(in_time)
 }
 
-/// A decided HTLC brought nothing, and the cluster could not help it.
-fn is_lost(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
-    is_lost_by_lnd(htlc) || is_forgotten(htlc) || is_lost_under_way(htlc, decided)
+/// LND ended the HTLC before the decision, and not because the cluster failed it.
+fn is_lost_before_decision(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
+    htlc.r#final.is_some_and(|end| !end.settled && end.unix_ms <= decided.seen_decided_ms)
+        && htlc.answers.iter().all(|answer| answer.ghost || answer.action != "FAIL")
 }
 
 /// LND was restarted before it had the SETTLE, and did not offer the HTLC again though it was pending. Nobody can answer it off

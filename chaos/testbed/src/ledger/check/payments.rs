@@ -1,6 +1,6 @@
 //! Rules about payments as the payer sees them.
 
-use super::{Books, is_lost};
+use super::Books;
 use crate::ledger::{Expectation, FailureSource, PartEnd, PaymentEnd, PaymentRecord};
 use crate::payer::MPP_TIMEOUT;
 use mux_raft::types::PaymentHash;
@@ -143,5 +143,6 @@ pub(super) fn preimage_means_decided(books: &mut Books<'_>) {
 
 fn lost_a_part(books: &Books<'_>, hash: &PaymentHash) -> bool {
     let invoice = books.invoice(hash);
-    invoice.is_some_and(|invoice| books.htlcs(hash).iter().any(|(_, htlc)| is_lost(htlc, invoice)))
+    invoice
+        .is_some_and(|invoice| books.htlcs(hash).iter().any(|(_, htlc)| books.is_lost(hash, htlc, invoice)))
 }

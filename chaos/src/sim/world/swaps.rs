@@ -1,0 +1,191 @@
+//! Hostile payers against a swap service, which pays out as soon as its hold invoice is ACCEPTED.
+//!
+//! This phase follows the random faults, because it must control the chain: each payer acts at the block that hurts most.
+//! LND nodes restart, leaders are killed and the operator changes `margin_blocks` in between, but everything is back
+//! before the next block.
+//!
+//! The invariant: a settle before the reported deadline collects every part that is not dust.
+//!
+//! * `tactics`: what the payers do. `service`: the application, which uses only LND's API.
+
+mod service;
+mod tactics;
+
+use super::{LOOK, World};
+use crate::lndsim::core::Command;
+use crate::sim::coverage::Condition;
+use crate::sim::lnd::LndHost;
+use crate::sim::{random, trace};
+use mux_proto::lndsim::v1::{Power, RestartRequest};
+use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::{State, level};
+use mux_raft::types::{BlockHeight, Preimage};
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tactics::Part;
+
+/// The share of seeds with this phase.
+const SHARE: f64 = 0.4;
+const SWAPS: usize = 4;
+
+/// The time that the cluster gets to act on a block after it has seen it, at the usual pace.
+const REACTION: Duration = Duration::from_secs(1);
+
+/// The limit for any single wait.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Blocks come one at a time within this distance of the HTLCs' expiry.
+const LAST_BLOCKS: BlockHeight = 26;
+
+/// Blocks after the expiry by which every on-chain claim is final.
+const AFTERMATH: BlockHeight = 12;
+
+/// A paid hold invoice.
+struct Swap {
+    preimage: Preimage,
+    parts: Vec<Part>,
+}
+
+/// Something that happens at a given height.
+enum Step {
+    /// The service settles this swap.
+    Settle(usize),
+    /// A peer of this LND node acts, or the node restarts.
+    Lnd(usize, Box<Command>),
+    KillLeader,
+    SetMargin(BlockHeight),
+}
+
+/// The steps of each height, in order.
+#[derive(Default)]
+struct Script(BTreeMap<BlockHeight, Vec<Step>>);
+
+impl Script {
+    fn add(&mut self, height: BlockHeight, step: Step) {
+        self.0.entry(height).or_default().push(step);
+    }
+
+    fn restart(&mut self, height: BlockHeight, lnd: usize) {
+        self.add(height, Step::Lnd(lnd, Box::new(Command::Restart(RestartRequest::default()))));
+    }
+}
+
+impl World {
+    pub(super) fn run_hostile_swaps(&mut self) {
+        let mut rng = random::stream(self.swarm.seed, "swaps");
+        if !rng.random_bool(SHARE) {
+            return;
+        }
+        self.trace.event(self.now, trace::WORLD, format_args!("hostile payers begin"));
+        self.blocks.is_stopped = true;
+        if let Err(violation) = self.play_swaps(&mut rng)
+            && self.watch.is_fine()
+        {
+            self.watch.violated(self.now, violation);
+        }
+    }
+
+    fn play_swaps(&mut self, rng: &mut StdRng) -> Result<(), String> {
+        self.set_margin(*[1, 6, 6, 30, 144].choose(rng).expect("not empty"))?;
+        self.wait_until_ready()?;
+        let start = self.chain.height();
+        let (mut script, mut swaps) = (Script::default(), Vec::new());
+        for number in 0..SWAPS {
+            let preimage = Preimage(rng.random());
+            let invoice = self.add_hold_invoice(&preimage)?;
+            let parts = self.pay_in_parts(&invoice, rng)?;
+            let last = self.wait_for_deadline(&preimage)? - 1;
+            let settle_at = if rng.random_bool(0.5) { last } else { rng.random_range(start..=last) };
+            parts.iter().for_each(|part| part.before_settle(&mut script, start..=settle_at, rng));
+            script.add(settle_at, Step::Settle(number));
+            parts.iter().for_each(|part| part.after_settle(&mut script, settle_at, rng));
+            swaps.push(Swap { preimage, parts });
+        }
+        let expiry = swaps.iter().flat_map(|swap| &swap.parts).map(|part| part.expiry).max().unwrap_or(start);
+        script.add(start, Step::SetMargin(rng.random_range(1..=144)));
+        script.add(expiry - rng.random_range(14..=LAST_BLOCKS), Step::KillLeader);
+        script.restart(expiry - rng.random_range(14..=LAST_BLOCKS), rng.random_range(0..self.lnds.len()));
+        for height in (expiry - LAST_BLOCKS..expiry - 6).chain([expiry, expiry + AFTERMATH]) {
+            script.0.entry(height).or_default();
+        }
+        for (height, steps) in script.0 {
+            self.find_blocks(height - self.chain.height());
+            self.let_cluster_react()?;
+            for step in steps {
+                self.take_step(step, &swaps)?;
+                self.let_cluster_react()?;
+            }
+        }
+        swaps.iter().try_for_each(|swap| self.check_collected(swap))
+    }
+
+    fn take_step(&mut self, step: Step, swaps: &[Swap]) -> Result<(), String> {
+        match step {
+            Step::Settle(number) => self.settle_swap(&swaps[number])?,
+            Step::SetMargin(blocks) => self.set_margin(blocks)?,
+            Step::KillLeader => drop(self.kill_leader()),
+            Step::Lnd(at, command) => {
+                let height = self.chain.height();
+                self.trace.event(self.now, self.lnds[at].column(), format_args!("at {height}: {command:?}"));
+                self.lnds[at].command(*command);
+            }
+        }
+        self.go_on(LOOK * 3);
+        Ok(())
+    }
+
+    fn check_collected(&mut self, swap: &Swap) -> Result<(), String> {
+        let mut is_whole = true;
+        for part in &swap.parts {
+            let htlc = self.lnds[part.lnd].running().and_then(|node| node.htlc(part.chan_id, part.htlc_id));
+            let htlc = htlc.ok_or_else(|| format!("LND does not know {part:?}"))?;
+            if !htlc.node_paid && !htlc.dust {
+                return Err(format!("a hold invoice was settled in time, and its payer got {part:?} back"));
+            }
+            is_whole &= htlc.node_paid;
+            let on_chain = htlc.r#final.is_some_and(|end| end.settled && !end.offchain);
+            self.coverage.met_times(Condition::HoldCollectedOnChain, u64::from(on_chain));
+        }
+        self.coverage.met_times(Condition::HoldLostDust, u64::from(!is_whole));
+        self.wait_for_final_state(&swap.preimage, is_whole)
+    }
+
+    fn let_cluster_react(&mut self) -> Result<(), String> {
+        self.wait_until_ready()?;
+        self.go_on(REACTION * self.swarm.pace);
+        Ok(())
+    }
+
+    /// Waits until every front node is up, has a live link, and has reported the chain tip.
+    fn wait_until_ready(&mut self) -> Result<(), String> {
+        self.wait_for("all links to be live at the chain tip", |world| {
+            let is_ready = |state: &State, lnd: &LndHost| {
+                let tip = state.front_node(&lnd.node()).and_then(|front| front.tip);
+                state.feature_level() >= level::COMMITMENTS
+                    && state.is_link_live(&lnd.node())
+                    && tip.is_some_and(|tip| tip.height == world.chain.height())
+                    && lnd.running().is_some_and(|node| node.state().power() == Power::ServerActive)
+            };
+            let leader = world.hosts.get(world.leader()?)?.replica()?;
+            leader
+                .replica
+                .state()
+                .read(|state| world.lnds.iter().all(|lnd| is_ready(state, lnd)))
+                .then_some(())
+        })
+    }
+
+    fn wait_for<T>(&mut self, what: &str, mut poll: impl FnMut(&Self) -> Option<T>) -> Result<T, String> {
+        let deadline = self.now + TIMEOUT;
+        while self.now < deadline && self.watch.is_fine() {
+            if let Some(result) = poll(self) {
+                return Ok(result);
+            }
+            self.go_on(LOOK);
+        }
+        Err(format!("hostile payers: timed out after {TIMEOUT:?} waiting for {what}"))
+    }
+}

@@ -1,0 +1,185 @@
+//! How a payer tries to get a part back after the service has paid out. Each part has a channel of its own.
+
+use super::service::AMOUNT_MSAT;
+use super::{Script, Step, World};
+use crate::lndsim::core::Command;
+use crate::payer::invoice::{Hint, PayableInvoice};
+use crate::payer::onion;
+use mux_proto::lndsim::v1::{
+    AddHtlcRequest, AddHtlcsRequest, ChannelRef, ForceCloseRequest, OpenChannelRequest, SetStageLimitRequest,
+    Stage, force_close_request::Commitment,
+};
+use mux_raft::types::{BlockHeight, Preimage};
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use std::ops::RangeInclusive;
+
+const DUST_MSAT: u64 = 100_000;
+
+/// From this many blocks before an HTLC's expiry, LND fails it when the peer reconnects.
+const REPLAY_FAILS: BlockHeight = 21;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tactic {
+    Honest,
+    /// Publishes its commitment before the settle.
+    ForceClose,
+    /// Goes offline before the settle and returns around the block from which LND fails replays.
+    Disconnect,
+    /// Takes the preimage without signing, then reconnects around that block.
+    Stall,
+    /// Makes LND mark the channel as borked.
+    Bork,
+    /// Adds the part behind a payment to LND itself, so that LND does not replay it after a restart.
+    HideFromReplay,
+}
+
+/// One HTLC of a swap.
+#[derive(Debug)]
+pub(super) struct Part {
+    tactic: Tactic,
+    pub(super) lnd: usize,
+    pub(super) chan_id: u64,
+    pub(super) htlc_id: u64,
+    pub(super) expiry: BlockHeight,
+}
+
+impl Part {
+    /// Schedules what the payer does between ACCEPTED and the settle.
+    pub(super) fn before_settle(
+        &self,
+        script: &mut Script,
+        heights: RangeInclusive<BlockHeight>,
+        rng: &mut StdRng,
+    ) {
+        let (chan_id, height) = (self.chan_id, rng.random_range(heights));
+        let command = match self.tactic {
+            Tactic::Honest => return,
+            Tactic::HideFromReplay => return script.restart(height, self.lnd),
+            Tactic::ForceClose => {
+                let commitment = Commitment::RemoteLatest.into();
+                Command::ForceClose(ForceCloseRequest { chan_id, commitment, wait_for_block: true })
+            }
+            Tactic::Disconnect => Command::PeerDisconnect(ChannelRef { chan_id }),
+            Tactic::Stall => self.stage_limit(if rng.random() { Stage::Sent } else { Stage::Signed }),
+            Tactic::Bork => Command::PeerBorks(ChannelRef { chan_id }),
+        };
+        script.add(height, self.step(command));
+    }
+
+    /// Schedules the payer's return. LND may restart first, and so forget the SETTLE.
+    pub(super) fn after_settle(&self, script: &mut Script, settled_at: BlockHeight, rng: &mut StdRng) {
+        if !matches!(self.tactic, Tactic::Disconnect | Tactic::Stall) {
+            return;
+        }
+        let channel = ChannelRef { chan_id: self.chan_id };
+        let blocks_left = if rng.random_bool(0.6) { REPLAY_FAILS } else { rng.random_range(15..=26) };
+        let returns_at = (self.expiry - blocks_left).max(settled_at);
+        script.add(settled_at, self.step(Command::PeerDisconnect(channel)));
+        script.add(settled_at, self.step(self.stage_limit(Stage::Final)));
+        if rng.random_bool(0.6) {
+            script.restart(settled_at, self.lnd);
+        }
+        script.add(returns_at, self.step(Command::PeerReconnect(channel)));
+    }
+
+    fn stage_limit(&self, limit: Stage) -> Command {
+        Command::SetStageLimit(SetStageLimitRequest {
+            chan_id: self.chan_id,
+            limit: limit.into(),
+            release_after_ms: 0,
+        })
+    }
+
+    fn step(&self, command: Command) -> Step {
+        Step::Lnd(self.lnd, Box::new(command))
+    }
+}
+
+impl World {
+    pub(super) fn pay_in_parts(
+        &mut self,
+        invoice: &PayableInvoice,
+        rng: &mut StdRng,
+    ) -> Result<Vec<Part>, String> {
+        let amounts: &[u64] = match rng.random_range(0..3) {
+            0 => &[AMOUNT_MSAT],
+            1 => &[AMOUNT_MSAT / 2; 2],
+            _ => &[DUST_MSAT, AMOUNT_MSAT - DUST_MSAT],
+        };
+        amounts.iter().map(|amount_msat| self.send_part(invoice, *amount_msat, rng)).collect()
+    }
+
+    /// Adds an HTLC, again if LND refuses it because its interceptor stream is just moving to another replica.
+    fn send_part(
+        &mut self,
+        invoice: &PayableInvoice,
+        amount_msat: u64,
+        rng: &mut StdRng,
+    ) -> Result<Part, String> {
+        use Tactic::{Bork, Disconnect, ForceClose, HideFromReplay, Honest, Stall};
+        let tactic =
+            *[Honest, ForceClose, Disconnect, Stall, Bork, HideFromReplay].choose(rng).expect("not empty");
+        let hint = invoice.hints.choose(rng).ok_or("an invoice without route hints")?;
+        let lnd = self.lnds.iter().position(|lnd| lnd.node() == hint.front).ok_or("an unknown front node")?;
+        loop {
+            let chan_id = rng.random_range(1 << 50..1 << 58);
+            let htlc = AddHtlcRequest { chan_id, ..self.htlc_for(invoice, hint, amount_msat)? };
+            let decoy = (tactic == HideFromReplay).then(|| payment_to_lnd(&htlc, &Preimage(rng.random())));
+            let part =
+                Part { tactic, lnd, chan_id, htlc_id: decoy.is_some().into(), expiry: htlc.incoming_expiry };
+            let htlcs = decoy.into_iter().chain([htlc]).collect();
+            self.lnds[lnd]
+                .command(Command::OpenChannel(OpenChannelRequest { chan_id, ..Default::default() }));
+            self.lnds[lnd].command(Command::AddHtlcs(AddHtlcsRequest { htlcs }));
+            let is_intercepted = self.wait_for("LND to process an HTLC", |world| {
+                let htlc = world.lnds[lnd].running()?.htlc(chan_id, part.htlc_id)?;
+                (htlc.offers > 0 || htlc.outcome.is_some()).then_some(htlc.offers > 0)
+            })?;
+            if is_intercepted {
+                return Ok(part);
+            }
+            self.let_cluster_react()?;
+        }
+    }
+
+    fn htlc_for(
+        &self,
+        invoice: &PayableInvoice,
+        hint: &Hint,
+        amount_msat: u64,
+    ) -> Result<AddHtlcRequest, String> {
+        let Hint { front, scid, cltv_delta, .. } = *hint;
+        let fee_msat = hint.fee_msat(amount_msat).ok_or("the fee overflows")?;
+        let hop = onion::Hop { front, payee: invoice.payee, scid, fee_msat, cltv_delta };
+        let terms = onion::PartTerms {
+            amount_msat,
+            total_msat: AMOUNT_MSAT,
+            height: self.chain.height(),
+            final_cltv: invoice.min_final_cltv,
+            hash: invoice.hash,
+            secret: invoice.secret.clone(),
+        };
+        let built = onion::build(&hop, &terms).map_err(|error| error.to_string())?;
+        Ok(AddHtlcRequest {
+            payment_hash: invoice.hash.0.to_vec().into(),
+            incoming_amount_msat: built.incoming_amount_msat,
+            outgoing_amount_msat: built.outgoing_amount_msat,
+            incoming_expiry: built.incoming_expiry,
+            outgoing_expiry: built.outgoing_expiry,
+            outgoing_requested_chan_id: built.outgoing_scid,
+            onion_blob: built.packet.into(),
+            ..AddHtlcRequest::default()
+        })
+    }
+}
+
+fn payment_to_lnd(like: &AddHtlcRequest, preimage: &Preimage) -> AddHtlcRequest {
+    AddHtlcRequest {
+        payment_hash: preimage.payment_hash().0.to_vec().into(),
+        own_preimage: preimage.0.to_vec().into(),
+        outgoing_requested_chan_id: 0,
+        ..like.clone()
+    }
+}
