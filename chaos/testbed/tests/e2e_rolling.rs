@@ -4,12 +4,16 @@
 
 mod e2e_support;
 
-use e2e_support::{SOON, UNAVAILABLE, World, payments::Payments};
+use e2e_support::{ALICE, BOB, SOON, UNAVAILABLE, World, payments::Payments};
+use mux_proto::lndsim::v1::{ChannelRef, ForceCloseRequest, OpenChannelRequest};
+use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::machine::{
     command::COMMAND_FORMAT,
-    level::{ARCHIVE, FIRST},
+    level::{ARCHIVE, CLIENTS, FIRST},
 };
-use mux_testbed::cluster::until;
+use mux_raft::types::Preimage;
+use mux_testbed::cluster::{StartAs, until};
+use mux_testbed::payer::PaymentPlan;
 use std::time::{Duration, Instant};
 
 /// `shutdown.grace_secs`, and what a busy machine may take longer.
@@ -60,6 +64,75 @@ async fn a_rolling_upgrade_from_the_first_version_raises_the_level_with_the_last
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_from_the_second_version_does_so_too() {
     upgrade(ARCHIVE).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hold_invoices_accepted_at_level_6_become_commitments() {
+    upgrade_with_holds(StartAs { feature_level_max: Some(CLIENTS), ..StartAs::default() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the muxd of version 0.6.0 in MUX_TEST_PREVIOUS_MUXD"]
+async fn hold_invoices_accepted_by_the_previous_release_become_commitments() {
+    let binary = std::env::var_os("MUX_TEST_PREVIOUS_MUXD").expect("set MUX_TEST_PREVIOUS_MUXD");
+    upgrade_with_holds(StartAs { binary: Some(binary.into()), ..StartAs::default() }).await;
+}
+
+async fn upgrade_with_holds(old: StartAs) {
+    let mut world = World::start(|options| (options.start_as, options.lnd_proxies) = (old, true)).await;
+    rises_to(&world, CLIENTS).await;
+    let client = world.cluster.replicas[0].client.clone();
+    let mut holds = Vec::new();
+    for preimage in [Preimage([1; 32]), Preimage([2; 32])] {
+        let payment_hash = preimage.payment_hash().0.to_vec().into();
+        let request = AddInvoiceRequest { amount_msat: 900_000_000, payment_hash, ..Default::default() };
+        let invoice = client.add_invoice(request).await.unwrap();
+        let paying = world.begin(PaymentPlan::new("held", invoice.payment_request, 2));
+        let accepted = world.wait_state(preimage.payment_hash(), InvoiceState::Accepted).await;
+        holds.push((preimage, accepted, paying));
+    }
+
+    world.step("the replicas are upgraded under payments");
+    let load = Payments::start(&world);
+    for at in 0..3 {
+        end(&mut world, at).await;
+        world.cluster.replicas[at].start_as = StartAs::default();
+        world.cluster.restart_replica(at).unwrap();
+        follows(&mut world, &load, at).await;
+    }
+    rises_to(&world, COMMAND_FORMAT).await;
+    load.go_on(SOME).await;
+    load.stop().await;
+
+    world.step("the margin grows, one peer force-closes and the other goes offline");
+    client.update_settings(Settings { margin_blocks: Some(144), ..Settings::default() }).await.unwrap();
+    let chan_id = world.htlcs(ALICE, holds[0].0.payment_hash()).await[0].chan_id;
+    let [mut alice, mut bob] = [ALICE, BOB].map(|lnd| world.cluster.lnds[lnd].control());
+    alice.open_channel(OpenChannelRequest::default()).await.unwrap();
+    alice.force_close(ForceCloseRequest { chan_id, ..Default::default() }).await.unwrap();
+    bob.peer_disconnect(ChannelRef::default()).await.unwrap();
+    for (preimage, before, _) in &holds {
+        let after = world.wait_state(preimage.payment_hash(), InvoiceState::Accepted).await;
+        assert_eq!(
+            (&after.set_id, after.settle_deadline_height),
+            (&before.set_id, before.settle_deadline_height)
+        );
+        client.settle_with(preimage).await.unwrap();
+    }
+    bob.peer_reconnect(ChannelRef::default()).await.unwrap();
+    for (preimage, ..) in &holds {
+        world
+            .wait_htlc(ALICE, preimage.payment_hash(), |htlc| {
+                htlc.answers.iter().any(|answer| answer.error.is_empty())
+            })
+            .await;
+    }
+    world.mine(12).await;
+    for (preimage, _, paying) in holds {
+        world.wait_state(preimage.payment_hash(), InvoiceState::Settled).await;
+        paying.await.unwrap();
+    }
+    world.reckon().await;
 }
 
 /// From a version that knows this level to the present one.

@@ -123,8 +123,7 @@ fn an_incomplete_set_is_no_commitment() {
 #[test]
 fn an_invoice_created_with_its_preimage_keeps_the_settlement_preconditions() {
     let mut world = at_level(level::COMMITMENTS);
-    world
-        .run(Command::AddInvoiceWithPreimage(Box::new(new_invoice(1, InvoiceKind::Hold, 1000)), preimage(9)));
+    world.add_waiting(1);
     world.hold(1, half());
     world.hold(2, half());
     world.down(2);

@@ -149,7 +149,7 @@ fn a_removal_leaves_a_decision_to_the_operator() {
 #[test]
 fn a_set_whose_invoice_expired_meanwhile_does_not_become_payable_by_a_removal() {
     let mut world = world(2);
-    world.add(1, InvoiceKind::Hold, 1000);
+    world.add_waiting(1);
     world.hold(1, of_kind(InvoiceKind::Hold, part(1, 1, 400, 1000)));
     world.hold(2, of_kind(InvoiceKind::Hold, part(1, 1, 600, 1000)));
     world.pass(3_700_000);

@@ -158,7 +158,7 @@ fn sets_fail_only_by_a_height_that_was_reached() {
     let deadline = HEIGHT + 50;
     let held = |nodes| {
         let mut world = raised(nodes);
-        world.add(1, InvoiceKind::Hold, 1000);
+        world.add_waiting(1);
         world.hold(1, of_kind(InvoiceKind::Hold, due(1, 1, deadline)));
         world
     };

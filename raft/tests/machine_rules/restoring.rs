@@ -270,7 +270,7 @@ fn a_proved_hold_invoice_takes_its_preimage_from_the_application() {
 #[test]
 fn a_backup_does_not_show_what_an_application_asked_for_and_nothing_decided() {
     let mut world = raised(2);
-    world.add(1, InvoiceKind::Hold, 1000);
+    world.add_waiting(1);
     world.hold(1, of_kind(InvoiceKind::Hold, part(1, 1, 400, 1000)));
     world.hold(2, of_kind(InvoiceKind::Hold, part(1, 1, 600, 1000)));
     world.down(2);

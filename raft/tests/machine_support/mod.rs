@@ -261,6 +261,17 @@ impl World {
         self.run(Command::AddInvoice(Box::new(new_invoice(invoice, kind, amount_msat))))
     }
 
+    /// An invoice created with its (sealed) preimage, whose payment waits up to a day for the application.
+    pub fn add_waiting(&mut self, invoice: u8) {
+        self.run(Command::Configure(Settings {
+            auto_settle: false,
+            accept_timeout_ms: 86_400_000,
+            ..Settings::default()
+        }));
+        let invoice = Box::new(new_invoice(invoice, InvoiceKind::Hold, 1000));
+        self.run(Command::AddInvoiceWithPreimage(invoice, Preimage([9; 32])));
+    }
+
     pub fn settle(&mut self, invoice: u8) -> Reply {
         self.settle_with(invoice, None, None, false)
     }
