@@ -26,8 +26,14 @@ const SIMULATED: &[&str] = &[
 ];
 
 /// LND as replicas serve it to applications. Its files describe the same packages as those of the client, and are read apart.
-const SERVED: &[&str] =
-    &["lndapi/lightning.proto", "lndapi/stateservice.proto", "lndapi/invoices.proto", "lndapi/version.proto"];
+const SERVED: &[&str] = &[
+    "lndapi/lightning.proto",
+    "lndapi/stateservice.proto",
+    "lndapi/invoices.proto",
+    "lndapi/version.proto",
+    "lndapi/payments.proto",
+    "lndapi/router.proto",
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(FILES, ["."])?;
@@ -44,8 +50,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         .compile_fds(descriptors)?;
     let served = out.join("lndapi");
     std::fs::create_dir_all(&served)?;
-    let descriptors = protox::compile(SERVED, ["."])?;
+    let mut descriptors = protox::compile(SERVED, ["."])?;
     std::fs::write(served.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    // muxd routes the calls about outgoing payments by path, so implementers of the `Lightning` trait need no methods for them.
+    let services = descriptors.file.iter_mut().flat_map(|file| &mut file.service);
+    for service in services.filter(|service| service.name() == "Lightning") {
+        service.method.retain(|method| !method.name().starts_with("Send") && method.name() != "ListPayments");
+    }
     tonic_prost_build::configure().bytes(".").out_dir(served).compile_fds(descriptors)?;
     for file in FILES.iter().chain(SIMULATED).chain(SERVED) {
         println!("cargo:rerun-if-changed={file}");

@@ -8,6 +8,7 @@
 //! * [`methods`]: what each call needs. `caveat`: the conditions.
 //! * [`Bakery`]: makes macaroons and judges them; knows nothing of connections.
 //! * [`Admission`]: the layer before all services. [`calls`]: LND's calls that are about macaroons.
+//! * `revocations`: keeps a replica that is behind from accepting a revoked macaroon.
 
 mod admission;
 mod bakery;
@@ -18,6 +19,7 @@ mod identifier;
 pub mod methods;
 mod permission;
 mod refusal;
+mod revocations;
 
 pub use admission::{Admission, CallerAddress};
 pub use bakery::{Bakery, Nonce, RootKeys};
@@ -25,6 +27,7 @@ pub use caveat::{Caller, expiry_caveat, ip_caveat};
 pub use format::{Macaroon, Malformed};
 pub use permission::{Permission, Standard};
 pub use refusal::Refusal;
+pub(crate) use revocations::{REVOCATION_LEASE, Revocations, check_revocation};
 
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@ use crate::config::Config;
 use crate::keys::{ClusterKeys, ClusterSeed};
 use crate::muxcli::time::format_ms;
 use mux_raft::backup::{Restoration, RestorePlan, inspect, restore_new_cluster};
+use mux_raft::machine::State;
 use mux_raft::machine::level::{VOIDED, version_of};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -119,5 +120,17 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &Restoration) ->
          given again.",
         format_ms(header.log_time_ms)
     );
-    text
+    text + &revocation_warning(&restoration.backup.state)
+}
+
+/// Root keys are derived from the seed, so the new cluster accepts every macaroon that the backup does not list as revoked.
+fn revocation_warning(state: &State) -> String {
+    let revoked = state.root_keys().iter().filter(|(_, key)| key.revoked);
+    let revoked: Vec<String> = revoked.map(|(id, _)| id.to_string()).collect();
+    format!(
+        "\nWARNING: macaroons that were revoked after the backup are valid again. Before clients can reach the new cluster, \
+         repeat `muxcli macaroon revoke ID` for each of them, also if it was baked after the backup. Root keys that stay \
+         revoked: {}.\n",
+        if revoked.is_empty() { "none".to_owned() } else { revoked.join(", ") }
+    )
 }

@@ -78,6 +78,10 @@ pub mod lndapi {
     pub mod invoicesrpc {
         include!(concat!(env!("OUT_DIR"), "/lndapi/invoicesrpc.rs"));
     }
+    /// Outgoing payments, which all fail.
+    pub mod routerrpc {
+        include!(concat!(env!("OUT_DIR"), "/lndapi/routerrpc.rs"));
+    }
     /// Which LND it is.
     pub mod verrpc {
         include!(concat!(env!("OUT_DIR"), "/lndapi/verrpc.rs"));

@@ -36,6 +36,12 @@ pub trait Consensus: Send + Sync + 'static {
     /// [`ProposeError::Unavailable`] without a quorum.
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError>;
 
+    /// The highest commit index that a leader has returned to a [`Consensus::read_barrier`] here. While the applied index is
+    /// lower, this replica is known to be behind.
+    fn last_read_index(&self) -> LogIndex {
+        0
+    }
+
     /// This replica's applied state.
     fn state(&self) -> &StateCell;
 

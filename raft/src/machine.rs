@@ -18,6 +18,7 @@
 //! * `invoices`: made and cancelled; `offer`: an HTLC comes; `sets`: it joins others; `settle`: the decision; `finals`: how
 //!   HTLCs ended; `timers`: what time and height bring about; `events`: what subscribers hear of it.
 //! * `commitments`: the rules for accepted hold invoices; `deadlines`: the height at which an undecided set is failed.
+//! * `settle_index`: when LND's API reports an invoice as settled.
 //! * `front_nodes`: added and removed; `links`: who is connected to them; `heights`: which height counts.
 //! * `archiving`, `retention`: what leaves the state, and what is forgotten; `recall`: what an entry needs back; `resting`: open
 //!   invoices that are not in memory.
@@ -57,6 +58,7 @@ mod retention;
 mod seats;
 mod sets;
 mod settle;
+mod settle_index;
 mod shared;
 pub mod snapshot;
 pub mod state;

@@ -261,6 +261,10 @@ impl Consensus for Replica {
         read_rounds::read_barrier(&self.core).await
     }
 
+    fn last_read_index(&self) -> LogIndex {
+        self.core.last_read_index.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     fn state(&self) -> &StateCell {
         &self.core.cell
     }

@@ -40,5 +40,7 @@ mod retention;
 mod sessions;
 #[path = "machine_rules/settle.rs"]
 mod settle;
+#[path = "machine_rules/settle_index.rs"]
+mod settle_index;
 #[path = "machine_support/mod.rs"]
 mod support;

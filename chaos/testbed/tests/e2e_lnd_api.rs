@@ -10,14 +10,16 @@ use mux_proto::lndapi::invoicesrpc::{
 };
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState::{self, Accepted, Canceled, Open, Settled};
 use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription};
+use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::Preimage;
 use mux_testbed::{
-    cluster::until,
+    cluster::{ReplicaClient, until},
     ledger::Expectation,
     payer::{INCORRECT_DETAILS, PaymentPlan},
 };
+use muxd::macaroon::Standard;
 use std::collections::BTreeSet;
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_of_lnd_holds_settles_cancels_and_resumes() {
@@ -55,6 +57,52 @@ async fn an_application_of_lnd_holds_settles_cancels_and_resumes() {
     subscriber(&mut world).await;
 
     world.reckon().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revocations_and_subscriptions_follow_the_quorum() {
+    let mut world = World::start(|_| {}).await;
+
+    world.step("a replica that was down during a revocation never accepts the macaroon");
+    let revoked = client_with(&world, 2, Standard::ReadOnly);
+    revoked.status().await.unwrap();
+    world.cluster.replicas[2].process.kill().await.unwrap();
+    let key = Standard::ReadOnly.root_key_id().to_string();
+    let revoke = || async { world.said(0, &["macaroon", "revoke", &key]).await.done().then_some(()) };
+    until("the revocation is committed", SOON, revoke).await.unwrap();
+    world.cluster.restart_replica(2).unwrap();
+    let refused =
+        async { while revoked.status().await.unwrap_err().said() != Some(Code::Unauthenticated) {} };
+    tokio::time::timeout(SOON, refused).await.unwrap();
+    world.cluster.wait_ready(SOON).await.unwrap();
+
+    world.step("a subscription survives the loss of the leader");
+    let leader_id = world.cluster.replicas[0].client.status().await.unwrap().leader;
+    let leader = world.cluster.replicas.iter().position(|replica| replica.id == leader_id).unwrap();
+    let (survivor, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut shop = client_with(&world, survivor, Standard::Invoice);
+    let mut stream =
+        shop.lightning.subscribe_invoices(InvoiceSubscription::default()).await.unwrap().into_inner();
+    world.cluster.replicas[leader].process.kill().await.unwrap();
+    let request = AddInvoiceRequest { amount_msat: 1_000, ..Default::default() };
+    until("a new leader stores an invoice", SOON, || async { shop.add_invoice(request.clone()).await.ok() })
+        .await
+        .unwrap();
+    assert_eq!(next(&mut stream).await.state(), Open);
+
+    world.step("without a quorum it ends, and stateless invoices still work");
+    world.cluster.replicas[other].process.kill().await.unwrap();
+    let end = tokio::time::timeout(SOON, stream.message()).await.unwrap().unwrap_err();
+    assert_eq!(end.code(), Code::Unavailable, "{end}");
+    shop.add_invoice(AddInvoiceRequest { stateless: true, ..request }).await.unwrap();
+}
+
+/// A client of one replica that sends a revocable macaroon instead of the admin token.
+fn client_with(world: &World, at: usize, macaroon: Standard) -> ReplicaClient {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::copy(&world.cluster.tls_cert, dir.path().join("api.pem")).unwrap();
+    std::fs::copy(world.cluster.lnd_macaroon(macaroon), dir.path().join("admin.macaroon")).unwrap();
+    ReplicaClient::new(world.cluster.replicas[at].grpc, dir.path()).unwrap()
 }
 
 /// A hold invoice made at a replica: its text.

@@ -327,6 +327,7 @@ async fn restore(world: &mut World, backup: &Path, in_doubt: usize, how: &[&str]
     std::fs::remove_dir_all(&data).unwrap();
     let done = world.cluster.muxd(&command).await.unwrap();
     assert!(done.done() && done.out.contains(&format!("HTLCs in doubt: {in_doubt};")), "{done:?}");
+    assert!(done.out.contains("revoked after the backup are valid again"), "{done:?}");
     world.cluster.restart_replica(0).unwrap();
 }
 

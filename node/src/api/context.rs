@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
@@ -82,6 +82,8 @@ pub struct Context {
     pub(super) drains: OnceLock<mpsc::Sender<DrainOrder>>,
     /// What subscriptions of LND's API share.
     pub(super) feed: Feed,
+    /// Notifies subscriptions of a lost quorum. The first subscription sets it.
+    pub(super) outages: OnceLock<watch::Sender<()>>,
     shared_lookup: SharedLookup,
 }
 
@@ -110,6 +112,7 @@ impl Context {
             rotation: AtomicUsize::new(0),
             drains: OnceLock::new(),
             feed: Feed::default(),
+            outages: OnceLock::new(),
             shared_lookup: SharedLookup::default(),
         })
     }
@@ -126,6 +129,11 @@ impl Context {
     /// Cancelled when the replica stops.
     pub(crate) fn stop(&self) -> CancellationToken {
         self.stop.clone()
+    }
+
+    /// For the layers in front of the services.
+    pub(crate) fn consensus(&self) -> Arc<dyn Consensus> {
+        Arc::clone(&self.consensus)
     }
 
     /// Reads the applied state.
@@ -246,7 +254,7 @@ pub(super) fn deadline(metadata: &MetadataMap) -> Instant {
 }
 
 /// At most eight digits and a unit.
-fn parse_timeout(text: &str) -> Option<Duration> {
+pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 {
         return None;

@@ -41,16 +41,7 @@ pub(super) async fn subscribe_events(
     let (sender, receiver) = mpsc::channel(QUEUE);
     let context = Arc::clone(context);
     tokio::spawn(async move {
-        let stop = context.stop.clone();
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => {
-                // A full queue means a subscriber that does not listen anyway.
-                let _ = sender.try_send(Err(Status::unavailable("this replica stops; go on at another one")));
-            }
-            () = sender.closed() => {}
-            () = deliver(&context, after, only, &sender) => {}
-        }
+        context.serve_subscription(&sender, deliver(&context, after, only, &sender)).await;
     });
     let mut response = Response::new(ReceiverStream::new(receiver));
     response.metadata_mut().insert(AFTER_SEQUENCE, after.into());
@@ -58,7 +49,7 @@ pub(super) async fn subscribe_events(
 }
 
 /// Refuses a number that the cluster has not reached: whoever has it got it from another cluster, or from this one before it
-/// was restored from a backup, and would miss everything up to it. Without a quorum nobody knows, and the stream waits.
+/// was restored from a backup, and would miss everything up to it. Without a quorum the check is skipped.
 async fn still_to_come(context: &Context, after: u64) -> Result<(), ApiError> {
     let last = || context.read(mux_raft::machine::State::event_sequence);
     if after <= last() || context.consensus.read_barrier().await.is_err() || after <= last() {

@@ -2,8 +2,9 @@
 //! what talks to LND talks to a replica unchanged. One file per call (or pair of calls).
 //!
 //! * Codes and texts are LND's own, see `error`; `mux.v1` keeps its own.
-//! * An invoice is SETTLED only when the money has arrived for good, see `view` for how LND's four states show ours.
+//! * By default an invoice is SETTLED only at its final resolution; see `view` for how LND's four states show ours.
 //! * A preimage is only answered once the decision to settle is committed, also the caller's own.
+//! * Outgoing payments fail: see `payments`.
 //! * What LND serves and a replica does not is answered by `elsewhere`.
 
 mod add;
@@ -18,6 +19,8 @@ mod info;
 mod list;
 mod look_up;
 mod macaroons;
+mod payments;
+mod resolution;
 mod settle;
 mod single;
 mod state;
@@ -26,8 +29,9 @@ mod view;
 
 pub(crate) use elsewhere::{Elsewhere, PACKAGES, answer_elsewhere};
 pub(super) use feed::Feed;
+pub(crate) use payments::fail_payments;
 
-use super::context::Context;
+use super::context::{Context, deadline};
 use crate::macaroon::calls;
 use follow::InvoiceStream;
 use mux_proto::lndapi::invoicesrpc::invoices_server::Invoices;
@@ -86,7 +90,7 @@ impl Lightning for LndServices {
         &self,
         request: Request<lnrpc::PaymentHash>,
     ) -> Result<Response<lnrpc::Invoice>, Status> {
-        look_up::lookup_invoice(&self.0, &request.into_inner()).await
+        look_up::lookup_invoice(&self.0, request.get_ref(), deadline(request.metadata())).await
     }
 
     async fn subscribe_invoices(
@@ -202,7 +206,8 @@ impl Invoices for LndServices {
         &self,
         request: Request<invoicesrpc::LookupInvoiceMsg>,
     ) -> Result<Response<lnrpc::Invoice>, Status> {
-        look_up::lookup_invoice_v2(&self.0, request.into_inner()).await
+        let deadline = deadline(request.metadata());
+        look_up::lookup_invoice_v2(&self.0, request.into_inner(), deadline).await
     }
 }
 

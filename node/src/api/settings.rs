@@ -19,6 +19,10 @@ pub(super) async fn update_settings(
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let current = context.read(|state| state.settings().clone());
     let settings = changed(current.clone(), &changes)?;
+    if let Some(enabled) = changes.lnd_settled_at_decision {
+        context.submit(Command::SetSettledAtDecision { enabled }, fresh_request(), deadline).await?;
+        tracing::info!(enabled, "changed the setting lnd_settled_at_decision");
+    }
     if settings != current || changes.keep_finished_ms.is_none() {
         context.submit(Command::Configure(settings.clone()), fresh_request(), deadline).await?;
         tracing::info!(?settings, "the cluster's settings were changed");
@@ -36,6 +40,7 @@ pub(super) fn view(state: &State) -> proto::Settings {
     let settings = state.settings();
     proto::Settings {
         keep_finished_ms: Some(state.keep_finished_ms().unwrap_or(0)),
+        lnd_settled_at_decision: Some(state.settled_at_decision()),
         auto_settle: Some(settings.auto_settle),
         margin_blocks: Some(settings.margin_blocks),
         mpp_timeout_ms: Some(settings.mpp_timeout_ms),

@@ -33,7 +33,10 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         hash: bytes(&invoice.hash.0),
         state: invoice_state(invoice.state).into(),
         amount_msat: invoice.terms.amount_msat.0,
-        amount_paid_msat: set.map_or(0, |set| set.sum_msat.0),
+        amount_paid_msat: match invoice.state {
+            InvoiceState::Accepted | InvoiceState::Settling => collectable_msat(found).0,
+            _ => set.map_or(0, |set| set.sum_msat.0),
+        },
         amount_received_msat: invoice.received_msat.0,
         payment_request: invoice.payment_request.clone(),
         description: description.to_owned(),
@@ -45,7 +48,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         set_id: set.and_then(|set| set.id).map_or_else(Default::default, |id| bytes(&id.0)),
         add_index: invoice.add_index,
         decision_index: invoice.decision_index,
-        settle_index: invoice.settle_index,
+        settle_index: if invoice.state == InvoiceState::Settling { 0 } else { invoice.settle_index },
         stateless: invoice.terms.kind == InvoiceKind::Stateless,
         preimage: preimage(keys, invoice).map_or_else(Default::default, |preimage| bytes(&preimage.0)),
         htlcs: found.htlcs.iter().map(htlc).collect(),
@@ -53,6 +56,13 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         settle_deadline_ms: found.settle_deadline_ms.unwrap_or(0),
         lightning_address: address.to_owned(),
     }
+}
+
+/// The sum of the invoice's HTLC set without the parts that are known to be lost.
+pub(super) fn collectable_msat(found: &FoundInvoice) -> Msat {
+    let is_lost = |htlc: &&Htlc| matches!(htlc.final_state, FinalState::Failed | FinalState::OperatorLost);
+    let lost = found.htlcs.iter().filter(is_lost).map(|htlc| htlc.outgoing_amount_msat.0);
+    Msat(lost.fold(found.invoice.set.as_ref().map_or(0, |set| set.sum_msat.0), u64::saturating_sub))
 }
 
 /// An HTLC.

@@ -1,6 +1,9 @@
 //! The layer before all services of the client API: nobody gets past it whose macaroon does not permit the call.
 
+use super::bakery::Permitted;
+use super::calls::DEFAULT_ROOT_KEY;
 use super::methods::{Access, Dialect, access};
+use super::revocations::RevocableKey;
 use super::{Bakery, Caller, Refusal, RootKeys};
 use crate::api::METADATA_KEY;
 use axum::body::Body;
@@ -46,17 +49,29 @@ impl Admission {
 }
 
 impl Rules {
-    fn judge<T>(&self, request: &Request<T>) -> Result<(), tonic::Status> {
+    fn judge<T>(&self, request: &mut Request<T>) -> Result<(), tonic::Status> {
         let path = request.uri().path();
         let Access::Needs(dialect, needs) = access(path) else { return Ok(()) };
         let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
         let permitted = sent(request.headers(), dialect)
-            .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys));
-        permitted.and_then(|permitted| permitted.check(needs.iter().copied(), path)).map_err(|refusal| {
-            metrics::counter!("mux_api_refused_macaroons_total", "reason" => refusal.reason()).increment(1);
-            refusal.status(dialect)
-        })
+            .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys))
+            .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted))
+            .map_err(|refusal| refuse(&refusal, dialect))?;
+        // A call that needs no permission only reports that the cluster cannot do it.
+        if let Permitted::These { root_key, .. } = permitted
+            && root_key != DEFAULT_ROOT_KEY
+            && !needs.is_empty()
+        {
+            request.extensions_mut().insert(RevocableKey { id: root_key, dialect });
+        }
+        Ok(())
     }
+}
+
+/// Counts a refusal and returns its status.
+pub(super) fn refuse(refusal: &Refusal, dialect: Dialect) -> tonic::Status {
+    metrics::counter!("mux_api_refused_macaroons_total", "reason" => refusal.reason()).increment(1);
+    refusal.status(dialect)
 }
 
 /// What the caller shows. LND wants exactly one; elsewhere the first one counts.
@@ -114,8 +129,8 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<Asked>) -> Self::Future {
-        match self.admission.0.as_ref().map_or(Ok(()), |rules| rules.judge(&request)) {
+    fn call(&mut self, mut request: Request<Asked>) -> Self::Future {
+        match self.admission.0.as_ref().map_or(Ok(()), |rules| rules.judge(&mut request)) {
             Ok(()) => Either::Left(self.inner.call(request)),
             Err(status) => Either::Right(ready(Ok(status.into_http()))),
         }

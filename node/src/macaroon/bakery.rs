@@ -40,7 +40,10 @@ pub struct Bakery {
 pub(super) enum Permitted {
     /// He sent the cluster's token.
     Everything,
-    These(Vec<Permission>),
+    These {
+        root_key: u64,
+        permissions: Vec<Permission>,
+    },
 }
 
 impl Bakery {
@@ -104,7 +107,7 @@ impl Bakery {
                 if wrong.is_expired { Refusal::Expired(wrong.text) } else { Refusal::Caveat(wrong.text) }
             })?;
         }
-        Ok(Permitted::These(identifier.permissions))
+        Ok(Permitted::These { root_key: id, permissions: identifier.permissions })
     }
 }
 
@@ -115,7 +118,7 @@ impl Permitted {
         needs: impl IntoIterator<Item = (&'a str, &'a str)>,
         call: &str,
     ) -> Result<(), Refusal> {
-        let Self::These(permissions) = self else { return Ok(()) };
+        let Self::These { permissions, .. } = self else { return Ok(()) };
         let has = |need: (&str, &str)| permissions.iter().any(|permission| permission.is(need));
         let missing: Vec<String> = needs
             .into_iter()

@@ -14,7 +14,7 @@ const READ_MACAROONS: &[Need] = &[("macaroon", "read")];
 /// What may stop the cluster, or cost money: no macaroon has both that is not an administrator's.
 pub(super) const OPERATE: &[Need] = &[("info", "write"), ("offchain", "write")];
 
-/// Every call that needs a macaroon, by its path. Those of LND need what they need there.
+/// Every call that needs a permission, by its path. Those of LND need what they need there.
 pub const METHODS: &[(&str, &[Need])] = &[
     ("/lnrpc.Lightning/GetInfo", INFO),
     ("/lnrpc.Lightning/ChannelBalance", OFFCHAIN),
@@ -79,6 +79,28 @@ pub const METHODS: &[(&str, &[Need])] = &[
     ("/mux.v1.WebhookService/RedeliverEvent", OPERATE),
 ];
 
+/// Calls that can succeed without a quorum, at least with some arguments.
+pub(super) const WITHOUT_QUORUM: &[&str] = &[
+    "/lnrpc.Lightning/GetInfo",
+    "/lnrpc.Lightning/ChannelBalance",
+    "/lnrpc.Lightning/WalletBalance",
+    "/lnrpc.Lightning/DecodePayReq",
+    "/lnrpc.Lightning/ListPermissions",
+    "/verrpc.Versioner/GetVersion",
+    "/lnmux.Service/GetInfo",
+    "/lnmux.Service/AddInvoice",
+    "/mux.v1.InvoiceService/AddInvoice",
+    "/mux.v1.InvoiceService/GetInvoice",
+    "/mux.v1.InvoiceService/ListInvoices",
+    "/mux.v1.ClusterService/GetStatus",
+    "/mux.v1.ClusterService/ListMembers",
+    "/mux.v1.ClusterService/ListFrontNodes",
+    "/mux.v1.ClusterService/FoundCluster",
+    "/mux.v1.ClusterService/Drain",
+    "/mux.v1.ClusterService/SaveBackup",
+    "/mux.v1.ClusterService/ConfirmBackup",
+];
+
 /// Whose words a refusal uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
@@ -110,7 +132,7 @@ pub(super) fn access(path: &str) -> Access {
     };
     match (METHODS.iter().find(|(method, _)| *method == path), dialect) {
         (Some((_, needs)), _) => Access::Needs(dialect, needs),
-        // One of LND's that is not served: whoever has a macaroon is told so.
+        // Not served, or an outgoing payment. Any valid macaroon gets the answer: "permission denied" would leave a payment pending.
         (None, Dialect::Lnd) => Access::Needs(dialect, &[]),
         (None, Dialect::Own) => Access::Needs(dialect, OPERATE),
     }

@@ -177,6 +177,9 @@ fn every_call_that_is_served_has_its_needs() {
         }
     }
     served.retain(|path| !path.starts_with("/lnrpc.State/"));
+    // Outgoing payments fail for every valid macaroon.
+    served.retain(|path| !path.contains("Payment") && !path.contains("/SendToRoute"));
+    assert!(methods::WITHOUT_QUORUM.iter().all(|path| served.contains(*path)));
     let known: BTreeSet<String> = METHODS.iter().map(|(method, _)| (*method).to_owned()).collect();
     assert_eq!(served, known);
     assert!(METHODS.iter().all(|(_, needs)| !needs.is_empty()));

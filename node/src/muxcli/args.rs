@@ -308,6 +308,9 @@ pub struct SettingsArgs {
     /// How long finished invoices are kept: a number of days, as in 12 weeks, or "forever".
     #[arg(long, value_name = "DAYS|forever", value_parser = parse_keep)]
     pub keep_finished: Option<Keep>,
+    /// Report SETTLED on LND's API at the settle decision, as LND does (true), or at the final resolution (false).
+    #[arg(long, value_name = "BOOL", value_parser = switch)]
+    pub lnd_settled_at_decision: Option<bool>,
 }
 
 /// How long finished invoices are kept.
@@ -405,5 +408,6 @@ impl SettingsArgs {
             && self.max_parts_per_set.is_none()
             && self.max_held_per_channel.is_none()
             && self.keep_finished.is_none()
+            && self.lnd_settled_at_decision.is_none()
     }
 }

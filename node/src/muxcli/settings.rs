@@ -29,6 +29,7 @@ pub(super) async fn run(
             max_parts_per_set: changes.max_parts_per_set,
             max_held_per_channel: changes.max_held_per_channel,
             keep_finished_ms: changes.keep_finished.map(|keep| keep.ms),
+            lnd_settled_at_decision: changes.lnd_settled_at_decision,
         });
         client
             .call(Effect::Idempotent, UpdateSettingsRequest { settings }, async |channel, request| {
@@ -38,6 +39,11 @@ pub(super) async fn run(
             .settings
     };
     let settings = settings.unwrap_or_default();
+    if changes.lnd_settled_at_decision.is_some() && settings.lnd_settled_at_decision.is_none() {
+        return Err(Failure::Refused(
+            "the replica ignored --lnd-settled-at-decision: upgrade all replicas to 0.7.0 or later".into(),
+        ));
+    }
     Ok(if as_json { json(&to_json(&settings)) } else { to_text(&settings) })
 }
 
@@ -50,6 +56,7 @@ fn to_text(settings: &Settings) -> String {
         ("max_parts_per_set", settings.max_parts_per_set().to_string()),
         ("max_held_per_channel", settings.max_held_per_channel().to_string()),
         ("keep_finished", keep_text(settings.keep_finished_ms())),
+        ("lnd_settled_at_decision", settings.lnd_settled_at_decision().to_string()),
     ])
 }
 
@@ -71,5 +78,6 @@ pub(super) fn to_json(settings: &Settings) -> Value {
         "max_parts_per_set": settings.max_parts_per_set,
         "max_held_per_channel": settings.max_held_per_channel,
         "keep_finished_ms": settings.keep_finished_ms,
+        "lnd_settled_at_decision": settings.lnd_settled_at_decision,
     })
 }

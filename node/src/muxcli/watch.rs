@@ -114,7 +114,7 @@ async fn follow(
     }
 }
 
-/// A replica that has lost the others has no events and does not say so. Another one may.
+/// Replicas before 0.7.0 keep the stream open and silent when they lose their quorum.
 async fn hears_of_the_cluster(client: &Client) -> Result<(), Failure> {
     if !client.has_choice() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! LND's calls about one node: its channels, its payments, its wallet. The services say which node to ask; here is only what they
+//! LND's calls about one node: its channels, its routing, its wallet. The services say which node to ask; here is only what they
 //! are asked for.
 
 use super::table::{Rule, Verb, rule};
@@ -40,7 +40,6 @@ pub(super) const ELSEWHERE: &[Rule] = &[
         "lnrpc.Lightning/AbandonChannel",
     ),
     rule(Verb::Delete, "/v1/payment", "lnrpc.Lightning/DeletePayment"),
-    rule(Verb::Get, "/v1/payments", "lnrpc.Lightning/ListPayments"),
     rule(Verb::Delete, "/v1/payments", "lnrpc.Lightning/DeleteAllPayments"),
     rule(Verb::Get, "/v1/graph", "lnrpc.Lightning/DescribeGraph"),
     rule(Verb::Get, "/v1/graph/nodemetrics", "lnrpc.Lightning/GetNodeMetrics"),
@@ -71,11 +70,7 @@ pub(super) const ELSEWHERE: &[Rule] = &[
     rule(Verb::Get, "/v1/onionmessage/subscribe", "lnrpc.Lightning/SubscribeOnionMessages"),
     rule(Verb::Get, "/v1/aliases/list", "lnrpc.Lightning/ListAliases"),
     rule(Verb::Get, "/v1/htlc-resolution/{chan_id}/{htlc_index}", "lnrpc.Lightning/LookupHtlcResolution"),
-    rule(Verb::Post, "/v2/router/send", "routerrpc.Router/SendPaymentV2"),
-    rule(Verb::Get, "/v2/router/track/{payment_hash}", "routerrpc.Router/TrackPaymentV2"),
-    rule(Verb::Get, "/v2/router/payments", "routerrpc.Router/TrackPayments"),
     rule(Verb::Post, "/v2/router/route/estimatefee", "routerrpc.Router/EstimateRouteFee"),
-    rule(Verb::Post, "/v2/router/route/send", "routerrpc.Router/SendToRouteV2"),
     rule(Verb::Post, "/v2/router/mc/reset", "routerrpc.Router/ResetMissionControl"),
     rule(Verb::Get, "/v2/router/mc", "routerrpc.Router/QueryMissionControl"),
     rule(Verb::Get, "/v2/router/mccfg", "routerrpc.Router/GetMissionControlConfig"),

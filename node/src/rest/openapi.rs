@@ -164,7 +164,7 @@ impl Schemas<'_> {
                 "type": "object",
                 "description": comment(&message.parent_file(), message.path()),
                 "properties": properties,
-                "additionalProperties": false,
+                "additionalProperties": super::read::ignores_unknown_fields(message),
             });
             self.all.insert(name.to_owned(), described);
         }

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
-use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Number;
 use std::collections::HashMap;
 use std::fmt;
@@ -24,6 +24,11 @@ pub(super) fn read(kind: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessa
     // It refuses what is nested more than 128 deep.
     let mut reader = serde_json::Deserializer::from_slice(text);
     Message(kind).deserialize(&mut reader).map_err(|error| said(&error.to_string()))
+}
+
+/// Requests to send a payment are described only in part: the payment must fail definitely whatever options it has.
+pub(super) fn ignores_unknown_fields(kind: &MessageDescriptor) -> bool {
+    matches!(kind.parent_file().name(), "lndapi/payments.proto" | "lndapi/router.proto")
 }
 
 /// Puts the place in front, as LND's texts have it.
@@ -56,6 +61,10 @@ impl<'de> Visitor<'de> for Message<'_> {
         let mut seen = Vec::new();
         while let Some(name) = entries.next_key::<String>()? {
             let field = self.0.get_field_by_json_name(&name).or_else(|| self.0.get_field_by_name(&name));
+            if field.is_none() && ignores_unknown_fields(self.0) {
+                entries.next_value::<IgnoredAny>()?;
+                continue;
+            }
             let field = field.ok_or_else(|| A::Error::custom(format!("unknown field {name:?}")))?;
             if seen.contains(&field.number()) {
                 return Err(A::Error::custom(format!("duplicate field {name:?}")));

@@ -61,6 +61,14 @@ pub(super) const RULES: &[Rule] = &[
     rule(Verb::Post, "/v2/invoices/cancel", "invoicesrpc.Invoices/CancelInvoice"),
     rule(Verb::Get, "/v2/invoices/lookup", "invoicesrpc.Invoices/LookupInvoiceV2"),
     rule(Verb::Get, "/v2/invoices/subscribe/{r_hash}", "invoicesrpc.Invoices/SubscribeSingleInvoice"),
+    rule(Verb::Get, "/v1/payments", "lnrpc.Lightning/ListPayments"),
+    rule(Verb::Post, "/v2/router/send", "routerrpc.Router/SendPaymentV2"),
+    rule(Verb::Get, "/v2/router/track/{payment_hash}", "routerrpc.Router/TrackPaymentV2"),
+    rule(Verb::Get, "/v2/router/payments", "routerrpc.Router/TrackPayments"),
+    rule(Verb::Post, "/v2/router/route/send", "routerrpc.Router/SendToRouteV2"),
+    rule(Verb::Post, "/v1/channels/transactions", "lnrpc.Lightning/SendPaymentSync"),
+    rule(Verb::Post, "/v1/channels/transactions/route", "lnrpc.Lightning/SendToRouteSync"),
+    rule(Verb::Post, "/v1/channels/transaction-stream", "lnrpc.Lightning/SendPayment"),
 ];
 
 /// What a request asks for.

@@ -4,8 +4,9 @@ use super::handled::{Handling, is_served};
 use super::readiness::Work;
 use crate::api::{
     Cluster, Context, Elsewhere, Invoices, LndServices, LnmuxService, Webhooks, answer_elsewhere,
+    fail_payments,
 };
-use crate::macaroon::Admission;
+use crate::macaroon::{Admission, Revocations, check_revocation};
 use crate::rest::connection::Http1;
 use crate::rest::{Origins, Rest};
 use mux_proto::lndapi::invoicesrpc::invoices_server::InvoicesServer as LndInvoicesServer;
@@ -102,6 +103,7 @@ fn reflection() -> Result<Routes, String> {
         .with_service_name("lnrpc.State")
         .with_service_name("verrpc.Versioner")
         .with_service_name("invoicesrpc.Invoices")
+        .with_service_name("routerrpc.Router")
         .with_service_name("grpc.health.v1.Health")
         .build_v1()
         .map_err(|error| super::run::chain(&error))?;
@@ -133,9 +135,12 @@ impl ApiRoutes {
             .add_service(StateServer::new(LndServices(Arc::clone(&context))))
             .add_service(VersionerServer::new(LndServices(Arc::clone(&context))))
             .add_service(LndInvoicesServer::new(LndServices(Arc::clone(&context))));
-        let elsewhere = Arc::new(Elsewhere { context, is_served });
+        let revocations = Arc::new(Revocations::new(context.consensus()));
         let routes = services.into_axum_router();
+        let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), fail_payments));
+        let elsewhere = Arc::new(Elsewhere { context, is_served });
         let routes = routes.layer(axum::middleware::from_fn_with_state(elsewhere, answer_elsewhere));
+        let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
         let routes = routes.layer(admission).layer(Handling { stop }).into();
         let this = Self { routes, health };
         this.set_ready(|_| false).await;

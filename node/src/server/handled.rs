@@ -224,6 +224,18 @@ const METHODS: &[&str] = &[
     "invoicesrpc.Invoices/AddHoldInvoice",
     "invoicesrpc.Invoices/SettleInvoice",
     "invoicesrpc.Invoices/LookupInvoiceV2",
+    "lnrpc.Lightning/ListPayments",
+    "lnrpc.Lightning/SendPayment",
+    "lnrpc.Lightning/SendPaymentSync",
+    "lnrpc.Lightning/SendToRoute",
+    "lnrpc.Lightning/SendToRouteSync",
+    "routerrpc.Router/SendPaymentV2",
+    "routerrpc.Router/TrackPaymentV2",
+    "routerrpc.Router/TrackPayments",
+    "routerrpc.Router/SendToRouteV2",
+    "routerrpc.Router/SendPayment",
+    "routerrpc.Router/TrackPayment",
+    "routerrpc.Router/SendToRoute",
 ];
 
 #[cfg(test)]

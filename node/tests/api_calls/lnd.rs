@@ -18,23 +18,23 @@ use mux_raft::machine::command::FinalOutcome;
 use mux_raft::types::Preimage;
 use tonic::{Code, Request, Status, Streaming};
 
-const PREIMAGE: Preimage = Preimage([7; 32]);
+pub(crate) const PREIMAGE: Preimage = Preimage([7; 32]);
 
-fn hold(value: i64) -> AddHoldInvoiceRequest {
+pub(crate) fn hold(value: i64) -> AddHoldInvoiceRequest {
     let hash = PREIMAGE.payment_hash().0.to_vec().into();
     AddHoldInvoiceRequest { hash, value, memo: "held".into(), ..Default::default() }
 }
 
-async fn add(server: &Server, invoice: Invoice) -> Result<AddInvoiceResponse, Status> {
+pub(crate) async fn add(server: &Server, invoice: Invoice) -> Result<AddInvoiceResponse, Status> {
     Ok(server.lightning().await.add_invoice(invoice).await?.into_inner())
 }
 
-async fn look_up(server: &Server, hash: &[u8]) -> Result<Invoice, Status> {
+pub(crate) async fn look_up(server: &Server, hash: &[u8]) -> Result<Invoice, Status> {
     let request = PaymentHash { r_hash: hash.to_vec().into(), ..Default::default() };
     Ok(server.lightning().await.lookup_invoice(request).await?.into_inner())
 }
 
-async fn settle(server: &Server, preimage: &[u8]) -> Result<(), Status> {
+pub(crate) async fn settle(server: &Server, preimage: &[u8]) -> Result<(), Status> {
     let request = SettleInvoiceMsg { preimage: preimage.to_vec().into() };
     server.lnd_invoices().await.settle_invoice(request).await.map(|_| ())
 }
@@ -424,11 +424,9 @@ async fn a_key_stands_for_everything_that_was_asked_for() {
 #[tokio::test]
 async fn what_only_a_node_can_do_names_the_nodes() {
     let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
-    for path in [
-        "/routerrpc.Router/SendPaymentV2",
-        "/lnrpc.Lightning/OpenChannel",
-        "/walletrpc.WalletKit/ListUnspent",
-    ] {
+    for path in
+        ["/routerrpc.Router/BuildRoute", "/lnrpc.Lightning/OpenChannel", "/walletrpc.WalletKit/ListUnspent"]
+    {
         let mut client = tonic::client::Grpc::new(server.link().await);
         client.ready().await.unwrap();
         let codec = tonic_prost::ProstCodec::<GetInfoRequest, GetInfoRequest>::default();

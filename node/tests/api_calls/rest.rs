@@ -48,6 +48,17 @@ async fn a_connection_that_waits_for_a_request_does_not_keep_the_replica_from_en
     soon(connection.read_to_end(&mut rest)).await.unwrap();
 }
 
+/// Calls an endpoint with `invoice.macaroon`. Returns the only line of the response once it has ended.
+pub(crate) async fn only_line(server: &Server, method: &str, path: &str, body: &str) -> Value {
+    let macaroon = hex::encode(std::fs::read(&server.files.lnd_macaroons[1]).unwrap());
+    let request =
+        http::Request::builder().method(method).uri(path).header("grpc-metadata-macaroon", macaroon);
+    let request = request.body(tonic::body::Body::new(body.to_owned())).unwrap();
+    let response = server.channel().await.oneshot(request).await.unwrap();
+    assert_eq!(response.status(), 200, "{path}");
+    serde_json::from_slice(&soon(response.into_body().collect()).await.unwrap().to_bytes()).unwrap()
+}
+
 /// A request as LND's clients send it, and the answer's status and JSON.
 async fn call(server: &Server, method: &str, path: &str, headers: &str, body: &str) -> (u16, Value) {
     let length = body.len();

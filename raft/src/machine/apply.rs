@@ -224,6 +224,7 @@ impl State {
             Command::RemoveWebhook { id } => self.remove_webhook(*id),
             Command::NoteDeliveries { id, told, dead } => self.note_deliveries(*id, told, dead),
             Command::RemoveDeadLetter { id, sequence } => self.remove_dead_letter(*id, *sequence),
+            Command::SetSettledAtDecision { enabled } => self.set_settled_at_decision(*enabled),
         }
     }
 
@@ -260,6 +261,7 @@ impl State {
             | Command::PutWebhook { .. }
             | Command::RemoveWebhook { .. }
             | Command::NoteDeliveries { .. }
+            | Command::SetSettledAtDecision { .. }
             | Command::RemoveDeadLetter { .. } => GateScope::None,
         };
         match scope {

@@ -270,6 +270,11 @@ pub enum Command {
         /// The event's number.
         sequence: u64,
     },
+    /// Chooses when LND's API reports an invoice as SETTLED. Level 7.
+    SetSettledAtDecision {
+        /// At the settle decision; otherwise at the final resolution.
+        enabled: bool,
+    },
 }
 
 /// The most bytes of [`Command::PutFrontNodeAccess::access`]: keeps an entry below the store's 7 KB.

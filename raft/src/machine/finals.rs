@@ -173,12 +173,10 @@ impl State {
         }
         let complete = !lacks_parts && set.parts.iter().map(ends).all(is_settled);
         let received_msat = invoice.received_msat;
-        let settle_index = self.core.last_settle_index.saturating_add(1);
-        self.core.last_settle_index = settle_index;
+        self.assign_settle_index(&hash);
         let time_ms = self.core.time_ms;
         self.change_invoice(&hash, |invoice| {
             invoice.state = if complete { InvoiceState::Settled } else { InvoiceState::Partial };
-            invoice.settle_index = settle_index;
             invoice.finalized_at_ms = time_ms;
         });
         let kind = if complete {

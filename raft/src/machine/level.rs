@@ -12,7 +12,7 @@
 //! | 4 | 0.4.0 | whoever holds a stream may claim its link; a front node whose height is not known is waited for, not refused; replicas with names come back with empty disks, and join when they are wanted |
 //! | 5 | 0.5.0 | open invoices that nobody has tried to pay rest in the archive |
 //! | 6 | 0.6.0 | invoices with a caller's preimage, deleted ones, root keys of macaroons, webhooks; a hold invoice that nobody decides in time is cancelled |
-//! | 7 | 0.7.0 | an accepted hold invoice is a commitment; an accepted set keeps its block deadline |
+//! | 7 | 0.7.0 | an accepted hold invoice is a commitment; an accepted set keeps its block deadline; `settle_index` can be assigned at the decision |
 
 use super::apply::Step;
 use super::command::{COMMAND_FORMAT, Command};
@@ -110,6 +110,7 @@ impl Command {
             | Self::RemoveWebhook { .. }
             | Self::NoteDeliveries { .. }
             | Self::RemoveDeadLetter { .. } => CLIENTS,
+            Self::SetSettledAtDecision { .. } => COMMITMENTS,
         }
     }
 

@@ -178,7 +178,7 @@ pub struct Invoice {
     pub add_index: u64,
     /// Gap-free number of its settle decision; 0 before.
     pub decision_index: u64,
-    /// Gap-free number of its SETTLED or PARTIAL; 0 before.
+    /// Gap-free number of its SETTLED or PARTIAL (of its decision with [`super::State::settled_at_decision`]); 0 before.
     pub settle_index: u64,
     /// Log time of creation.
     pub created_at_ms: LogTimeMs,

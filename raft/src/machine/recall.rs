@@ -105,6 +105,7 @@ impl State {
             | Command::PutWebhook { .. }
             | Command::RemoveWebhook { .. }
             | Command::NoteDeliveries { .. }
+            | Command::SetSettledAtDecision { .. }
             | Command::RemoveDeadLetter { .. } => {}
         }
         Ok(recall.recalled)

@@ -24,6 +24,9 @@ impl State {
             }
             invoice.set.clone()
         });
+        if self.settled_at_decision() {
+            self.assign_settle_index(&hash);
+        }
         let Some(set) = set.flatten() else { return decision_index };
         let left_out = usize::from(planted(Mutant::PartOfSetSettles) && set.parts.len() > 1);
         for key in set.parts.iter().skip(left_out) {

@@ -90,7 +90,8 @@ impl State {
 
     /// What is there at a later level only follows, as far as there is something.
     fn extend_with_later(&self, bytes: Vec<u8>) -> Vec<u8> {
-        let deadlines = !self.deadlines.is_empty();
+        let settle_modes = !self.settle_modes.is_empty();
+        let deadlines = settle_modes || !self.deadlines.is_empty();
         let clients = deadlines || !self.clients.is_empty();
         let resting = clients || !self.resting.is_empty();
         let wanted = resting || !self.wanted.is_empty();
@@ -112,6 +113,9 @@ impl State {
         if deadlines {
             bytes = postcard::to_extend(&self.deadlines, bytes).expect(plain);
         }
+        if settle_modes {
+            bytes = postcard::to_extend(&self.settle_modes, bytes).expect(plain);
+        }
         bytes
     }
 
@@ -126,6 +130,7 @@ impl State {
             resting: self.resting.clone(),
             clients: self.clients.clone(),
             deadlines: self.deadlines.clone(),
+            settle_modes: self.settle_modes.clone(),
             index: Index::default(),
             recalled: Recalled::default(),
         }
@@ -201,11 +206,17 @@ impl State {
         } else {
             (PinnedDeadlines::default(), rest)
         };
+        let (settle_modes, rest) = if format >= level::COMMITMENTS && !rest.is_empty() {
+            postcard::take_from_bytes(rest).map_err(malformed)?
+        } else {
+            (Vec::new(), rest)
+        };
         if !rest.is_empty() {
             return Err(SnapshotError::Malformed(format!("{} bytes too many", rest.len())));
         }
         let (index, recalled) = Default::default();
-        let mut state = Self { core, more, seats, wanted, resting, clients, deadlines, index, recalled };
+        let mut state =
+            Self { core, more, seats, wanted, resting, clients, deadlines, settle_modes, index, recalled };
         state.rebuild_index();
         Ok(state)
     }

@@ -17,6 +17,7 @@ use super::reply::Reply;
 use super::resting::Resting;
 use super::restoring::Restored;
 use super::seats::Seats;
+use super::settle_index::ModeChange;
 use super::shared::Shared;
 use super::stores::Stores;
 use super::wanted::Wanted;
@@ -49,6 +50,8 @@ pub struct State {
     pub(super) clients: Clients,
     /// From feature level 7 on.
     pub(super) deadlines: PinnedDeadlines,
+    /// From feature level 7 on, oldest first.
+    pub(super) settle_modes: Vec<ModeChange>,
     pub(super) index: Index,
     /// What the entry being applied needs from the archive; empty between entries.
     pub(super) recalled: Recalled,
@@ -176,12 +179,12 @@ impl State {
         self.numbered(&self.index.by_decision_index, numbers)
     }
 
-    /// SETTLED and PARTIAL invoices in memory whose settle_index is greater, in that order.
+    /// Invoices in memory whose settle_index is greater, in that order.
     pub fn settled_after(&self, settle_index: u64) -> impl DoubleEndedIterator<Item = &Invoice> {
         self.invoices_settled(settle_index.saturating_add(1)..=u64::MAX)
     }
 
-    /// SETTLED and PARTIAL invoices in memory with these settle_indexes, in that order.
+    /// Invoices in memory with these settle_indexes, in that order.
     pub fn invoices_settled(
         &self,
         numbers: RangeInclusive<u64>,

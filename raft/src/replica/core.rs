@@ -76,6 +76,8 @@ pub(crate) struct Core {
     #[cfg(feature = "mutants")]
     pub(crate) early_answer: crate::mutant::EarlyAnswer,
     handing_over: AtomicBool,
+    /// See [`crate::consensus::Consensus::last_read_index`].
+    pub(crate) last_read_index: AtomicU64,
 }
 
 /// Taken while leadership is handed over: no new proposals meanwhile. Released when dropped.
@@ -156,6 +158,7 @@ impl Core {
             #[cfg(feature = "mutants")]
             early_answer: Default::default(),
             handing_over: AtomicBool::new(false),
+            last_read_index: AtomicU64::new(0),
         }
     }
 

@@ -7,6 +7,7 @@ use mux_proto::mux::raft::v1 as pb;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -37,6 +38,9 @@ impl Core {
                 Some(leader) => self.read_index_of(leader, deadline).await,
                 None => Err(NoReadIndex { leader: None, reason: "no leader is known".into() }),
             };
+            if let Ok(index) = &tried {
+                self.last_read_index.fetch_max(*index, Ordering::Relaxed);
+            }
             let reason = match tried {
                 Ok(index) if self.applied(index, deadline).await => return Ok(index),
                 Ok(index) => format!("entry {index} is not applied here yet"),

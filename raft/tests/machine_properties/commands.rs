@@ -33,6 +33,7 @@ impl Reference {
             | Command::PutWebhook { .. }
             | Command::RemoveWebhook { .. }
             | Command::NoteDeliveries { .. }
+            | Command::SetSettledAtDecision { .. }
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => self.settings = settings.clone(),
             Command::PutFrontNode { node, .. } => self.nodes.push(Node {

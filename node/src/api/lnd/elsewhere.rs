@@ -1,4 +1,4 @@
-//! Calls of LND that a replica does not serve: payments, channels, the wallet. The answer says which nodes do.
+//! Calls of LND that a replica does not serve: routing, channels, the wallet. The answer says which nodes do.
 
 use crate::api::context::Context;
 use axum::extract::{Request, State};

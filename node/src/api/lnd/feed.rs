@@ -3,7 +3,7 @@
 //! Whoever follows one invoice is told its changes. Whoever follows all of them hears how far the numbers have come, and reads the
 //! invoices himself: the latest from here, made ready once for everybody, older ones from state and archive.
 
-use super::view::{self, shown};
+use super::view;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::events::{BATCH, next_events};
@@ -11,7 +11,7 @@ use mux_proto::lndapi::lnrpc;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState as Shown;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::State;
-use mux_raft::machine::model::{Event, InvoiceState};
+use mux_raft::machine::model::{Event, Invoice, InvoiceState};
 use mux_raft::types::PaymentHash;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, VecDeque};
@@ -61,22 +61,33 @@ impl Kind {
         }
     }
 
-    fn numbered(self, found: &FoundInvoice, invoice: Option<Arc<lnrpc::Invoice>>) -> Numbered {
+    fn numbered(
+        self,
+        context: &Context,
+        found: &FoundInvoice,
+        invoice: Option<Arc<lnrpc::Invoice>>,
+    ) -> Numbered {
         let since_ms = match self {
             Self::Added => found.invoice.created_at_ms,
-            Self::Settled => found.invoice.finalized_at_ms,
+            Self::Settled => context.read(|state| indexed_at_ms(state, &found.invoice)),
         };
         Numbered { number: self.number(found), since_ms, invoice }
     }
 
-    /// The invoice as it was told when it got its number. A PARTIAL one has a number, and is not told.
+    /// The invoice as it was when it got its number. `None` for a PARTIAL invoice that is not shown as SETTLED.
     fn show(self, context: &Context, found: &FoundInvoice) -> Option<Arc<lnrpc::Invoice>> {
-        let is_told = self == Self::Added || found.invoice.state == InvoiceState::Settled;
-        is_told.then(|| {
-            let invoice = view::invoice(context, found);
-            Arc::new(if self == Self::Added { view::back_to(invoice, Shown::Open) } else { invoice })
-        })
+        match self {
+            Self::Added => Some(Arc::new(view::invoice_in_state(context, found, Shown::Open))),
+            Self::Settled => {
+                view::settled_at_ms(context, &found.invoice).map(|_| Arc::new(view::invoice(context, found)))
+            }
+        }
     }
+}
+
+/// The log time at which the invoice got its `settle_index`. It never decreases along that index.
+pub(super) fn indexed_at_ms(state: &State, invoice: &Invoice) -> u64 {
+    state.settled_early_at_ms(invoice).unwrap_or(invoice.finalized_at_ms)
 }
 
 /// An invoice that got a number.
@@ -89,11 +100,11 @@ pub(super) struct Numbered {
     pub(super) invoice: Option<Arc<lnrpc::Invoice>>,
 }
 
-/// A change of one invoice that LND's clients see.
+/// A change of one invoice.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Change {
     pub(super) sequence: u64,
-    pub(super) state: Shown,
+    pub(super) state: InvoiceState,
 }
 
 /// See the module.
@@ -210,7 +221,7 @@ impl Feed {
             matches!(found.invoice.state, InvoiceState::Canceled | InvoiceState::Expired)
         };
         let shown = |found: &FoundInvoice| kind.show(context, found).filter(|_| !is_over(found));
-        Ok(found.iter().map(|found| kind.numbered(found, shown(found))).collect())
+        Ok(found.iter().map(|found| kind.numbered(context, found, shown(found))).collect())
     }
 
     fn recent(&self, kind: Kind) -> &RwLock<Recent> {
@@ -231,7 +242,7 @@ impl Feed {
     fn tell(&self, event: &Event) {
         let mut listeners = self.listeners.lock();
         let Some(followers) = listeners.single.get_mut(&event.hash) else { return };
-        let change = Change { sequence: event.sequence, state: shown(event.state) };
+        let change = Change { sequence: event.sequence, state: event.state };
         // Who has no room for it learns that he was left behind.
         followers.retain(|follower| follower.try_send(change).is_ok());
     }
@@ -319,7 +330,7 @@ async fn load(
     limit: usize,
 ) -> Result<Vec<Numbered>, ApiError> {
     let found = find(context, kind, range, limit).await?;
-    Ok(found.iter().map(|found| kind.numbered(found, kind.show(context, found))).collect())
+    Ok(found.iter().map(|found| kind.numbered(context, found, kind.show(context, found))).collect())
 }
 
 /// From state and archive.

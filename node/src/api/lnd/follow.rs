@@ -1,11 +1,11 @@
 //! The stream of invoices that were added, and of those that were settled.
 //!
 //! A subscriber names the last `add_index` and `settle_index` that he has seen, and gets everything after them, at any replica: one
-//! message for each invoice as it was added (OPEN), one when its money has arrived (SETTLED). Who names an `add_index` alone has
+//! message for each invoice as it was added (OPEN), one when it is shown as SETTLED. Who names an `add_index` alone has
 //! seen nothing settled yet: he gets what was settled since that invoice was added. (LND tells him of payments for later invoices
 //! alone, and one for an earlier invoice would be lost.)
 
-use super::feed::{Feed, Indexes, Kind, Numbered};
+use super::feed::{Feed, Indexes, Kind, Numbered, indexed_at_ms};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::lnrpc;
@@ -152,7 +152,11 @@ pub(super) async fn subscribe_invoices(
     let (outlet, stream) = Outlet::new(&context.stop);
     let context = Arc::clone(context);
     tokio::spawn(async move {
-        let end = deliver(&context, &mut at, last, &outlet).await;
+        let end = tokio::select! {
+            biased;
+            end = deliver(&context, &mut at, last, &outlet) => end,
+            error = context.quorum_lost() => End::Failed(error),
+        };
         let resume = format!("subscribe with add_index={} and settle_index={}", at.added, at.settled);
         outlet.end(end, &resume);
     });
@@ -173,7 +177,9 @@ async fn settled_before(context: &Arc<Context>, added: u64, last: u64) -> Result
                 let middle = before + (until - before).div_ceil(2);
                 let found = cell.list_invoices(page(InvoiceOrder::Settled, middle, until, false))?;
                 match found.first().map(|found| &found.invoice) {
-                    Some(invoice) if invoice.finalized_at_ms < since => before = invoice.settle_index,
+                    Some(invoice) if cell.read(|state| indexed_at_ms(state, invoice)) < since => {
+                        before = invoice.settle_index
+                    }
                     _ => until = middle - 1,
                 }
             }

@@ -37,7 +37,7 @@ pub(super) async fn list_invoices(
     while let Some(page) = next {
         let found = context.look_up(move |cell| cell.list_invoices(page)).await?;
         next = found.last().and_then(|last| page_after(page, last.invoice.add_index));
-        let wanted = found.iter().filter(|found| is_wanted(&request, found));
+        let wanted = found.iter().filter(|found| is_wanted(context, &request, found));
         invoices.extend(wanted.take(count - invoices.len()).map(|found| view::invoice(context, found)));
         if invoices.len() > COUNT_MAX {
             let why =
@@ -82,12 +82,10 @@ fn page_after(page: InvoicePage, add_index: u64) -> Option<InvoicePage> {
     (next.first <= next.last).then_some(next)
 }
 
-fn is_wanted(request: &lnrpc::ListInvoiceRequest, found: &FoundInvoice) -> bool {
+fn is_wanted(context: &Context, request: &lnrpc::ListInvoiceRequest, found: &FoundInvoice) -> bool {
     let invoice = &found.invoice;
-    let is_pending = match invoice.state {
-        InvoiceState::Open | InvoiceState::Accepted | InvoiceState::Settling | InvoiceState::Partial => true,
-        InvoiceState::Settled | InvoiceState::Canceled | InvoiceState::Expired => false,
-    };
+    let is_pending = !matches!(invoice.state, InvoiceState::Canceled | InvoiceState::Expired)
+        && view::settled_at_ms(context, invoice).is_none();
     let created_s = invoice.created_at_ms / 1_000;
     (is_pending || !request.pending_only)
         && created_s >= request.creation_date_start

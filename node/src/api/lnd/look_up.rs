@@ -1,19 +1,21 @@
 //! Finding one invoice.
 
 use super::error::{LndError, bytes_32};
-use super::view;
+use super::{resolution, view};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::invoicesrpc::LookupModifier;
 use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
 use mux_proto::lndapi::{invoicesrpc, lnrpc};
 use mux_raft::types::{PaymentHash, PaymentSecret};
+use tokio::time::Instant;
 use tonic::{Response, Status};
 
 /// `lnrpc.Lightning/LookupInvoice`
 pub(super) async fn lookup_invoice(
     context: &Context,
     request: &lnrpc::PaymentHash,
+    deadline: Instant,
 ) -> Result<Response<lnrpc::Invoice>, Status> {
     #[allow(deprecated, reason = "clients still send text")]
     let text = &request.r_hash_str;
@@ -28,7 +30,7 @@ pub(super) async fn lookup_invoice(
     let hash: [u8; 32] = named.as_slice().try_into().map_err(|_| {
         LndError::Refused(format!("payment hash must be exactly 32 bytes, is instead {}", named.len()))
     })?;
-    Ok(Response::new(find(context, PaymentHash(hash)).await?))
+    Ok(Response::new(find(context, PaymentHash(hash), deadline).await?))
 }
 
 /// `invoicesrpc.Invoices/LookupInvoiceV2`
@@ -38,13 +40,14 @@ pub(super) async fn lookup_invoice(
 pub(super) async fn lookup_invoice_v2(
     context: &Context,
     request: invoicesrpc::LookupInvoiceMsg,
+    deadline: Instant,
 ) -> Result<Response<lnrpc::Invoice>, Status> {
     let modifier = request.lookup_modifier();
     let mut invoice = match request.invoice_ref {
         Some(InvoiceRef::PaymentHash(hash)) => {
             let hash = bytes_32("hash", &hash)
                 .map_err(|error| LndError::Invalid(format!("unable to parse pay hash: {error}")))?;
-            find(context, PaymentHash(hash)).await?
+            find(context, PaymentHash(hash), deadline).await?
         }
         Some(InvoiceRef::PaymentAddr(address)) => {
             let secret = PaymentSecret(address.as_ref().try_into().map_err(|_| LndError::NotFound)?);
@@ -53,7 +56,7 @@ pub(super) async fn lookup_invoice_v2(
                     "an invoice for a caller's hash is not found by its payment address: look it up by its hash",
                 ));
             };
-            let invoice = find(context, hash).await?;
+            let invoice = find(context, hash, deadline).await?;
             // A secret that is not the cluster's leads nowhere.
             if invoice.payment_addr != address {
                 return Err(LndError::NotFound.into());
@@ -70,8 +73,9 @@ pub(super) async fn lookup_invoice_v2(
     Ok(Response::new(invoice))
 }
 
-async fn find(context: &Context, hash: PaymentHash) -> Result<lnrpc::Invoice, LndError> {
+async fn find(context: &Context, hash: PaymentHash, deadline: Instant) -> Result<lnrpc::Invoice, LndError> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    resolution::wait_briefly(context, hash, deadline).await;
     let found = context.find_invoice(hash).await?.ok_or(LndError::NotFound)?;
     Ok(view::invoice(context, &found))
 }

@@ -3,7 +3,7 @@
 use super::error::LndError;
 use crate::api::context::{Context, deadline};
 use crate::api::error::ApiError;
-use crate::macaroon::{Bakery, Caller, CallerAddress, RootKeys, calls};
+use crate::macaroon::{Bakery, Caller, CallerAddress, REVOCATION_LEASE, RootKeys, calls};
 use mux_proto::lndapi::lnrpc;
 use mux_raft::machine::Command;
 use mux_raft::network::GuestInfo;
@@ -46,6 +46,8 @@ pub(super) async fn delete_macaroon_id(
     fresh(context).await?;
     let deleted = calls::delete_id(&request, logged(context), &revoked(context))?;
     set_root_key(context, request.root_key_id, true, deadline).await?;
+    // After this, no replica relies on a read barrier from before the revocation.
+    tokio::time::sleep(REVOCATION_LEASE).await;
     Ok(Response::new(lnrpc::DeleteMacaroonIdResponse { deleted }))
 }
 

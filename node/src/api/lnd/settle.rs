@@ -1,6 +1,7 @@
 //! Deciding what is held for an invoice.
 
 use super::error::{LndError, bytes_32};
+use super::resolution;
 use crate::api::context::{Context, deadline, fresh_request};
 use crate::api::error::ApiError;
 use mux_proto::lndapi::invoicesrpc;
@@ -10,8 +11,7 @@ use mux_raft::machine::{Command, Rejection};
 use mux_raft::types::{PaymentHash, Preimage};
 use tonic::{Request, Response, Status};
 
-/// `invoicesrpc.Invoices/SettleInvoice`: answered once the decision is committed. The invoice is SETTLED a moment later, when the
-/// money has arrived.
+/// `invoicesrpc.Invoices/SettleInvoice`: succeeds once the decision is committed, after a bounded wait for the final resolution.
 pub(super) async fn settle_invoice(
     context: &Context,
     request: Request<invoicesrpc::SettleInvoiceMsg>,
@@ -27,7 +27,10 @@ pub(super) async fn settle_invoice(
         settled => settled,
     };
     match settled {
-        Ok(_) => Ok(Response::new(invoicesrpc::SettleInvoiceResp {})),
+        Ok(_) => {
+            resolution::wait_briefly(context, hash, deadline).await;
+            Ok(Response::new(invoicesrpc::SettleInvoiceResp {}))
+        }
         // The wish stays, and may be granted: whoever gives up now must cancel.
         Err(ApiError::Unavailable(why)) => Err(LndError::Undecided(why).into()),
         Err(ApiError::Precondition(_)) if is_canceled(context, hash).await? => Err(LndError::Canceled.into()),

@@ -3,7 +3,7 @@
 use super::error::bytes_32;
 use super::feed::{Feed, Follower};
 use super::follow::{End, InvoiceStream, Outlet};
-use super::view;
+use super::{resolution, view};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::invoicesrpc;
@@ -24,7 +24,12 @@ pub(super) async fn subscribe_single_invoice(
     tokio::spawn(async move {
         // Before the invoice is read, so that no change falls between.
         let follower = Feed::follow_one(&context, hash);
-        if let Err(end) = deliver(&context, hash, follower, &outlet).await {
+        let delivered = tokio::select! {
+            biased;
+            delivered = deliver(&context, hash, follower, &outlet) => delivered,
+            error = context.quorum_lost() => Err(End::Failed(error)),
+        };
+        if let Err(end) = delivered {
             outlet.end(end, "subscribe again, the invoice as it is then comes first");
         }
     });
@@ -38,20 +43,37 @@ async fn deliver(
     outlet: &Outlet,
 ) -> Result<(), End> {
     let seen = context.read(mux_raft::machine::State::event_sequence);
-    let mut told = None;
+    let (mut sent, mut is_decided) = (None, false);
     if let Some(found) = context.find_invoice(hash).await? {
         let invoice = view::invoice(context, &found);
-        told = Some(invoice.state());
+        (sent, is_decided) = (Some(invoice.state()), found.invoice.state.is_decided());
         outlet.send(Arc::new(invoice)).await?;
     }
-    while !matches!(told, Some(Shown::Settled | Shown::Canceled)) {
+    while !matches!(sent, Some(Shown::Settled | Shown::Canceled)) {
+        if is_decided {
+            drop(follower);
+            return deliver_settled(context, hash, outlet).await;
+        }
         let change = outlet.wait(follower.next()).await?.ok_or(End::Slow)?;
-        if change.sequence <= seen || told == Some(change.state) {
+        is_decided = change.state.is_decided();
+        let state = view::shown(change.state);
+        if change.sequence <= seen || sent == Some(state) {
             continue;
         }
         let Some(found) = context.find_invoice(hash).await? else { continue };
-        outlet.send(Arc::new(view::back_to(view::invoice(context, &found), change.state))).await?;
-        told = Some(change.state);
+        outlet.send(Arc::new(view::invoice_in_state(context, &found, state))).await?;
+        sent = Some(state);
     }
     Ok(())
+}
+
+/// Sends the last update of a decided invoice. It watches the state, because enabling `lnd_settled_at_decision` emits no event.
+async fn deliver_settled(context: &Context, hash: PaymentHash, outlet: &Outlet) -> Result<(), End> {
+    outlet.wait(resolution::until_indexed(context, hash)).await?;
+    let invoice = context.find_invoice(hash).await?.map(|found| view::invoice(context, &found));
+    match invoice.filter(|invoice| invoice.state() == Shown::Settled) {
+        Some(invoice) => outlet.send(Arc::new(invoice)).await,
+        // A PARTIAL invoice stays ACCEPTED, and LND does not end the stream in that state.
+        None => outlet.wait(std::future::pending()).await,
+    }
 }

@@ -8,6 +8,9 @@
 //! | SETTLED | SETTLED |
 //! | PARTIAL | ACCEPTED, for ever: the payer has his receipt, and a part of the money was lost. Neither "paid" nor "not paid" would be true, and an operator has been told |
 //! | CANCELED, EXPIRED | CANCELED |
+//!
+//! With the setting `lnd_settled_at_decision`, SETTLING and PARTIAL are shown as SETTLED. An invoice that was shown as SETTLED
+//! stays so when the setting is disabled.
 
 use super::decode;
 use crate::api::context::Context;
@@ -18,14 +21,20 @@ use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::lndapi::lnrpc;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState as Shown;
 use mux_raft::archive::FoundInvoice;
-use mux_raft::machine::model::{FinalState, Htlc, InvoiceKind, InvoiceState, Verdict};
+use mux_raft::machine::model::{FinalState, Htlc, Invoice, InvoiceKind, InvoiceState, Verdict};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogTimeMs, Msat};
 use serde_json::json;
 
 const MSAT_PER_SAT: i64 = 1_000;
 
-/// See the module.
+/// A paid invoice that is not shown as SETTLED has at least this long until its reported expiry. Covers a client's clock skew.
+const EXPIRY_MARGIN_S: i64 = 300;
+
+/// The reported expiry grows in steps of this size, so that repeated lookups and other replicas return the same value.
+const EXPIRY_STEP_S: i64 = 86_400;
+
+/// The default mapping of states; see the module.
 pub(super) fn shown(state: InvoiceState) -> Shown {
     match state {
         InvoiceState::Open => Shown::Open,
@@ -35,11 +44,43 @@ pub(super) fn shown(state: InvoiceState) -> Shown {
     }
 }
 
+/// The log time since which the invoice is shown as SETTLED, if it is.
+pub(super) fn settled_at_ms(context: &Context, invoice: &Invoice) -> Option<LogTimeMs> {
+    let early = context.read(|state| state.settled_early_at_ms(invoice));
+    early.or((invoice.state == InvoiceState::Settled).then_some(invoice.finalized_at_ms))
+}
+
 /// An invoice with the HTLCs of its set.
 pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
+    keep_unexpired(context, &found.invoice, current(context, found))
+}
+
+/// The invoice as it was in an earlier state, for subscribers that have not seen that state yet.
+pub(super) fn invoice_in_state(context: &Context, found: &FoundInvoice, state: Shown) -> lnrpc::Invoice {
+    keep_unexpired(context, &found.invoice, back_to(current(context, found), state))
+}
+
+/// Clients such as BTCPay Server ignore ACCEPTED and treat any unsettled invoice as expired after `creation_date + expiry`.
+/// An undecided hold invoice keeps its expiry, as on LND.
+fn keep_unexpired(context: &Context, invoice: &Invoice, mut message: lnrpc::Invoice) -> lnrpc::Invoice {
+    let is_paid =
+        invoice.state.is_decided() || (invoice.state == InvoiceState::Accepted && !invoice.needs_preimage());
+    if is_paid && message.state() != Shown::Settled {
+        let now_ms = context.read(mux_raft::machine::State::time_ms).max(context.wiring.clock.wall_ms());
+        let missing_s =
+            seconds(now_ms) + EXPIRY_MARGIN_S - message.creation_date.saturating_add(message.expiry);
+        if missing_s > 0 {
+            message.expiry += (missing_s / EXPIRY_STEP_S + 1) * EXPIRY_STEP_S;
+        }
+    }
+    message
+}
+
+fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
     let invoice = &found.invoice;
     let (address, description) = context.addresses.read(invoice);
-    let state = shown(invoice.state);
+    let settled_at_ms = settled_at_ms(context, invoice);
+    let state = if settled_at_ms.is_some() { Shown::Settled } else { shown(invoice.state) };
     // Its signature is ours.
     let text: Option<SignedRawBolt11Invoice> = invoice.payment_request.parse().ok();
     let raw = text.as_ref().map(SignedRawBolt11Invoice::raw_invoice);
@@ -47,9 +88,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice
     let created_s = seconds(invoice.created_at_ms);
     let value_msat = signed(invoice.terms.amount_msat);
     let paid_msat = signed(match invoice.state {
-        InvoiceState::Accepted | InvoiceState::Settling => {
-            invoice.set.as_ref().map_or(Msat::ZERO, |set| set.sum_msat)
-        }
+        InvoiceState::Accepted | InvoiceState::Settling => view::collectable_msat(found),
         InvoiceState::Settled | InvoiceState::Partial => invoice.received_msat,
         InvoiceState::Open | InvoiceState::Canceled | InvoiceState::Expired => Msat::ZERO,
     });
@@ -65,7 +104,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice
         value_msat,
         settled: is_settled,
         creation_date: created_s,
-        settle_date: if is_settled { seconds(invoice.finalized_at_ms) } else { 0 },
+        settle_date: settled_at_ms.map_or(0, seconds),
         payment_request: invoice.payment_request.clone(),
         description_hash: invoice.description_hash.map_or_else(Bytes::new, |hash| bytes(&hash)),
         expiry: raw.map_or_else(|| seconds(invoice.terms.expires_at_ms) - created_s, decode::expiry_s),
@@ -79,7 +118,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice
         amt_paid_sat: paid_msat / MSAT_PER_SAT,
         amt_paid_msat: paid_msat,
         state: state.into(),
-        htlcs: htlcs(context, found),
+        htlcs: htlcs(context, found, is_settled),
         features: raw.map(decode::features).unwrap_or_default(),
         // What LND calls an invoice that came into being with its payment: the only ones without a text.
         is_keysend: invoice.payment_request.is_empty(),
@@ -92,7 +131,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice
 }
 
 /// The invoice as it was in an earlier state: without what came after it.
-pub(super) fn back_to(mut invoice: lnrpc::Invoice, state: Shown) -> lnrpc::Invoice {
+fn back_to(mut invoice: lnrpc::Invoice, state: Shown) -> lnrpc::Invoice {
     if invoice.state() == state {
         return invoice;
     }
@@ -109,18 +148,21 @@ pub(super) fn back_to(mut invoice: lnrpc::Invoice, state: Shown) -> lnrpc::Invoi
         (invoice.amt_paid_sat, invoice.amt_paid_msat) = (0, 0);
         invoice.htlcs.clear();
     }
-    for htlc in &mut invoice.htlcs {
+    for htlc in invoice.htlcs.iter_mut().filter(|htlc| htlc.state() == lnrpc::InvoiceHtlcState::Settled) {
         htlc.set_state(lnrpc::InvoiceHtlcState::Accepted);
         htlc.resolve_time = 0;
     }
     invoice
 }
 
-fn htlcs(context: &Context, found: &FoundInvoice) -> Vec<lnrpc::InvoiceHtlc> {
+fn htlcs(context: &Context, found: &FoundInvoice, is_settled: bool) -> Vec<lnrpc::InvoiceHtlc> {
     let Some(set) = &found.invoice.set else { return Vec::new() };
     let resolved_ms = found.invoice.finalized_at_ms.max(found.invoice.decided_at_ms);
     let show = |htlc: &Htlc| {
-        let state = htlc_state(htlc);
+        let state = match htlc_state(htlc) {
+            lnrpc::InvoiceHtlcState::Accepted if is_settled => lnrpc::InvoiceHtlcState::Settled,
+            state => state,
+        };
         let is_resolved = state != lnrpc::InvoiceHtlcState::Accepted;
         lnrpc::InvoiceHtlc {
             chan_id: htlc.key.chan_id,

@@ -26,16 +26,7 @@ pub(super) async fn subscribe(context: &Arc<Context>) -> Result<Response<Accepte
     let (sender, receiver) = mpsc::channel(QUEUE);
     let context = Arc::clone(context);
     tokio::spawn(async move {
-        let stop = context.stop.clone();
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => {
-                // A full queue means a subscriber that does not listen anyway.
-                let _ = sender.try_send(Err(Status::unavailable("this replica stops; go on at another one")));
-            }
-            () = sender.closed() => {}
-            () = deliver(&context, waiting, sequence, &sender) => {}
-        }
+        context.serve_subscription(&sender, deliver(&context, waiting, sequence, &sender)).await;
     });
     Ok(Response::new(ReceiverStream::new(receiver)))
 }

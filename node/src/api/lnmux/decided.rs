@@ -27,6 +27,7 @@ pub(super) async fn wait_for_final(
     let hash = payment_hash(&request.hash)?;
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let mut applied = context.consensus.state().watch();
+    let mut quorum_lost = std::pin::pin!(context.quorum_lost());
     loop {
         // Marked as seen before it is read, so that no change is missed.
         applied.mark_unchanged();
@@ -42,6 +43,7 @@ pub(super) async fn wait_for_final(
         tokio::select! {
             biased;
             () = context.stop.cancelled() => return Err(Status::unavailable("this replica stops; ask another one")),
+            error = &mut quorum_lost => return Err(error.into()),
             // The sender lives as long as the state that the context holds.
             _ = applied.changed() => {}
         }

@@ -1,0 +1,38 @@
+//! Waiting until a decided invoice is shown as SETTLED.
+//!
+//! LND marks an invoice as SETTLED before `SettleInvoice` returns, and applications rely on that. Here the final resolution
+//! normally follows the decision after one commitment update with the peer, so a short wait hides the difference.
+
+use crate::api::context::Context;
+use mux_raft::machine::State;
+use mux_raft::machine::model::InvoiceState;
+use mux_raft::types::{LogTimeMs, PaymentHash};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// The longest wait of one call. REST clients send no deadline, and LNbits times out after 5 s.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Calls do not wait for older decisions. Those can take many blocks, and must not slow down an application that polls.
+const RECENT_DECISION_MS: LogTimeMs = 30_000;
+
+/// Waits a bounded time if the invoice was decided recently. Leaves half of the time until `deadline` for the response.
+pub(super) async fn wait_briefly(context: &Context, hash: PaymentHash, deadline: Instant) {
+    if context.read(|state| pending_for_ms(state, &hash)).is_some_and(|age_ms| age_ms < RECENT_DECISION_MS) {
+        let limit = WAIT_MAX.min(deadline.saturating_duration_since(Instant::now()) / 2);
+        context.stop.run_until_cancelled(timeout(limit, until_indexed(context, hash))).await;
+    }
+}
+
+/// Waits while the invoice is decided and has no `settle_index`.
+pub(super) async fn until_indexed(context: &Context, hash: PaymentHash) {
+    let mut applied = context.consensus.state().watch();
+    while context.read(|state| pending_for_ms(state, &hash)).is_some() && applied.changed().await.is_ok() {}
+}
+
+/// The age of the decision, if the invoice is still waiting for its `settle_index`.
+fn pending_for_ms(state: &State, hash: &PaymentHash) -> Option<LogTimeMs> {
+    let invoice = state.invoice(hash)?;
+    let is_pending = invoice.state == InvoiceState::Settling && invoice.settle_index == 0;
+    is_pending.then(|| state.time_ms().saturating_sub(invoice.decided_at_ms))
+}
