@@ -24,6 +24,8 @@ class OnlyErrorsOfLnd:
         self._called.add(case.operation.label)
         if response.status_code >= 500:
             error = response.json()
+            # Streaming calls wrap their error.
+            error = error.get("error", error)
             known = (response.status_code, error["code"]) in OF_LND and error["message"]
             assert known, f"{response.status_code} is no error of LND: {response.text[:300]}"
 

@@ -63,6 +63,11 @@ async function isPaid(lnd) {
   const { invoices } = await lnService.getInvoices({ lnd });
   const paid = invoices.find((invoice) => invoice.id === made.id);
   assert.deepEqual([paid.received_mtokens, paid.payments.length], ["2500500", 2]);
+
+  step("payViaPaymentRequest and getPayment report a definite failure");
+  const isNoRoute = ([, reason]) => reason === "PaymentPathfindingFailedToFindPossibleRoute";
+  await assert.rejects(lnService.payViaPaymentRequest({ lnd, request: made.request }), isNoRoute);
+  assert.ok((await lnService.getPayment({ lnd, id })).is_failed);
   assert.equal(hashOf(Buffer.from(paid.secret, "hex")), paid.id);
 }
 
