@@ -240,3 +240,21 @@ tests:
             exp_annotations:
               summary: "bob: HTLCs fail or wait, because the proxy misses firewall"
               runbook_url: deploy/runbooks/MuxProxyAway.md
+
+  - name: standby proxies
+    interval: 1m
+    input_series:
+      - {series: 'mux_proxy_seat_held{job="lnd",instance="alice"}', values: '1x20'}
+      - {series: 'mux_proxy_standbys{job="lnd",instance="alice"}', values: '1 0 1 0x17'}
+      # LND is down, which MuxProxyAway reports.
+      - {series: 'mux_proxy_seat_held{job="lnd",instance="bob"}', values: '0x20'}
+      - {series: 'mux_proxy_standbys{job="lnd",instance="bob"}', values: '0x20'}
+    alert_rule_test:
+      - {eval_time: 12m, alertname: MuxProxyNoStandby}
+      - eval_time: 15m
+        alertname: MuxProxyNoStandby
+        exp_alerts:
+          - exp_labels: {job: lnd, instance: alice, severity: warning}
+            exp_annotations:
+              summary: "alice: the proxy has no standby, so a crash would fail payments"
+              runbook_url: deploy/runbooks/MuxProxyNoStandby.md

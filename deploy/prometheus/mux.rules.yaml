@@ -72,6 +72,14 @@ groups:
           summary: "{{ $labels.job }}: only {{ $value }} replicas are ready; the next failure may stop the cluster"
           runbook_url: deploy/runbooks/MuxReplicaMissing.md
 
+      - alert: MuxProxyNoStandby
+        expr: mux_proxy_standbys == 0 and mux_proxy_seat_held == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the proxy has no standby, so a crash would fail payments"
+          runbook_url: deploy/runbooks/MuxProxyNoStandby.md
+
       - alert: MuxFrontNodeUnused
         expr: max by (job, namespace, node) (mux_front_node_healthy) == 0
         for: 5m

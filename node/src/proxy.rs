@@ -7,6 +7,7 @@
 //! * `clients`: the call that the proxy serves itself; `access`: who may make it. `passage`: the way to LND for all others.
 //! * `service`: all of that together. `config`: what a proxy is told. `run`: its listeners; `succession`: how
 //!   another process takes over; `pages`, `measure`: what it says of itself.
+//! * `standby`: the process that takes over after a crash. `upstream`: a client's connection to LND.
 
 mod access;
 mod clients;
@@ -18,10 +19,15 @@ mod passage;
 mod run;
 mod seat;
 mod service;
+mod standby;
 mod succession;
+mod upstream;
 
 pub(crate) use config::FILES_OF_LND;
 pub use config::{Interceptor, ProxyConfig};
+pub(crate) use pages::serve_liveness;
 pub use run::{Proxy, ProxyError};
 pub use service::{Service, Side};
+pub(crate) use standby::{Parent, StandbyMode, become_active, supervise};
+pub(crate) use succession::own_command;
 pub use succession::{Line, hand_over};

@@ -38,7 +38,7 @@ pub struct Options {
     /// throughput, history: payments under way at a time; by default several are tried.
     #[arg(long, global = true, value_name = "N")]
     pub window: Option<usize>,
-    /// failover: how often each kind; restart: how often in all.
+    /// failover, proxy: how often each kind; restart: how often in all.
     #[arg(long, global = true, value_name = "N", default_value_t = 30)]
     pub kills: usize,
     /// failover: only these kinds (see the report for their names).

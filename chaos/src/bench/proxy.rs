@@ -37,7 +37,7 @@ pub struct Proxy {
     pub restarts: usize,
     /// For how long nobody sat in LND's seat when another process took over, as the node sees it.
     pub handed_over: Quantiles,
-    /// The same when the next was started after SIGKILL.
+    /// The same when the standby took over after SIGKILL of the active process.
     pub killed: Quantiles,
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Proxy, B
 
     story.say(format!("proxy: another one takes over, {restarts} times."));
     let handed_over = unheld(&mut cluster, restarts, true).await?;
-    story.say(format!("proxy: SIGKILL, and a new one, {restarts} times."));
+    story.say(format!("proxy: SIGKILL, and the standby takes over, {restarts} times."));
     let killed = unheld(&mut cluster, restarts, false).await?;
 
     story.say(format!("proxy: {htlcs} HTLCs at one node, and no replica."));
@@ -82,13 +82,14 @@ async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result
         tokio::time::sleep(CALM).await;
         let slots = Slots::look(cluster).await?;
         let at = number % cluster.lnds.len();
+        let proxy = cluster.lnds[at].proxy.as_mut();
+        let proxy = proxy.ok_or_else(|| BenchError::Missing("there is no proxy".into()))?;
         if hands_over {
-            let proxy = cluster.lnds[at].proxy.as_mut();
-            let proxy = proxy.ok_or_else(|| BenchError::Missing("there is no proxy".into()))?;
             proxy.hand_over(END_WITHIN).await?;
         } else {
-            cluster.restart_proxy(at).await?;
+            proxy.kill_active(END_WITHIN).await?;
         }
+        proxy.wait_for_standby(END_WITHIN).await?;
         setup::healthy(cluster).await?;
         unheld.extend(slots.unheld_us(cluster).await?);
     }

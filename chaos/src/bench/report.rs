@@ -325,11 +325,8 @@ fn print_clients(story: &Story, clients: &Clients) {
 
 fn print_proxy(story: &Story, proxy: &Proxy) {
     let mut all = table(&["Restarts of a proxy (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
-    all.add_row(row(
-        "nobody in LND's seat: another one takes over",
-        proxy.handed_over.count,
-        &proxy.handed_over,
-    ));
+    all.add_row(row("interceptor slot empty: reload", proxy.handed_over.count, &proxy.handed_over));
+    all.add_row(row("interceptor slot empty: SIGKILL", proxy.killed.count, &proxy.killed));
     story.print(&format!("\n{all}"));
     story.print(&format!(
         "{} restarts of a proxy. Its memory: {} MiB, with {} open HTLCs {} MiB.",

@@ -105,7 +105,7 @@ async fn replicas_call_lnd_itself_while_its_proxy_is_away() {
     load.go_on(SOME).await;
     world.step("the proxies die");
     for lnd in &mut world.cluster.lnds {
-        lnd.proxy.as_mut().unwrap().process.kill().await.unwrap();
+        lnd.proxy.as_mut().unwrap().kill_all().await.unwrap();
     }
     load.go_on(SOME).await;
     world.step("and come back");

@@ -2,7 +2,11 @@
 
 #![allow(clippy::unwrap_used, clippy::panic)] // test code, outside of test functions
 
+#[path = "proxy/access.rs"]
+mod access;
 mod lndsim_support;
+#[path = "proxy/standby.rs"]
+mod standby;
 
 use lndsim_support::{
     Authed, SOON, WithMacaroon, channel_to, connect, control, htlc, macaroon, preimage, wait,

@@ -7,6 +7,8 @@
 mod figures;
 #[path = "real_lnd/mod.rs"]
 mod network;
+#[path = "real_lnd/standby.rs"]
+mod standby;
 
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::types::PaymentHash;

@@ -113,8 +113,8 @@ networkPolicy:
   lnurlFrom: []
 
 lndProxy:
-  # Writes a patch that puts `muxd proxy`, of this release's image, into the pod of an LND node: docs/proxy.md. The release's notes say
-  # how to apply it.
+  # Writes a patch that adds two `muxd proxy` containers (active and standby) with this release's image to the pod of an LND node:
+  # docs/proxy.md. The release's notes say how to apply it.
   enabled: false
   # LND's user, and the volume of its pod that has its files.
   runAsUser: 1000

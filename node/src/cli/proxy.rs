@@ -2,14 +2,22 @@
 
 use super::{give_up, refuse};
 use crate::config::{ConfigError, Problem};
-use crate::proxy::{FILES_OF_LND, Line, Proxy, ProxyConfig, hand_over};
+use crate::proxy::{
+    FILES_OF_LND, Line, Parent, Proxy, ProxyConfig, StandbyMode, become_active, hand_over, own_command,
+    serve_liveness, supervise,
+};
 use crate::{shutdown, telemetry};
 use clap::Args;
+use metrics_exporter_prometheus::PrometheusHandle;
 use sd_notify::NotifyState;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
+use tokio::signal::unix::Signal;
 
 /// How often gauges of the process are brought up to date.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,6 +36,12 @@ pub(super) struct ProxyArgs {
     /// Tells every mistake in the configuration, and starts nothing.
     #[arg(long)]
     check: bool,
+    /// How to run the standby process that takes over when the active proxy dies.
+    #[arg(long, value_enum, value_name = "MODE", default_value = "spawn")]
+    standby: StandbyMode,
+    /// Serves /livez for this process on IP:PORT, also while it is the standby. For use with `--standby peer`.
+    #[arg(long, value_name = "ADDRESS")]
+    livez_listen: Option<SocketAddr>,
 }
 
 pub(super) fn run(args: &ProxyArgs) -> ExitCode {
@@ -81,8 +95,46 @@ async fn serve(args: &ProxyArgs) -> Result<(), Failure> {
     }
     let metrics = telemetry::install_metrics()?;
     let mut hangup = shutdown::on_hangup()?;
-    let proxy = Proxy::start(&config, metrics.clone(), Line::to_predecessor()?).await?;
+    let _liveness = args.livez_listen.map(serve_liveness).transpose()?;
+    let parent = Parent::from_environment();
+    let proxy = match Line::to_predecessor()? {
+        Some(line) => Some(Proxy::start(&config, metrics.clone(), Some(line)).await?),
+        None => tokio::select! {
+            biased;
+            _ = &mut signal => None,
+            proxy = Box::pin(become_active(&config, metrics.clone(), args.standby, parent.as_ref())) => proxy?,
+            never = reload_peer(args, &mut hangup), if args.standby == StandbyMode::Peer => match never {},
+        },
+    };
+    let Some(proxy) = proxy else { return Ok(()) };
     tracing::info!(lnd = config.lnd.address, listeners = ?proxy.addresses(), http = %proxy.http(), "proxy runs");
+    if parent.is_some() {
+        set_main_pid(std::process::id());
+    }
+    // systemd adopts a standby that has taken over. Other service managers start a new proxy instead.
+    let is_orphan = parent.is_some() && std::env::var_os("NOTIFY_SOCKET").is_none();
+    tokio::select! {
+        signal = &mut signal => tracing::info!(signal, "stopping"),
+        () = run_until_reloaded(&proxy, &metrics, &mut hangup) => {}
+        () = supervise(&proxy, args.standby, is_orphan) => tracing::info!("stopping: a restarted proxy replaces this one"),
+    }
+    proxy.stop().await;
+    Ok(())
+}
+
+/// A waiting peer holds nothing, so on SIGHUP it executes the program again.
+async fn reload_peer(args: &ProxyArgs, hangup: &mut Signal) -> Infallible {
+    loop {
+        hangup.recv().await;
+        let error = match ProxyConfig::load(&args.config, &args.overrides) {
+            Ok(_) => own_command().map_or_else(|error| error, |mut command| command.exec()).to_string(),
+            Err(error) => error.to_string(),
+        };
+        tracing::error!(error, "SIGHUP: cannot reload; the standby keeps its previous configuration");
+    }
+}
+
+async fn run_until_reloaded(proxy: &Proxy, metrics: &PrometheusHandle, hangup: &mut Signal) {
     let sampling = async {
         let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
         loop {
@@ -94,7 +146,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), Failure> {
     let succeeded = async {
         loop {
             hangup.recv().await;
-            match hand_over(&proxy).await {
+            match hand_over(proxy).await {
                 Ok(pid) => return pid,
                 Err(error) => {
                     tracing::error!(%error, "SIGHUP: no other proxy takes over, and this one goes on")
@@ -103,17 +155,18 @@ async fn serve(args: &ProxyArgs) -> Result<(), Failure> {
         }
     };
     tokio::select! {
-        signal = &mut signal => tracing::info!(signal, "stopping"),
         pid = succeeded => {
             tracing::info!(pid, "another proxy has taken over");
-            if let Err(error) = sd_notify::notify(&[NotifyState::MainPid(pid)]) {
-                tracing::warn!(%error, "systemd was not told");
-            }
+            set_main_pid(pid);
         }
         () = sampling => unreachable!("it samples for ever"),
     }
-    proxy.stop().await;
-    Ok(())
+}
+
+fn set_main_pid(pid: u32) {
+    if let Err(error) = sd_notify::notify(&[NotifyState::MainPid(pid)]) {
+        tracing::warn!(%error, "cannot report the new main process to systemd");
+    }
 }
 
 /// Waits for files that LND has yet to make: it starts at the same time.

@@ -24,12 +24,12 @@ impl Neighbour {
         Arc::clone(&self.listener)
     }
 
-    /// Connects, once LND serves calls.
+    /// Connects, once LND serves calls. The client does not reconnect: a restarted LND may have other flags.
     ///
     /// # Errors
     /// It does not yet, or is not reached.
     pub(crate) async fn connect(&self) -> Result<LndClient, LndError> {
-        let channel = self.listener.connect().await?;
+        let (channel, _) = self.listener.connect_once().await?;
         let client = LndClient::new(channel, &self.address, self.read_macaroon().await?);
         client.require_active().await?;
         if client.is_shared() {

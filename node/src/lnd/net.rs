@@ -5,6 +5,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// How a replica reaches front nodes. In production TCP with TLS, and macaroons in files; a simulation brings its own.
 #[async_trait::async_trait]
@@ -27,6 +28,15 @@ pub trait LndListener: Send + Sync {
     /// # Errors
     /// [`LndError::Unreachable`], or refused because of the certificate.
     async fn connect(&self) -> Result<PeerChannel, LndError>;
+
+    /// Connects for a caller that must notice a restart of LND. Over TLS, the channel never reconnects, and the token is cancelled
+    /// when the connection closes. The default, for simulated networks, is [`Self::connect`] and a token that is never cancelled.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    async fn connect_once(&self) -> Result<(PeerChannel, CancellationToken), LndError> {
+        Ok((self.connect().await?, CancellationToken::new()))
+    }
 
     /// The certificates of which whoever was connected to last had one. By them, and by its address, a node is known again.
     fn trusted(&self) -> Vec<u8> {

@@ -10,6 +10,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::io::InspectReader;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
@@ -49,7 +51,13 @@ struct TlsListener(Arc<EndpointTls>);
 #[async_trait::async_trait]
 impl LndListener for TlsListener {
     async fn connect(&self) -> Result<PeerChannel, LndError> {
-        Ok(PeerChannel::new(open(&self.0).await?.map_err(ChannelError::new)))
+        Ok(PeerChannel::new(open(&self.0, None).await?.map_err(ChannelError::new)))
+    }
+
+    async fn connect_once(&self) -> Result<(PeerChannel, CancellationToken), LndError> {
+        let closed = CancellationToken::new();
+        let channel = open(&self.0, Some(closed.clone())).await?;
+        Ok((PeerChannel::new(channel.map_err(ChannelError::new)), closed))
     }
 
     fn trusted(&self) -> Vec<u8> {
@@ -57,7 +65,8 @@ impl LndListener for TlsListener {
     }
 }
 
-async fn open(endpoint: &Arc<EndpointTls>) -> Result<Channel, LndError> {
+/// With `closed`, the channel makes one connection only, and cancels the token when that closes.
+async fn open(endpoint: &Arc<EndpointTls>, closed: Option<CancellationToken>) -> Result<Channel, LndError> {
     // Read once here for a clear refusal; the connector reads it again at every reconnect.
     endpoint.config().await.map_err(|error| Refusal::CertificateFile {
         path: endpoint.certificate().to_string().into(),
@@ -80,11 +89,20 @@ async fn open(endpoint: &Arc<EndpointTls>) -> Result<Channel, LndError> {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let pinned = Arc::clone(endpoint);
+    let mut has_connected = false;
     let connector = tower::service_fn(move |_: Uri| {
         let endpoint = Arc::clone(&pinned);
+        let guard = closed.clone().map(CancellationToken::drop_guard);
+        let is_reconnect = std::mem::replace(&mut has_connected, true);
         async move {
-            let stream = tokio::time::timeout(CONNECT_DEADLINE, endpoint.handshake());
-            stream.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(TokioIo::new)
+            if is_reconnect && guard.is_some() {
+                return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection to LND was closed"));
+            }
+            let stream = tokio::time::timeout(CONNECT_DEADLINE, endpoint.handshake()).await??;
+            // The wrapper only ties the guard's lifetime to the stream's.
+            Ok(TokioIo::new(InspectReader::new(stream, move |_: &[u8]| {
+                let _owned = &guard;
+            })))
         }
     });
     address.connect_with_connector(connector).await.map_err(|error| {

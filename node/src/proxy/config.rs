@@ -1,5 +1,6 @@
 //! What a proxy is told, in a file of its own.
 
+use super::service::Side;
 use crate::config::{
     ConfigError, Files, Layers, Log, Problem, Reader, example_of, is_below, placed, wrong_alias,
 };
@@ -48,6 +49,9 @@ pub struct Lnd {
     pub tls_key: PathBuf,
     /// For the proxy's own calls.
     pub macaroon: PathBuf,
+    /// Pass on `WalletUnlocker` calls, which need no macaroon, from other hosts.
+    #[serde(default)]
+    pub allow_remote_unlock: bool,
 }
 
 /// `[cluster]`
@@ -121,6 +125,13 @@ impl ProxyConfig {
             return Ok((config, placed(warnings, &layers)));
         }
         Err(ConfigError { file: file.to_owned(), problems: placed(problems, &layers) })
+    }
+
+    /// The gRPC listeners: the cluster's, then the interceptors'.
+    pub(super) fn listeners(&self) -> impl Iterator<Item = (Side, SocketAddr)> {
+        let cluster = self.cluster.iter().map(|cluster| (Side::Cluster, cluster.listen));
+        let others = self.interceptors.iter().enumerate();
+        cluster.chain(others.map(|(place, interceptor)| (Side::Interceptor(place), interceptor.listen)))
     }
 
     fn resolve(&mut self, base: &Path) {

@@ -1,12 +1,14 @@
 //! `/metrics`, `/livez`, `/readyz`.
 
 use super::desk::Standing;
+use super::run::{ProxyError, listen};
 use crate::server::{HttpServer, metrics_page};
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use metrics_exporter_prometheus::PrometheusHandle;
+use std::net::SocketAddr;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -15,12 +17,21 @@ pub(super) fn serve(
     metrics: PrometheusHandle,
     standing: watch::Receiver<Standing>,
 ) -> std::io::Result<HttpServer> {
-    let router = Router::new()
+    let router = liveness()
         .route("/metrics", get(move || std::future::ready(metrics_page(&metrics))))
-        .route("/livez", get(|| std::future::ready("ok\n")))
         .route("/readyz", get(ready))
         .with_state(standing);
     HttpServer::start(listener, router)
+}
+
+/// Serves `/livez` for this process, whether it is active or a standby.
+pub(crate) fn serve_liveness(address: SocketAddr) -> Result<HttpServer, ProxyError> {
+    // Shared, because the next process binds it during a reload.
+    HttpServer::start(listen(address, true)?, liveness()).map_err(|error| ProxyError::Listen(address, error))
+}
+
+fn liveness<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    Router::new().route("/livez", get(|| std::future::ready("ok\n")))
 }
 
 /// Ready: HTLCs come here. Whoever intercepts may be away.

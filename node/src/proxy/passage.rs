@@ -5,6 +5,7 @@ use super::clients::{Intercept, Sit};
 use super::desk::{Desk, Standing};
 use super::seat::Role;
 use super::service::Side;
+use super::upstream::Upstream;
 use crate::lnd::{ALONE, LndError, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal};
 use axum::Router;
 use axum::body::Body;
@@ -14,7 +15,7 @@ use axum::routing::post;
 use http::{HeaderValue, Request, Response};
 use mux_proto::mux::proxy::v1::{SitRequest, SitResponse};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
-use mux_raft::network::{ChannelError, GuestInfo, PeerChannel};
+use mux_raft::network::{ChannelError, GuestInfo};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
@@ -36,31 +37,31 @@ pub(super) struct Passage {
     listener: Arc<dyn LndListener>,
     standing: watch::Receiver<Standing>,
     ways: Arc<Mutex<Vec<Way>>>,
+    pub(super) allows_remote_unlock: bool,
 }
 
 /// A client's connection, as long as it is there, and that to LND.
 struct Way {
     from: Weak<AtomicUsize>,
-    to: PeerChannel,
+    to: Upstream,
 }
 
 impl Passage {
     /// `standing`: of the desk at the same LND.
     pub(super) fn new(listener: Arc<dyn LndListener>, standing: watch::Receiver<Standing>) -> Self {
-        Self { listener, standing, ways: Arc::default() }
+        Self { listener, standing, ways: Arc::default(), allows_remote_unlock: false }
     }
 
-    /// A connection to LND, which comes back by itself once it has been there.
-    async fn way_from(&self, client: &Weak<AtomicUsize>) -> Result<PeerChannel, Status> {
+    /// The client's connection to LND, or a new one if that has closed.
+    async fn way_from(&self, client: &Weak<AtomicUsize>) -> Result<Upstream, Status> {
         let known = |ways: &mut Vec<Way>| {
-            ways.retain(|way| way.from.strong_count() > 0 || way.from.ptr_eq(client));
+            ways.retain(|way| way.to.is_open() && (way.from.strong_count() > 0 || way.from.ptr_eq(client)));
             ways.iter().find(|way| way.from.ptr_eq(client)).map(|way| way.to.clone())
         };
         if let Some(to) = known(&mut self.ways.lock()) {
             return Ok(to);
         }
-        let unreachable = |error| Status::unavailable(format!("the proxy does not reach its LND: {error}"));
-        let to = self.listener.connect().await.map_err(unreachable)?;
+        let to = Upstream::connect(&*self.listener).await?;
         let mut ways = self.ways.lock();
         // Another call of the same client may have been faster.
         if let Some(to) = known(&mut ways) {
@@ -83,9 +84,18 @@ impl Passage {
             ));
         }
         let guest = request.extensions().get::<TlsConnectInfo<GuestInfo>>();
+        if !self.allows_remote_unlock {
+            access::refuse_remote_unlock(
+                request.uri().path(),
+                guest.and_then(|guest| guest.get_ref().address),
+            )?;
+        }
         let client = guest.map(|guest| guest.get_ref().calls.connection()).unwrap_or_default();
-        let mut channel = self.way_from(&client).await?;
-        let ready = channel.ready().await.map_err(broken)?;
+        let mut upstream = self.way_from(&client).await?;
+        if access::needs_macaroon(request.uri().path()) {
+            upstream.require_macaroons().await?;
+        }
+        let ready = upstream.channel.ready().await.map_err(broken)?;
         let answer = ready.call(request.map(tonic::body::Body::new)).await.map_err(broken)?;
         Ok(answer.map(Body::new))
     }

@@ -5,7 +5,7 @@ use super::pages;
 use super::service::{Service, Side};
 use super::succession::Line;
 use crate::lnd::{EndpointConfig, LndClient, LndError, Neighbour, TlsNet};
-use crate::server::{ApiTls, HttpServer};
+use crate::server::ApiTls;
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft::network::{Guests, ServerTls, tls_incoming_until};
 use rustix::net::sockopt::set_socket_reuseport;
@@ -64,7 +64,7 @@ pub enum ProxyError {
 pub struct Proxy {
     addresses: Vec<SocketAddr>,
     service: Service,
-    pages: HttpServer,
+    http: SocketAddr,
     /// All listeners.
     ports: Arc<Vec<OwnedFd>>,
     stop: CancellationToken,
@@ -81,44 +81,45 @@ impl Proxy {
         metrics: PrometheusHandle,
         mut predecessor: Option<Line>,
     ) -> Result<Self, ProxyError> {
-        let lnd = &config.lnd;
-        let own = ApiTls::read(&lnd.tls_cert, &lnd.tls_key).map_err(ProxyError::Certificate)?;
-        let tls = ServerTls::new(&own.cert, &own.key, None).map_err(ProxyError::Certificate)?;
-        let endpoint = EndpointConfig { address: lnd.address.clone(), tls_cert: lnd.tls_cert.clone().into() };
-        let neighbour = Neighbour::new(Arc::new(TlsNet), &endpoint, lnd.macaroon.clone());
+        let lnd = neighbour(config);
         let client = match &mut predecessor {
-            Some(line) => Some(approach(&neighbour, line).await?),
+            Some(line) => Some(approach(&lnd, line).await?),
             None => None,
         };
-        let cluster = config.cluster.iter().map(|cluster| (Side::Cluster, cluster.listen));
-        let others = config.interceptors.iter().enumerate();
-        let others = others.map(|(place, interceptor)| (Side::Interceptor(place), interceptor.listen));
-        let mut bound = Vec::new();
-        for (side, address) in cluster.chain(others) {
-            bound.push((side, listen(address, client.is_some())?));
-        }
-        let shown = listen(config.metrics.listen, client.is_some())?;
-        let handles = bound.iter().map(|(_, listener)| listener).chain([&shown]);
-        let handles: Result<Vec<_>, _> =
-            handles.map(|listener| listener.as_fd().try_clone_to_owned()).collect();
-        let ports = Arc::new(handles.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?);
+        let listeners = Listeners::bind(config, client.is_some())?;
         if let Some(line) = predecessor {
-            succeed(line, &ports).await.map_err(ProxyError::Predecessor)?;
+            succeed(line, &listeners.ports).await.map_err(ProxyError::Predecessor)?;
         }
+        Self::start_on(listeners, config, metrics, (lnd, client))
+    }
 
+    /// Serves on bound listeners. With a client, the interceptor stream is opened on its connection.
+    pub(super) fn start_on(
+        listeners: Listeners,
+        config: &ProxyConfig,
+        metrics: PrometheusHandle,
+        lnd: (Neighbour, Option<LndClient>),
+    ) -> Result<Self, ProxyError> {
+        let Listeners { grpc, http, ports, tls, certificate } = listeners;
         let stop = CancellationToken::new();
-        let has_cluster = config.cluster.is_some();
-        let service = Service::start((neighbour, client), &config.interceptors, has_cluster, stop.clone());
-        let pages = pages::serve(shown, metrics, service.standing());
+        let service = Service::start(lnd, &config.interceptors, config.cluster.is_some(), stop.clone())
+            .with_remote_unlock(config.lnd.allow_remote_unlock);
+        let pages = pages::serve(http, metrics, service.standing());
         let pages = pages.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?;
+        let (http, stopped) = (pages.address(), stop.clone());
+        // A standby can take over only when this port is free, too.
+        tokio::spawn(async move {
+            stopped.cancelled().await;
+            pages.stop().await;
+        });
         let mut listeners = JoinSet::new();
-        let renewing = renew(config.lnd.clone(), tls.clone(), own);
+        let renewing = renew(config.lnd.clone(), tls.clone(), certificate);
         let renewed = stop.clone();
         listeners.spawn(async move {
             renewed.run_until_cancelled(renewing).await;
         });
-        let mut this = Self { addresses: Vec::new(), service, pages, ports, stop, listeners };
-        for (side, listener) in bound {
+        let mut this = Self { addresses: Vec::new(), service, http, ports, stop, listeners };
+        for (side, listener) in grpc {
             this.addresses.extend(listener.local_addr());
             let routes = this.service.routes(side);
             this.serve(listener, tls.clone(), routes);
@@ -135,7 +136,7 @@ impl Proxy {
     /// Where metrics and probes are.
     #[must_use]
     pub fn http(&self) -> SocketAddr {
-        self.pages.address()
+        self.http
     }
 
     /// Whether another process of this user may listen on the same ports.
@@ -178,8 +179,45 @@ impl Drop for Proxy {
     }
 }
 
+/// A proxy's bound ports and its certificate.
+pub(super) struct Listeners {
+    grpc: Vec<(Side, TcpListener)>,
+    http: TcpListener,
+    /// Second handles to all of them.
+    ports: Arc<Vec<OwnedFd>>,
+    tls: ServerTls,
+    certificate: ApiTls,
+}
+
+impl Listeners {
+    /// Binds all ports or none. `is_shared`: as for [`listen`].
+    pub(super) fn bind(config: &ProxyConfig, is_shared: bool) -> Result<Self, ProxyError> {
+        let mut grpc = Vec::new();
+        for (side, address) in config.listeners() {
+            grpc.push((side, listen(address, is_shared)?));
+        }
+        let http = listen(config.metrics.listen, is_shared)?;
+        let handles = grpc.iter().map(|(_, listener)| listener).chain([&http]);
+        let handles: Result<Vec<_>, _> =
+            handles.map(|listener| listener.as_fd().try_clone_to_owned()).collect();
+        let ports = Arc::new(handles.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?);
+        let lnd = &config.lnd;
+        let certificate = ApiTls::read(&lnd.tls_cert, &lnd.tls_key).map_err(ProxyError::Certificate)?;
+        let tls =
+            ServerTls::new(&certificate.cert, &certificate.key, None).map_err(ProxyError::Certificate)?;
+        Ok(Self { grpc, http, ports, tls, certificate })
+    }
+}
+
+/// The configured LND node.
+pub(super) fn neighbour(config: &ProxyConfig) -> Neighbour {
+    let lnd = &config.lnd;
+    let endpoint = EndpointConfig { address: lnd.address.clone(), tls_cert: lnd.tls_cert.clone().into() };
+    Neighbour::new(Arc::new(TlsNet), &endpoint, lnd.macaroon.clone())
+}
+
 /// `is_shared`: with the proxy that this one takes over from.
-fn listen(address: SocketAddr, is_shared: bool) -> Result<TcpListener, ProxyError> {
+pub(super) fn listen(address: SocketAddr, is_shared: bool) -> Result<TcpListener, ProxyError> {
     let bind = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.set_reuseaddr(true)?;

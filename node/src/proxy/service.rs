@@ -60,6 +60,12 @@ impl Service {
         Self { desk, passage, serves_others: !interceptors.is_empty() }
     }
 
+    /// Sets whether other hosts may call LND's `WalletUnlocker`.
+    pub(super) fn with_remote_unlock(mut self, is_allowed: bool) -> Self {
+        self.passage.allows_remote_unlock = is_allowed;
+        self
+    }
+
     /// What one listener serves.
     #[must_use]
     pub fn routes(&self, side: Side) -> Routes {

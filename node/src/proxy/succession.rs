@@ -5,6 +5,7 @@
 //! last word the running proxy goes on if the other one fails.
 
 use super::run::Proxy;
+use super::standby::PARENT_VARIABLE;
 use rand::Rng as _;
 use std::ffi::OsString;
 use std::io;
@@ -86,9 +87,7 @@ async fn start() -> io::Result<(Child, Line)> {
     let listener = StdListener::bind_addr(&address(&name)?)?;
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
-    let mut arguments = std::env::args_os();
-    let program = arguments.next().ok_or_else(|| io::Error::other("this program does not know its name"))?;
-    let mut successor = Command::new(program).args(arguments).env(VARIABLE, &name).spawn()?;
+    let mut successor = Command::from(own_command()?).env(VARIABLE, &name).spawn()?;
     let line = tokio::select! {
         line = timeout(PATIENCE, listener.accept()) => line??.0,
         status = successor.wait() => {
@@ -97,6 +96,15 @@ async fn start() -> io::Result<(Child, Line)> {
         }
     };
     Ok((successor, Line(line)))
+}
+
+/// This process's command line, without the variables that gave it its role.
+pub(crate) fn own_command() -> io::Result<std::process::Command> {
+    let mut arguments = std::env::args_os();
+    let program = arguments.next().ok_or_else(|| io::Error::other("this program does not know its name"))?;
+    let mut command = std::process::Command::new(program);
+    command.args(arguments).env_remove(VARIABLE).env_remove(PARENT_VARIABLE);
+    Ok(command)
 }
 
 fn address(name: &OsString) -> io::Result<SocketAddr> {

@@ -1,7 +1,7 @@
 //! A `muxd proxy` beside an LND.
 
-use super::successor::Successor;
-use super::{ClusterError, Executable, Process, ProcessError, Spot, ports, until};
+use super::successor::{STANDBY, Successor, TAKEOVER};
+use super::{ClusterError, Executable, Process, ProcessError, Spot, fetch, ports, until};
 use rustix::process::Signal;
 use std::{
     ffi::OsString,
@@ -72,7 +72,7 @@ impl Beside {
         }
         std::fs::write(&config, text)?;
         let logs = dir.join("logs");
-        let process = launch(&name, executable, &config, (&spot.enter, &logs))?;
+        let process = launch(&name, executable, &config, &[], (&spot.enter, &logs))?;
         let (executable, enter) = (executable.clone(), spot.enter.clone());
         Ok(Self {
             name,
@@ -99,13 +99,74 @@ impl Beside {
     /// # Errors
     /// None does within this time.
     pub async fn hand_over(&mut self, within: Duration) -> Result<(), ClusterError> {
-        let before = self.pid();
         match &self.successor {
             Some(successor) => successor.signal(Signal::HUP),
             None => self.process.hang_up()?,
         }
+        self.follow_takeover(within).await
+    }
+
+    /// Waits until the proxy holds LND's interceptor slot and has one warm standby.
+    ///
+    /// # Errors
+    /// It does not within this time.
+    pub async fn wait_for_standby(&self, within: Duration) -> Result<(), ClusterError> {
+        let ready = until("the proxy holds the slot and has a standby", within, || async {
+            let page = String::from_utf8(fetch(self.metrics, "/metrics").await.ok()?).ok()?;
+            (page.contains("\nmux_proxy_standbys 1\n") && page.contains("\nmux_proxy_seat_held 1\n"))
+                .then_some(())
+        });
+        Ok(ready.await?)
+    }
+
+    /// Waits for a standby, sends SIGKILL to the active process, and waits until the standby has taken over.
+    ///
+    /// # Errors
+    /// One of the waits takes longer than `within`.
+    pub async fn kill_active(&mut self, within: Duration) -> Result<(), ClusterError> {
+        self.wait_for_standby(within).await?;
+        match &self.successor {
+            Some(successor) => successor.signal(Signal::KILL),
+            None => self.process.kill().await?,
+        }
+        self.follow_takeover(within).await
+    }
+
+    /// Sends SIGKILL to the standby, if there is one.
+    pub fn kill_standby(&self) {
+        if let Some(standby) = Successor::named_in(self.process.log(), STANDBY, self.pid(), &self.config) {
+            standby.signal(Signal::KILL);
+        }
+    }
+
+    /// Kills the standby and the active process.
+    ///
+    /// # Errors
+    /// The signal cannot be sent.
+    pub async fn kill_all(&mut self) -> Result<(), ProcessError> {
+        self.kill_standby();
+        self.successor = None;
+        if self.process.is_running() {
+            self.process.kill().await?;
+        }
+        // For a standby that is still starting.
+        self.process.close_stdin();
+        Ok(())
+    }
+
+    /// Starts one more process with the same configuration, these flags, and its own log file.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub fn launch_another(&self, name: &str, flags: &[&str]) -> Result<Process, ProcessError> {
+        launch(name, &self.executable, &self.config, flags, (&self.enter, &self.logs))
+    }
+
+    async fn follow_takeover(&mut self, within: Duration) -> Result<(), ClusterError> {
+        let before = self.pid();
         let next = until("another proxy has taken over", within, || async {
-            Successor::named_in(self.process.log(), before, &self.config)
+            Successor::named_in(self.process.log(), TAKEOVER, before, &self.config)
+                .filter(Successor::is_running)
         });
         let next = next.await?;
         if let Some(former) = &self.successor {
@@ -123,11 +184,8 @@ impl Beside {
     /// # Errors
     /// It cannot be started.
     pub async fn restart(&mut self) -> Result<(), ProcessError> {
-        self.successor = None;
-        if self.process.is_running() {
-            self.process.kill().await?;
-        }
-        self.process = launch(&self.name, &self.executable, &self.config, (&self.enter, &self.logs))?;
+        self.kill_all().await?;
+        self.process = self.launch_another(&self.name, &[])?;
         Ok(())
     }
 }
@@ -136,8 +194,11 @@ fn launch(
     name: &str,
     executable: &Executable,
     config: &Path,
+    flags: &[&str],
     (enter, logs): (&[OsString], &Path),
 ) -> Result<Process, ProcessError> {
-    let arguments: [OsString; 4] = ["__muxd".into(), "proxy".into(), "--config".into(), config.into()];
+    let mut arguments: Vec<OsString> =
+        vec!["__muxd".into(), "proxy".into(), "--config".into(), config.into()];
+    arguments.extend(flags.iter().map(Into::into));
     Process::start_in(enter, name, executable, &arguments, logs)
 }

@@ -76,7 +76,7 @@ pub struct Process {
     child: Child,
     log: PathBuf,
     paused: bool,
-    _parent_lives: Option<ChildStdin>,
+    parent_lives: Option<ChildStdin>,
 }
 
 impl Process {
@@ -124,7 +124,7 @@ impl Process {
             .map_err(system)?;
         let pid = child.id().ok_or_else(|| ProcessError::NotRunning(name.to_owned()))?;
         let parent_lives = child.stdin.take();
-        Ok(Self { name: name.to_owned(), pid, child, log, paused: false, _parent_lives: parent_lives })
+        Ok(Self { name: name.to_owned(), pid, child, log, paused: false, parent_lives })
     }
 
     /// Its pid.
@@ -157,6 +157,11 @@ impl Process {
     pub async fn kill(&mut self) -> Result<(), ProcessError> {
         self.paused = false;
         self.child.kill().await.map_err(|source| ProcessError::System { name: self.name.clone(), source })
+    }
+
+    /// Ends the process and all its descendants that use [`die_with_parent`].
+    pub(super) fn close_stdin(&mut self) {
+        drop(self.parent_lives.take());
     }
 
     /// SIGSTOP: it does nothing any more, and its connections stay.

@@ -1,10 +1,13 @@
-//! A proxy that has taken over from one that was started here: no child of this process, but known by its configuration.
+//! A proxy process that another proxy started: no child of this process, but known by its configuration.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 
-/// What a proxy says when another one has its place; then comes that one's id.
-const SAID: &str = "another proxy has taken over";
+/// Logged, with the id of the new active process, after a reload or a takeover.
+pub(super) const TAKEOVER: &str = "has taken over";
+
+/// Logged by a standby, with its id.
+pub(super) const STANDBY: &str = "waiting as the standby";
 
 /// Killed when dropped, unless it has ended.
 pub(super) struct Successor {
@@ -13,10 +16,10 @@ pub(super) struct Successor {
 }
 
 impl Successor {
-    /// The last one that this log names, unless that is the one before.
-    pub(super) fn named_in(log: &Path, before: u32, config: &Path) -> Option<Self> {
+    /// The last one that this log names in a line with `text`, unless that is the one before.
+    pub(super) fn named_in(log: &Path, text: &str, before: u32, config: &Path) -> Option<Self> {
         let said = std::fs::read_to_string(log).ok()?;
-        let line = said.lines().rfind(|line| line.contains(SAID))?;
+        let line = said.lines().rfind(|line| line.contains(text))?;
         let after = line.rsplit_once("pid")?.1;
         let digits = after.trim_start_matches(|letter: char| !letter.is_ascii_digit());
         let end = digits.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(digits.len());

@@ -301,11 +301,13 @@ impl Network {
 
     /// Ends everything, and waits until it is gone.
     pub async fn end(mut self) {
+        for proxy in &mut self.proxies {
+            proxy.kill_all().await.unwrap();
+        }
         let replicas = self.cluster.replicas.iter_mut().map(|replica| &mut replica.process);
-        let proxies = self.proxies.iter_mut().map(|proxy| &mut proxy.process);
         let lnds = self.fronts.iter_mut().chain(&mut self.payers).map(|lnd| &mut lnd.process);
         let chains = [&mut self.fronts_chain.process, &mut self.chain.process];
-        for process in replicas.chain(proxies).chain(lnds).chain(chains) {
+        for process in replicas.chain(lnds).chain(chains) {
             process.kill().await.unwrap();
         }
     }

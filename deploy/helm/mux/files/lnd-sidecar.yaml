@@ -10,20 +10,22 @@ spec:
   template:
     spec:
       initContainers:
-        # It starts before LND and ends after it.
+        # Two equal proxies, which start before LND and stop after it. Either one is active and serves ports 10019 and 9102; the other
+        # is its standby. They need separate containers because an OOM kill or the death of PID 1 ends a whole container.
         - name: mux-proxy
           restartPolicy: Always
           image: registry.example/mux:0.7.0
-          args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102"]
+          args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
+                 --standby, peer, --livez-listen, "0.0.0.0:9103"]
           ports:
             - {name: mux, containerPort: 10019}
             - {name: mux-metrics, containerPort: 9102}
           livenessProbe:
-            httpGet: {path: /livez, port: 9102}
-          resources:
+            httpGet: {path: /livez, port: 9103}
+          resources: &resources
             requests: {cpu: 50m, memory: 32Mi}
             limits: {memory: 256Mi}
-          securityContext:
+          securityContext: &security
             # LND's: nobody else may read its key.
             runAsUser: 1000
             runAsNonRoot: true
@@ -31,9 +33,19 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
             seccompProfile: {type: RuntimeDefault}
-          volumeMounts:
+          volumeMounts: &mounts
             - {name: lnd, mountPath: /lnd, readOnly: true}
             - {name: mux-proxy, mountPath: /etc/mux-proxy, readOnly: true}
+        - name: mux-proxy-2
+          restartPolicy: Always
+          image: registry.example/mux:0.7.0
+          args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
+                 --standby, peer, --livez-listen, "0.0.0.0:9104"]
+          livenessProbe:
+            httpGet: {path: /livez, port: 9104}
+          resources: *resources
+          securityContext: *security
+          volumeMounts: *mounts
       volumes:
         - name: mux-proxy
           secret: {secretName: mux-proxy}

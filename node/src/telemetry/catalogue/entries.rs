@@ -289,6 +289,7 @@ pub const CATALOGUE: &[Metric] = &[
     // `muxd proxy`, which has none of the others but those of the process.
     gauge("mux_proxy_seat_held", &[], "`muxd proxy`: 1: it sits in LND's interceptor seat"),
     histogram("mux_proxy_seat_gap_seconds", &[], "`muxd proxy`: how long it did not, each time it sat down"),
+    gauge("mux_proxy_standbys", &[], "`muxd proxy`: standby processes that are connected to LND"),
     histogram("mux_proxy_added_seconds", &[], "`muxd proxy`: from a client's answer until it went on"),
     gauge(
         "mux_proxy_clients",
