@@ -1,6 +1,6 @@
 //! A simulated LND, as the manual finds it on its machine.
 
-use super::machine::lines_up;
+use super::{machine::lines_up, proxy::Proxy};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -30,6 +30,7 @@ pub struct Lnd {
     pub grpc: String,
     /// Where a payer reaches it.
     pub control: String,
+    pub proxy: Option<Proxy>,
     _process: Child,
 }
 
@@ -55,6 +56,7 @@ impl Lnd {
             grpc: text("grpc"),
             control: text("control"),
             dir,
+            proxy: None,
             _process: process,
         }
     }

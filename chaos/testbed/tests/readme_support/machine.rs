@@ -7,6 +7,7 @@
 use super::{
     document::{Block, Place, What},
     lnd::{self, Lnd},
+    proxy::{self, Proxy},
 };
 use rand::Rng as _;
 use serde_json::Value;
@@ -118,6 +119,10 @@ impl Machine {
                 self.name_lnds(text);
                 Ok(())
             }
+            (What::Toml(text), Place::EachLnd) => {
+                self.lnds.iter().for_each(|lnd| proxy::configure(lnd, text));
+                Ok(())
+            }
             (What::Toml(text), Place::Into(file)) => merge(&self.base().join(file), &self.localized(text)),
             (what, place) => Err(format!("nobody knows how to do {what:?} at {place:?}")),
         }
@@ -132,6 +137,11 @@ impl Machine {
             println!("    $ {local}");
             match local.strip_prefix("muxd run --config ") {
                 Some(config) => self.serve(&dir.join(config)).await?,
+                None if local.starts_with("muxd proxy ") && !local.ends_with("--check") => {
+                    let path = self.path();
+                    let lnd = self.lnds.iter_mut().find(|lnd| lnd.dir == dir).ok_or("no LND is here")?;
+                    lnd.proxy = Some(Proxy::start(lnd, &local, &path).await?);
+                }
                 None => self.run(&local, dir).await.map(drop)?,
             }
         }
@@ -230,9 +240,10 @@ impl Machine {
             text = text.replace(&format!("127.0.0.1:740{id}"), &raft(id));
         }
         for lnd in self.lnds.iter().filter(|lnd| text.contains(&lnd.alias)).collect::<Vec<_>>() {
-            text = text
-                .replace(&format!("{}.example:10009", lnd.alias), &lnd.grpc)
-                .replace("02...", &lnd.pubkey);
+            if let Some(proxy) = &lnd.proxy {
+                text = text.replace(&format!("{}.example:10019", lnd.alias), &proxy.address);
+            }
+            text = text.replace("02...", &lnd.pubkey);
         }
         text
     }
@@ -379,10 +390,11 @@ fn scripts(base: &Path, demo: &Path) {
          [ \"$1 $2\" = 'bakemacaroon --save_to' ] || exit 1\n\
          file=$3\n\
          shift 3\n\
-         echo '{}' >{1}\n\
+         case $file in mux-proxy.macaroon) echo '{2}';; *) echo '{0}';; esac >{1}\n\
          printf '%s\\n' \"$@\" | LC_ALL=C sort | diff {1} - >&2 && cp admin.macaroon \"$file\"\n",
         calls.join("\n"),
-        base.join("calls").display()
+        base.join("calls").display(),
+        proxy::calls().join("\n")
     );
     script(&base.join("bin/lncli"), &lncli);
 }

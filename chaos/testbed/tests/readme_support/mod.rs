@@ -6,3 +6,4 @@
 pub mod document;
 pub mod lnd;
 pub mod machine;
+pub mod proxy;
