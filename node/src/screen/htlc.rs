@@ -1,8 +1,11 @@
 use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::types::{BlockHeight, Msat, PaymentHash};
 
-/// An HTLC as LND's interceptor shows it. Custom records, in the onion's outer layer or on the wire, say
-/// nothing to us and are not here.
+/// The `update_add_htlc` record that marks a no-op HTLC, whatever its value. On a Taproot Assets channel, settling such an HTLC
+/// credits the sender (`evaluateNoOpHtlc` in LND's lnwallet/channel.go). It has no use on other channels.
+const NO_OP_RECORD: u64 = 65_544;
+
+/// An HTLC as LND's interceptor shows it, without its custom records.
 #[derive(Clone, Copy, Debug)]
 pub struct InterceptedHtlc<'a> {
     /// Incoming channel.
@@ -15,7 +18,7 @@ pub struct InterceptedHtlc<'a> {
     pub outgoing_amount_msat: Msat,
     /// Expiry that the payer told the front node to pass on.
     pub outgoing_expiry: BlockHeight,
-    /// What it carries.
+    /// What settling it pays the front node: zero for a no-op HTLC.
     pub incoming_amount_msat: Msat,
     /// When it ends.
     pub incoming_expiry: BlockHeight,
@@ -47,13 +50,14 @@ impl<'a> InterceptedHtlc<'a> {
         let key = request.incoming_circuit_key.as_ref().ok_or(MalformedRequest::NoCircuitKey)?;
         let hash = PaymentHash::try_from(&request.payment_hash[..])
             .map_err(|_| MalformedRequest::PaymentHash(request.payment_hash.len()))?;
+        let is_no_op = request.in_wire_custom_records.contains_key(&NO_OP_RECORD);
         Ok(Self {
             chan_id: key.chan_id,
             htlc_id: key.htlc_id,
             hash,
             outgoing_amount_msat: Msat(request.outgoing_amount_msat),
             outgoing_expiry: request.outgoing_expiry,
-            incoming_amount_msat: Msat(request.incoming_amount_msat),
+            incoming_amount_msat: if is_no_op { Msat::ZERO } else { Msat(request.incoming_amount_msat) },
             incoming_expiry: request.incoming_expiry,
             scid: request.outgoing_requested_chan_id,
             onion: &request.onion_blob,

@@ -44,7 +44,7 @@ pub enum RejectCause {
     OnionAmount,
     /// The onion asks for a later expiry than the outgoing one.
     OnionExpiry,
-    /// The HTLC carries less than outgoing amount and fee.
+    /// The HTLC carries less than outgoing amount and fee, or is a no-op HTLC.
     IncomingAmount,
     /// The HTLC ends before outgoing expiry and delta.
     IncomingExpiry,

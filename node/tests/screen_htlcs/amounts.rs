@@ -1,6 +1,7 @@
 //! Amounts and expiries that do not add up.
 
 use crate::world::{AMOUNT, FEE, HEIGHT, Heard, INCOMING_EXPIRY, OUTGOING_EXPIRY, World, incorrect_details};
+use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::types::Msat;
 use muxd::onion::payer::{PayloadBuilder, build_onion};
@@ -36,6 +37,25 @@ fn an_incoming_amount_below_outgoing_and_fee_is_refused() {
     world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(1);
     assert_eq!(world.reject(), expected);
     world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(AMOUNT.0 + FEE.0);
+    world.offer();
+}
+
+#[test]
+fn a_no_op_htlc_is_refused() {
+    fn add_wire_record(htlc: &mut InterceptedHtlc<'_>, record: u64) {
+        let request = ForwardHtlcInterceptRequest {
+            incoming_circuit_key: Some(CircuitKey::default()),
+            payment_hash: htlc.hash.0.to_vec().into(),
+            incoming_amount_msat: htlc.incoming_amount_msat.0,
+            in_wire_custom_records: [(record, Default::default())].into(),
+            ..Default::default()
+        };
+        htlc.incoming_amount_msat = InterceptedHtlc::from_request(&request).unwrap().incoming_amount_msat;
+    }
+    let mut world = World::new();
+    world.spoil_htlc = |htlc| add_wire_record(htlc, 65_544);
+    assert_eq!(world.reject(), (RejectCause::IncomingAmount, incorrect_details(AMOUNT, HEIGHT)));
+    world.spoil_htlc = |htlc| add_wire_record(htlc, 106_823);
     world.offer();
 }
 
