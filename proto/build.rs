@@ -9,6 +9,7 @@ const FILES: &[&str] = &[
     "lnd/stateservice.proto",
     "lnd/router.proto",
     "lnd/chainnotifier.proto",
+    "lnd/chainkit.proto",
     "lnmux/lnmux.proto",
     "mux/v1/mux.proto",
     "mux/v1/webhook.proto",
@@ -23,6 +24,8 @@ const SIMULATED: &[&str] = &[
     "lndsim/lnd/state.proto",
     "lndsim/lnd/router.proto",
     "lndsim/lnd/chain.proto",
+    // The exception: the real-LND tests check its four fields.
+    "lnd/chainkit.proto",
 ];
 
 /// LND as replicas serve it to applications. Its files describe the same packages as those of the client, and are read apart.

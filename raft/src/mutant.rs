@@ -78,6 +78,7 @@ mutants! {
     ForwardsWait "forwards-wait-for-log" "HTLCs for others pass only over a stream that the log knows already.",
     PartOfSetSettles "settle-part-of-set" "The decision settles all HTLCs of the set but the first.",
     SettledUnconfirmed "settled-without-lnd" "An invoice is called settled when it is decided, before LND confirmed anything.",
+    TrustsOnChainRecord "trusts-on-chain-record" "An HTLC counts as received because LND records it as settled on chain, although the peer timed it out.",
     GhostsCount "ghosts-count" "HTLCs that LND offers count though they ended long ago.",
     CountsUnlisted "counts-unlisted" "HTLCs that may have ended long ago count while LND does not say whether they are there.",
     BadWords "refuses-in-bad-words" "What is refused for a trouble of the cluster's is failed as if the virtual node were broken.",

@@ -97,6 +97,7 @@ conditions! {
     StormHolding Required "the peers of an LND node flapped while it held HTLCs",
     ClosedWithHtlcs Required "a channel with HTLCs was closed by force",
     Rescued Required "the cluster closed a channel whose peer took preimages and signed nothing",
+    Outbid InMany "a peer timed out an HTLC that LND was claiming on chain",
     FinalUnheard Required "an HTLC ended, nobody was told, and the cluster found out",
     Reorganised Required "the chain lost blocks while HTLCs were held",
     BackendStopped Required "the chain backend of an LND node stood still",

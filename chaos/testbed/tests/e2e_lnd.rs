@@ -7,7 +7,8 @@ mod e2e_support;
 use e2e_support::{ALICE, BOB, SOON, World};
 use mux_proto::{
     lndsim::v1::{
-        ForceCloseRequest, OpenChannelRequest, RestartRequest, Stage, force_close_request::Commitment,
+        ForceCloseRequest, OpenChannelRequest, RestartRequest, SetChainViewRequest, Stage,
+        force_close_request::Commitment,
     },
     mux::v1::{InvoiceState, Settings},
 };
@@ -50,6 +51,9 @@ async fn whatever_lnd_forgets_or_takes_to_chain_the_payment_keeps_its_verdict() 
 
     world.step("a decided HTLC that goes on chain is settled there");
     decided_on_chain(&mut world).await;
+
+    world.step("LND records its claim and the peer's timeout as settled, and only the claim counts");
+    claim_and_timeout(&mut world).await;
 
     world.step("an undecided HTLC that goes on chain is left alone, and its set fails");
     undecided_on_chain(&mut world).await;
@@ -169,6 +173,29 @@ async fn decided_on_chain(world: &mut World) {
     let invoice = world.wait_state(hash, InvoiceState::Settled).await;
     assert_eq!(invoice.amount_received_msat, 700_000_000);
     reopen(world).await;
+}
+
+/// Two payments go on chain. Only the claim of the first one confirms.
+async fn claim_and_timeout(world: &mut World) {
+    let alice = world.cluster.lnds[ALICE].node;
+    let mut hashes = Vec::new();
+    for is_stuck in [false, true] {
+        let view = SetChainViewRequest { claims_stuck: Some(is_stuck), ..SetChainViewRequest::default() };
+        world.cluster.lnds[ALICE].control().set_chain_view(view).await.unwrap();
+        world.limit(ALICE, Stage::Sent).await;
+        let (text, hash) = world.invoice(800_000).await;
+        let record = world.pay_well(PaymentPlan::new("claimed on chain", text, 1).only_through(alice)).await;
+        close(world, record.parts[0].chan_id).await;
+        world.wait_htlc(ALICE, hash, |htlc| htlc.answers.iter().any(|answer| answer.on_chain)).await;
+        // In one step, so that the cluster sees LND's record only after the expiry.
+        world.mine(BLOCKS_TO_EXPIRY).await;
+        world.wait_htlc(ALICE, hash, |htlc| htlc.r#final.is_some_and(|end| end.settled)).await;
+        reopen(world).await;
+        hashes.push(hash);
+    }
+    world.limit(ALICE, Stage::Final).await;
+    assert_eq!(world.wait_state(hashes[0], InvoiceState::Settled).await.amount_received_msat, 800_000);
+    assert_eq!(world.wait_state(hashes[1], InvoiceState::Partial).await.amount_received_msat, 0);
 }
 
 async fn undecided_on_chain(world: &mut World) {

@@ -83,12 +83,12 @@ pub(super) fn htlc(htlc: &Htlc) -> proto::HtlcInfo {
     }
 }
 
-/// LND calls a claim on chain final when it has spent the money, not when the claim is confirmed.
+/// Why an HTLC that is being claimed on chain is not final yet.
 fn note(htlc: &Htlc) -> &'static str {
     let claimed = htlc.on_chain && htlc.verdict == Some(Verdict::Settle) && !htlc.final_state.is_final();
     if claimed {
-        "LND claims it on chain; how that ended is known when the time lock of LND's own output is over, up to 2,016 blocks \
-         after the claim (`lncli pendingchannels` shows it at stage 2 as soon as it is confirmed)"
+        "LND claims it on chain; it is final once the claim has 6 confirmations, if the macaroon permits reading blocks \
+         (`lncli pendingchannels` shows a confirmed claim at stage 2)"
     } else {
         ""
     }

@@ -381,6 +381,9 @@ impl Supervisor {
         if let Some(client) = self.client.clone().filter(|_| self.parts.config.rescue.force_close) {
             self.jobs.check_close_permissions(client, self.parts.front.alias.clone());
         }
+        if let Some(client) = self.client.clone() {
+            tokio::spawn(super::lnd_calls::claims::check_permissions(client, self.parts.front.alias.clone()));
+        }
         self.open_at = Instant::now();
         self.backoff.reset();
         self.reaches(true);

@@ -1,5 +1,6 @@
 //! Everything that a replica calls at an LND. `of_others`: what only a proxy does.
 
+mod blocks;
 mod of_others;
 mod preimages;
 

@@ -4,7 +4,8 @@
 //! LND nodes restart, leaders are killed and the operator changes `margin_blocks` in between, but everything is back
 //! before the next block.
 //!
-//! The invariant: a settle before the reported deadline collects every part that is not dust.
+//! The invariant: a settle before the reported deadline collects every part that is not dust. The exception is a fee
+//! spike in which LND's claims do not confirm: the invoice must then end PARTIAL, whatever LND records.
 //!
 //! * `tactics`: what the payers do. `service`: the application, which uses only LND's API.
 
@@ -16,7 +17,7 @@ use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::LndHost;
 use crate::sim::{random, trace};
-use mux_proto::lndsim::v1::{Power, RestartRequest};
+use mux_proto::lndsim::v1::{Power, RestartRequest, SetChainViewRequest};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::{State, level};
 use mux_raft::types::{BlockHeight, Preimage};
@@ -30,6 +31,9 @@ use tactics::Part;
 /// The share of seeds with this phase.
 const SHARE: f64 = 0.4;
 const SWAPS: usize = 4;
+
+/// The share of these phases in which no claim confirms.
+const FEE_SPIKE_SHARE: f64 = 0.2;
 
 /// The time that the cluster gets to act on a block after it has seen it, at the usual pace.
 const REACTION: Duration = Duration::from_secs(1);
@@ -108,6 +112,12 @@ impl World {
         script.add(start, Step::SetMargin(rng.random_range(1..=144)));
         script.add(expiry - rng.random_range(14..=LAST_BLOCKS), Step::KillLeader);
         script.restart(expiry - rng.random_range(14..=LAST_BLOCKS), rng.random_range(0..self.lnds.len()));
+        if rng.random_bool(FEE_SPIKE_SHARE) {
+            for lnd in 0..self.lnds.len() {
+                let view = SetChainViewRequest { claims_stuck: Some(true), ..SetChainViewRequest::default() };
+                script.add(start, Step::Lnd(lnd, Box::new(Command::SetChainView(view))));
+            }
+        }
         for height in (expiry - LAST_BLOCKS..expiry - 6).chain([expiry, expiry + AFTERMATH]) {
             script.0.entry(height).or_default();
         }
@@ -142,14 +152,15 @@ impl World {
         for part in &swap.parts {
             let htlc = self.lnds[part.lnd].running().and_then(|node| node.htlc(part.chan_id, part.htlc_id));
             let htlc = htlc.ok_or_else(|| format!("LND does not know {part:?}"))?;
-            if !htlc.node_paid && !htlc.dust {
+            if !htlc.node_paid && !htlc.dust && !htlc.outbid {
                 return Err(format!("a hold invoice was settled in time, and its payer got {part:?} back"));
             }
             is_whole &= htlc.node_paid;
             let on_chain = htlc.r#final.is_some_and(|end| end.settled && !end.offchain);
-            self.coverage.met_times(Condition::HoldCollectedOnChain, u64::from(on_chain));
+            self.coverage.met_times(Condition::HoldCollectedOnChain, u64::from(on_chain && htlc.node_paid));
+            self.coverage.met_times(Condition::Outbid, u64::from(htlc.outbid));
+            self.coverage.met_times(Condition::HoldLostDust, u64::from(htlc.dust && !htlc.node_paid));
         }
-        self.coverage.met_times(Condition::HoldLostDust, u64::from(!is_whole));
         self.wait_for_final_state(&swap.preimage, is_whole)
     }
 

@@ -124,8 +124,11 @@ fn name(lnd: &LndView, htlc: &HtlcEntry) -> String {
 
 /// LND took a SETTLE while it had the HTLC, its peer may have passed the preimage on, and then the channel was closed: a dust
 /// HTLC has no output that could be claimed. One that has an output is offered again, and must be answered there; a SETTLE
-/// that LND refused, or that came when the HTLC had ended, excuses nothing.
+/// that LND refused, or that came when the HTLC had ended, excuses nothing. A claim that does not confirm is LND's loss, too.
 fn is_lost_by_lnd(htlc: &HtlcEntry) -> bool {
+    if htlc.outbid {
+        return true;
+    }
     let Some(end) = htlc.r#final.filter(|end| !end.settled) else { return false };
     let in_time = |answer: &ClientAnswer| {
         answer.action == "SETTLE" && answer.error.is_empty() && answer.unix_ms < end.unix_ms

@@ -30,6 +30,7 @@ mod power;
 mod record;
 mod settings;
 mod switch;
+mod transactions;
 mod version;
 mod views;
 

@@ -6,6 +6,7 @@
 //! anybody sees an effect. What LND sends late is sent late here too: a stream's response headers go out
 //! with its first message (see `lazy`).
 
+mod chain_kit;
 mod chain_notifier;
 mod config;
 mod conn;

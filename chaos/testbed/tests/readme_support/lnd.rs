@@ -10,8 +10,12 @@ use std::{
 };
 use tokio::process::{Child, Command};
 
-/// Everything that a replica ever calls at an LND: its clients are private to this file.
-const CLIENT: &str = include_str!("../../../../node/src/lnd/client.rs");
+/// Everything that a replica ever calls at an LND: its clients are private to these files.
+const CLIENT: &str = concat!(
+    include_str!("../../../../node/src/lnd/client.rs"),
+    include_str!("../../../../node/src/lnd/client/blocks.rs"),
+    include_str!("../../../../node/src/lnd/client/preimages.rs")
+);
 
 /// Its calls need no macaroon.
 const FREE: &str = "lnrpc.State";
@@ -66,8 +70,10 @@ impl Lnd {
 pub fn calls() -> BTreeSet<String> {
     let services = [
         ("self.lightning.clone()", "lnrpc.Lightning"),
+        ("LightningClient::with_interceptor", "lnrpc.Lightning"),
         ("self.router.clone()", "routerrpc.Router"),
         ("self.chain.clone()", "chainrpc.ChainNotifier"),
+        ("self.chain_kit()", "chainrpc.ChainKit"),
         ("self.state.clone()", FREE),
         ("self.seat.clone()", SHARED),
     ];

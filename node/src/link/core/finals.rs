@@ -117,6 +117,8 @@ impl LinkCore {
             Some(htlc_event::Event::ForwardEvent(_) | htlc_event::Event::SubscribedEvent(_)) | None => {}
         }
         match &event.event {
+            // This may be the peer's timeout spend. `lnd_calls::claims` verifies it and reports the result.
+            Some(htlc_event::Event::FinalHtlcEvent(end)) if end.settled && !end.offchain => self.forget(htlc),
             Some(htlc_event::Event::FinalHtlcEvent(end)) => {
                 let outcome = if end.settled { FinalOutcome::Settled } else { FinalOutcome::Failed };
                 self.final_known(htlc, outcome, state, now);
@@ -148,9 +150,10 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// The same of one that LND offers all the same, and wants an answer to.
+    /// The same of one that LND offers all the same, and wants an answer to. `Unconfirmed` stands for an on-chain result that
+    /// `lnd_calls::claims` has yet to verify and report.
     pub(super) fn ended_before(&mut self, htlc: HtlcId, outcome: FinalOutcome, state: &State) {
-        if self.is_news(htlc, outcome, state) {
+        if outcome != FinalOutcome::Unconfirmed && self.is_news(htlc, outcome, state) {
             self.finals.add(htlc, outcome);
         }
     }

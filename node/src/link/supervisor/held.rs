@@ -66,7 +66,8 @@ impl Supervisor {
         let (to, from) = mpsc::channel(EVENTS_QUEUED_MAX);
         let lookups = self.parts.config.timing.lookup_interval;
         let consensus = Arc::clone(&self.parts.consensus);
-        let task = finals::follow(client, consensus, self.parts.front.node, lookups, to);
+        let task =
+            finals::follow(client, consensus, self.jobs.blocking.clone(), self.parts.front.node, lookups, to);
         self.findings = Some((from, AbortOnDropHandle::new(tokio::spawn(task))));
     }
 

@@ -47,6 +47,7 @@ impl Core {
         chain.lag_blocks = request.lag_blocks.unwrap_or(chain.lag_blocks);
         chain.synced = request.synced_to_chain.unwrap_or(chain.synced);
         chain.blocks_per_second = request.blocks_per_second.unwrap_or(chain.blocks_per_second);
+        chain.claims_stuck = request.claims_stuck.unwrap_or(chain.claims_stuck);
         if let Some(age_ms) = request.tip_age_ms {
             chain.found_unix_ms = self.now_ms.saturating_sub(age_ms);
         }

@@ -32,6 +32,9 @@ pub struct Chain {
     pub backend_stopped: bool,
     /// A node that is behind is told of this many blocks a second; 0: of all at once.
     pub blocks_per_second: u32,
+    /// The node's claims of HTLC outputs do not confirm.
+    #[serde(default)]
+    pub(super) claims_stuck: bool,
 }
 
 impl Chain {
@@ -50,6 +53,7 @@ impl Chain {
             found_unix_ms: 0,
             backend_stopped: false,
             blocks_per_second: 0,
+            claims_stuck: false,
         }
     }
 

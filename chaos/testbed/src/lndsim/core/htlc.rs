@@ -132,10 +132,22 @@ pub struct OnChain {
     pub claimed_height: Option<u32>,
 }
 
-/// The truth about an HTLC, as in `final_htlc_event` and `LookupHtlcResolution`.
+/// What the blocks show of an HTLC's output.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum HtlcOutput {
+    Unspent,
+    /// The node's claim confirmed at this height.
+    Claimed(u32, Preimage),
+    /// The node did not claim it. The peer spends it in the block after its expiry.
+    Abandoned,
+    /// The peer's timeout spend confirmed at this height, instead of the node's claim.
+    Outbid(u32),
+}
+
+/// LND's record of an HTLC, as in `final_htlc_event` and `LookupHtlcResolution`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalResolution {
-    /// The node has the money.
+    /// The node believes that it has the money.
     pub settled: bool,
     /// Resolved by the peers among themselves.
     pub offchain: bool,
@@ -200,9 +212,17 @@ pub struct Progress {
     pub unheld_ms: Option<u64>,
     /// Its channel was closed when it was pending and LND had forgotten to offer it.
     pub forgotten: bool,
+    /// Its output, if a confirmed commitment has one.
+    #[serde(default)]
+    pub(super) output: Option<HtlcOutput>,
 }
 
 impl Progress {
+    /// The peer has the money, whatever LND has recorded.
+    pub(super) fn is_outbid(&self) -> bool {
+        matches!(self.output, Some(HtlcOutput::Outbid(_)))
+    }
+
     /// The forward that the circuit map knows.
     pub(super) fn circuit(&self) -> Option<&Forwarded> {
         self.forwards.last().filter(|forward| forward.circuit)
@@ -232,6 +252,7 @@ impl Htlc {
             outcome_seq: None,
             unheld_ms: None,
             forgotten: false,
+            output: None,
         };
         Self { terms, progress }
     }

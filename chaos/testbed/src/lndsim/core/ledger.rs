@@ -160,7 +160,7 @@ impl Core {
             outcome: seq.and_then(|seq| self.db.outcomes.get(seq)).map(ctl::Outcome::from),
             forwarded_chan_id: progress.forwards.last().map_or(0, |out| out.chan_id),
             node_paid: match &progress.stage {
-                Stage::Final(fin) => fin.settled,
+                Stage::Final(fin) => fin.settled && !progress.is_outbid(),
                 Stage::Vanished(paid) => *paid,
                 _ => false,
             },
@@ -178,6 +178,7 @@ impl Core {
             never_offered_again: self.is_forgotten(htlc)
                 || (progress.forgotten && matches!(&progress.stage, Stage::Final(_))),
             unheld_ms: progress.unheld_ms,
+            outbid: progress.is_outbid(),
         }
     }
 

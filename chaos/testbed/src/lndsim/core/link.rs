@@ -185,7 +185,8 @@ impl Core {
         let fin = FinalResolution { settled, offchain, recorded, unix_ms: self.now_ms };
         let Some(htlc) = self.htlc_mut(key) else { return };
         htlc.progress.stage = Stage::Final(fin);
-        self.close_htlc(key, settled);
+        let paid = settled && !htlc.progress.is_outbid();
+        self.close_htlc(key, paid);
         if self.db.settings.final_events_dropped {
             return;
         }

@@ -9,7 +9,7 @@ use super::{
     Core, Rejected, Reply,
     channel::{Channel, Closure, Commitment, Status},
     failure::{Code, Failure},
-    htlc::{Htlc, HtlcKey, OnChain, Resolution, Stage},
+    htlc::{Htlc, HtlcKey, HtlcOutput, OnChain, Resolution, Stage},
     memory::LoopInput,
 };
 use mux_proto::lndsim::lnrpc::{self, channel_event_update as event};
@@ -131,6 +131,7 @@ impl Core {
         let taken_back = height > htlc.terms.incoming_expiry;
         let own_commitment = commitment == Commitment::Local;
         htlc.progress.stage = Stage::OnChain(OnChain { own_commitment, claim: None, claimed_height: None });
+        htlc.progress.output = (!dust).then_some(HtlcOutput::Unspent);
         if dust || taken_back {
             self.lose(key);
         } else if self.db.witness.contains_key(&hash) {
@@ -148,8 +149,20 @@ impl Core {
 
     /// The peer has the money back.
     fn lose(&mut self, key: HtlcKey) {
-        self.finish(key, false, false);
+        self.time_out(key, HtlcOutput::Abandoned);
+    }
+
+    fn time_out(&mut self, key: HtlcKey, spend: HtlcOutput) {
+        let recorded_as_settled = matches!(spend, HtlcOutput::Outbid(_)) && self.rules().any_spend_settles;
+        self.spend_output(key, spend);
+        self.finish(key, recorded_as_settled, false);
         self.outcome(key, Resolution::Fail(Failure::Upstream(Code::PermanentChannelFailure)));
+    }
+
+    fn spend_output(&mut self, key: HtlcKey, spend: HtlcOutput) {
+        if let Some(output) = self.htlc_mut(key).and_then(|htlc| htlc.progress.output.as_mut()) {
+            *output = spend;
+        }
     }
 
     /// Broadcasts the claim of an HTLC output whose preimage is known.
@@ -190,7 +203,15 @@ impl Core {
             }
             return;
         };
+        if output.claimed_height.is_none() && self.db.chain.claims_stuck {
+            if height > expiry {
+                self.time_out(key, HtlcOutput::Outbid(height));
+                self.after_htlc(key.chan_id);
+            }
+            return;
+        }
         if output.claimed_height.is_none() {
+            self.spend_output(key, HtlcOutput::Claimed(height, preimage.clone()));
             self.reveal(key, preimage);
             if let Some(Stage::OnChain(output)) = self.htlc_mut(key).map(|htlc| &mut htlc.progress.stage) {
                 output.claimed_height = Some(height);

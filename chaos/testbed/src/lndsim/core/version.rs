@@ -18,6 +18,8 @@ pub(super) struct Rules {
     pub(super) intercept_delta: u32,
     /// A channel event comes with each commitment (htlcswitch/link.go, `NotifyChannelUpdate`).
     pub(super) commitment_events: bool,
+    /// Any spend of an HTLC output that LND is claiming is recorded as settled (lnd#10869, fixed in 0.20.4 and 0.21.3).
+    pub(super) any_spend_settles: bool,
     /// A close is acted on at its first confirmation.
     acts_at_once: bool,
 }
@@ -26,13 +28,15 @@ impl Rules {
     /// Of a version as `GetInfo` tells it; what cannot be read is a new one.
     pub(super) fn of(version: &str) -> Self {
         let mut numbers = version.split(['.', '-']).map(str::parse::<u32>);
-        let old = matches!((numbers.next(), numbers.next()), (Some(Ok(0)), Some(Ok(minor))) if minor <= 20);
+        let release = [(); 3].map(|()| numbers.next().and_then(Result::ok).unwrap_or(u32::MAX));
+        let old = matches!(release, [0, 0..=20, _]);
         let broadcast_delta = if old { 10 } else { 16 };
         Self {
             broadcast_delta,
             reject_delta: broadcast_delta + 3,
             intercept_delta: broadcast_delta + 6,
             commitment_events: !old,
+            any_spend_settles: release < if old { [0, 20, 4] } else { [0, 21, 3] },
             acts_at_once: old,
         }
     }

@@ -1,7 +1,7 @@
 use std::{path::Path, sync::Arc};
 
 use mux_proto::lndsim::{
-    chainrpc::chain_notifier_server::ChainNotifierServer,
+    chainrpc::{chain_kit_server::ChainKitServer, chain_notifier_server::ChainNotifierServer},
     lnrpc::{lightning_server::LightningServer, state_server::StateServer},
     routerrpc::router_server::RouterServer,
     v1::{self as ctl, Power, control_server::ControlServer},
@@ -11,6 +11,7 @@ use tonic::service::Routes;
 
 use super::{
     super::core::{Command, Core, HtlcKey, Input, Rejected, Reply, Settings},
+    chain_kit::ChainKitService,
     chain_notifier::ChainNotifierService,
     config::Config,
     control::ControlService,
@@ -116,6 +117,7 @@ impl Hosted {
         Routes::new(LightningServer::new(LightningService { node: Arc::clone(&self.node) }))
             .add_service(RouterServer::new(RouterService { node: Arc::clone(&self.node) }))
             .add_service(ChainNotifierServer::new(ChainNotifierService { node: Arc::clone(&self.node) }))
+            .add_service(ChainKitServer::new(ChainKitService { node: Arc::clone(&self.node) }))
             .add_service(StateServer::new(StateService { node: Arc::clone(&self.node) }))
     }
 

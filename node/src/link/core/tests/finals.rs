@@ -64,6 +64,22 @@ fn only_the_final_event_makes_it_settled() {
 }
 
 #[test]
+fn an_on_chain_result_is_not_proposed_before_it_is_verified() {
+    let mut rig = Rig::up();
+    rig.offer(request(1, 0, AMOUNT));
+    rig.offer(request(2, 1, AMOUNT / 2));
+    for htlc_id in 0..2 {
+        let spent = FinalHtlcEvent { settled: true, offchain: false };
+        tell(&mut rig, &event(htlc_id, htlc_event::Event::FinalHtlcEvent(spent)));
+        rig.tell(|core, state, now| {
+            core.ended_before(HtlcId { chan_id: CHANNEL, htlc_id }, FinalOutcome::Unconfirmed, state);
+            core.pump(state, now);
+        });
+    }
+    assert_eq!(finals(&rig), []);
+}
+
+#[test]
 fn finals_of_foreign_htlcs_are_not_proposed() {
     let mut rig = Rig::up();
     rig.offer(foreign(0));

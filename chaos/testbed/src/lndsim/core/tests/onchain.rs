@@ -72,6 +72,19 @@ fn on_the_peers_commitment_the_claim_is_final_with_its_block() {
 }
 
 #[test]
+fn the_peers_timeout_spend_is_recorded_as_settled_if_the_node_was_claiming() {
+    let mut bench = Bench::new();
+    let stream = bench.connect();
+    let key = bench.add(1);
+    bench.core.db.chain.claims_stuck = true;
+    bench.close(Commitment::RemoteLatest);
+    bench.settle(stream, key, 1);
+    bench.mine_to(EXPIRY + 1);
+    assert_eq!(bench.lookup(key), Ok((true, false)));
+    assert!(!bench.entry(key).node_paid && matches!(bench.outcome(key), Some(Resolution::Fail(_))));
+}
+
+#[test]
 fn one_preimage_claims_every_output_of_its_hash() {
     let mut bench = Bench::new();
     let stream = bench.connect();

@@ -1,0 +1,119 @@
+//! What the spends of a commitment's outputs prove about an HTLC.
+//!
+//! LND does not say which output belongs to which HTLC, and the peer may know the preimage. One witness with the preimage is
+//! therefore not enough: it may spend another HTLC with the same hash, even an outgoing one. The proof considers every output
+//! that has the HTLC's amount, and holds whichever of them is the HTLC's.
+
+use bitcoin::hashes::{Hash as _, ripemd160, sha256};
+use bitcoin::{Amount, OutPoint, Transaction, TxOut, Witness};
+use mux_raft::machine::model::Htlc;
+use mux_raft::types::{BlockHeight, PaymentHash};
+use std::collections::BTreeMap;
+
+/// What identifies an HTLC's output.
+pub(super) struct Terms {
+    hash: PaymentHash,
+    amount: Amount,
+    expiry: BlockHeight,
+}
+
+impl From<&Htlc> for Terms {
+    fn from(htlc: &Htlc) -> Self {
+        let amount = Amount::from_sat(htlc.incoming_amount_msat.0 / 1_000);
+        Self { hash: htlc.hash, amount, expiry: htlc.incoming_expiry }
+    }
+}
+
+/// Heights are those of the last spend that the proof needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Proof {
+    /// The commitment is not found yet, or an output that may be the HTLC's is unspent.
+    Pending,
+    /// It was spent with the preimage.
+    Claimed(BlockHeight),
+    /// It was spent after its expiry, without the preimage.
+    TimedOut(BlockHeight),
+    /// The outputs that may be the HTLC's ended differently, or there is none.
+    Ambiguous,
+}
+
+/// The outputs of a channel's commitment transaction, and their spends. Not `Debug`: witnesses contain preimages.
+pub(super) struct Spends {
+    funding: OutPoint,
+    outputs: BTreeMap<OutPoint, (TxOut, Option<Spend>)>,
+}
+
+struct Spend {
+    height: BlockHeight,
+    witness: Witness,
+}
+
+impl Spend {
+    fn has_preimage(&self, hash: &PaymentHash) -> bool {
+        // The last element is a script, a control block or a taproot annex, which the spender may fill with anything.
+        let mut arguments = self.witness.iter().take(self.witness.len().saturating_sub(1));
+        arguments.any(|item| item.len() == 32 && sha256::Hash::hash(item).to_byte_array() == hash.0)
+    }
+
+    /// A P2WSH spend reveals the payment hash in its script (BOLT 3). A taproot timeout spend does not.
+    fn may_be_timeout(&self, output: &TxOut, htlc: &Terms) -> bool {
+        let lock = ripemd160::Hash::hash(&htlc.hash.0).to_byte_array();
+        let script = self.witness.last().unwrap_or_default();
+        let may_match = !output.script_pubkey.is_p2wsh() || script.windows(lock.len()).any(|at| at == lock);
+        may_match && self.height >= htlc.expiry
+    }
+}
+
+/// The transaction that spends this output.
+pub(super) fn spender(transactions: &[Transaction], output: OutPoint) -> Option<&Transaction> {
+    transactions.iter().find(|tx| tx.input.iter().any(|input| input.previous_output == output))
+}
+
+impl Spends {
+    pub(super) fn new(funding: OutPoint) -> Self {
+        Self { funding, outputs: BTreeMap::new() }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.outputs.clear();
+    }
+
+    pub(super) fn add_block(&mut self, height: BlockHeight, transactions: &[Transaction]) {
+        if let Some(commitment) = spender(transactions, self.funding) {
+            let txid = commitment.compute_txid();
+            for (output, index) in commitment.output.iter().zip(0..) {
+                self.outputs.insert(OutPoint::new(txid, index), (output.clone(), None));
+            }
+        }
+        for input in transactions.iter().flat_map(|tx| &tx.input) {
+            if let Some((_, spend)) = self.outputs.get_mut(&input.previous_output) {
+                *spend = Some(Spend { height, witness: input.witness.clone() });
+            }
+        }
+    }
+
+    /// The caller must know that the commitment has an output for this HTLC.
+    pub(super) fn proof(&self, htlc: &Terms) -> Proof {
+        if self.outputs.is_empty() {
+            return Proof::Pending;
+        }
+        let (mut claimed, mut timed_out, mut height) = (false, false, 0);
+        for (output, spend) in self.outputs.values().filter(|(output, _)| output.value == htlc.amount) {
+            let Some(spend) = spend else { return Proof::Pending };
+            height = height.max(spend.height);
+            if spend.has_preimage(&htlc.hash) {
+                claimed = true;
+            } else {
+                timed_out |= spend.may_be_timeout(output, htlc);
+            }
+        }
+        match (claimed, timed_out) {
+            (true, false) => Proof::Claimed(height),
+            (false, true) => Proof::TimedOut(height),
+            _ => Proof::Ambiguous,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

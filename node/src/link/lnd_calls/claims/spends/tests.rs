@@ -1,0 +1,77 @@
+use super::*;
+use bitcoin::{ScriptBuf, TxIn, absolute::LockTime, transaction::Version};
+use mux_raft::types::Preimage;
+
+/// Begins with the byte that marks a taproot annex.
+const PREIMAGE: [u8; 32] = [0x50; 32];
+const SIGNATURE: &[u8] = &[1; 64];
+const SAT: u64 = 5_000;
+const EXPIRY: BlockHeight = 100;
+const P2WSH: u8 = 0x00;
+const P2TR: u8 = 0x51;
+
+fn script(preimage: [u8; 32]) -> Vec<u8> {
+    [&[0xa9, 20], &ripemd160::Hash::hash(&Preimage(preimage).payment_hash().0)[..], &[0x88]].concat()
+}
+
+fn success() -> Witness {
+    Witness::from_slice(&[SIGNATURE, &PREIMAGE, &script(PREIMAGE)])
+}
+
+fn timeout(preimage: [u8; 32]) -> Witness {
+    Witness::from_slice(&[SIGNATURE, &[], &script(preimage)])
+}
+
+fn transaction(previous_output: OutPoint, witness: Witness, output: Vec<TxOut>) -> Transaction {
+    let input = vec![TxIn { previous_output, witness, ..TxIn::default() }];
+    Transaction { version: Version::TWO, lock_time: LockTime::ZERO, input, output }
+}
+
+/// The proof from a commitment with outputs of these amounts, which are spent in order.
+fn prove(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Proof {
+    let script_pubkey = ScriptBuf::from([&[version, 32][..], &[7; 32]].concat());
+    let output = |sat: &u64| TxOut { value: Amount::from_sat(*sat), script_pubkey: script_pubkey.clone() };
+    let commitment = transaction(OutPoint::null(), Witness::new(), amounts.iter().map(output).collect());
+    let txid = commitment.compute_txid();
+    let mut spends = Spends::new(OutPoint::null());
+    spends.add_block(80, &[commitment]);
+    for ((height, witness), index) in spent.iter().zip(0..) {
+        spends.add_block(*height, &[transaction(OutPoint::new(txid, index), witness.clone(), Vec::new())]);
+    }
+    let hash = Preimage(PREIMAGE).payment_hash();
+    spends.proof(&Terms { hash, amount: Amount::from_sat(SAT), expiry: EXPIRY })
+}
+
+#[test]
+fn the_witness_decides_before_and_after_the_expiry() {
+    for version in [P2WSH, P2TR] {
+        assert_eq!(prove(version, &[SAT, 9], &[]), Proof::Pending);
+        assert_eq!(prove(version, &[SAT, 9], &[(90, success())]), Proof::Claimed(90));
+        assert_eq!(prove(version, &[SAT, 9], &[(110, success())]), Proof::Claimed(110));
+        assert_eq!(prove(version, &[SAT, 9], &[(101, timeout(PREIMAGE))]), Proof::TimedOut(101));
+    }
+}
+
+#[test]
+fn the_preimage_in_another_spend_proves_nothing() {
+    let spent = [(101, timeout(PREIMAGE)), (90, success())];
+    assert_eq!(prove(P2WSH, &[SAT], &spent), Proof::TimedOut(101), "not an output of the commitment");
+    assert_eq!(prove(P2WSH, &[SAT, 400], &spent), Proof::TimedOut(101), "a smaller part");
+    assert_eq!(prove(P2WSH, &[SAT, SAT], &spent), Proof::Ambiguous);
+    assert_eq!(prove(P2WSH, &[SAT, SAT], &[(90, success())]), Proof::Pending);
+}
+
+#[test]
+fn the_preimage_in_an_annex_proves_nothing() {
+    let mut witness = timeout(PREIMAGE);
+    witness.push(PREIMAGE);
+    assert_eq!(prove(P2TR, &[SAT], &[(101, witness)]), Proof::TimedOut(101));
+}
+
+#[test]
+fn another_payment_of_the_same_amount_is_excluded_by_its_script_or_height() {
+    let spent = |height| [(90, success()), (height, timeout([2; 32]))];
+    assert_eq!(prove(P2WSH, &[SAT, SAT], &spent(101)), Proof::Claimed(101));
+    assert_eq!(prove(P2TR, &[SAT, SAT], &spent(95)), Proof::Claimed(95));
+    assert_eq!(prove(P2TR, &[SAT, SAT], &spent(101)), Proof::Ambiguous);
+}
