@@ -5,8 +5,12 @@
 
 #[path = "real_lnd/figures.rs"]
 mod figures;
+#[path = "real_lnd/holds.rs"]
+mod holds;
 #[path = "real_lnd/mod.rs"]
 mod network;
+#[path = "real_lnd/proofs.rs"]
+mod proofs;
 #[path = "real_lnd/standby.rs"]
 mod standby;
 

@@ -120,6 +120,7 @@ fn launch(
         "--simnet".to_owned(),
         "--nodnsseed".to_owned(),
         "--nostalldetect".to_owned(),
+        "--trickleinterval=50ms".to_owned(),
         "--txindex".to_owned(),
         format!("--configfile={}", at("btcd.conf")),
         format!("--datadir={}", at("data")),

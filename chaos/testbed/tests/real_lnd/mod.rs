@@ -5,11 +5,13 @@
 
 mod beside;
 mod chain;
+mod held;
 mod node;
 mod payments;
 mod rpc;
 
 pub use beside::Firewall;
+pub use held::{HELD_MSAT, Held, Payee};
 pub use node::Lnd;
 pub use payments::{Payments, invoice};
 pub use rpc::{Payment, SendPayment};
@@ -46,13 +48,20 @@ const CAPACITY: i64 = 16_000_000;
 
 /// What a payer is started with. It signs for all that it sent in this time at once, so that payments made together arrive
 /// in one package; and it tells of attempts that failed.
-const PAYER: &[&str] = &["--channel-commit-interval=200ms", "--keep-failed-payment-attempts"];
+const PAYER: &[&str] = &[
+    "--channel-commit-interval=200ms",
+    "--keep-failed-payment-attempts",
+    "--bitcoin.defaultremotedelay=200",
+];
+
+/// What `PAYER` demands of front nodes. It ends after the cluster would call an unresolved HTLC UNCONFIRMED.
+pub const CSV_DELAY: u32 = 200;
 
 /// Below those that systems give to outgoing connections: a node that is restarted finds its port free.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 
-/// The calls that docs/getting-started.md tells to permit, but for the one that closes channels.
-const PERMISSIONS: &[&str] = &[
+/// The calls that docs/getting-started.md tells to permit.
+pub const PERMISSIONS: &[&str] = &[
     "/lnrpc.Lightning/GetInfo",
     "/lnrpc.Lightning/ListChannels",
     "/lnrpc.Lightning/SubscribeChannelEvents",
@@ -61,6 +70,10 @@ const PERMISSIONS: &[&str] = &[
     "/routerrpc.Router/HtlcInterceptor",
     "/routerrpc.Router/SubscribeHtlcEvents",
     "/chainrpc.ChainNotifier/RegisterBlockEpochNtfn",
+    "/chainrpc.ChainKit/GetBlockHash",
+    "/chainrpc.ChainKit/GetBlock",
+    "/lnrpc.Lightning/CloseChannel",
+    "/lnrpc.Lightning/AddInvoice",
 ];
 
 /// The real programs.
@@ -129,7 +142,11 @@ impl Network {
         let options = ClusterOptions {
             lnds: 0,
             dir: Some(dir.0.path().join("mux")),
-            settings: vec![("cluster.network".to_owned(), "\"simnet\"".to_owned())],
+            settings: vec![
+                ("cluster.network".to_owned(), "\"simnet\"".to_owned()),
+                // As `muxd init` wrote it up to 0.6.0. Later versions must raise it to their default.
+                ("links.rescue_margin_blocks".to_owned(), "4".to_owned()),
+            ],
             ..ClusterOptions::new(Executable::at(executable))
         };
         let executable = options.executable.clone();
@@ -150,10 +167,10 @@ impl Network {
         network
     }
 
-    /// Blocks that every node has seen.
+    /// Blocks that every running node has seen.
     pub async fn mine(&self, blocks: u32) {
         self.chain.mine(blocks).await;
-        for lnd in self.fronts.iter().chain(&self.payers) {
+        for lnd in self.fronts.iter().chain(&self.payers).filter(|lnd| !lnd.is_stopped) {
             lnd.follow(&self.chain).await;
         }
     }
@@ -214,16 +231,22 @@ impl Network {
         self.mine(1).await;
     }
 
-    /// Makes it a front node of the running cluster, as an operator does. `endpoint`: where replicas connect.
-    async fn add(&self, front: &Lnd, endpoint: SocketAddr) {
+    /// Writes the macaroon that replicas use for this front node, and returns its path.
+    pub async fn bake(&self, front: &Lnd, calls: &[&str]) -> PathBuf {
         let permission =
             |call: &&str| rpc::Permission { entity: "uri".to_owned(), action: (*call).to_owned() };
-        let permissions = PERMISSIONS.iter().map(permission).collect();
+        let permissions = calls.iter().map(permission).collect();
         let bake = rpc::BakeMacaroon { permissions, allow_external_permissions: true };
         let baked = front.client.call("/lnrpc.Lightning/BakeMacaroon", bake).await;
         let rpc::Macaroon { hex } = baked.unwrap();
         let macaroon = self.dir.0.path().join(front.name).join("mux.macaroon");
         std::fs::write(&macaroon, hex::decode(hex).unwrap()).unwrap();
+        macaroon
+    }
+
+    /// Makes it a front node of the running cluster, as an operator does. `endpoint`: where replicas connect.
+    async fn add(&self, front: &Lnd, endpoint: SocketAddr) {
+        let macaroon = self.bake(front, PERMISSIONS).await;
         let (address, cert, macaroon) =
             (endpoint.to_string(), front.tls_cert.display().to_string(), macaroon.display().to_string());
         let mut arguments = vec!["front-node", "add", &front.pubkey, "--alias", front.name];

@@ -29,6 +29,7 @@ pub struct Lnd {
     pub tls_cert: PathBuf,
     pub client: rpc::Client,
     pub process: Process,
+    pub is_stopped: bool,
     executable: Executable,
     arguments: Vec<OsString>,
     dir: PathBuf,
@@ -72,6 +73,7 @@ impl Lnd {
             tls_cert,
             client,
             process,
+            is_stopped: false,
             executable,
             arguments,
             dir,
@@ -114,9 +116,17 @@ impl Lnd {
         SendPayment::for_request(payment_request)
     }
 
+    /// Kills it until the next [`Self::restart`].
+    pub async fn stop(&mut self) {
+        if !std::mem::replace(&mut self.is_stopped, true) {
+            self.process.kill().await.unwrap();
+        }
+    }
+
     /// SIGKILL, and another process in its place.
     pub async fn restart(&mut self) {
-        self.process.kill().await.unwrap();
+        self.stop().await;
+        self.is_stopped = false;
         self.process = Process::start(self.name, &self.executable, &self.arguments, &self.dir).unwrap();
         self.wait_state(WalletState::ServerActive).await;
     }

@@ -120,6 +120,10 @@ pub struct SendPayment {
     pub no_inflight_updates: bool,
     #[prost(uint64, repeated, tag = "19")]
     pub outgoing_chan_ids: Vec<u64>,
+    #[prost(uint64, tag = "21")]
+    pub max_shard_size_msat: u64,
+    #[prost(map = "uint64, bytes", tag = "25")]
+    pub first_hop_custom_records: HashMap<u64, Vec<u8>>,
 }
 
 impl SendPayment {
@@ -136,7 +140,7 @@ impl SendPayment {
             fee_limit_sat: 1_000,
             max_parts: 16,
             no_inflight_updates: true,
-            outgoing_chan_ids: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -304,6 +308,18 @@ impl Client {
             last = Some(update);
         }
         last.ok_or_else(|| Status::unknown("a payment without an end"))
+    }
+
+    /// Starts a streaming call and waits for its first message.
+    pub async fn first_update(
+        &self,
+        method: &'static str,
+        request: impl Message + 'static,
+    ) -> Result<(), Status> {
+        let (request, path) = (self.with_macaroon(request), PathAndQuery::from_static(method));
+        let updates = self.ready().await?.server_streaming(request, path, ProstCodec::default()).await?;
+        let mut updates: Streaming<Nothing> = updates.into_inner();
+        updates.message().await.map(drop)
     }
 
     /// Intercepts HTLCs. Answered with the first of them, or at once by a proxy.

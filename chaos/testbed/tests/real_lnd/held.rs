@@ -1,0 +1,170 @@
+//! Payments to hold invoices, whose payers stop, return and force-close.
+
+use super::rpc::{Nothing, PaymentStatus};
+use super::{Lnd, Network, PATIENCE, Payment, SendPayment};
+use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
+use mux_proto::lndapi::lnrpc::{self as api, invoice::InvoiceState};
+use mux_proto::lnrpc::{ChannelPoint, CloseChannelRequest, channel_point::FundingTxid};
+use mux_raft::types::{PaymentHash, Preimage};
+use mux_testbed::cluster::until;
+use prost::Message;
+use std::time::Duration;
+
+/// The amount of each hold invoice: enough to pay for its claim on chain.
+pub const HELD_MSAT: u64 = 400_000_000;
+
+/// The cluster's final CLTV delta plus that of its route hint, so that both kinds of invoice have HTLCs with the same expiry.
+const LND_CLTV_DELTA: u64 = 160;
+
+/// The time that nodes get to publish their transactions after a block.
+const BLOCK_INTERVAL: Duration = Duration::from_millis(1_500);
+
+/// More than a force-close and a claim need together.
+const CLAIM_BLOCKS: u32 = 20;
+
+/// The issuer of a hold invoice. Both are called through LND's API.
+#[derive(Clone, Copy, Debug)]
+pub enum Payee {
+    Cluster,
+    /// The first front node itself.
+    Lnd,
+}
+
+/// A hold invoice.
+pub struct Held {
+    payee: Payee,
+    preimage: Preimage,
+    pub hash: PaymentHash,
+    pub payment_request: String,
+}
+
+impl Held {
+    pub async fn add(network: &Network, payee: Payee) -> Self {
+        let preimage = Preimage(rand::random());
+        let hash = preimage.payment_hash();
+        let value_msat = HELD_MSAT.try_into().unwrap();
+        let request =
+            AddHoldInvoiceRequest { hash: hash.0.to_vec().into(), value_msat, ..Default::default() };
+        let added: AddHoldInvoiceResp = match payee {
+            Payee::Cluster => {
+                network.clients()[0].holds.add_hold_invoice(request).await.unwrap().into_inner()
+            }
+            Payee::Lnd => {
+                let request = AddHoldInvoiceRequest { cltv_expiry: LND_CLTV_DELTA, ..request };
+                network.fronts[0].client.call("/invoicesrpc.Invoices/AddHoldInvoice", request).await.unwrap()
+            }
+        };
+        Self { payee, preimage, hash, payment_request: added.payment_request }
+    }
+
+    /// Adds an invoice, pays it in equal parts, and waits until it is accepted.
+    pub async fn accepted(network: &Network, payee: Payee, payer: usize, parts: u64) -> Self {
+        let held = Self::add(network, payee).await;
+        let request = SendPayment::for_request(held.payment_request.clone());
+        network.payers[payer]
+            .begin_payment(SendPayment { max_shard_size_msat: HELD_MSAT / parts, ..request })
+            .await;
+        assert_eq!(held.wait(network, InvoiceState::Accepted).await.htlcs.len() as u64, parts);
+        held
+    }
+
+    pub async fn look_up(&self, network: &Network) -> Option<api::Invoice> {
+        let request = api::PaymentHash { r_hash: self.hash.0.to_vec().into(), ..Default::default() };
+        match self.payee {
+            Payee::Cluster => {
+                Some(network.clients()[0].lightning.lookup_invoice(request).await.ok()?.into_inner())
+            }
+            Payee::Lnd => network.fronts[0].client.call("/lnrpc.Lightning/LookupInvoice", request).await.ok(),
+        }
+    }
+
+    pub async fn wait(&self, network: &Network, state: InvoiceState) -> api::Invoice {
+        let reached = || async { self.look_up(network).await.filter(|invoice| invoice.state() == state) };
+        until(&format!("the invoice of {:?} is {state:?}", self.payee), PATIENCE, reached).await.unwrap()
+    }
+
+    pub async fn settle(&self, network: &Network) {
+        let request = SettleInvoiceMsg { preimage: self.preimage.0.to_vec().into() };
+        let settled = match self.payee {
+            Payee::Cluster => network.clients()[0].holds.settle_invoice(request).await.map(|_| Nothing {}),
+            Payee::Lnd => network.fronts[0].client.call("/invoicesrpc.Invoices/SettleInvoice", request).await,
+        };
+        settled.unwrap_or_else(|status| panic!("{:?} refused to settle: {status}", self.payee));
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ListPayments {
+    #[prost(bool, tag = "1")]
+    include_incomplete: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PaymentList {
+    #[prost(message, repeated, tag = "1")]
+    payments: Vec<Payment>,
+}
+
+impl Lnd {
+    async fn all_payments(&self) -> Vec<Payment> {
+        let listed =
+            self.client.call("/lnrpc.Lightning/ListPayments", ListPayments { include_incomplete: true });
+        let PaymentList { payments } = listed.await.unwrap();
+        payments
+    }
+
+    /// Returns when the first HTLC is on its way. The payment survives a restart of this node.
+    pub async fn begin_payment(&self, request: SendPayment) {
+        let (client, before) = (self.client.clone(), self.all_payments().await.len());
+        tokio::spawn(async move { client.pay(request).await });
+        let sent = || async { self.all_payments().await.get(before)?.attempts.first().map(|_| ()) };
+        until("the payment has an attempt", PATIENCE, sent).await.unwrap();
+    }
+
+    /// Whether this node has paid or was refunded. `None`: an HTLC is still in flight.
+    pub async fn has_paid(&self, hash: PaymentHash) -> Option<bool> {
+        let payment = self.all_payments().await.into_iter().find(|payment| payment.hash() == hash).unwrap();
+        matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed).then(|| payment.well())
+    }
+
+    /// The real expiry of the pending HTLCs with this hash. `None`: no open channel has one.
+    pub async fn htlc_expiry(&self, hash: PaymentHash) -> Option<u32> {
+        let htlcs = self.channels().await.into_iter().flat_map(|channel| channel.pending_htlcs);
+        htlcs.filter(|htlc| htlc.hash_lock == hash.0[..]).map(|htlc| htlc.expiration_height).min()
+    }
+
+    /// Publishes the commitment of its first channel.
+    pub async fn force_close(&self) {
+        let channel = self.channels().await.remove(0);
+        let (txid, index) = channel.channel_point.split_once(':').unwrap();
+        let funding_txid = Some(FundingTxid::FundingTxidStr(txid.to_owned()));
+        let channel_point = Some(ChannelPoint { funding_txid, output_index: index.parse().unwrap() });
+        let request = CloseChannelRequest { channel_point, force: true };
+        self.client.first_update("/lnrpc.Lightning/CloseChannel", request).await.unwrap();
+    }
+}
+
+impl Network {
+    pub async fn mine_to(&self, height: u32) {
+        let tip = u32::try_from(self.chain.height().await.unwrap()).unwrap();
+        self.mine(height - tip).await;
+    }
+
+    /// Mines block by block until the payment ends. Returns whether the payer has paid.
+    pub async fn mine_until_resolved(&self, payer: usize, hash: PaymentHash) -> bool {
+        for _ in 0..CLAIM_BLOCKS {
+            if let Ok(paid) = until("a result", BLOCK_INTERVAL, || self.payers[payer].has_paid(hash)).await {
+                return paid;
+            }
+            self.mine(1).await;
+        }
+        panic!("payment {hash} is still in flight after {CLAIM_BLOCKS} blocks");
+    }
+
+    /// Mines to the height of the protective force-close. Returns whether the channel was closed there.
+    pub async fn mine_to_force_close(&self, hash: PaymentHash, expiry: u32) -> bool {
+        self.mine_to(expiry - 24).await;
+        let is_closing = || async { self.fronts[0].htlc_expiry(hash).await.is_none().then_some(()) };
+        until("the channel is force-closed", PATIENCE / 3, is_closing).await.is_ok()
+    }
+}

@@ -1,0 +1,196 @@
+//! An accepted hold invoice is collected whatever its payer does, as LND's own is.
+//!
+//! The reference is a hold invoice of the front node itself, whose payer behaves in the same way. It has a channel of its own, so
+//! that a force-close by LND cannot save the cluster's HTLCs.
+
+use crate::network::{HELD_MSAT, Held, Network, PATIENCE, Payee, Programs, SendPayment};
+use mux_proto::lndapi::lnrpc::{
+    self as api,
+    invoice::InvoiceState::{Accepted, Settled},
+};
+use mux_proto::mux::v1::InvoiceState;
+use mux_testbed::cluster::until;
+
+const PAYER: usize = 0;
+const REFERENCE_PAYER: usize = 1;
+
+/// One accepted invoice of the cluster, and one of LND.
+struct Comparison {
+    network: Network,
+    ours: Held,
+    reference: Held,
+    /// The real expiry of all HTLCs.
+    expiry: u32,
+}
+
+async fn network() -> Network {
+    Network::start(&Programs::find().unwrap(), &["payer", "reference-payer"], &["alice"], true).await
+}
+
+impl Comparison {
+    async fn start(parts: u64) -> Self {
+        let network = network().await;
+        let ours = Held::accepted(&network, Payee::Cluster, PAYER, parts).await;
+        let reference = Held::accepted(&network, Payee::Lnd, REFERENCE_PAYER, parts).await;
+        let expiry = network.fronts[0].htlc_expiry(ours.hash).await.unwrap();
+        assert_eq!(network.fronts[0].htlc_expiry(reference.hash).await, Some(expiry));
+        Self { network, ours, reference, expiry }
+    }
+
+    async fn stop_payers(&mut self) {
+        for payer in &mut self.network.payers {
+            payer.stop().await;
+        }
+        until("the channels are inactive", PATIENCE, || async {
+            self.network.fronts[0].channels().await.iter().all(|channel| !channel.active).then_some(())
+        })
+        .await
+        .unwrap();
+    }
+
+    async fn restart_payers(&mut self) {
+        for payer in &mut self.network.payers {
+            payer.restart().await;
+        }
+    }
+
+    async fn settle(&self) {
+        self.reference.settle(&self.network).await;
+        self.ours.settle(&self.network).await;
+    }
+
+    async fn assert_both_collected(self) {
+        assert_collected(&self.network, &[(REFERENCE_PAYER, &self.reference), (PAYER, &self.ours)]).await;
+        self.network.end().await;
+    }
+}
+
+async fn assert_collected(network: &Network, invoices: &[(usize, &Held)]) {
+    for (payer, held) in invoices {
+        let name = network.payers[*payer].name;
+        assert!(network.mine_until_resolved(*payer, held.hash).await, "{name} was refunded");
+    }
+    // Far fewer than the CSV delay.
+    network.mine(6).await;
+    for (_, held) in invoices {
+        assert_eq!(u64::try_from(held.wait(network, Settled).await.amt_paid_msat), Ok(HELD_MSAT));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn payer_force_closes_before_the_settle() {
+    let test = Comparison::start(1).await;
+    for payer in &test.network.payers {
+        payer.force_close().await;
+    }
+    test.network.mine(8).await;
+    until("the cluster sees the HTLC on chain", PATIENCE, || async {
+        let invoice = test.network.clients()[0].invoice(test.ours.hash).await.ok()??;
+        invoice.htlcs.iter().all(|htlc| htlc.on_chain).then_some(())
+    })
+    .await
+    .unwrap();
+    test.settle().await;
+    test.assert_both_collected().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn payer_of_two_parts_is_offline_at_the_settle() {
+    let mut test = Comparison::start(2).await;
+    test.stop_payers().await;
+    test.settle().await;
+    test.network.mine(135).await;
+    test.restart_payers().await;
+    test.assert_both_collected().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn payer_returns_when_the_restarted_front_node_would_fail_the_replay() {
+    let mut test = Comparison::start(1).await;
+    test.stop_payers().await;
+    test.settle().await;
+    test.network.fronts[0].restart().await;
+    let is_closed = test.network.mine_to_force_close(test.ours.hash, test.expiry).await;
+    test.network.mine_to(test.expiry - 21).await;
+    test.restart_payers().await;
+    let reference = || test.network.payers[REFERENCE_PAYER].has_paid(test.reference.hash);
+    until("the payers have reconnected", PATIENCE, reference).await.unwrap();
+    test.assert_both_collected().await;
+    assert!(is_closed, "the protective force-close came late");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn application_settles_13_blocks_before_the_reported_expiry() {
+    let network = network().await;
+    let in_time = Held::accepted(&network, Payee::Cluster, PAYER, 1).await;
+    let late = Held::accepted(&network, Payee::Cluster, PAYER, 1).await;
+    let reported = u32::try_from(in_time.wait(&network, Accepted).await.htlcs[0].expiry_height).unwrap();
+    network.mine_to(reported - 13).await;
+    until("the cluster knows the height", PATIENCE, || async {
+        let status = network.clients()[0].status().await.ok()?;
+        (status.front_nodes[0].block_height == reported - 13).then_some(())
+    })
+    .await
+    .unwrap();
+    in_time.settle(&network).await;
+    in_time.wait(&network, Settled).await;
+
+    network.step("the next block cancels the other invoice");
+    network.mine(1).await;
+    network.wait_state(late.hash, InvoiceState::Canceled).await;
+    assert!(network.mine_until_resolved(PAYER, in_time.hash).await);
+    assert!(!network.mine_until_resolved(PAYER, late.hash).await);
+    network.end().await;
+}
+
+/// After a restart, LND renumbers the unanswered HTLCs of a forwarding package. It does not replay one that takes the number of a
+/// payment to the node itself (`processRemoteAdds` in htlcswitch/link.go).
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn front_node_does_not_replay_a_part_after_its_restart() {
+    let mut network = network().await;
+    let reference = Held::accepted(&network, Payee::Lnd, REFERENCE_PAYER, 1).await;
+    let ours = [Held::add(&network, Payee::Cluster).await, Held::add(&network, Payee::Cluster).await];
+    let mut requests = Vec::new();
+    for held in &ours {
+        let own = api::Invoice { value: 1_000, ..Default::default() };
+        let own: api::AddInvoiceResponse =
+            network.fronts[0].client.call("/lnrpc.Lightning/AddInvoice", own).await.unwrap();
+        requests.extend([own.payment_request, held.payment_request.clone()]);
+    }
+    // The payer can sign only one commitment meanwhile, so the four HTLCs arrive in at most two packages.
+    network.fronts[0].process.pause().unwrap();
+    for request in requests {
+        network.payers[PAYER].begin_payment(SendPayment::for_request(request)).await;
+    }
+    network.fronts[0].process.resume().unwrap();
+    for held in &ours {
+        held.wait(&network, Accepted).await;
+    }
+    let only_ours =
+        || async { (network.payers[PAYER].channels().await[0].pending_htlcs.len() == 2).then_some(()) };
+    until("the payments to the node itself are settled", PATIENCE, only_ours).await.unwrap();
+    network.fronts[0].restart().await;
+    network.wait_channels().await;
+    network.wait_ready().await;
+
+    for held in [&reference, &ours[0], &ours[1]] {
+        held.settle(&network).await;
+    }
+    // Its answer follows those to all replayed HTLCs.
+    let after = crate::network::invoice(&network.clients()).await;
+    network.pay_over(network.channel_to(0).await, &after).await;
+    network.wait_state(after.hash[..].try_into().unwrap(), InvoiceState::Settled).await;
+    let mut stuck = None;
+    for held in &ours {
+        stuck = network.fronts[0].htlc_expiry(held.hash).await.map(|expiry| (held.hash, expiry)).or(stuck);
+    }
+    let (hash, expiry) = stuck.expect("this LND replayed every HTLC, so the test does not apply to it");
+    assert!(network.mine_to_force_close(hash, expiry).await);
+    assert_collected(&network, &[(REFERENCE_PAYER, &reference), (PAYER, &ours[0]), (PAYER, &ours[1])]).await;
+    network.end().await;
+}

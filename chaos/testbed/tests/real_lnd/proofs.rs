@@ -1,0 +1,154 @@
+//! SETTLED means that the front node has the money, even where LND's own report does not prove it.
+
+use crate::network::{
+    CSV_DELAY, HELD_MSAT, Held, Network, PATIENCE, PERMISSIONS, Payee, Programs, SendPayment, invoice,
+};
+use mux_proto::lnrpc::{LookupHtlcResolutionRequest, LookupHtlcResolutionResponse};
+use mux_proto::mux::v1::{HtlcInfo, InvoiceState};
+use mux_testbed::cluster::until;
+
+async fn network() -> Network {
+    Network::start(&Programs::find().unwrap(), &["payer"], &["alice"], true).await
+}
+
+/// A payment that is decided while its payer is stopped.
+async fn decided(network: &mut Network) -> (Held, HtlcInfo) {
+    let held = Held::accepted(network, Payee::Cluster, 0, 1).await;
+    network.payers[0].stop().await;
+    held.settle(network).await;
+    let htlc = network.wait_state(held.hash, InvoiceState::Settling).await.htlcs.remove(0);
+    (held, htlc)
+}
+
+async fn lnd_record(network: &Network, htlc: &HtlcInfo) -> Option<LookupHtlcResolutionResponse> {
+    let request = LookupHtlcResolutionRequest { chan_id: htlc.chan_id, htlc_index: htlc.htlc_id };
+    network.fronts[0].client.call("/lnrpc.Lightning/LookupHtlcResolution", request).await.ok()
+}
+
+/// The cluster's first result for the HTLC.
+async fn result(network: &Network, held: &Held) -> String {
+    until("the HTLC has a result", PATIENCE, || async {
+        let htlc = network.clients()[0].invoice(held.hash).await.ok()??.htlcs.pop()?;
+        Some(htlc.r#final).filter(|result| result != "open")
+    })
+    .await
+    .unwrap()
+}
+
+/// Makes the replicas forget everything that is not in the Raft log.
+async fn restart_replicas(network: &mut Network) {
+    for at in 0..network.cluster.replicas.len() {
+        network.cluster.replicas[at].process.kill().await.unwrap();
+        network.cluster.restart_replica(at).unwrap();
+    }
+}
+
+/// Ends when the first stage of LND's claim has one confirmation.
+async fn protective_force_close(network: &mut Network) -> (Held, HtlcInfo) {
+    let (held, htlc) = decided(network).await;
+    assert!(network.mine_to_force_close(held.hash, htlc.incoming_expiry).await);
+    network.mine(2).await;
+    network.payers[0].restart().await;
+    assert!(network.mine_until_resolved(0, held.hash).await);
+    // The payer may have learned the preimage from the mempool.
+    network.mine(1).await;
+    (held, htlc)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn the_payers_timeout_spend_is_not_a_payment() {
+    let mut network = network().await;
+    let (held, htlc) = decided(&mut network).await;
+    network.step("the payer force-closes without having seen the preimage");
+    network.fronts[0].stop().await;
+    network.payers[0].restart().await;
+    network.payers[0].force_close().await;
+    network.mine(1).await;
+    network.fronts[0].restart().await;
+    // LND would publish its claim at the block after it learns the preimage, so it must learn it after the last one.
+    network.cluster.replicas.iter_mut().for_each(|replica| replica.process.pause().unwrap());
+    network.mine(6).await;
+    network.cluster.replicas.iter_mut().for_each(|replica| replica.process.resume().unwrap());
+
+    network.step("the front node learns the preimage, and is down until the payer has its refund");
+    until("LND begins its claim", PATIENCE, || async {
+        let log = std::fs::read_to_string(network.fronts[0].process.log()).ok()?;
+        log.contains("waiting for direct-preimage spend").then_some(())
+    })
+    .await
+    .unwrap();
+    network.fronts[0].stop().await;
+    network.mine_to(htlc.incoming_expiry).await;
+    assert!(!network.mine_until_resolved(0, held.hash).await);
+    network.fronts[0].restart().await;
+    let record = until("LND has a record", PATIENCE, || lnd_record(&network, &htlc)).await.unwrap();
+    network.step(&format!("LND reports {record:?}"));
+    assert_ne!(result(&network, &held).await, "settled");
+
+    network.mine(6).await;
+    assert_eq!(network.wait_state(held.hash, InvoiceState::Partial).await.amount_received_msat, 0);
+    network.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn restarted_replicas_prove_a_claim_before_its_csv_delay_ends() {
+    let mut network = network().await;
+    let (held, htlc) = protective_force_close(&mut network).await;
+    network.wait_state(held.hash, InvoiceState::Settling).await;
+    restart_replicas(&mut network).await;
+    network.mine_to(htlc.incoming_expiry + 10).await;
+    assert_eq!(result(&network, &held).await, "settled");
+    assert_eq!(lnd_record(&network, &htlc).await, None);
+    network.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn a_claim_is_unconfirmed_until_the_macaroon_permits_reading_blocks() {
+    let mut network = network().await;
+    // The permissions that version 0.6.0 asked for.
+    let without_blocks: Vec<_> = PERMISSIONS
+        .iter()
+        .copied()
+        .filter(|call| !call.contains("ChainKit") && !call.ends_with("AddInvoice"))
+        .collect();
+    network.bake(&network.fronts[0], &without_blocks).await;
+    restart_replicas(&mut network).await;
+    network.wait_ready().await;
+    let (held, htlc) = protective_force_close(&mut network).await;
+    assert!(network.told("does not permit reading blocks") > 0);
+
+    network.mine(CSV_DELAY).await;
+    let swept = until("LND has swept the second stage", PATIENCE, || async {
+        network.mine(1).await;
+        lnd_record(&network, &htlc).await
+    });
+    assert!(swept.await.unwrap().settled);
+    assert_eq!(result(&network, &held).await, "unconfirmed");
+
+    network.step("the macaroon is replaced while the replicas run");
+    network.bake(&network.fronts[0], PERMISSIONS).await;
+    network.mine(1).await;
+    assert_eq!(network.wait_state(held.hash, InvoiceState::Settled).await.amount_received_msat, HELD_MSAT);
+    network.end().await;
+}
+
+/// Stock LND passes the record to the interceptor. It credits the sender only on a channel that `tapd` opened.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn a_no_op_htlc_is_not_a_payment() {
+    let network = network().await;
+    let invoice = invoice(&network.clients()).await;
+    for (record, is_payment) in [(65_544, false), (65_545, true)] {
+        let request = SendPayment {
+            first_hop_custom_records: [(record, Vec::new())].into(),
+            ..SendPayment::to(&invoice)
+        };
+        let payment = network.payers[0].client.pay(request).await.unwrap();
+        assert_eq!(payment.well(), is_payment, "record {record}");
+        network.agree(&[payment]).await;
+    }
+    network.end().await;
+}
