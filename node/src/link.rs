@@ -10,12 +10,14 @@
 //!
 //! Inside: `targets` says which front nodes there are links to, `seats` that each has one; `supervisor` is the task of a link,
 //! `core` what it decides about HTLCs, `lnd_calls` what it asks of LND beside the stream. `spans`: traces.
+//! `replay_guard` keeps LND from forwarding an HTLC twice.
 
 mod backoff;
 mod config;
 mod core;
 mod links;
 mod lnd_calls;
+mod replay_guard;
 mod seats;
 mod spans;
 mod status;
@@ -27,6 +29,7 @@ pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub(crate) use core::{Commitment, HtlcId, Listing, Numbers};
 pub use links::Links;
 pub(crate) use lnd_calls::vet::{commitment, listing};
+pub(crate) use replay_guard::guarded_resume;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
 pub(crate) use supervisor::stream::{Answers, Stream as Interception, StreamItem};
 pub(crate) use supervisor::told::Told;

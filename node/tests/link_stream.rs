@@ -7,7 +7,7 @@ mod link_support;
 use link_support::payments::{CHANNEL, HEIGHT, SCID, TIME, TestScreener, foreign, hash, request};
 use link_support::{ANSWERS_WINDOW_BYTES, FakeLnd, Listener, MACAROON, NARROW_MACAROON, NODE, until};
 use mux_proto::lnrpc::{Channel, LookupHtlcResolutionResponse, WalletState};
-use mux_proto::routerrpc::ResolveHoldForwardAction::{Fail, Resume, Settle};
+use mux_proto::routerrpc::ResolveHoldForwardAction::{Fail, Resume, ResumeModified, Settle};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::{LocalConsensus, Weather};
 use mux_raft::machine::Command;
@@ -191,6 +191,17 @@ async fn a_node_whose_chain_backend_stands_still_is_used_as_ever() {
     assert_eq!((rig.phase(), rig.lnd.script.lock().streams_opened), (LinkPhase::Up, 2));
 }
 
+/// Waits until the link can recognize new HTLCs on its current stream, by probing with a forward on another channel.
+async fn until_channels_are_listed(lnd: &FakeLnd) {
+    let (mut probe, answered) = (foreign(0), lnd.actions().len());
+    probe.incoming_circuit_key.as_mut().unwrap().chan_id = CHANNEL + 1;
+    lnd.offer(probe);
+    until("the probe is answered", || lnd.actions().len() > answered).await;
+    let mut script = lnd.script.lock();
+    script.answers.pop();
+    script.pending.remove(&(CHANNEL + 1, 0));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_htlc_for_another_does_not_wait_until_it_is_known_what_lnd_it_is_and_ours_do() {
     let lnd = FakeLnd::new(HEIGHT);
@@ -200,6 +211,7 @@ async fn an_htlc_for_another_does_not_wait_until_it_is_known_what_lnd_it_is_and_
     let endpoints = vec![(listener.address.to_string(), "tls.cert")];
     let rig = start(lnd, Some(listener), dir, endpoints);
     until("opened", || rig.lnd.is_held()).await;
+    until_channels_are_listed(&rig.lnd).await;
     rig.lnd.offer(request(1, 5));
     rig.lnd.offer(foreign(6));
     until("it passes", || rig.lnd.actions() == [(6, Resume)]).await;
@@ -242,7 +254,7 @@ async fn an_htlc_for_another_that_ended_does_not_pass_though_lnd_does_not_list_i
     until("one without a record is not held for ever", || !rig.lnd.actions().is_empty()).await;
     rig.lnd.script.lock().pending.clear();
     rig.lnd.script.lock().channels_withheld = false;
-    until("the other is answered late", || rig.lnd.actions() == [(2, Resume), (1, Fail)]).await;
+    until("the other is answered late", || rig.lnd.actions() == [(2, ResumeModified), (1, Fail)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -392,6 +404,7 @@ async fn thousands_of_htlcs_are_drained_whatever_becomes_of_the_answers() {
     const COUNT: u64 = 5_000;
     let rig = rig().await;
     rig.until_phase(LinkPhase::Up).await;
+    until_channels_are_listed(&rig.lnd).await;
     for index in 0..COUNT {
         rig.lnd.offer(foreign(index));
     }
@@ -428,12 +441,14 @@ async fn without_a_quorum_the_slot_is_freed_and_then_held_degraded() {
     rig.until_phase(LinkPhase::Up).await;
     rig.lnd.offer(request(1, 0));
     until("settled", || rig.lnd.actions().len() == 1).await;
+    until_channels_are_listed(&rig.lnd).await;
     rig.log.set_weather(Weather::NoQuorum);
     rig.lnd.offer(foreign(1));
     until("resumed", || rig.lnd.actions().contains(&(1, Resume))).await;
     rig.until_phase(LinkPhase::Yielding).await;
     until("the slot is free", || !rig.lnd.is_held()).await;
     rig.until_phase(LinkPhase::Degraded).await;
+    until_channels_are_listed(&rig.lnd).await;
     rig.lnd.offer(foreign(2));
     rig.lnd.offer(request(2, 3));
     rig.lnd.offer(request(1, 0));

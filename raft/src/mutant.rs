@@ -116,6 +116,8 @@ mutants! {
     PreimageNotStored "preimage-not-stored" "LND is not given the preimage before a protective force-close.",
     MarginAdvancesDeadline "margin-advances-deadline" "A larger margin_blocks advances the deadline of sets that are already accepted.",
     ReportsRealExpiry "reports-real-expiry" "LND's API reports an expiry height from which applications compute a deadline that is too late.",
+    LinkResumesReplay "link-resumes-replay" "A link resumes a replayed forward without the guard against a second outgoing HTLC.",
+    ProxyResumesReplay "proxy-resumes-replay" "A proxy resumes a replayed forward without the guard against a second outgoing HTLC.",
 }
 
 impl Mutant {

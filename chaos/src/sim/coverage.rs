@@ -103,6 +103,7 @@ conditions! {
     BackendStopped Required "the chain backend of an LND node stood still",
     CaughtUp Required "LND nodes caught up with thousands of blocks",
     GhostOffered Required "LND offered an HTLC of ours that had ended",
+    RevocationWithheld Required "a peer caused a replay of a forward, settled it and withheld its revocation",
     GhostForward InMany "LND offered an HTLC for somebody else that had ended",
     NeverOffered InMany "LND had an HTLC and did not offer it any more",
     OwnerCutOff Required "a replica was cut off from the LND node whose link it had, and from nothing else",

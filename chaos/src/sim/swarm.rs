@@ -197,6 +197,7 @@ impl Swarm {
                 | FaultKind::LndStrands
                 | FaultKind::LastBlocks
                 | FaultKind::ListsWait
+                | FaultKind::HostilePeer
                 | FaultKind::Leaves => (0.25, 2_000.0, 10_000.0),
                 _ => (0.25, 3_000.0, 60_000.0),
             };

@@ -17,6 +17,7 @@ mod faults;
 mod founding;
 mod fronts;
 mod ghosts;
+mod hostile_peers;
 mod leaving;
 mod links;
 mod lnd_faults;

@@ -12,10 +12,10 @@
 //! * HTLCs on chain are settled or left alone;
 //! * what is not there any more is not offered to the log, and not let pass, though LND offers it;
 //! * foreign HTLCs are resumed at once, whatever else is wrong (on chain they are left alone);
+//! * a foreign HTLC that may be a replay only gets a guarded resume;
 //! * a stream is held before the log knows of it, and nothing but recorded verdicts is answered to ours until it does;
 //! * after a standstill nothing is vouched for before LND was heard again.
 
-mod dealt;
 mod finals;
 mod htlcs;
 mod numbers;
@@ -31,7 +31,6 @@ mod unoffered;
 mod vetting;
 
 use crate::screen::Screener;
-use dealt::Dealt;
 use finals::Finals;
 pub(crate) use htlcs::HtlcId;
 use mux_raft::consensus::{Committed, ProposeError};
@@ -89,9 +88,6 @@ pub(crate) struct LinkCore {
     active_channels: Option<BTreeSet<u64>>,
     /// When that was told last.
     channels_at: MonoMs,
-    /// What this LND listed before the stream: whatever is not in it is younger than its process.
-    seen: Option<Listing>,
-    dealt: Dealt,
     reported_at: MonoMs,
     report_due: bool,
     report_retry_at: MonoMs,
@@ -137,8 +133,6 @@ impl LinkCore {
             tip: None,
             active_channels: None,
             channels_at: 0,
-            seen: None,
-            dealt: Dealt::default(),
             reported_at: 0,
             report_due: false,
             report_retry_at: 0,
@@ -172,7 +166,6 @@ impl LinkCore {
         self.stream = None;
         self.standstill.stream_changed();
         self.finals.stream_ended();
-        self.lnd_may_have_restarted();
         self.down_retry_at = now;
         self.pump(state, now);
     }
@@ -258,17 +251,6 @@ impl LinkCore {
         (self.active_channels, self.channels_at) = (Some(active), now);
     }
 
-    /// What LND lists while no stream is held.
-    pub(crate) fn seen(&mut self, listing: Listing) {
-        self.seen = Some(listing);
-    }
-
-    /// The connection to LND, or the stream, is gone: the next one may be to another process.
-    pub(crate) fn lnd_may_have_restarted(&mut self) {
-        self.seen = None;
-        self.dealt.lnd_may_have_restarted();
-    }
-
     /// The stream that is held was taken from an owner that is gone, and the log has not said no.
     pub(crate) fn has_claim(&self) -> bool {
         self.stream.as_ref().is_some_and(|stream| stream.claims.is_some())
@@ -292,7 +274,7 @@ impl LinkCore {
 
     /// Time passed.
     pub(crate) fn tick(&mut self, state: &State, now: MonoMs) {
-        self.let_strangers_pass(state, now);
+        self.resume_overdue_forwards(state, now);
         self.state_changed(state, now);
         self.check_rescue(state, now);
     }

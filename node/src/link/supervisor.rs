@@ -366,8 +366,6 @@ impl Supervisor {
                 self.tell(|core, state, now| core.channels(active, state, now));
                 if self.held_since.is_some_and(|since| since <= asked_at) {
                     self.tell(|core, state, now| core.listed(&listing, state, now));
-                } else {
-                    self.core.seen(listing);
                 }
                 self.measure.not_offered(self.core.not_offered());
             }
@@ -408,7 +406,6 @@ impl Supervisor {
             _ => {}
         }
         self.client = None;
-        self.core.lnd_may_have_restarted();
         self.reaches(false);
         self.measure.room(Room::default());
         self.close_stream();

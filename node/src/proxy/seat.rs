@@ -1,24 +1,21 @@
 //! Who gets which HTLC, and whose answer counts. Pure: it is told what happens and says what is to be sent.
 //!
-//! HTLCs for the virtual node go to the cluster's replicas alone. All others go from one interceptor to the next, in the order of
-//! the configuration: the first that settles or fails one ends it.
+//! HTLCs in the range of virtual scids go to the cluster's replicas first. All others, and those that a replica resumes, go from one
+//! interceptor to the next, in the order of the configuration: the first that settles or fails one ends it.
 //!
-//! Nothing that LND has let through before is failed, and nothing that has ended is let go: see `doubts`. `refusals`: what would end
-//! LND's stream. `cluster`: which replica is served.
+//! `doubts`: which forwards may be replays. `refusals`: what would end LND's stream. `cluster`: which replica is served.
 
 mod cluster;
 mod doubts;
-mod let_through;
 mod refusals;
 #[cfg(test)]
 mod tests;
 mod verdict;
 
 use crate::keys::is_virtual_scid;
-use crate::link::Numbers;
+use crate::link::{Numbers, guarded_resume};
 use crate::screen::is_on_chain;
 use doubts::Asking;
-use let_through::LetThrough;
 use mux_proto::routerrpc::{
     CircuitKey, ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, ResolveHoldForwardAction,
 };
@@ -40,7 +37,7 @@ const LATE_BLOCKS: u32 = 2;
 /// What nobody of a cluster that is away has ever seen is given back after this time.
 const GIVEN_BACK_AFTER: Duration = Duration::from_secs(120);
 
-/// An HTLC for others goes on after this long although LND does not say whether it is there. Payers wait for a minute.
+/// A forward is treated as a replay if LND has not listed its channels after this long. Payers wait for a minute.
 const DOUBTED_MAX: Duration = Duration::from_secs(30);
 
 /// So many HTLCs that left a client without its doing are remembered: its answer may be on its way.
@@ -107,6 +104,8 @@ pub(super) enum Output {
 struct Htlc {
     offer: Offer,
     is_on_chain: bool,
+    /// See [`Numbers::is_first`].
+    is_first: bool,
     since: Duration,
     way: Way,
 }
@@ -115,12 +114,10 @@ struct Htlc {
 enum Way {
     /// For the virtual node. `is_unseen`: no replica has ever seen it, if it came into being on this stream.
     Cluster { is_unseen: bool },
-    /// For others, before it is known whether it is there. `is_first`: nothing as young was offered before it in its channel.
-    Doubt { is_first: bool },
+    /// For others, before it is known whether it is there.
+    Doubt,
     /// For others.
     Walks(Walk),
-    /// For others: it may have been let through before, and goes on when it is certain that it has not ended.
-    Leaves { changes: Changes, since: Duration },
 }
 
 /// The way past the interceptors.
@@ -145,7 +142,6 @@ pub(super) struct Seat {
     htlcs: BTreeMap<Key, Htlc>,
     numbers: Numbers,
     asking: Asking,
-    let_through: LetThrough,
     refusals: Refusals,
     /// HTLCs that left a client without its doing.
     revoked: BTreeSet<(ClientId, Key)>,
@@ -162,7 +158,6 @@ impl Seat {
             htlcs: BTreeMap::new(),
             numbers: Numbers::default(),
             asking: Asking::default(),
-            let_through: LetThrough::default(),
             refusals: Refusals::default(),
             revoked: BTreeSet::new(),
             height: 0,
@@ -254,23 +249,21 @@ impl Seat {
             && is_virtual_scid(offer.outgoing_requested_chan_id)
             && !planted(Mutant::ProxyShowsOurs);
         let was_there = self.htlcs.contains_key(&key);
-        let (is_new, is_first) = if is_on_chain { (false, false) } else { self.look_at_number(key) };
-        let way = if is_ours {
-            Way::Cluster { is_unseen: is_first && !was_there }
-        } else {
-            Way::Doubt { is_first }
-        };
+        let is_first = !is_on_chain && self.numbers.is_first(key.into());
+        let way = if is_ours { Way::Cluster { is_unseen: is_first && !was_there } } else { Way::Doubt };
         // From the chain LND offers again what is held: an answer to the first offer may be on its way.
         if is_on_chain {
             self.end(key, None);
-        }
-        self.htlcs.insert(key, Htlc { offer, is_on_chain, since: now, way });
-        if is_ours {
-            if let Some(replica) = self.served() {
-                self.show(replica, key);
+            // Any client may have the preimage, and a replica cannot resume an on-chain HTLC to pass it on.
+            for client in self.connected_interceptors() {
+                self.outputs.push(Output::Offer(client, Arc::clone(&offer)));
             }
-        } else if is_on_chain || is_new {
-            self.begin_walk(now, key, false);
+        }
+        self.htlcs.insert(key, Htlc { offer, is_on_chain, is_first, since: now, way });
+        if !is_ours {
+            self.pass_to_interceptors(now, key);
+        } else if let Some(replica) = self.served() {
+            self.show(replica, key);
         }
     }
 
@@ -288,8 +281,7 @@ impl Seat {
         let (mut overdue, mut doubted) = (Vec::new(), Vec::new());
         for (key, htlc) in &self.htlcs {
             match &htlc.way {
-                Way::Doubt { .. } if now.saturating_sub(htlc.since) >= DOUBTED_MAX => doubted.push(*key),
-                Way::Leaves { since, .. } if now.saturating_sub(*since) >= DOUBTED_MAX => doubted.push(*key),
+                Way::Doubt if now.saturating_sub(htlc.since) >= DOUBTED_MAX => doubted.push(*key),
                 Way::Cluster { is_unseen } if is_cluster_away => {
                     let (is_fresh, limit) = match planted(Mutant::ProxyForgetsShown) {
                         true => (true, GIVEN_BACK_AFTER / 100),
@@ -324,13 +316,7 @@ impl Seat {
             }
         }
         for key in doubted {
-            match self.htlcs.get_mut(&key).map(|htlc| &mut htlc.way) {
-                Some(Way::Leaves { changes, .. }) => {
-                    let changes = std::mem::take(changes);
-                    self.let_go(key, changes);
-                }
-                _ => self.begin_walk(now, key, true),
-            }
+            self.begin_walk(now, key);
         }
     }
 
@@ -363,7 +349,7 @@ impl Seat {
         for (key, htlc) in &self.htlcs {
             match &htlc.way {
                 // Each may have the preimage.
-                Way::Walks(_) if htlc.is_on_chain => {
+                _ if htlc.is_on_chain => {
                     self.outputs.push(Output::Offer(client, Arc::clone(&htlc.offer)));
                 }
                 Way::Walks(Walk { at, asked: None, .. }) if *at == place => turns.push(*key),
@@ -384,18 +370,25 @@ impl Seat {
         self.htlcs.iter().filter(|(_, htlc)| has(htlc)).map(|(key, _)| *key).collect()
     }
 
-    /// `is_again`: LND may have let it through before.
-    fn begin_walk(&mut self, now: Duration, key: Key, is_again: bool) {
+    fn connected_interceptors(&self) -> Vec<ClientId> {
+        let interceptors = self.clients.iter().filter(|(_, role)| matches!(role, Role::Interceptor(_)));
+        interceptors.map(|(client, _)| *client).collect()
+    }
+
+    /// Routes an HTLC that is not the cluster's. A possible replay waits for LND's list first.
+    fn pass_to_interceptors(&mut self, now: Duration, key: Key) {
+        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
+        (htlc.way, htlc.since) = (Way::Doubt, now);
+        if htlc.is_on_chain || self.is_new(key) {
+            self.begin_walk(now, key);
+        }
+    }
+
+    fn begin_walk(&mut self, now: Duration, key: Key) {
+        let is_again = !self.is_new(key);
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
         htlc.way = Way::Walks(Walk { at: 0, asked: None, is_again, changes: Changes::default() });
-        if htlc.is_on_chain {
-            let offer = Arc::clone(&htlc.offer);
-            let interceptors = self.clients.iter().filter(|(_, role)| matches!(role, Role::Interceptor(_)));
-            let offers = interceptors.map(|(client, _)| Output::Offer(*client, Arc::clone(&offer)));
-            self.outputs.extend(offers);
-        } else {
-            self.ask_next(now, key);
-        }
+        self.ask_next(now, key);
     }
 
     /// Offers an HTLC to the interceptor whose turn it is, or lets it go when all have had theirs.
@@ -422,9 +415,9 @@ impl Seat {
         }
         let changes = std::mem::take(&mut walk.changes);
         if walk.is_again {
-            htlc.way = Way::Leaves { changes, since: now };
+            self.resume_replay(key);
         } else if !is_late {
-            self.let_go(key, changes);
+            self.end(key, Some(changes.into_answer(key)));
         }
     }
 
@@ -437,10 +430,15 @@ impl Seat {
         }
     }
 
-    /// Tells LND to go on with it.
-    fn let_go(&mut self, key: Key, changes: Changes) {
-        self.let_through.insert(key);
-        self.end(key, Some(changes.into_answer(key)));
+    /// Hands a possible replay back to LND. The interceptors' changes are discarded, because they could undo the guard.
+    fn resume_replay(&mut self, key: Key) {
+        let Some(htlc) = self.htlcs.get(&key) else { return };
+        let answer = if planted(Mutant::ProxyResumesReplay) {
+            Changes::default().into_answer(key)
+        } else {
+            guarded_resume(&htlc.offer)
+        };
+        self.end(key, Some(answer));
     }
 
     /// Tells LND to fail it, unless LND would end the stream for that: then it keeps it, and fails it by itself or goes on chain.
@@ -468,8 +466,9 @@ impl Seat {
         let has_turn = !was_revoked && !self.is_replaced(client);
         let is_for = |htlc: &&Htlc| match (&htlc.way, role) {
             (Way::Cluster { .. }, Role::Replica { .. } | Role::Alone) => true,
+            (_, Role::Interceptor(_)) if htlc.is_on_chain => true,
             (Way::Walks(walk), Role::Interceptor(_)) => {
-                was_revoked || htlc.is_on_chain || walk.asked.is_some_and(|(asked, _)| asked == client)
+                was_revoked || walk.asked.is_some_and(|(asked, _)| asked == client)
             }
             _ => false,
         };
@@ -477,24 +476,27 @@ impl Seat {
             return if has_turn { Err(verdict::unknown(key)) } else { Ok(()) };
         };
         let is_possible = verdict::check(&word, &answer, &htlc.offer, htlc.is_on_chain);
-        if !has_turn && (word != Verdict::Settle || is_possible.is_err()) {
+        // An interceptor that resumes everything must not lose its stream over the cluster's on-chain HTLCs.
+        let is_bystander = matches!((&htlc.way, role), (Way::Cluster { .. }, Role::Interceptor(_)));
+        if (!has_turn || is_bystander) && (word != Verdict::Settle || is_possible.is_err()) {
             return Ok(());
         }
         is_possible?;
         match (&htlc.way, word) {
             (_, Verdict::Settle) => self.end(key, Some(answer)),
+            // A replica's only change is its replay guard. The proxy has the older stream, so it decides that itself.
+            (Way::Cluster { .. }, Verdict::Resume(_)) => self.pass_to_interceptors(now, key),
             // LND fails it in a moment, by itself.
             _ if self.is_late(htlc) => {}
             (Way::Walks(walk), Verdict::Fail) if walk.is_again && planted(Mutant::ProxyAsksNoMore) => {
-                self.let_go(key, Changes::default());
+                self.resume_replay(key);
             }
             // Another may have the preimage.
             (Way::Walks(walk), Verdict::Fail) if walk.is_again && !planted(Mutant::ProxyFailsAgain) => {
                 self.go_on(now, key, Changes::default())
             }
-            (Way::Walks(_), Verdict::Resume(changes)) => self.go_on(now, key, changes),
+            (_, Verdict::Resume(changes)) => self.go_on(now, key, changes),
             (_, Verdict::Fail) => self.refuse(now, key, answer),
-            _ => self.end(key, Some(answer)),
         }
         // It has answered.
         self.revoked.remove(&(client, key));
@@ -512,15 +514,13 @@ impl Seat {
         let Some(htlc) = self.htlcs.remove(&key) else { return };
         match &htlc.way {
             Way::Cluster { .. } => self.served().into_iter().for_each(|replica| self.revoke(replica, key)),
-            Way::Walks(_) if htlc.is_on_chain => {
-                let is_interceptor = |role: &Role| matches!(role, Role::Interceptor(_));
-                let all = self.clients.iter().filter(|(_, role)| is_interceptor(role));
-                for client in all.map(|(client, _)| *client).collect::<Vec<_>>() {
-                    self.revoke(client, key);
-                }
-            }
             Way::Walks(Walk { asked: Some((client, _)), .. }) => self.revoke(*client, key),
-            Way::Walks(_) | Way::Doubt { .. } | Way::Leaves { .. } => {}
+            Way::Walks(_) | Way::Doubt => {}
+        }
+        if htlc.is_on_chain {
+            for client in self.connected_interceptors() {
+                self.revoke(client, key);
+            }
         }
         self.outputs.extend(answer.map(Output::Answer));
     }

@@ -61,9 +61,9 @@ async fn intercept(channel: PeerChannel, macaroon: &str, seen: &Seen) -> Result<
     request.metadata_mut().insert("macaroon", macaroon.parse().expect("hexadecimal"));
     let mut offers = RouterClient::new(channel).htlc_interceptor(request).await?.into_inner();
     while let Some(offer) = offers.message().await? {
-        assert!(!is_virtual_scid(offer.outgoing_requested_chan_id), "an HTLC of the cluster's: {offer:?}");
         let is_on_chain = u32::try_from(offer.auto_fail_height) == Ok(offer.incoming_expiry);
         let Some(key) = offer.incoming_circuit_key.filter(|_| !is_on_chain) else { continue };
+        assert!(!is_virtual_scid(offer.outgoing_requested_chan_id), "an HTLC of the cluster's: {offer:?}");
         let is_new = seen.lock().insert((key.chan_id, key.htlc_id));
         let action = if is_new { ResolveHoldForwardAction::Resume } else { ResolveHoldForwardAction::Fail };
         let answer = ForwardHtlcInterceptResponse {

@@ -22,8 +22,7 @@ const PREFIX: usize = 5;
 /// How long a replica may keep an HTLC for somebody else, on a stream that it has, while it and the node hear each other.
 const KEPT_MAX: Duration = Duration::from_secs(2);
 
-/// The same of what is offered on a new stream: before the node has listed its channels, old ones cannot be told from new ones,
-/// and it is asked twice, 5 s apart, so that none is paid out again that has ended.
+/// The same of what is offered on a new stream: before the node has listed its channels, old ones cannot be told from new ones.
 const KEPT_AT_FIRST_MAX: Duration = Duration::from_secs(8);
 
 /// So long a stream is new.

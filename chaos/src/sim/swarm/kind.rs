@@ -93,11 +93,13 @@ pub enum FaultKind {
     LosesNamed,
     /// The cluster is founded by an order while one of its first members is away.
     FoundedShort,
+    /// A peer reconnects during a forward, settles the outgoing HTLC and withholds its revocation.
+    HostilePeer,
 }
 
 impl FaultKind {
     /// All there are.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 45] = [
         Self::Kill,
         Self::KillLeader,
         Self::PowerCut,
@@ -142,6 +144,7 @@ impl FaultKind {
         Self::Leaves,
         Self::LosesNamed,
         Self::FoundedShort,
+        Self::HostilePeer,
     ];
 
     /// Came later than the others, and is drawn beside them, so that seeds without it stay what they were.
@@ -162,6 +165,7 @@ impl FaultKind {
                 | Self::Leaves
                 | Self::LosesNamed
                 | Self::FoundedShort
+                | Self::HostilePeer
         )
     }
 }

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// What an LND node that is down cannot be told is tried again after this.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+pub(super) const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// In this time both ends of a connection over which nothing passes know it (`grpc.server-ping-time` and `-timeout`).
 const NOTICES_STALL: Duration = Duration::from_secs(15);
@@ -36,6 +36,10 @@ const LAST_BLOCKS: u32 = 20;
 pub(super) enum LndEnd {
     /// Its process starts.
     Start(usize),
+    /// A hostile peer makes it replay a forward.
+    ReplayForward(usize),
+    /// That peer cooperates again.
+    ReleaseForwards(usize),
     /// It goes on.
     Resume(usize),
     /// What it was told is lost, and from now on it keeps everything.
@@ -125,6 +129,7 @@ impl World {
                 self.faults.lnd_ends_in(self.now, time, LndEnd::Resume(at));
                 true
             }
+            FaultKind::HostilePeer => self.hold_forwards(at),
             FaultKind::LndCutOff => self.cut_off(at),
             FaultKind::BackendStops => self.stop_backend(at),
             FaultKind::BlocksLeap => self.leap(),
@@ -156,6 +161,8 @@ impl World {
                     self.start_lnd(at);
                 }
             }
+            LndEnd::ReplayForward(at) => self.replay_forward(at),
+            LndEnd::ReleaseForwards(at) => self.release_forwards(at),
             LndEnd::Resume(at) => {
                 if self.lnds[at].is_paused() {
                     self.trace.event(self.now, self.lnds[at].column(), format_args!("goes on"));
@@ -223,6 +230,9 @@ impl World {
                 self.limit(at, Stage::Final);
             }
             self.end_lnd_fault(&LndEnd::Start(at));
+            if self.swarm.has(FaultKind::HostilePeer) {
+                self.release_forwards(at);
+            }
             for replica in self.hosts.iter().map(super::ReplicaHost::host_id) {
                 self.network.release(replica, self.lnds[at].host_id());
                 self.network.release(self.lnds[at].host_id(), replica);
@@ -276,7 +286,7 @@ impl World {
     }
 
     /// The interceptor's stream breaks, and none can be opened for a while, in which HTLCs pile up.
-    fn break_stream(&mut self, at: usize, hold_slot_ms: u64) {
+    pub(super) fn break_stream(&mut self, at: usize, hold_slot_ms: u64) {
         self.ways.is_deaf(self.lnds[at].node(), self.now + Duration::from_millis(hold_slot_ms));
         let request =
             CutStreamsRequest { mode: Mode::Reset.into(), hold_slot_ms, ..CutStreamsRequest::default() };

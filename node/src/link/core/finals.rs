@@ -109,14 +109,6 @@ impl LinkCore {
         );
         let was_in_doubt = ends && self.is_in_doubt(htlc);
         match &event.event {
-            Some(htlc_event::Event::SettleEvent(_)) => self.dealt.add(htlc, true),
-            Some(htlc_event::Event::ForwardFailEvent(_) | htlc_event::Event::LinkFailEvent(_)) => {
-                self.dealt.add(htlc, false);
-            }
-            Some(htlc_event::Event::FinalHtlcEvent(_)) => self.dealt.remove(htlc),
-            Some(htlc_event::Event::ForwardEvent(_) | htlc_event::Event::SubscribedEvent(_)) | None => {}
-        }
-        match &event.event {
             // This may be the peer's timeout spend. `lnd_calls::claims` verifies it and reports the result.
             Some(htlc_event::Event::FinalHtlcEvent(end)) if end.settled && !end.offchain => self.forget(htlc),
             Some(htlc_event::Event::FinalHtlcEvent(end)) => {

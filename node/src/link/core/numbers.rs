@@ -46,7 +46,9 @@ impl Listing {
 pub(crate) struct Numbers {
     /// LND's last list.
     listed: Option<Arc<Listing>>,
-    /// The one before the question under way was asked: of two lists asked for at once either may come first.
+    /// The first list received on this stream.
+    baseline: Option<Arc<Listing>>,
+    /// The baseline, if it had arrived when the current query started. Concurrent queries can be answered in any order.
     before: Option<Arc<Listing>>,
     /// By channel, the highest index that was offered.
     offered: BTreeMap<u64, u64>,
@@ -91,7 +93,7 @@ impl Numbers {
 
     /// LND is asked what is pending, and about offers.
     pub(crate) fn asked(&mut self) {
-        self.before.clone_from(&self.listed);
+        self.before.clone_from(&self.baseline);
     }
 
     /// LND's list, asked for on this stream.
@@ -99,7 +101,9 @@ impl Numbers {
         for (chan_id, commitment) in &listing.commitments {
             self.first.entry(*chan_id).or_insert_with(|| commitment.clone());
         }
-        self.listed = Some(Arc::new(listing));
+        let listing = Arc::new(listing);
+        self.baseline.get_or_insert_with(|| Arc::clone(&listing));
+        self.listed = Some(listing);
     }
 
     /// The list that it was asked for last; `alive`: those of it that were offered before that.
@@ -113,11 +117,6 @@ impl Numbers {
     /// LND was asked what is pending, and did not say: what it said before is old.
     pub(crate) fn unanswered(&mut self) {
         self.listed = None;
-    }
-
-    /// Whether the peer of this channel is there, by the last list.
-    pub(crate) fn is_active(&self, chan_id: u64) -> bool {
-        self.listed.as_ref().is_some_and(|listed| listed.active.contains(&chan_id))
     }
 
     /// Whether HTLCs wait in this channel, by the last list. `None`: there was none.
@@ -171,6 +170,17 @@ mod tests {
         numbers.answered(pending(&[5]), [htlc(5)]);
         assert!(!numbers.is_new(htlc(6)), "offered again, and gone");
         assert!(!numbers.is_new(htlc(7)), "nothing is known to have come meanwhile");
+    }
+
+    #[test]
+    fn other_queries_in_between_do_not_hide_that_an_htlc_is_new() {
+        let mut numbers = Numbers::default();
+        numbers.list(pending(&[]));
+        numbers.unanswered();
+        numbers.list(pending(&[5]));
+        numbers.asked();
+        numbers.answered(pending(&[5]), [htlc(5)]);
+        assert!(numbers.is_new(htlc(5)));
     }
 
     #[test]

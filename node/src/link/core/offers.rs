@@ -63,8 +63,7 @@ impl LinkCore {
         let hash = PaymentHash::try_from(&*request.payment_hash).ok();
         let ours = self.screener.may_be_ours(request.outgoing_requested_chan_id);
         let is_first = !on_chain && self.stream.as_mut().is_some_and(|stream| stream.numbers.is_first(htlc));
-        let is_new =
-            is_first && self.stream.as_ref().is_some_and(|stream| stream.numbers.came_meanwhile(htlc));
+        let is_new = self.is_new(htlc, is_first);
         if on_chain && let Some(stream) = &mut self.stream {
             // Its resolver has looked at the chain: whatever was asked before is answered.
             stream.doubts.remove(&htlc);
@@ -77,7 +76,7 @@ impl LinkCore {
             if on_chain {
                 // RESUME would end the stream; LND does without an answer.
             } else if is_new || self.stream.is_none() {
-                self.resume(htlc, request, state);
+                self.resume(htlc, is_first, request, state);
             } else {
                 self.doubt(htlc, (hash.unwrap_or(PaymentHash([0; 32])), is_first), Some(request), now);
                 self.pump_vetting(now);
@@ -91,6 +90,7 @@ impl LinkCore {
             request,
             hash,
             on_chain,
+            is_first,
             is_gone: false,
             since: now,
             stage: Stage::Waiting,
@@ -336,7 +336,7 @@ impl LinkCore {
         let known = state.htlc(&self.key(htlc)).is_some();
         let Some(stream) = &mut self.stream else { return };
         let Some(offer) = stream.offers.get_mut(&htlc) else { return };
-        let request = Arc::clone(&offer.request);
+        let (request, is_first) = (Arc::clone(&offer.request), offer.is_first);
         if known || offer.proposed {
             // The log has, or may get, an opinion on it: wait for that.
             offer.stage = Stage::Held;
@@ -347,7 +347,7 @@ impl LinkCore {
             doubt.is_for_others(request);
             stream.offers.remove(&htlc);
         } else {
-            self.answer(htlc, Action::Resume, state, now);
+            self.answer(htlc, self.resume_action(htlc, is_first), state, now);
         }
     }
 

@@ -116,6 +116,8 @@ impl Answer {
 pub(crate) enum Action {
     /// Not ours.
     Resume,
+    /// Not ours, and possibly a replay: see [`guarded_resume`](crate::link::guarded_resume).
+    GuardedResume,
     /// By the recorded verdict.
     Settle {
         /// The invoice.
@@ -142,7 +144,7 @@ impl Action {
     /// Metric labels: action and reason.
     pub(crate) fn labels(&self) -> (&'static str, String) {
         match self {
-            Self::Resume => ("resume", "foreign".into()),
+            Self::Resume | Self::GuardedResume => ("resume", "foreign".into()),
             Self::Bury => ("fail", "ended_before".into()),
             Self::Settle { .. } => ("settle", "settled".into()),
             Self::Fail(FailReason::MppTimeout) => ("fail", "mpp_timeout".into()),

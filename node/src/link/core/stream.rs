@@ -72,6 +72,8 @@ pub(super) struct Offered {
     pub(super) request: Arc<ForwardHtlcInterceptRequest>,
     pub(super) hash: PaymentHash,
     pub(super) on_chain: bool,
+    /// See [`Numbers::is_first`].
+    pub(super) is_first: bool,
     /// It ended long ago: answered, and never proposed.
     pub(super) is_gone: bool,
     pub(super) since: MonoMs,

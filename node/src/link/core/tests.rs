@@ -2,6 +2,7 @@
 
 mod answering;
 mod finals;
+mod forwards;
 mod rescue;
 mod sessions;
 mod vetting;
@@ -146,8 +147,6 @@ struct Rig {
     looked_up: BTreeMap<u64, LookedUp>,
     /// What is pending besides.
     others_pending: BTreeSet<u64>,
-    /// As LND lists it.
-    is_peer_away: bool,
     /// LND does not answer.
     keep_look_ups: bool,
     kept_look_ups: Vec<(u64, Vec<(HtlcId, PaymentHash)>)>,
@@ -188,7 +187,6 @@ impl Rig {
             proposed: Vec::new(),
             looked_up: BTreeMap::new(),
             others_pending: BTreeSet::new(),
-            is_peer_away: false,
             keep_look_ups: false,
             kept_look_ups: Vec::new(),
             look_ups: 0,
@@ -332,7 +330,7 @@ impl Rig {
     fn pending(&self, alive: BTreeSet<u64>) -> Listing {
         let there = alive.iter().chain(&self.others_pending).map(|index| (*index, hash(1)));
         let pending = BTreeMap::from([(CHANNEL, there.collect())]);
-        let active = if self.is_peer_away { BTreeSet::new() } else { BTreeSet::from([CHANNEL]) };
+        let active = BTreeSet::from([CHANNEL]);
         Listing { pending, active, ..Listing::default() }
     }
 
@@ -382,6 +380,7 @@ fn tip(height: u32) -> ChainTip {
 fn name(answer: &Answer) -> &'static str {
     match &answer.action {
         Action::Resume => "resume",
+        Action::GuardedResume => "guard",
         Action::Settle { .. } => "settle",
         Action::Fail(_) => "fail",
         Action::Reject { .. } => "reject",

@@ -1,14 +1,12 @@
 //! Whether what LND offers is there.
 //!
 //! An offer proves nothing: LND offers HTLCs again that ended long ago (see `numbers`), and keeps one whose channel was closed
-//! under it until it is answered (`htlcswitch/interceptable_switch.go`). Counted, it would decide an invoice that nobody pays;
-//! let pass, it would be forwarded, and paid out, a second time, since LND looks only for forwards that are under way
-//! (`CommitCircuits` in htlcswitch/circuit_map.go). So whatever can be old is *in doubt* until LND's list of pending HTLCs shows
-//! it, by index and hash. Recorded verdicts need no list: whoever gets one a second time has lost nothing.
+//! under it until it is answered (`htlcswitch/interceptable_switch.go`). Counting such an HTLC would decide an invoice that
+//! is not being paid. An HTLC that may be old is therefore *in doubt* until LND's list of pending HTLCs shows it, by index and
+//! hash. Recorded verdicts need no list, because repeating them is harmless.
 //!
-//! Listed does not mean unanswered: an HTLC is listed until its peer has confirmed its removal, and LND forgets that it had
-//! forwarded it when it signs that. So one for others does not pass while LND tells that it is on its way out (see `dealt`), and one
-//! that can be older than LND's process is looked at a second time, when an honest peer has confirmed.
+//! For a forward, being listed is not enough: unless the list also proves that it is new, it gets a guarded resume (see
+//! `replay_guard`).
 //!
 //! What is not there any more is a *ghost*. The log never hears of it but as an end. LND keeps it for the next stream until it is
 //! answered: with the recorded verdict if there is one, else by a failure, which nobody reads. But LND takes note of the answer
@@ -27,13 +25,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tracing::Span;
 
-/// An HTLC for others passes after this long although LND does not say whether it is there: else it would be held until LND
-/// fails it, 19 blocks before it expires, and its payer would wait for hours.
-const STRANGER_PATIENCE_MS: MonoMs = 10_000;
-
-/// The second look at one that may be old comes this long after its offer. LND offers it when its peer is back; an honest peer
-/// confirms a removal at once then, which takes it one round trip, over Tor too.
-const SECOND_LOOK_MS: MonoMs = 5_000;
+/// How long a forward waits for LND's list before it gets a guarded resume. Without a limit its payer could wait for hours.
+const FORWARD_TIMEOUT_MS: MonoMs = 10_000;
 
 /// What is not heard of for this long is not known any more. The watcher lists channels every 30 s, if LND answers in time.
 const CHANNELS_STALE_MS: MonoMs = 300_000;
@@ -58,10 +51,6 @@ pub(super) struct Doubt {
     /// The first question that it was part of. All answers to this one and later ones are about it.
     asked: Option<u64>,
     retry_at: MonoMs,
-    /// For others: LND listed it once, and had not forwarded it.
-    is_listed: bool,
-    /// For others: it was answered, and its peer has not confirmed that yet.
-    is_leaving: bool,
     /// The operator was told.
     is_told: bool,
     /// For others: as offered. Ours are among the stream's offers.
@@ -84,17 +73,13 @@ impl Doubt {
 /// What LND says of an HTLC that it offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LookedUp {
-    /// It is pending, and LND has not forwarded it, or does not know that any more.
+    /// It is pending.
     Alive,
-    /// It is pending, and LND has forwarded it: letting it pass changes nothing.
-    Forwarded,
-    /// It was answered, and its peer has not confirmed that yet.
-    Leaving,
     /// It ended.
     Ended(FinalOutcome),
     /// It is gone, and LND has no record of how.
     Gone,
-    /// LND said nothing, or what says nothing: the channel is being closed, or it lists none.
+    /// LND did not answer, the channel is closing, or the removal of the HTLC is not final yet.
     Unclear,
 }
 
@@ -130,17 +115,8 @@ impl LinkCore {
         now: MonoMs,
     ) {
         let Some(stream) = &mut self.stream else { return };
-        let doubt = Doubt {
-            hash,
-            is_first,
-            since: now,
-            asked: None,
-            retry_at: now,
-            is_listed: false,
-            is_leaving: false,
-            is_told: false,
-            stranger,
-        };
+        let doubt =
+            Doubt { hash, is_first, since: now, asked: None, retry_at: now, is_told: false, stranger };
         stream.doubts.insert(htlc, doubt);
     }
 
@@ -198,9 +174,11 @@ impl LinkCore {
     /// It is counted, or let pass.
     fn is_there(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
         let Some(stream) = &mut self.stream else { return };
-        match stream.doubts.remove(&htlc).and_then(|doubt| doubt.stranger) {
-            Some(request) => self.resume(htlc, request, state),
-            None => {
+        match stream.doubts.remove(&htlc) {
+            Some(Doubt { stranger: Some(request), is_first, .. }) => {
+                self.resume(htlc, is_first, request, state)
+            }
+            _ => {
                 if let Some(offer) = stream.offers.get_mut(&htlc) {
                     offer.retry_at = 0;
                 }
@@ -234,8 +212,7 @@ impl LinkCore {
             Some(pending) => {
                 // The watcher waits less long for a list.
                 let active = are_channels_unknown.then(|| pending.active.clone());
-                let is_alive = |found| matches!(found, LookedUp::Alive | LookedUp::Forwarded);
-                let alive = vetted.found.iter().filter(|(_, found)| is_alive(*found));
+                let alive = vetted.found.iter().filter(|(_, found)| *found == LookedUp::Alive);
                 stream.numbers.answered(pending, alive.map(|(htlc, _)| *htlc));
                 if let Some(active) = active {
                     self.set_channels(active, now);
@@ -253,32 +230,16 @@ impl LinkCore {
 
     fn conclude(&mut self, number: u64, htlc: HtlcId, found: LookedUp, state: &State, now: MonoMs) {
         let key = self.key(htlc);
-        let is_dealt_with = self.dealt.contains(htlc);
-        let is_younger = self.seen.as_ref().is_some_and(|seen| !seen.contains(&htlc));
         let Some(stream) = &mut self.stream else { return };
-        let is_younger = is_younger || stream.numbers.came_meanwhile(htlc);
-        let is_peer_there = stream.numbers.is_active(htlc.chan_id);
         let is_asked = |doubt: &&mut Doubt| doubt.asked.is_some_and(|first| first <= number);
         let Some(doubt) = stream.doubts.get_mut(&htlc).filter(is_asked) else { return };
-        let is_pending = matches!(found, LookedUp::Alive | LookedUp::Forwarded);
-        let is_answered = is_pending && is_dealt_with && doubt.stranger.is_some();
-        let found = if is_answered { LookedUp::Leaving } else { found };
         let ended = match found {
             _ if planted(Mutant::GhostsCount) => None,
-            // It may have been paid out, with an end that its peer has yet to confirm. He cannot while he is away.
-            LookedUp::Alive
-                if doubt.stranger.is_some() && !is_younger && !(doubt.is_listed && is_peer_there) =>
-            {
-                doubt.is_listed = true;
-                doubt.retry_at = doubt.pause_until(now).max(doubt.since.saturating_add(SECOND_LOOK_MS));
-                return;
-            }
-            LookedUp::Alive | LookedUp::Forwarded => None,
+            LookedUp::Alive => None,
             LookedUp::Ended(outcome) => Some(outcome),
             // Not by our answer: that would have left a record.
             LookedUp::Gone => Some(FinalOutcome::FailedByLnd),
-            LookedUp::Unclear | LookedUp::Leaving => {
-                doubt.is_leaving |= found == LookedUp::Leaving;
+            LookedUp::Unclear => {
                 doubt.retry_at = doubt.pause_until(now);
                 let waited_ms = now.saturating_sub(doubt.since);
                 let is_late = doubt.stranger.is_none() && waited_ms >= TOLD_AFTER_MS;
@@ -340,29 +301,45 @@ impl LinkCore {
         }
     }
 
-    /// LND did not say whether these are there, and cannot be waited for any longer. What it has answered, or may have, waits on.
-    pub(super) fn let_strangers_pass(&mut self, state: &State, now: MonoMs) {
+    /// Answers the forwards that LND has not confirmed in time.
+    pub(super) fn resume_overdue_forwards(&mut self, state: &State, now: MonoMs) {
         let Some(stream) = &self.stream else { return };
-        let late = |doubt: &Doubt| now.saturating_sub(doubt.since) >= STRANGER_PATIENCE_MS;
-        let due = stream.doubts.iter().filter(|(htlc, doubt)| {
-            let is_answered = doubt.is_listed || doubt.is_leaving || self.dealt.contains(**htlc);
-            doubt.stranger.is_some() && late(doubt) && !is_answered
+        let overdue = stream.doubts.iter().filter(|(_, doubt)| {
+            doubt.stranger.is_some() && now.saturating_sub(doubt.since) >= FORWARD_TIMEOUT_MS
         });
-        for htlc in due.map(|(htlc, _)| *htlc).collect::<Vec<_>>() {
-            let doubt = self.stream.as_mut().and_then(|stream| stream.doubts.remove(&htlc));
-            if let Some(request) = doubt.and_then(|doubt| doubt.stranger) {
-                tracing::warn!(
-                    circuit_key = %self.key(htlc),
-                    "LND does not say whether an HTLC for others is there: it is let pass"
-                );
-                self.resume(htlc, request, state);
-            }
+        for htlc in overdue.map(|(htlc, _)| *htlc).collect::<Vec<_>>() {
+            tracing::warn!(
+                circuit_key = %self.key(htlc),
+                "LND did not confirm within 10 s that a forwarded HTLC is pending, so it may be failed back; check that \
+                 `lncli listchannels` responds"
+            );
+            self.is_there(htlc, state, now);
         }
     }
 
-    /// For somebody else.
-    pub(super) fn resume(&mut self, htlc: HtlcId, request: Arc<ForwardHtlcInterceptRequest>, state: &State) {
-        let (action, at) = (Action::Resume, state.applied());
+    /// Whether this delivery is certainly the first one to any interceptor. `is_first`: it is the first on this stream.
+    pub(super) fn is_new(&self, htlc: HtlcId, is_first: bool) -> bool {
+        is_first && self.stream.as_ref().is_some_and(|stream| stream.numbers.came_meanwhile(htlc))
+    }
+
+    /// How a forward is handed back to LND.
+    pub(super) fn resume_action(&self, htlc: HtlcId, is_first: bool) -> Action {
+        if self.is_new(htlc, is_first) || planted(Mutant::LinkResumesReplay) {
+            Action::Resume
+        } else {
+            Action::GuardedResume
+        }
+    }
+
+    /// Hands a forward back to LND.
+    pub(super) fn resume(
+        &mut self,
+        htlc: HtlcId,
+        is_first: bool,
+        request: Arc<ForwardHtlcInterceptRequest>,
+        state: &State,
+    ) {
+        let (action, at) = (self.resume_action(htlc, is_first), state.applied());
         let answer = Answer { htlc, request, action, waited_ms: 0, at, span: Span::none() };
         self.outputs.push_back(Output::Send(answer));
     }

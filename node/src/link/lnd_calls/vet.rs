@@ -24,12 +24,12 @@ pub(crate) async fn vet(
     let mut is_silent = false;
     let mut found = Vec::with_capacity(htlcs.len());
     for &(htlc, hash) in htlcs {
-        let unlisted = if planted(Mutant::CountsUnlisted) { PENDING } else { Listed::No { is_open: false } };
+        let unlisted =
+            if planted(Mutant::CountsUnlisted) { Listed::Pending } else { Listed::No { is_open: false } };
         let listed = channels.as_ref().map_or(unlisted, |all| listed(all, htlc, &hash));
         let said = match listed {
-            Listed::Pending { is_forwarded: false } => LookedUp::Alive,
-            Listed::Pending { is_forwarded: true } => LookedUp::Forwarded,
-            Listed::Leaving => LookedUp::Leaving,
+            Listed::Pending => LookedUp::Alive,
+            Listed::Leaving => LookedUp::Unclear,
             Listed::No { .. } if is_silent => LookedUp::Unclear,
             Listed::No { is_open } => {
                 let record = timeout(RECORD_DEADLINE, client.lookup_htlc(htlc.chan_id, htlc.htlc_id)).await;
@@ -52,10 +52,7 @@ pub(crate) async fn vet(
 /// Where an HTLC stands in LND's list.
 #[derive(Debug, PartialEq, Eq)]
 enum Listed {
-    /// `is_forwarded`: LND has an HTLC for it in another channel. It forgets that when it signs the removal of this one.
-    Pending {
-        is_forwarded: bool,
-    },
+    Pending,
     /// The peer has revoked the commitment with it. What was offered had been in both commitments.
     Leaving,
     No {
@@ -63,17 +60,13 @@ enum Listed {
     },
 }
 
-const PENDING: Listed = Listed::Pending { is_forwarded: false };
-
 fn listed(channels: &[Channel], wanted: HtlcId, hash: &PaymentHash) -> Listed {
     let Some(channel) = channels.iter().find(|channel| channel.chan_id == wanted.chan_id) else {
         return Listed::No { is_open: false };
     };
     let mut incoming = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming);
     match incoming.find(|htlc| htlc.htlc_index == wanted.htlc_id) {
-        Some(htlc) if htlc.locked_in && htlc.hash_lock == hash.0[..] => {
-            Listed::Pending { is_forwarded: htlc.forwarding_channel != 0 }
-        }
+        Some(htlc) if htlc.locked_in && htlc.hash_lock == hash.0[..] => Listed::Pending,
         Some(_) => Listed::Leaving,
         None => Listed::No { is_open: true },
     }
@@ -126,8 +119,8 @@ mod tests {
         let says = |chan_id, htlc_id, hash: u8| {
             listed(&channels, HtlcId { chan_id, htlc_id }, &PaymentHash([hash; 32]))
         };
-        assert_eq!(says(7, 1, 1), PENDING);
-        assert_eq!(says(7, 4, 4), Listed::Pending { is_forwarded: true });
+        assert_eq!(says(7, 1, 1), Listed::Pending);
+        assert_eq!(says(7, 4, 4), Listed::Pending);
         assert_eq!(says(7, 1, 9), Listed::Leaving, "another HTLC under its number");
         assert_eq!(says(7, 2, 2), Listed::Leaving, "its peer has revoked what had it");
         assert_eq!(says(7, 3, 3), Listed::No { is_open: true }, "an outgoing one has numbers of its own");

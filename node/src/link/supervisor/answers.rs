@@ -1,6 +1,7 @@
 //! From the core's answers to LND's messages. Preimages pass through here and nowhere else.
 
 use crate::link::core::{Action, Answer};
+use crate::link::guarded_resume;
 use crate::onion::FAILURE_PACKET_BYTES;
 use crate::screen::{Failure, Screener};
 use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
@@ -35,6 +36,7 @@ pub(super) fn response(
         Action::Resume => {
             Ok(ForwardHtlcInterceptResponse { action: ResolveHoldForwardAction::Resume.into(), ..empty })
         }
+        Action::GuardedResume => Ok(guarded_resume(&answer.request)),
         Action::Bury => Ok(fail(Failure::Message(Box::new([0; FAILURE_PACKET_BYTES])))),
         Action::Fail(reason) => Ok(fail(screener.failure(&answer.request, *reason))),
         Action::Reject { failure, cause: _ } => Ok(fail(failure.clone())),

@@ -1,12 +1,10 @@
 //! Whether an HTLC for others is there, and whether LND has let it through before.
 //!
 //! LND offers HTLCs again when it starts and when a channel comes back: some that wait, some that it has sent on, and some that
-//! ended long ago. One that was sent on must not be failed, for the next node may have been paid; one that has ended must not be let
-//! go, for LND would pay it on a second time. Only a new one is what it seems. New is what is above an HTLC that came into being while
-//! the stream was open ([`Numbers`](crate::link::Numbers)). LND's list of pending HTLCs tells of all others, if it was asked for
-//! after the offer.
+//! ended long ago. Only a new HTLC ([`Numbers`](crate::link::Numbers)) may be resumed or failed as the interceptors say. Any other
+//! is either settled by an interceptor or gets a [`guarded_resume`](crate::link::guarded_resume). A list of pending HTLCs that was
+//! requested after the delivery shows which are new, already forwarded, or resolved.
 
-use super::verdict::Changes;
 use super::{DOUBTED_MAX, GIVEN_BACK_AFTER, Htlc, Key, Seat, Walk, Way, auto_fail_height};
 use crate::link::{Commitment, HtlcId, Listing};
 use mux_raft::mutant::{Mutant, planted};
@@ -16,16 +14,13 @@ use std::time::Duration;
 /// LND 0.21 tells by itself that an HTLC is new, a moment before or after it offers it.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// LND lists an HTLC until its peer has confirmed its removal, and has forgotten by then that it had sent it on. An honest peer
-/// confirms at once, so one that is still there after this time waits in fact.
-const SECOND_LOOK: Duration = Duration::from_secs(5);
-
 /// A list costs LND much: it is left alone for so many times as long as the last one took, unless somebody waits for the next.
 const PAUSE: u32 = 5;
 
-/// An HTLC that is taken back to the log of the list.
-fn htlc(key: Key) -> HtlcId {
-    HtlcId { chan_id: key.chan_id, htlc_id: key.htlc_id }
+impl From<Key> for HtlcId {
+    fn from(key: Key) -> Self {
+        Self { chan_id: key.chan_id, htlc_id: key.htlc_id }
+    }
 }
 
 /// A question that LND has not answered yet, and when the next one may follow.
@@ -37,21 +32,15 @@ pub(super) struct Asking {
     is_first_over: bool,
 }
 
-/// From when on a list says whether an HTLC that is to go on is there in fact. `since`: nobody is asked about it any more.
-fn second_look(htlc: &Htlc, since: Duration) -> Duration {
-    since.max(htlc.since.saturating_add(SECOND_LOOK))
-}
-
 impl Seat {
-    /// Whether an HTLC that was just offered can only be new. Otherwise whether it is if it came into being on this stream.
-    pub(super) fn look_at_number(&mut self, key: Key) -> (bool, bool) {
-        let is_first = self.numbers.is_first(htlc(key)) && !self.let_through.contains(&key);
-        (is_first && self.came_meanwhile(key), is_first)
+    /// Whether LND certainly never delivered this HTLC before, to the proxy or to any other client.
+    pub(super) fn is_new(&self, key: Key) -> bool {
+        self.htlcs.get(&key).is_some_and(|htlc| htlc.is_first) && self.came_meanwhile(key)
     }
 
     /// Whether it is known to have come into being on this stream.
     pub(super) fn came_meanwhile(&self, key: Key) -> bool {
-        self.numbers.came_meanwhile(htlc(key))
+        self.numbers.came_meanwhile(key.into())
     }
 
     /// Whether LND is to be asked for its list now. If so it is being asked from now on.
@@ -61,20 +50,17 @@ impl Seat {
         }
         let is_cluster_away = self.served().is_none();
         let waits = |(key, htlc): (&Key, &Htlc)| match &htlc.way {
-            Way::Doubt { .. } => now >= htlc.since.saturating_add(GRACE),
-            Way::Leaves { since, .. } => now >= second_look(htlc, *since),
+            Way::Doubt => now >= htlc.since.saturating_add(GRACE),
             Way::Cluster { is_unseen } => {
                 let is_soon_due = now >= htlc.since.saturating_add(GIVEN_BACK_AFTER / 2);
                 *is_unseen && is_cluster_away && is_soon_due && !self.came_meanwhile(*key)
             }
             Way::Walks(_) => false,
         };
-        let is_needed =
-            !self.asking.is_first_over || self.let_through.is_overgrown() || self.htlcs.iter().any(waits);
+        let is_needed = !self.asking.is_first_over || self.htlcs.iter().any(waits);
         if is_needed {
             self.asking.since = Some(now);
             self.numbers.asked();
-            self.let_through.asked();
         }
         is_needed
     }
@@ -91,12 +77,7 @@ impl Seat {
         let pause = took.saturating_mul(PAUSE).min(DOUBTED_MAX.saturating_sub(took.saturating_mul(3)));
         self.asking.not_before = now.saturating_add(pause);
         self.asking.is_first_over = true;
-        self.let_through.forget_all_but(|key| listing.contains(&htlc(*key)));
-        let is_meant = |htlc: &Htlc| match &htlc.way {
-            Way::Doubt { .. } => htlc.since <= asked,
-            Way::Leaves { since, .. } => second_look(htlc, *since) <= asked,
-            Way::Cluster { .. } | Way::Walks(_) => false,
-        };
+        let is_meant = |htlc: &Htlc| matches!(htlc.way, Way::Doubt) && htlc.since <= asked;
         let meant = self.htlcs.iter().filter(|(_, htlc)| is_meant(htlc));
         let is_there = |key: &Key, hash: &[u8]| {
             let there = listing.pending.get(&key.chan_id).and_then(|there| there.get(&key.htlc_id));
@@ -119,7 +100,11 @@ impl Seat {
             self.htlcs.remove(&key);
         }
         for key in alive {
-            self.dispel(now, key, forwarded.contains(&key));
+            if forwarded.contains(&key) {
+                self.resume_replay(key);
+            } else {
+                self.begin_walk(now, key);
+            }
         }
     }
 
@@ -127,12 +112,11 @@ impl Seat {
     pub(in super::super) fn committed(&mut self, now: Duration, chan_id: u64, commitment: &Commitment) {
         self.numbers.committed(chan_id, commitment);
         let of_channel = Key { chan_id, htlc_id: 0 }..=Key { chan_id, htlc_id: u64::MAX };
-        let is_first = |htlc: &Htlc| matches!(htlc.way, Way::Doubt { is_first: true });
-        let doubts = self.htlcs.range(of_channel).filter(|(_, htlc)| is_first(htlc));
+        let doubts = self.htlcs.range(of_channel).filter(|(_, htlc)| matches!(htlc.way, Way::Doubt));
         let doubts: Vec<Key> = doubts.map(|(key, _)| *key).collect();
         for key in doubts {
-            if self.numbers.came_meanwhile(htlc(key)) && !self.let_through.contains(&key) {
-                self.begin_walk(now, key, false);
+            if self.is_new(key) {
+                self.begin_walk(now, key);
             }
         }
     }
@@ -143,26 +127,7 @@ impl Seat {
             if let Way::Cluster { is_unseen } = &mut found.way
                 && found.since <= asked
             {
-                *is_unseen &= self.numbers.came_meanwhile(htlc(*key));
-            }
-        }
-    }
-
-    /// An HTLC is there.
-    fn dispel(&mut self, now: Duration, key: Key, is_forwarded: bool) {
-        let Some(found) = self.htlcs.get_mut(&key) else { return };
-        match &mut found.way {
-            Way::Leaves { changes, .. } => {
-                let changes = std::mem::take(changes);
-                self.let_go(key, changes);
-            }
-            // Nobody is asked about what is on its way already.
-            _ if is_forwarded || self.let_through.contains(&key) => {
-                found.way = Way::Leaves { changes: Changes::default(), since: now };
-            }
-            _ => {
-                let is_new = self.numbers.came_meanwhile(htlc(key));
-                self.begin_walk(now, key, !is_new);
+                *is_unseen &= self.numbers.came_meanwhile((*key).into());
             }
         }
     }
@@ -171,20 +136,13 @@ impl Seat {
     pub(super) fn let_go_in_time(&mut self) {
         let is_last_moment =
             |offer| self.height.saturating_add(super::LATE_BLOCKS) >= auto_fail_height(offer);
-        let may_be_out =
-            |way: &Way| matches!(way, Way::Leaves { .. } | Way::Walks(Walk { is_again: true, .. }));
+        let may_be_out = |way: &Way| matches!(way, Way::Walks(Walk { is_again: true, .. }));
         let due = self
             .htlcs
             .iter()
             .filter(|(_, htlc)| !htlc.is_on_chain && may_be_out(&htlc.way) && is_last_moment(&htlc.offer));
         for key in due.map(|(key, _)| *key).collect::<Vec<_>>() {
-            let changes = match self.htlcs.get_mut(&key).map(|htlc| &mut htlc.way) {
-                Some(Way::Leaves { changes, .. } | Way::Walks(Walk { changes, .. })) => {
-                    std::mem::take(changes)
-                }
-                _ => continue,
-            };
-            self.let_go(key, changes);
+            self.resume_replay(key);
         }
     }
 }

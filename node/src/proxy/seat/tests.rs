@@ -1,3 +1,5 @@
+mod counterparties;
+
 use super::*;
 use crate::link::{Commitment, Listing};
 use mux_proto::lnrpc::failure::FailureCode;
@@ -93,6 +95,8 @@ impl Rig {
 #[derive(Clone, Debug, PartialEq)]
 enum Sent {
     Lnd(u64, ResolveHoldForwardAction),
+    /// A guarded resume.
+    Guard(u64),
     Offer(ClientId, u64),
     End(ClientId, String),
 }
@@ -101,7 +105,12 @@ impl From<Output> for Sent {
     fn from(output: Output) -> Self {
         match output {
             Output::Answer(answer) => {
-                Self::Lnd(answer.incoming_circuit_key.unwrap().htlc_id, answer.action())
+                let id = answer.incoming_circuit_key.unwrap().htlc_id;
+                if answer == guarded_resume(&foreign(id)) {
+                    Self::Guard(id)
+                } else {
+                    Self::Lnd(id, answer.action())
+                }
             }
             Output::Offer(client, offer) => {
                 Self::Offer(client, offer.incoming_circuit_key.as_ref().unwrap().htlc_id)
@@ -306,9 +315,13 @@ fn nothing_that_was_let_through_is_failed() {
     for id in 1..=2 {
         assert_eq!(rig.offer(foreign(id)), [], "before LND has told what it has");
     }
-    assert_eq!(rig.list(&[1, 2], &[1]), [Sent::Offer(opener, 2)], "nobody is asked about the first");
+    assert_eq!(
+        rig.list(&[1, 2], &[1]),
+        [Sent::Guard(1), Sent::Offer(opener, 2)],
+        "nobody is asked about the first"
+    );
     assert_eq!(rig.answer(opener, fail(2)), [Sent::Offer(firewall, 2)], "it may have been let through");
-    assert_eq!(rig.answer(firewall, fail(2)), [], "or have ended");
+    assert_eq!(rig.answer(firewall, fail(2)), [Sent::Guard(2)]);
     rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2, 3] });
     assert_eq!(rig.offer(foreign(3)), [Sent::Offer(opener, 3)], "that one is new");
     assert_eq!(rig.answer(opener, resume(3)), [Sent::Offer(firewall, 3)]);
@@ -316,9 +329,7 @@ fn nothing_that_was_let_through_is_failed() {
     // Its channel was down and is back.
     assert_eq!(rig.offer(foreign(3)), []);
     rig.pass(Duration::from_secs(1));
-    assert_eq!(rig.list(&[1, 2, 3], &[]), []);
-    assert_eq!(rig.pass(Duration::from_secs(5)), []);
-    assert_eq!(rig.list(&[1, 2, 3], &[]), [1, 2, 3].map(|id| Sent::Lnd(id, Resume)), "they wait in fact");
+    assert_eq!(rig.list(&[1, 2, 3], &[3]), [Sent::Guard(3)]);
 }
 
 #[test]
@@ -339,13 +350,11 @@ fn a_preimage_beats_the_refusal_of_who_was_asked_before_if_an_htlc_comes_again()
 fn what_has_ended_is_neither_let_go_nor_failed() {
     let mut rig = Rig::new();
     let opener = rig.connect(OPENER);
-    // LND offers three again. One has ended, and one does so while its peer has yet to confirm that.
+    // LND offers three again. One has ended, and one is already forwarded.
     for id in 1..=3 {
         rig.offer(foreign(id));
     }
-    assert_eq!(rig.list(&[2, 3], &[3]), [Sent::Offer(opener, 2)]);
-    rig.pass(Duration::from_secs(6));
-    assert_eq!(rig.list(&[2], &[]), [], "the third was gone at the second look");
+    assert_eq!(rig.list(&[2, 3], &[3]), [Sent::Offer(opener, 2), Sent::Guard(3)]);
     assert_eq!(rig.pass(DOUBTED_MAX * 3), []);
     assert_eq!(rig.seat.htlcs.keys().copied().collect::<Vec<_>>(), [key(2)]);
     // Another HTLC of that number is none of those.
@@ -366,6 +375,7 @@ fn htlcs_for_others_go_on_when_lnd_does_not_say_what_it_has() {
     assert_eq!(rig.pass(DOUBTED_MAX - Duration::from_secs(1)), []);
     assert_eq!(rig.pass(Duration::from_secs(1)), [Sent::Offer(opener, 1)]);
     assert!(!rig.seat.asks_for_list(rig.now), "it is asked already");
+    assert_eq!(rig.answer(opener, resume(1)), [Sent::Guard(1)]);
 }
 
 #[test]
@@ -373,11 +383,11 @@ fn what_may_have_been_let_through_goes_on_before_lnd_fails_it() {
     let mut rig = Rig::new();
     rig.offer(foreign(1));
     rig.offer(foreign(2));
-    assert_eq!(rig.list(&[1, 2], &[2]), [], "the opener is required, and away");
+    assert_eq!(rig.list(&[1, 2], &[2]), [Sent::Guard(2)], "the opener is required, and away");
     rig.seat.block(EXPIRY - 22);
     assert_eq!(rig.sent(), []);
     rig.seat.block(EXPIRY - 21);
-    assert_eq!(rig.sent(), [Sent::Lnd(1, Resume), Sent::Lnd(2, Resume)]);
+    assert_eq!(rig.sent(), [Sent::Guard(1)]);
 }
 
 #[test]
@@ -417,9 +427,7 @@ fn a_new_stream_of_lnd_begins_anew_for_all() {
     assert_eq!(rig.answer(replica, settle(2)), [], "it was meant for the stream that has ended");
     rig.connect(OPENER);
     assert_eq!(rig.offer(foreign(1)), []);
-    assert_eq!(rig.list(&[1], &[]), [], "it was let through before");
-    rig.pass(Duration::from_secs(6));
-    assert_eq!(rig.list(&[1], &[]), [Sent::Lnd(1, Resume)]);
+    assert_eq!(rig.list(&[1], &[1]), [Sent::Guard(1)]);
     assert_eq!(rig.seat.clients_as(OPENER), 1);
 }
 
@@ -455,7 +463,7 @@ fn on_chain_everybody_may_settle_and_nobody_can_do_anything_else() {
     assert_eq!(rig.answer(opener, resume(1)), [Sent::End(opener, refusal)]);
     assert_eq!(rig.answer(firewall, settle(1)), [Sent::Lnd(1, Settle)]);
     rig.offer(ours(2));
-    assert_eq!(rig.offer(on_chain(ours(2))), [Sent::Offer(replica, 2)]);
+    assert_eq!(rig.offer(on_chain(ours(2))), [Sent::Offer(firewall, 2), Sent::Offer(replica, 2)]);
     rig.seat.block(EXPIRY - 1);
     assert_eq!(rig.answer(replica, fail(2)), [], "it was on its way");
     assert_eq!(rig.answer(replica, settle(2)), [Sent::Lnd(2, Settle)]);

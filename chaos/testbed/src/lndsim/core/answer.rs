@@ -23,10 +23,14 @@ const MIN_CUSTOM_RECORD: u64 = 65_536;
 pub(super) enum Action {
     Settle(Preimage),
     Fail(Failure),
-    /// With the amount to forward instead, if not 0.
-    Resume {
-        out_amount_msat: u64,
-    },
+    Resume(Amounts),
+}
+
+/// The amounts that RESUME_MODIFIED overrides; 0 leaves one unchanged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Amounts {
+    pub(super) incoming_msat: u64,
+    pub(super) outgoing_msat: u64,
 }
 
 /// The action's name, for the ledger.
@@ -48,12 +52,15 @@ pub(super) fn parse(response: &ForwardHtlcInterceptResponse) -> Result<(HtlcKey,
     let action = match ResolveHoldForwardAction::try_from(response.action) {
         Ok(ResolveHoldForwardAction::Settle) => Action::Settle(preimage(&response.preimage)?),
         Ok(ResolveHoldForwardAction::Fail) => Action::Fail(failure(response)?),
-        Ok(ResolveHoldForwardAction::Resume) => Action::Resume { out_amount_msat: 0 },
+        Ok(ResolveHoldForwardAction::Resume) => Action::Resume(Amounts::default()),
         Ok(ResolveHoldForwardAction::ResumeModified) => {
             if response.out_wire_custom_records.keys().any(|kind| *kind < MIN_CUSTOM_RECORD) {
                 return Err(StreamError::invalid("failed to validate custom records"));
             }
-            Action::Resume { out_amount_msat: response.out_amount_msat }
+            Action::Resume(Amounts {
+                incoming_msat: response.in_amount_msat,
+                outgoing_msat: response.out_amount_msat,
+            })
         }
         Err(_) => {
             let text = format!("unrecognized resolve action {}", response.action);

@@ -65,6 +65,8 @@ pub(super) enum LinkFailure {
     TooLittle,
     /// The peer that the HTLC came from is away.
     PayerAway,
+    /// The incoming amount is below the outgoing amount.
+    FeeInsufficient,
 }
 
 impl LinkFailure {
@@ -73,7 +75,8 @@ impl LinkFailure {
     pub(super) fn code(self) -> Code {
         match self {
             Self::UnknownChannel => Code::UnknownNextPeer,
-            Self::TooLittle | Self::PayerAway => Code::TemporaryChannelFailure,
+            // LND sends `fee_insufficient` for the first. The simulated payers retry after either code.
+            Self::FeeInsufficient | Self::TooLittle | Self::PayerAway => Code::TemporaryChannelFailure,
         }
     }
 
@@ -84,6 +87,9 @@ impl LinkFailure {
         let (wire, detail, text) = match self {
             Self::UnknownChannel => {
                 (FailureCode::UnknownNextPeer, FailureDetail::NoDetail, "UnknownNextPeer")
+            }
+            Self::FeeInsufficient => {
+                (FailureCode::FeeInsufficient, FailureDetail::NoDetail, "FeeInsufficient")
             }
             Self::TooLittle => (
                 FailureCode::TemporaryChannelFailure,

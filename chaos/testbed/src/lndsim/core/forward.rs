@@ -3,6 +3,7 @@
 
 use super::{
     Core,
+    answer::Amounts,
     channel::Downstream,
     failure::{Code, Failure, LinkFailure},
     htlc::{Forwarded, HtlcKey, Resolution},
@@ -13,19 +14,24 @@ use mux_proto::lndsim::routerrpc::{self, htlc_event};
 use mux_raft::types::Preimage;
 
 impl Core {
-    /// Forwards with `out_amount_msat` instead of the onion's amount, if not 0. A second forward of the
+    /// Forwards under a zero-fee policy, which lets the most HTLCs pass. A second forward of the
     /// same HTLC (replayed, resumed again) is dropped, as the circuit exists: nothing else is looked at
     /// (htlcswitch/circuit_map.go, `CommitCircuits`), also not whether the HTLC still does.
-    pub(super) fn forward(&mut self, key: HtlcKey, place: Place, out_amount_msat: u64) {
+    pub(super) fn forward(&mut self, key: HtlcKey, place: Place, amounts: Amounts) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         if htlc.progress.circuit().is_some() {
             return;
         }
         let chan_id = htlc.terms.requested_chan_id;
-        let amount_msat =
-            if out_amount_msat == 0 { htlc.terms.outgoing_amount_msat } else { out_amount_msat };
+        let modified = |new: u64, original: u64| if new == 0 { original } else { new };
+        let amount_msat = modified(amounts.outgoing_msat, htlc.terms.outgoing_amount_msat);
+        let incoming_msat = modified(amounts.incoming_msat, htlc.terms.incoming_amount_msat);
+        let was_forwarded = !htlc.progress.forwards.is_empty();
         if !self.is_active(chan_id) {
             return self.fail_forward(key, place, LinkFailure::UnknownChannel);
+        }
+        if incoming_msat < amount_msat {
+            return self.fail_forward(key, place, LinkFailure::FeeInsufficient);
         }
         let incoming_active = self.is_active(key.chan_id);
         let Some(channel) = self.channel_mut(chan_id) else { return };
@@ -45,6 +51,9 @@ impl Core {
             htlc.progress.forwards.push(forward);
             let event = routerrpc::ForwardEvent { info: Some(info) };
             self.htlc_event(key, htlc_event::Event::ForwardEvent(event));
+        }
+        if was_forwarded {
+            self.complain(format!("{key}: one incoming HTLC caused a second outgoing HTLC"));
         }
         self.index_forward(key);
         self.committed(chan_id);

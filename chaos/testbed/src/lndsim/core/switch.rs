@@ -6,7 +6,7 @@
 
 use super::{
     Core, Rejected,
-    answer::{self, Action},
+    answer::{self, Action, Amounts},
     channel::Channel,
     failure::{Code, Failure},
     htlc::{AnswerEntry, HtlcKey, Resolution, Stage},
@@ -133,7 +133,7 @@ impl Core {
         let off_chain = self.mem.held.iter().filter(|(_, held)| !held.on_chain);
         for (key, place) in off_chain.map(|(key, held)| (*key, held.place)).collect::<Vec<_>>() {
             self.mem.held.remove(&key);
-            self.forward(key, place, 0);
+            self.forward(key, place, Amounts::default());
             self.trim(key);
         }
     }
@@ -159,7 +159,7 @@ impl Core {
             self.mem.held.insert(key, held);
             self.mem.to_send.push_back(key);
         } else if !self.db.settings.require_interceptor {
-            self.forward(key, place, 0);
+            self.forward(key, place, Amounts::default());
         } else if replay {
             self.mem.held.insert(key, held);
         } else {
@@ -267,10 +267,10 @@ impl Core {
                 self.needs_update(key, &failure)?;
                 self.mailbox_add(key, Packet::new(Resolution::Fail(failure), place))?;
             }
-            Action::Resume { .. } if on_chain => {
+            Action::Resume(_) if on_chain => {
                 return Err(StreamError::unknown("cannot resume held htlc in the on-chain flow"));
             }
-            Action::Resume { out_amount_msat } => self.forward(key, place, out_amount_msat),
+            Action::Resume(amounts) => self.forward(key, place, amounts),
         }
         self.mem.held.remove(&key);
         self.trim(key);
@@ -311,7 +311,7 @@ impl Core {
         let (now, taken_back) = match action {
             Action::Settle(_) => ("SETTLE", on_chain && before == "FAIL" || forwarded),
             Action::Fail(_) => ("FAIL", before == "SETTLE" || forwarded),
-            Action::Resume { .. } => ("RESUME", before == "SETTLE"),
+            Action::Resume(_) => ("RESUME", before == "SETTLE"),
         };
         if taken_back {
             let text = format!("{key}: answered {before}, then {now}");

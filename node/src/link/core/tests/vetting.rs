@@ -1,7 +1,7 @@
 //! What LND offers although it is not there.
 
 use super::super::numbers::Commitment;
-use super::finals::{final_event, forward_fail, link_fail, settle_event};
+use super::finals::{final_event, forward_fail};
 use super::*;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::InvoiceState;
@@ -138,19 +138,6 @@ fn an_htlc_for_others_that_ended_is_not_let_pass_a_second_time() {
 }
 
 #[test]
-fn an_htlc_for_others_does_not_wait_for_lnds_word_for_ever() {
-    let mut rig = Rig::up();
-    rig.keep_look_ups = true;
-    rig.offer(foreign(0));
-    rig.pass(9_900);
-    assert_eq!(rig.sent, []);
-    rig.pass(100);
-    assert_eq!(rig.sent, [(htlc(0), "resume")]);
-    rig.look_up();
-    assert_eq!(rig.sent.len(), 1, "answered once");
-}
-
-#[test]
 fn what_lnd_lists_and_does_not_offer_is_told_once() {
     let mut rig = Rig::up();
     rig.no_auto_settle();
@@ -278,106 +265,6 @@ fn what_ended_while_lnd_lists_nothing_neither_passes_nor_is_answered_before_it_d
     assert_eq!(rig.sent, [], "who knows what waits in its channel");
     rig.look_up();
     assert_eq!(rig.sent, [(htlc(0), "bury")]);
-}
-
-/// LND lists it, and not as locked in: the peer has revoked the commitment that had it, and was not heard of since.
-#[test]
-fn an_htlc_for_others_that_is_on_its_way_out_does_not_pass_however_long_that_takes() {
-    let mut rig = Rig::up();
-    rig.looked_up.insert(0, LookedUp::Leaving);
-    rig.offer(foreign(0));
-    (0..300).for_each(|_| rig.pass(100));
-    assert_eq!(rig.sent, []);
-    rig.keep_look_ups = true;
-    (0..300).for_each(|_| rig.pass(100));
-    assert_eq!(rig.sent, [], "nor when LND lists nothing any more");
-    rig.looked_up.insert(0, LookedUp::Ended(FinalOutcome::Settled));
-    rig.look_up();
-    assert_eq!(rig.sent, [(htlc(0), "bury")]);
-}
-
-/// LND forgets that it had forwarded it when it signs the removal, and lists it until its peer has confirmed that.
-#[test]
-fn an_htlc_for_others_that_lnd_has_answered_does_not_pass_though_it_is_listed() {
-    for end in [settle_event(0), link_fail(0), forward_fail(0)] {
-        let mut rig = Rig::up();
-        rig.offer(foreign(0));
-        rig.offer(foreign(1));
-        rig.tell(|core, state, now| core.htlc_event(&end, state, now));
-        rig.sent.clear();
-        rig.offer(foreign(0));
-        (0..300).for_each(|_| rig.pass(100));
-        assert_eq!(rig.sent, [], "{end:?}");
-        rig.offer(foreign(1));
-        assert_eq!(rig.sent, [(htlc(1), "resume")], "nobody has answered this one");
-    }
-}
-
-#[test]
-fn what_lnd_has_settled_does_not_pass_after_its_restart_either() {
-    for (end, passes) in [(settle_event(0), false), (forward_fail(0), true)] {
-        let mut rig = Rig::up();
-        rig.offer(foreign(0));
-        rig.tell(|core, state, now| core.htlc_event(&end, state, now));
-        rig.close();
-        rig.open();
-        rig.sent.clear();
-        rig.offer(foreign(0));
-        (0..300).for_each(|_| rig.pass(100));
-        assert_eq!(!rig.sent.is_empty(), passes, "a failure that was not signed has to be made again");
-    }
-}
-
-#[test]
-fn an_htlc_for_others_that_can_be_older_than_lnds_process_is_looked_at_twice() {
-    for (then, answer) in [(LookedUp::Alive, "resume"), (LookedUp::Ended(FinalOutcome::Settled), "bury")] {
-        let mut rig = Rig::new();
-        rig.others_pending.insert(0);
-        rig.open();
-        rig.offer(foreign(0));
-        rig.pass(4_900);
-        assert_eq!((rig.sent.as_slice(), rig.look_ups), ([].as_slice(), 1));
-        rig.others_pending.clear();
-        rig.looked_up.insert(0, then);
-        rig.pass(100);
-        assert_eq!((rig.sent.as_slice(), rig.look_ups), ([(htlc(0), answer)].as_slice(), 2));
-    }
-}
-
-#[test]
-fn the_second_look_waits_until_the_peer_is_there() {
-    let mut rig = Rig::new();
-    rig.others_pending.insert(0);
-    rig.is_peer_away = true;
-    rig.open();
-    rig.offer(foreign(0));
-    (0..600).for_each(|_| rig.pass(100));
-    assert_eq!(rig.sent, []);
-    rig.is_peer_away = false;
-    (0..100).for_each(|_| rig.pass(100));
-    assert_eq!(rig.sent, [(htlc(0), "resume")]);
-}
-
-#[test]
-fn an_htlc_for_others_that_lnd_has_forwarded_passes_at_the_first_look() {
-    let mut rig = Rig::new();
-    rig.others_pending.insert(0);
-    rig.open();
-    rig.looked_up.insert(0, LookedUp::Forwarded);
-    rig.offer(foreign(0));
-    assert_eq!(rig.sent, [(htlc(0), "resume")], "LND takes no notice");
-}
-
-/// It came between the watcher's last list and the stream's first.
-#[test]
-fn a_new_htlc_for_others_never_waits_for_a_second_look() {
-    let mut rig = Rig::new();
-    let before = rig.pending(BTreeSet::new());
-    rig.core.seen(before);
-    rig.others_pending.insert(0);
-    rig.open();
-    rig.offer(foreign(0));
-    assert_eq!(rig.sent, [(htlc(0), "resume")]);
 }
 
 /// With a busy database LND needs minutes for a list.

@@ -206,5 +206,29 @@ fn a_foreign_ghost_is_listed_and_paid_on_a_second_time_while_its_peer_has_not_si
         assert!(bench.lookup(foreign).is_err(), "no record yet");
         bench.resume(stream, foreign);
         assert_eq!(bench.entry(foreign).paid_on, 2);
+        assert!(bench.core.state().complaints[0].contains("second outgoing HTLC"));
+    }
+}
+
+/// htlcswitch/link.go, `CheckHtlcForward`.
+#[test]
+fn a_lowered_incoming_amount_prevents_a_forward_and_keeps_an_earlier_settle() {
+    for limit in [None, Some(ctl::Stage::Signed), Some(ctl::Stage::Final)] {
+        let (mut bench, stream, foreign) = with_foreign_ghost();
+        if let Some(limit) = limit {
+            bench.limit(limit);
+            bench.resume(stream, foreign);
+            bench.flap();
+        }
+        bench.answer(stream, foreign, |response| {
+            response.set_action(ResolveHoldForwardAction::ResumeModified);
+            response.in_amount_msat = 1;
+        });
+        bench.limit(ctl::Stage::Final);
+        let (entry, is_paid) = (bench.entry(foreign), limit.is_some());
+        assert_eq!(
+            (entry.stage(), entry.paid_on, entry.node_paid),
+            (ctl::Stage::Final, is_paid.into(), is_paid)
+        );
     }
 }

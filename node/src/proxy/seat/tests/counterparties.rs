@@ -1,0 +1,102 @@
+//! Replays and force-closes, whose timing a peer controls, and HTLCs that share the cluster's scid range.
+
+use super::*;
+
+const OWNER: Role = Role::Replica { claim: 1 };
+
+#[test]
+fn a_replay_is_guarded_whatever_the_interceptors_do() {
+    let modified = ForwardHtlcInterceptResponse { in_amount_msat: 5_000, ..answer(1, ResumeModified) };
+    for first in [resume(1), fail(1), settle(1)] {
+        for second in [resume(1), fail(1), modified.clone()] {
+            let mut rig = Rig::up();
+            let opener = rig.connect(OPENER);
+            rig.offer(foreign(1));
+            assert_eq!(rig.answer(opener, first.clone()), [Sent::Lnd(1, first.action())]);
+            let firewall = rig.connect(FIREWALL);
+            rig.offer(foreign(1));
+            rig.pass(LIMIT);
+            assert_eq!(rig.list(&[1], &[]), [Sent::Offer(opener, 1)]);
+            assert_eq!(rig.pass(DOUBTED_MAX * 10), []);
+            assert_eq!(rig.answer(opener, second), [Sent::Offer(firewall, 1)]);
+            assert_eq!(rig.pass(LIMIT), [Sent::Guard(1)], "the optional interceptor timed out");
+        }
+    }
+}
+
+#[test]
+fn a_new_forward_is_resumed_without_commitment_events() {
+    let mut rig = Rig::new();
+    let opener = rig.connect(OPENER);
+    rig.list(&[], &[]);
+    rig.offer(foreign(1));
+    rig.pass(LIMIT);
+    assert_eq!(rig.list(&[1], &[]), [Sent::Offer(opener, 1)]);
+    assert_eq!(rig.answer(opener, resume(1)), [Sent::Lnd(1, Resume)]);
+}
+
+#[test]
+fn an_htlc_that_a_replica_resumes_reaches_the_interceptors() {
+    for resumed in [resume(1), guarded_resume(&ours(1))] {
+        let mut rig = Rig::up();
+        let (opener, replica) = (rig.connect(OPENER), rig.connect(OWNER));
+        assert_eq!(rig.offer(ours(1)), [Sent::Offer(replica, 1)]);
+        assert_eq!(rig.answer(replica, resumed.clone()), [Sent::Offer(opener, 1)]);
+        assert_eq!(rig.answer(opener, resume(1)), [Sent::Lnd(1, Resume)]);
+
+        assert_eq!(rig.offer(ours(1)), [Sent::Offer(replica, 1)], "a replay");
+        rig.answer(replica, resumed);
+        rig.pass(LIMIT);
+        assert_eq!(rig.list(&[1], &[]), [Sent::Offer(opener, 1)]);
+        assert_eq!(rig.answer(opener, resume(1)), [Sent::Guard(1)]);
+    }
+}
+
+#[test]
+fn an_interceptor_can_settle_on_chain_in_the_clusters_range_and_do_nothing_else() {
+    let mut rig = Rig::new();
+    let firewall = rig.connect(FIREWALL);
+    assert_eq!(rig.offer(on_chain(ours(1))), [Sent::Offer(firewall, 1)]);
+    assert_eq!(rig.answer(firewall, resume(1)), []);
+    assert_eq!(rig.answer(firewall, fail(1)), []);
+    let (opener, replica) = (rig.connect(OPENER), rig.connect(OWNER));
+    assert_eq!(rig.sent(), [Sent::Offer(opener, 1), Sent::Offer(replica, 1)]);
+    assert_eq!(rig.answer(opener, settle(1)), [Sent::Lnd(1, Settle)]);
+    assert_eq!(rig.answer(firewall, resume(1)), [], "a late answer does not end a stream");
+}
+
+#[test]
+fn after_a_restart_the_clusters_htlcs_wait_for_a_replica_indefinitely() {
+    let mut rig = Rig::new();
+    rig.offer(ours(1));
+    rig.list(&[2], &[]);
+    // The peer reconnects after the first list, and adds a new HTLC.
+    rig.offer(ours(2));
+    rig.offer(ours(3));
+    rig.pass(GIVEN_BACK_AFTER / 2);
+    rig.list(&[2, 3], &[]);
+    assert_eq!(rig.pass(GIVEN_BACK_AFTER * 100), [Sent::Lnd(3, Fail)], "only the new one");
+    rig.seat.block(EXPIRY - 20);
+    let replica = rig.connect(OWNER);
+    assert_eq!(rig.sent(), [1, 2].map(|id| Sent::Offer(replica, id)), "listed or not");
+}
+
+#[test]
+fn an_on_chain_settle_reaches_lnd_after_an_off_chain_settle_and_a_link_move() {
+    for is_settled_off_chain in [true, false] {
+        let mut rig = Rig::up();
+        let first = rig.connect(OWNER);
+        rig.offer(ours(1));
+        if is_settled_off_chain {
+            assert_eq!(rig.answer(first, settle(1)), [Sent::Lnd(1, Settle)]);
+        }
+        rig.seat.block(EXPIRY - 10);
+        assert_eq!(rig.offer(on_chain(ours(1))), [Sent::Offer(first, 1)]);
+        rig.seat.disconnect(rig.now, first);
+        rig.seat.block(EXPIRY - 1);
+        assert_eq!(rig.pass(GIVEN_BACK_AFTER * 100), []);
+        let second = rig.connect(OWNER);
+        assert_eq!(rig.sent(), [Sent::Offer(second, 1)]);
+        assert_eq!(rig.answer(second, settle(1)), [Sent::Lnd(1, Settle)]);
+    }
+}
