@@ -18,12 +18,16 @@ pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> Beside {
     let macaroon = lnd.macaroon_file();
     let own = Neighbour { alias: lnd.name, grpc: lnd.grpc, tls_cert: &lnd.tls_cert, macaroon: &macaroon };
     let proxy = Beside::start(executable, (&Spot::here(), dir), &own, 1).unwrap();
+    wait_attached(&proxy).await;
+    proxy
+}
+
+pub async fn wait_attached(proxy: &Beside) {
     until("the proxy sits beside LND", PATIENCE, || async {
         fetch(proxy.metrics, "/readyz").await.ok()?.starts_with(b"HTTP/1.1 200").then_some(())
     })
     .await
     .unwrap();
-    proxy
 }
 
 /// Fails HTLCs for others above an amount.

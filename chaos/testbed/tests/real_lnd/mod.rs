@@ -6,6 +6,7 @@
 mod beside;
 mod chain;
 mod held;
+mod forwards;
 mod node;
 mod payments;
 mod rpc;
