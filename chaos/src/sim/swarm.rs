@@ -222,6 +222,7 @@ impl Swarm {
             if has(FaultKind::LosesLeader) { punctual(network, disk(rng)) } else { (network, disk(rng)) };
         let (installs, lags) = (has(FaultKind::CrashInInstall), has(FaultKind::LaggingOwner));
         let haunted = has(FaultKind::LndRestart) || has(FaultKind::ListsWait);
+        let has_hostile_peer = has(FaultKind::HostilePeer);
         let hoards = random::stream(seed, "hoard").random_bool(0.1);
         // Beside a node nothing takes long, and here nothing takes less than a tick.
         let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
@@ -240,7 +241,7 @@ impl Swarm {
                 pause_ms: *pick(rng, &LOADS_MS),
                 hoard: if hoards { HOARD } else { 0 },
             },
-            payments: payments(rng, (lags, haunted), blocks_jump),
+            payments: payments(rng, (lags, haunted), blocks_jump, has_hostile_peer),
             lnds: Lnds {
                 proxies: is_quick && random::stream(seed, "proxies").random_bool(0.6),
                 ..lnds(rng, &mut random::stream(seed, "commitments"), haunted)
@@ -286,7 +287,12 @@ fn disk(rng: &mut StdRng) -> Latency {
     Latency { sync_ms: sync..=sync + *pick(rng, &[0, 2, 30]), other_ms: 0..=*pick(rng, &[0, 2, 20]) }
 }
 
-fn payments(rng: &mut StdRng, (lags, haunted): (bool, bool), blocks_jump: bool) -> Payments {
+fn payments(
+    rng: &mut StdRng,
+    (lags, haunted): (bool, bool),
+    blocks_jump: bool,
+    has_hostile_peer: bool,
+) -> Payments {
     let mut weight = || *pick(rng, &[0, 0, 1, 3, 10]);
     let mix = PaymentMix {
         // Something must be paid whatever else is drawn.
@@ -308,6 +314,8 @@ fn payments(rng: &mut StdRng, (lags, haunted): (bool, bool), blocks_jump: bool) 
     let mix = PaymentMix { probe: mix.probe + if lags { 10 } else { 0 }, ..mix };
     // What LND offers again after its end is to find its invoice unpaid.
     let mix = PaymentMix { abandoned: if haunted { 5 } else { 0 }, ..mix };
+    // A hostile peer needs forwards to replay.
+    let mix = PaymentMix { forward: mix.forward + if has_hostile_peer { 30 } else { 0 }, ..mix };
     // Without an application nothing has two phases.
     let auto_settle = mix.two_phase == 0;
     Payments { mix, pause_ms: *pick(rng, &[700, 1_500, 4_000]), auto_settle, blocks_jump }

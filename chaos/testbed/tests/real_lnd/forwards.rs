@@ -158,7 +158,7 @@ impl Route {
     /// Stops whichever process has LND's interceptor stream.
     async fn kill_interceptor(&mut self) {
         if let Some(proxy) = self.network.proxies.first_mut() {
-            return proxy.process.kill().await.unwrap();
+            return proxy.kill_all().await.unwrap();
         }
         for replica in &mut self.network.cluster.replicas {
             replica.process.kill().await.unwrap();
@@ -239,7 +239,7 @@ impl Route {
     }
 
     async fn run(mut self) {
-        for (value_msat, with_restart) in [(1_000_000, false), (1_000_000, true), (1, true)] {
+        for (value_msat, with_restart) in [(1_000_000, true), (1_000_000, false), (1, true)] {
             self.replay_and_stall(value_msat, with_restart).await;
         }
         self.restart_lnd_during_a_forward().await;

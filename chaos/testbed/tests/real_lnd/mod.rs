@@ -5,8 +5,8 @@
 
 mod beside;
 mod chain;
-mod held;
 mod forwards;
+mod held;
 mod node;
 mod payments;
 mod rpc;
