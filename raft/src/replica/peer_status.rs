@@ -240,6 +240,9 @@ impl Core {
         let voters = metrics.membership_config.voter_ids();
         let voter = |id| pb::Voter { id, address: address_of(&id).unwrap_or_default() };
         let voters = voters.map(voter).collect();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        let voter_sets =
+            configs.iter().map(|ids| pb::VoterSet { ids: ids.iter().copied().collect() }).collect();
         let membership = *metrics.membership_config.log_id();
         let matched = metrics.replication.and_then(|peers| peers.get(&source).copied()).flatten();
         // openraft publishes what it found on disk a moment after its start.
@@ -262,6 +265,7 @@ impl Core {
             leader: metrics.current_leader.unwrap_or(0),
             leader_address: leader_address.unwrap_or_default(),
             voters,
+            voter_sets,
             cannot_vote: self.clearance.get() != May::Vote,
             membership: membership.map(|at| pb::LogId { term: at.leader_id.term, index: at.index }),
             pristine: self.log.is_pristine(),

@@ -62,18 +62,25 @@ pub(super) async fn refuse_stale_log(core: &Core, log: &LogStore) -> io::Result<
     }
 }
 
-/// Who votes, and the entry that says so.
-type Electorate = (LogPosition, Vec<ReplicaId>);
+/// The voters of a membership: two sets during joint consensus, otherwise one. A quorum is a majority of each.
+type VoterSets = Vec<Vec<ReplicaId>>;
+
+/// A membership entry and its voters.
+type Electorate = (LogPosition, VoterSets);
 
 /// Who votes by the newest membership that anybody knows: that of a replica that was away may name some that are gone for
 /// long, and would wait for them for ever.
-fn newest(known: &Electorate, statuses: &PeerStatuses) -> Vec<ReplicaId> {
+fn newest(known: &Electorate, statuses: &PeerStatuses) -> VoterSets {
     let mut newest = known.clone();
     for (_, status) in statuses {
         let Some(at) = &status.membership else { continue };
         let at = LogPosition { term: at.term, index: at.index };
         if at > newest.0 && !status.voters.is_empty() {
-            newest = (at, status.voters.iter().map(|voter| voter.id).collect());
+            let mut sets: VoterSets = status.voter_sets.iter().map(|set| set.ids.clone()).collect();
+            if sets.is_empty() {
+                sets.push(status.voters.iter().map(|voter| voter.id).collect());
+            }
+            newest = (at, sets);
         }
     }
     newest.1
@@ -89,7 +96,8 @@ fn suffice(
 ) -> bool {
     let learned = learn(id, others, statuses);
     let all = statuses.len() == others.len();
-    !learned && (all || (waited && are_enough(id, &newest(known, statuses), statuses)))
+    !learned
+        && (all || (waited && newest(known, statuses).iter().all(|voters| are_enough(id, voters, statuses))))
 }
 
 /// Whom these name that is not asked yet: those that lead and vote by their word may have joined while this replica was
@@ -119,7 +127,11 @@ fn electorate(core: &Core) -> (Electorate, BTreeMap<ReplicaId, String>) {
     let at = membership.log_id().map(position);
     let voters: Vec<_> = membership.voter_ids().collect();
     let (voters, others) = electorate_of(core.id, voters, core.other_members(), &core.configured());
-    ((at.unwrap_or_default(), voters), others)
+    let sets = match membership.membership().get_joint_config().as_slice() {
+        [] | [_] => vec![voters],
+        joint => joint.iter().map(|ids| ids.iter().copied().collect()).collect(),
+    };
+    ((at.unwrap_or_default(), sets), others)
 }
 
 fn electorate_of(
@@ -210,7 +222,7 @@ mod tests {
 
     #[test]
     fn who_votes_is_the_newest_membership_that_anybody_knows() {
-        let known = (LogPosition { term: 2, index: 7 }, vec![1, 2, 3]);
+        let known = (LogPosition { term: 2, index: 7 }, vec![vec![1, 2, 3]]);
         for (answers, expected) in [
             (vec![], vec![1, 2, 3]),
             // An older version says nothing.
@@ -219,12 +231,25 @@ mod tests {
             (vec![says(4, Some((4, 9)), &[3, 4, 5])], vec![3, 4, 5]),
             (vec![says(4, Some((4, 9)), &[3, 4, 5]), says(5, Some((4, 8)), &[2, 3, 4])], vec![3, 4, 5]),
         ] {
-            assert_eq!(newest(&known, &answers), expected, "{answers:?}");
+            assert_eq!(newest(&known, &answers), [expected], "{answers:?}");
         }
         // Of the three that vote now, this one and one that answers are a majority. Of those it knew, nobody is left.
         let answers = vec![says(4, Some((4, 9)), &[3, 4, 5])];
-        assert!(are_enough(3, &newest(&known, &answers), &answers));
-        assert!(!are_enough(3, &known.1, &answers));
+        assert!(are_enough(3, &newest(&known, &answers)[0], &answers));
+        assert!(!are_enough(3, &known.1[0], &answers));
+    }
+
+    /// Replica 3 lost its disk, and lost it again while it was being replaced by replica 1001.
+    #[test]
+    fn a_majority_of_each_set_is_enough_during_joint_consensus() {
+        let known = (LogPosition { term: 2, index: 7 }, vec![vec![1, 2, 3]]);
+        for (answering, enough) in [(2, true), (3, false), (1001, false)] {
+            let (id, status) = says(answering, Some((2, 9)), &[1, 2, 3, 1001]);
+            let voter_sets = [vec![1, 2, 3], vec![1, 2, 1001]].map(|ids| pb::VoterSet { ids }).into();
+            let statuses = vec![(id, PeerStatus { voter_sets, ..status })];
+            let mut others = [2, 3, 1001].map(|id| (id, format!("host-{id}"))).into();
+            assert_eq!(suffice(1, &known, &mut others, &statuses, true), enough, "{answering}");
+        }
     }
 
     #[test]
@@ -243,7 +268,7 @@ mod tests {
     /// replica asks only whom that names.
     #[test]
     fn all_that_are_known_are_not_enough_if_they_name_others_that_vote() {
-        let known = (LogPosition { term: 2, index: 7 }, vec![1, 2, 3]);
+        let known = (LogPosition { term: 2, index: 7 }, vec![vec![1, 2, 3]]);
         let mut others = BTreeMap::from([(2, "host-2".to_owned()), (3, "host-3".to_owned())]);
         let from = |ids: &[ReplicaId]| -> PeerStatuses {
             ids.iter().map(|id| says(*id, Some((4, 9)), &[1, 2, 4, 5, 6])).collect()
