@@ -14,7 +14,8 @@
 //! `level1` is of the last commit before feature levels, `level2` of 0.2.0: archive, retention, identity of stores, access to
 //! front nodes, retired replicas, restoration; `level3` of 0.3.0: what a front node's removal does to sets; `level4` of 0.4.0:
 //! links that are claimed, and heights that are old or not known; `level5` of 0.5.0: open invoices that rest in the archive;
-//! `level6` of 0.6.0: what applications leave in the log.
+//! `level6` of 0.6.0: what applications leave in the log; `level7` of 0.7.0: accepted hold invoices, pinned deadlines, and
+//! SETTLED at the decision.
 //!
 //! The next ones: put a command of each new kind into `current_commands` (a test says which one is missing). When a
 //! level is complete, and before a version with it is released, write its fixtures with
@@ -56,7 +57,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Levels with fixtures.
-const LEVELS: [u16; 6] = [1, 2, 3, 4, 5, 6];
+const LEVELS: [u16; 7] = [1, 2, 3, 4, 5, 6, 7];
 /// The cluster of the data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 
@@ -265,6 +266,17 @@ fn what_clients_leave_is_in_the_fixtures() {
     assert_eq!((webhook.told.open.len(), webhook.dead.len(), webhook.dead_total), (1, 1, 2), "{webhook:?}");
     assert!(webhook.told.without_gap() < webhook.told.until);
     assert!(state.is_deleted(&with_preimage().hash) && state.root_keys()[&1].revoked);
+}
+
+#[test]
+fn commitments_are_in_the_fixtures() {
+    let state = Machine::replay(level::COMMITMENTS).state;
+    let [settled, held] = write::HOLDS.map(|number| state.invoice(&support::hash(number)).unwrap());
+    assert!(state.settled_early_at_ms(settled).is_some() && state.is_committed(&held.hash));
+    let parts: Vec<_> =
+        held.set.iter().flat_map(|set| &set.parts).map(|key| state.htlc(key).unwrap()).collect();
+    assert!(parts[0].on_chain && parts[1].final_state.is_final());
+    assert!(state.htlc_deadline(parts[0]) > parts[0].settle_deadline(state.settings().margin_blocks));
 }
 
 #[test]

@@ -19,7 +19,10 @@ pub(super) async fn update_settings(
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let current = context.read(|state| state.settings().clone());
     let settings = changed(current.clone(), &changes)?;
-    if let Some(enabled) = changes.lnd_settled_at_decision {
+    // A client may send back what it read, also before the cluster is at the feature level of this command.
+    if let Some(enabled) = changes.lnd_settled_at_decision
+        && enabled != context.read(State::settled_at_decision)
+    {
         context.submit(Command::SetSettledAtDecision { enabled }, fresh_request(), deadline).await?;
         tracing::info!(enabled, "changed the setting lnd_settled_at_decision");
     }

@@ -32,8 +32,8 @@ const ELECTION_MS_MAX: u64 = 60_000;
 /// Below, LND is told "gone" and "here again" faster than it takes streams; above, its HTLCs wait for nothing.
 const DEGRADED_AFTER_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 
-/// Beyond, an HTLC that was just accepted with the fewest blocks allowed would raise the alarm at once.
-const RESCUE_MARGIN_BLOCKS: std::ops::RangeInclusive<u32> = 1..=12;
+/// The maximum closes a channel when half of a default HTLC's 160 blocks are left.
+const RESCUE_MARGIN_BLOCKS: std::ops::RangeInclusive<u32> = 1..=64;
 
 /// Payers' nodes take no route whose time locks add up to more (LND's `max-cltv-expiry`).
 const CLTV_BLOCKS_MAX: u32 = 2_016;

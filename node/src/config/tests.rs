@@ -454,7 +454,7 @@ fn timings_of_links_have_bounds() {
         ("links.degraded_after_ms", "0"),
         ("links.degraded_after_ms", "86400000"),
         ("links.rescue_margin_blocks", "0"),
-        ("links.rescue_margin_blocks", "13"),
+        ("links.rescue_margin_blocks", "65"),
         ("raft.election_max_ms", "86400000"),
     ] {
         let found = problems(EXAMPLE, &[&format!("{key}={wrong}")]);

@@ -1,8 +1,11 @@
 //! Everything that a replica calls at an LND. `of_others`: what only a proxy does.
 
 mod blocks;
+mod channel_points;
 mod of_others;
 mod preimages;
+
+pub(super) use channel_points::ChannelPoints;
 
 use super::error::{LndError, Refusal};
 use super::gate;
@@ -113,6 +116,7 @@ pub struct LndClient {
     /// LND did not accept the macaroon, for this call or that.
     is_refused: Arc<AtomicBool>,
     proxied: Arc<OnceLock<Proxied>>,
+    points: ChannelPoints,
     lightning: LightningClient<InterceptedService<PeerChannel, Macaroon>>,
     router: RouterClient<InterceptedService<PeerChannel, Macaroon>>,
     chain: ChainNotifierClient<InterceptedService<PeerChannel, Macaroon>>,
@@ -141,6 +145,7 @@ impl LndClient {
             macaroon,
             is_refused: Arc::default(),
             proxied: Arc::default(),
+            points: ChannelPoints::default(),
             lightning: LightningClient::new(service.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
             router: RouterClient::new(service.clone()),
             chain: ChainNotifierClient::new(service.clone()),
@@ -260,7 +265,7 @@ impl LndClient {
     pub async fn list_channels(&self) -> Result<Vec<Channel>, LndError> {
         let mut client = self.lightning.clone();
         let call = client.list_channels(ListChannelsRequest::default());
-        Ok(self.once("ListChannels", call).await?.channels)
+        Ok(self.remember_points(self.once("ListChannels", call).await?.channels))
     }
 
     /// The same, however busy LND is. Each list costs LND as much again: who asks for one waits for it.
@@ -270,7 +275,7 @@ impl LndClient {
     pub async fn list_channels_patiently(&self) -> Result<Vec<Channel>, LndError> {
         let mut client = self.lightning.clone();
         let call = client.list_channels(ListChannelsRequest::default());
-        Ok(self.within("ListChannels", LIST_DEADLINE, call).await?.channels)
+        Ok(self.remember_points(self.within("ListChannels", LIST_DEADLINE, call).await?.channels))
     }
 
     /// Channels that are closed and fully resolved.

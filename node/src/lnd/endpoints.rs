@@ -1,5 +1,5 @@
 use super::acquaintances::{Acquaintance, Acquaintances};
-use super::client::{LndClient, Macaroon};
+use super::client::{ChannelPoints, LndClient, Macaroon};
 use super::config::FrontNodeConfig;
 use super::error::LndError;
 use super::net::{LndListener, LndNet};
@@ -24,6 +24,7 @@ pub struct Dialer {
     /// With their addresses.
     listeners: Vec<(String, Arc<dyn LndListener>)>,
     met: Acquaintances,
+    points: ChannelPoints,
 }
 
 impl Dialer {
@@ -33,7 +34,7 @@ impl Dialer {
         let endpoints = config.endpoints.iter();
         let listeners =
             endpoints.map(|endpoint| (endpoint.address.clone(), net.listener(endpoint))).collect();
-        Self { network: network.to_owned(), config, net, listeners, met }
+        Self { network: network.to_owned(), config, net, listeners, met, points: ChannelPoints::default() }
     }
 
     /// Connects to the endpoint that is active and lets the node through the gate, however long it takes.
@@ -138,7 +139,9 @@ impl Dialer {
         let channel = listener.connect().await?;
         let FrontNodeConfig { macaroon, node, .. } = &self.config;
         let macaroon = Macaroon::read(&*self.net, macaroon).await?;
-        let client = LndClient::new(channel, address, macaroon).expecting(*node, &self.network);
+        let client = LndClient::new(channel, address, macaroon)
+            .expecting(*node, &self.network)
+            .with_channel_points(self.points.clone());
         client.require_active().await?;
         let serves_others = client.proxied().map(|proxied| proxied.serves_others);
         for kind in [false, true] {

@@ -109,6 +109,20 @@ async fn a_given_preimage_settles_by_itself_and_is_not_told_before() {
 }
 
 #[tokio::test]
+async fn a_lost_part_with_an_early_expiry_does_not_hide_the_deadline() {
+    let server = Server::start(Setup::default()).await;
+    let made = server.lnd_invoices().await.add_hold_invoice(hold(2)).await.unwrap().into_inner();
+    let mut offers = [1, 2].map(|htlc_id| server.part(htlc_id, &made.payment_request, 1_000, 2_000)).to_vec();
+    offers[1].incoming_expiry += 500;
+    let deadline = offers[0].incoming_expiry - 28;
+    server.run(mux_raft::machine::Command::OfferHtlcs { node: front_node(1), session: 1, offers });
+    server.finish(1, 1, FinalOutcome::Failed);
+    let held = look_up(&server, &PREIMAGE.payment_hash().0).await.unwrap();
+    let reported: Vec<_> = held.htlcs.iter().map(|htlc| htlc.expiry_height.cast_unsigned()).collect();
+    assert_eq!((held.state(), reported), (InvoiceState::Accepted, vec![deadline + 12; 2]));
+}
+
+#[tokio::test]
 async fn what_is_held_over_two_front_nodes_is_settled_with_the_preimage() {
     let server = Server::start(Setup { front_nodes: 2, auto_settle: true, ..Setup::default() }).await;
     let made = server.lnd_invoices().await.add_hold_invoice(hold(2)).await.unwrap().into_inner();

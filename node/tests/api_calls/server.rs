@@ -298,8 +298,14 @@ impl Server {
         part_msat: u64,
         total_msat: u64,
     ) -> Reply {
+        let offers = vec![self.part(htlc_id, text, part_msat, total_msat)];
+        self.run(Command::OfferHtlcs { node: front_node(number), session: 1, offers })
+    }
+
+    /// An HTLC on channel 7 for this payment request.
+    pub(crate) fn part(&self, htlc_id: u64, text: &str, part_msat: u64, total_msat: u64) -> HtlcOffer {
         let own = invoice::parse(&self.keys, Network::Regtest, text).unwrap();
-        let offer = HtlcOffer {
+        HtlcOffer {
             chan_id: 7,
             htlc_id,
             hash: own.hash,
@@ -312,8 +318,7 @@ impl Server {
             incoming_expiry: EXPIRY,
             auto_fail_height: EXPIRY - 19,
             on_chain: false,
-        };
-        self.run(Command::OfferHtlcs { node: front_node(number), session: 1, offers: vec![offer] })
+        }
     }
 
     /// LND says how an HTLC of channel 7 ended.

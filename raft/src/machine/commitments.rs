@@ -7,10 +7,13 @@
 //! * A correct preimage is decided at once, whatever the state of links and channels (`gate`).
 //! * A part stays in the set when it goes on chain, and also when it is lost (`finals`).
 
+use super::apply::Step;
 use super::level;
-use super::model::{Invoice, InvoiceState};
+use super::model::{FinalState, Invoice, InvoiceState};
+use super::restoring::DifferenceKind;
+use super::sets::SetFailure;
 use super::state::State;
-use crate::types::PaymentHash;
+use crate::types::{CircuitKey, PaymentHash};
 
 impl State {
     /// Whether this is an accepted hold invoice that only its application or its block deadline can end. An invoice whose
@@ -18,6 +21,22 @@ impl State {
     #[must_use]
     pub fn is_committed(&self, hash: &PaymentHash) -> bool {
         self.invoice(hash).is_some_and(|invoice| self.is_commitment(invoice))
+    }
+
+    /// Cancels the hold invoice of this part if it was accepted in a restored backup and LND has failed every part since. The
+    /// lost cluster canceled it, and a settle must not succeed now.
+    pub(super) fn repeat_lost_cancel(&mut self, step: &mut Step, key: CircuitKey) {
+        let (Some(restored), Some(htlc)) = (self.restored(), self.htlc(&key)) else { return };
+        let hash = htlc.hash;
+        let failed_since = restored
+            .differences
+            .iter()
+            .any(|one| one.hash == hash && one.kind == DifferenceKind::FailedSince);
+        let is_failed = |key| self.htlc(key).is_some_and(|part| part.final_state == FinalState::Failed);
+        let set = self.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
+        if failed_since && set.is_some_and(|set| set.parts.iter().all(is_failed)) {
+            self.fail_set(step, hash, SetFailure::Canceled);
+        }
     }
 
     pub(super) fn is_commitment(&self, invoice: &Invoice) -> bool {

@@ -60,6 +60,7 @@ impl State {
             step.alarms.push(Alarm::SettledWithoutDecision(key));
         }
         self.final_of_decided(step, key, outcome);
+        self.repeat_lost_cancel(step, key);
     }
 
     /// Its end stands; LND may say the same again.

@@ -11,7 +11,7 @@ use mux_raft::machine::{State, level};
 use std::path::{Path, PathBuf};
 
 /// The levels that know such events, and have fixtures.
-const LEVELS: [u16; 4] = [level::VOIDED, level::HEIGHTS, level::RESTING, level::CLIENTS];
+const LEVELS: [u16; 5] = [level::VOIDED, level::HEIGHTS, level::RESTING, level::CLIENTS, level::COMMITMENTS];
 
 fn files(level: u16) -> (PathBuf, PathBuf) {
     let dir = directory(level);

@@ -4,10 +4,10 @@ use crate::actions::{Action, INVOICES};
 use crate::cluster::Cluster;
 use crate::files::{Mark, Raw, directory, pack, write_log, write_marks};
 use crate::seen::Seen;
-use crate::{CLUSTER, Machine, Outside, actions, commands_of_clients, current_commands, slow};
+use crate::{CLUSTER, Machine, Outside, actions, commands_of_clients, current_commands, slow, support};
 use mux_raft::consensus::Consensus as _;
-use mux_raft::machine::command::COMMAND_FORMAT;
-use mux_raft::machine::model::{Event, EventKind, FailReason, TemporaryCause};
+use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, HtlcOffer};
+use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
 use mux_raft::machine::{Command, Envelope, LogPosition, RequestId, State, level};
 use mux_raft::replica::SnapshotConfig;
 use mux_raft::types::NodePubkey;
@@ -76,9 +76,56 @@ pub(crate) fn history() -> Machine {
     for command in commands_of_clients(last_event) {
         append(&mut machine, &outside, Some(command));
     }
+    for command in commands_of_holds(&machine.state) {
+        // Twice, because `append` makes some entries repeat an earlier request.
+        append(&mut machine, &outside, Some(command.clone()));
+        append(&mut machine, &outside, Some(command));
+    }
     let end = machine.mark();
     machine.marks.push(end);
     machine
+}
+
+/// The hold invoices of [`commands_of_holds`].
+pub(crate) const HOLDS: [u8; 2] = [201, 202];
+
+/// Two accepted hold invoices, each with one part on chain and one lost. The margin grows, and the first is settled.
+fn commands_of_holds(state: &State) -> Vec<Command> {
+    let node = support::node(2);
+    let (session, height) = (state.front_node(&node).unwrap().last_session, state.height_for(&node).unwrap());
+    let mut commands = vec![Command::Configure(Settings::default())];
+    for number in HOLDS {
+        let mut invoice = support::new_invoice(number, InvoiceKind::Hold, 1_000);
+        invoice.terms.expires_at_ms = state.time_ms() + 3_600_000;
+        let chan_id = number.into();
+        let [first, second] = [0, 1].map(|htlc_id| HtlcOffer {
+            chan_id,
+            terms: invoice.terms,
+            outgoing_expiry: height + 80,
+            incoming_expiry: height + 160,
+            auto_fail_height: height + 141,
+            ..support::part(number, htlc_id, 500, 1_000)
+        });
+        commands.extend([
+            Command::AddInvoice(Box::new(invoice)),
+            Command::OfferHtlcs {
+                node,
+                session,
+                offers: vec![first.clone(), second, support::on_chain(first)],
+            },
+            Command::HtlcFinals {
+                node,
+                finals: vec![HtlcFinal { chan_id, htlc_id: 1, outcome: FinalOutcome::Failed }],
+            },
+        ]);
+    }
+    let (hash, preimage) = (support::hash(HOLDS[0]), Some(support::preimage(HOLDS[0])));
+    commands.extend([
+        Command::Configure(Settings { margin_blocks: 40, ..Settings::default() }),
+        Command::SettleInvoice { hash, set_id: None, preimage, keep_intent: true },
+        Command::SetSettledAtDecision { enabled: true },
+    ]);
+    commands
 }
 
 /// A short history of what the log of level 3 lacks: a removal that fails sets.

@@ -113,6 +113,16 @@ fn removing_a_front_node_gives_up_only_its_own_part() {
 }
 
 #[test]
+fn a_restore_does_not_undo_a_cancel_that_lnd_carried_out() {
+    let mut world = accepted();
+    world.state.begin_anew();
+    world.end(1, 0, FinalOutcome::Failed);
+    assert_eq!(world.state_of(1), InvoiceState::Accepted, "the other part may still be held");
+    world.end(2, 0, FinalOutcome::Failed);
+    assert_eq!(settle(&mut world), rejected(Rejection::WrongState(InvoiceState::Canceled)));
+}
+
+#[test]
 fn an_incomplete_set_is_no_commitment() {
     let mut world = at_level(level::COMMITMENTS);
     world.add(1, InvoiceKind::Hold, 1000);

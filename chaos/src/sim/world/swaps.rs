@@ -15,6 +15,7 @@ mod tactics;
 use super::{LOOK, World};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
+use crate::sim::host::Ending;
 use crate::sim::lnd::LndHost;
 use crate::sim::{random, trace};
 use mux_proto::lndsim::v1::{Power, RestartRequest, SetChainViewRequest};
@@ -60,6 +61,8 @@ enum Step {
     /// A peer of this LND node acts, or the node restarts.
     Lnd(usize, Box<Command>),
     KillLeader,
+    /// All replicas restart, and forget which channels LND has listed.
+    RestartCluster,
     SetMargin(BlockHeight),
 }
 
@@ -111,6 +114,9 @@ impl World {
         let expiry = swaps.iter().flat_map(|swap| &swap.parts).map(|part| part.expiry).max().unwrap_or(start);
         script.add(start, Step::SetMargin(rng.random_range(1..=144)));
         script.add(expiry - rng.random_range(14..=LAST_BLOCKS), Step::KillLeader);
+        if rng.random_bool(0.5) {
+            script.add(expiry - LAST_BLOCKS, Step::RestartCluster);
+        }
         script.restart(expiry - rng.random_range(14..=LAST_BLOCKS), rng.random_range(0..self.lnds.len()));
         if rng.random_bool(FEE_SPIKE_SHARE) {
             for lnd in 0..self.lnds.len() {
@@ -137,6 +143,11 @@ impl World {
             Step::Settle(number) => self.settle_swap(&swaps[number])?,
             Step::SetMargin(blocks) => self.set_margin(blocks)?,
             Step::KillLeader => drop(self.kill_leader()),
+            Step::RestartCluster => {
+                let running: Vec<_> = (0..self.hosts.len()).filter(|at| self.hosts[*at].is_up()).collect();
+                running.iter().for_each(|at| self.end_process(*at, Ending::Killed));
+                running.iter().for_each(|at| self.start(*at));
+            }
             Step::Lnd(at, command) => {
                 let height = self.chain.height();
                 self.trace.event(self.now, self.lnds[at].column(), format_args!("at {height}: {command:?}"));

@@ -185,10 +185,12 @@ fn htlcs(context: &Context, found: &FoundInvoice, is_settled: bool) -> Vec<lnrpc
 }
 
 /// Applications subtract LND's hold expiry delta from this height to find their deadline. The cluster must cancel earlier than
-/// LND would, so for a hold invoice this is lower than the HTLC's real expiry.
+/// LND would, so for a hold invoice this is lower than the HTLC's real expiry. All parts report the set's deadline,
+/// because some applications skip lost parts or take the maximum.
 fn expiry_height(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> i32 {
     let height = if found.invoice.terms.kind == InvoiceKind::Hold && !planted(Mutant::ReportsRealExpiry) {
-        context.read(|state| state.htlc_deadline(htlc)).saturating_add(LND_HOLD_EXPIRY_DELTA)
+        let deadline = context.read(|state| found.htlcs.iter().map(|part| state.htlc_deadline(part)).min());
+        deadline.unwrap_or(0).saturating_add(LND_HOLD_EXPIRY_DELTA)
     } else {
         htlc.incoming_expiry
     };

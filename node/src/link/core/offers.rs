@@ -127,7 +127,21 @@ impl LinkCore {
                 self.forget(htlc);
             }
             Some(known) => self.advance_known(htlc, known, state, now),
+            None if offer.on_chain && htlc.chan_id == 0 => {
+                self.advance_without_channel(htlc, offer.hash, state, now)
+            }
             None => self.advance_unknown(htlc, state, now),
+        }
+    }
+
+    /// After a restart, LND takes the id of a closed channel from its close summary. That id is 0 if the channel was still
+    /// pending when LND began to watch it (contractcourt/chain_watcher.go), so the HTLC is identified by hash and index.
+    fn advance_without_channel(&mut self, htlc: HtlcId, hash: PaymentHash, state: &State, now: MonoMs) {
+        let decided = state.invoice(&hash).filter(|invoice| invoice.state.is_decided());
+        let mut parts = decided.iter().flat_map(|invoice| &invoice.set).flat_map(|set| &set.parts);
+        let key = parts.find(|key| key.node == self.config.node && key.htlc_id == htlc.htlc_id);
+        if let Some(known) = key.and_then(|key| state.htlc(key)) {
+            self.advance_known(htlc, known, state, now);
         }
     }
 

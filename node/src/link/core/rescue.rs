@@ -144,7 +144,8 @@ impl LinkCore {
         }
         let is_connected = self.active_channels.as_ref().is_some_and(|all| all.contains(&htlc.key.chan_id));
         let decided_at_ms = state.invoice(&htlc.hash).map_or(0, |invoice| invoice.decided_at_ms);
-        let is_recent = state.time_ms().saturating_sub(decided_at_ms) < OFF_CHAIN_GRACE_MS;
+        // Log time stands still without a quorum.
+        let is_recent = self.quorum && state.time_ms().saturating_sub(decided_at_ms) < OFF_CHAIN_GRACE_MS;
         !(is_connected && is_recent && blocks_left > LND_INTERCEPT_DELTA)
     }
 

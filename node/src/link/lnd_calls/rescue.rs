@@ -9,7 +9,8 @@ use tonic::Code;
 /// Force-closes a channel if one of these incoming HTLCs (index and preimage) is still pending on it.
 ///
 /// LND gets the preimages first. It then bumps the commitment's fee to meet the HTLCs' expiry, and closes the channel by itself
-/// if this function cannot: a peer can make LND mark a channel as borked, and `ListChannels` omits such channels.
+/// if this function cannot. A peer can make LND mark a channel as borked; `ListChannels` omits such a channel, so its channel
+/// point is known only if this replica listed it earlier.
 pub(crate) async fn force_close(
     client: &LndClient,
     alias: &str,
@@ -35,21 +36,21 @@ pub(crate) async fn force_close(
         }
     }
     let channels = client.list_channels_patiently().await?;
-    let Some(channel) = channels.iter().find(|channel| channel.chan_id == chan_id) else { return Ok(()) };
-    if !channel.pending_htlcs.iter().any(|htlc| htlc.incoming && unresolved.contains(&htlc.htlc_index)) {
-        return Ok(());
+    if let Some(channel) = channels.iter().find(|channel| channel.chan_id == chan_id) {
+        unresolved
+            .retain(|id| channel.pending_htlcs.iter().any(|htlc| htlc.incoming && htlc.htlc_index == *id));
     }
-    let message = format!("invalid channel point {:?}", channel.channel_point);
-    let point = parse_point(&channel.channel_point).ok_or(LndError::Rpc {
-        call: CALL,
-        code: Code::NotFound,
-        message,
-    })?;
-    tracing::error!(front_node = %alias, chan_id, "force-closing a channel to save settled HTLCs");
+    let Some(point) = client.channel_point(chan_id).filter(|_| !unresolved.is_empty()) else { return Ok(()) };
+    let message = format!("invalid channel point {point:?}");
+    let point = parse_point(&point).ok_or(LndError::Rpc { call: CALL, code: Code::NotFound, message })?;
     match client.force_close(point).await {
-        Err(error) if error.is_closing_already() => Ok(()),
-        closed => closed,
+        Ok(()) => {
+            tracing::error!(front_node = %alias, chan_id, "force-closing a channel to save settled HTLCs")
+        }
+        Err(error) if error.is_closing_already() => {}
+        Err(error) => return Err(error),
     }
+    Ok(())
 }
 
 /// Warns that the macaroon lacks `CloseChannel`, before any money depends on it.
@@ -66,8 +67,8 @@ pub(crate) fn tell_forbidden(alias: &str) {
 pub(crate) fn warn_cannot_store_preimages(alias: &str) {
     tracing::warn!(
         front_node = %alias,
-        "this replica's macaroon does not permit AddInvoice, so LND cannot bump the fee of a protective force-close or close \
-         a borked channel; bake a macaroon that also permits uri:/lnrpc.Lightning/AddInvoice"
+        "this replica's macaroon does not permit AddInvoice, so LND cannot bump the fee of a protective force-close; \
+         bake a macaroon that also permits uri:/lnrpc.Lightning/AddInvoice"
     );
 }
 

@@ -97,7 +97,7 @@ fn a_decided_htlc_is_collected_without_a_quorum() {
     rig.tell(|core, state, now| core.quorum(false, state, now));
     rig.close();
     rig.open_as(Opened::Degraded);
-    set_height(&mut rig, EXPIRY - 22);
+    set_height(&mut rig, EXPIRY - 24);
     assert_eq!(rig.closed_channels, [CHANNEL]);
     rig.offer(on_chain(with_an_output()));
     assert_eq!(rig.sent, [(htlc(0), "settle"); 2]);
@@ -118,4 +118,17 @@ fn what_lnd_claims_on_chain_is_known_to_all_and_no_alarm_after_its_expiry() {
         set_height(&mut rig, height);
     }
     assert_eq!((rig.alarms, rig.closed_channels.len()), (2, 1));
+}
+
+#[test]
+fn an_on_chain_htlc_without_its_channel_id_is_settled_after_the_decision() {
+    let mut rig = Rig::up();
+    rig.no_auto_settle();
+    rig.offer(with_an_output());
+    let mut replay = on_chain(with_an_output());
+    replay.incoming_circuit_key.as_mut().unwrap().chan_id = 0;
+    rig.offer(replay);
+    assert_eq!((rig.sent.len(), rig.offers_proposed()), (0, 1));
+    rig.settle(1);
+    assert!(rig.sent.contains(&(HtlcId { chan_id: 0, htlc_id: 0 }, "settle")), "{:?}", rig.sent);
 }
