@@ -105,7 +105,28 @@ struct PaymentList {
     payments: Vec<Payment>,
 }
 
+#[derive(Clone, PartialEq, Message)]
+struct PendingSweeps {
+    #[prost(message, repeated, tag = "1")]
+    sweeps: Vec<PendingSweep>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PendingSweep {
+    #[prost(uint64, tag = "13")]
+    budget_sat: u64,
+    #[prost(uint32, tag = "14")]
+    deadline_height: u32,
+}
+
 impl Lnd {
+    /// The largest fee that this node will pay to confirm a transaction below this height.
+    pub async fn fee_budget_sat(&self, height: u32) -> Option<u64> {
+        let PendingSweeps { sweeps } =
+            self.client.call("/walletrpc.WalletKit/PendingSweeps", Nothing {}).await.unwrap();
+        sweeps.iter().filter(|sweep| sweep.deadline_height < height).map(|sweep| sweep.budget_sat).max()
+    }
+
     async fn all_payments(&self) -> Vec<Payment> {
         let listed =
             self.client.call("/lnrpc.Lightning/ListPayments", ListPayments { include_incomplete: true });

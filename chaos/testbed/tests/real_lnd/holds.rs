@@ -114,12 +114,18 @@ async fn payer_returns_when_the_restarted_front_node_would_fail_the_replay() {
     test.settle().await;
     test.network.fronts[0].restart().await;
     let is_closed = test.network.mine_to_force_close(test.ours.hash, test.expiry).await;
+    let fee_budget =
+        until("a fee bump", PATIENCE, || test.network.fronts[0].fee_budget_sat(test.expiry)).await;
     test.network.mine_to(test.expiry - 21).await;
     test.restart_payers().await;
     let reference = || test.network.payers[REFERENCE_PAYER].has_paid(test.reference.hash);
     until("the payers have reconnected", PATIENCE, reference).await.unwrap();
     test.assert_both_collected().await;
     assert!(is_closed, "the protective force-close came late");
+    assert!(
+        fee_budget.unwrap() > HELD_MSAT / 10_000,
+        "LND spends more than a tenth of the HTLC to confirm in time"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
