@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-#[path = "api_calls/server.rs"]
+#[path = "integration/api_calls/server.rs"]
 mod server;
 
 mod otlp_support;

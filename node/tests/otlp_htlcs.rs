@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's support may panic like a test")]
 
+#[path = "integration/link_support/mod.rs"]
 mod link_support;
 mod otlp_support;
 

@@ -13,7 +13,7 @@ mod lnd;
 mod members;
 mod operator;
 mod options;
-mod ports;
+pub mod ports;
 mod process;
 mod proxy;
 mod quiesce;

@@ -1,4 +1,4 @@
-use crate::cluster::{Cluster, eventually, timing};
+use crate::cluster::{Cluster, eventually};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::types::ReplicaId;
 use std::time::{Duration, Instant};
@@ -30,12 +30,12 @@ async fn failover(cluster: &mut Cluster, threads: tokio::runtime::Runtime) -> Du
     took
 }
 
+/// `simulated::failover` checks the duration, in simulated time.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_process_dies_is_replaced_before_its_lease_is_over() {
+async fn a_leader_whose_process_dies_is_replaced() {
     let mut cluster = Cluster::prepare(3);
     let threads = led_by_the_third(&mut cluster).await;
-    let took = failover(&mut cluster, threads).await;
-    assert!(took < timing().election_min, "{took:?}");
+    failover(&mut cluster, threads).await;
     cluster.commit(1).await;
     let gone = cluster.replica(1).gone();
     eventually("it is gone", || gone.borrow().contains(&3)).await;

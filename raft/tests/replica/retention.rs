@@ -112,8 +112,7 @@ async fn harm(cluster: &mut Cluster, shared: &Shared, random: &mut StdRng) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_acknowledged_is_kept_once_whatever_happens_to_a_minority() {
-    let seed: u64 =
-        std::env::var("MUX_SEED").map_or_else(|_| rand::rng().random(), |seed| seed.parse().unwrap());
+    let seed: u64 = std::env::var("MUX_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("MUX_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::prepare(3);

@@ -1,35 +1,52 @@
-//! Free ports on loopback.
+//! Allocates loopback ports for processes that start, or restart, later.
+//!
+//! A process reserves a block of ports by listening on the first one until it exits. Concurrent test runs therefore never
+//! get the same port.
 
 use parking_lot::Mutex;
-use rand::Rng as _;
-use std::collections::BTreeSet;
-use std::io::{Error, ErrorKind};
+use std::io::{Error, ErrorKind, Result};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 
-/// Below those that systems give to outgoing connections: nobody takes such a port by chance between its choice
-/// and its use, or while the process that it was chosen for is down.
+/// Below the ephemeral range, so that no outgoing connection takes one.
 const PORTS: Range<u16> = 12_000..32_000;
+const BLOCK_SIZE: u16 = 100;
 
-const TRIES_MAX: usize = 1_000;
+static POOL: Mutex<Pool> = Mutex::new(Pool { reservations: Vec::new(), unused: 0..0 });
 
-/// Given out by this process: to a replica that is not started yet, perhaps, or is down.
-static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+struct Pool {
+    reservations: Vec<TcpListener>,
+    unused: Range<u16>,
+}
 
-/// Distinct ports that were free a moment ago, and that nobody else in this process was given.
-pub(super) fn free(count: usize) -> std::io::Result<Vec<SocketAddr>> {
-    let mut random = rand::rng();
-    let mut listeners = Vec::new();
-    for _ in 0..TRIES_MAX {
-        if listeners.len() == count {
-            return listeners.iter().map(TcpListener::local_addr).collect();
-        }
-        let port = random.random_range(PORTS);
-        if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-            && GIVEN.lock().insert(port)
-        {
-            listeners.push(listener);
+/// Returns distinct addresses on which nothing listens.
+///
+/// # Errors
+/// All blocks are reserved.
+pub fn free(count: usize) -> Result<Vec<SocketAddr>> {
+    let mut pool = POOL.lock();
+    (0..count).map(|_| pool.take()).collect()
+}
+
+impl Pool {
+    fn take(&mut self) -> Result<SocketAddr> {
+        loop {
+            if let Some(listener) = self.unused.find_map(listen) {
+                return listener.local_addr();
+            }
+            // Starting at a different block in each process avoids the ports of children that are still exiting.
+            let blocks = PORTS.step_by(BLOCK_SIZE.into());
+            let (count, start) = (blocks.len(), std::process::id() as usize % blocks.len());
+            let reservation = blocks.cycle().skip(start).take(count).find_map(listen);
+            let reservation = reservation
+                .ok_or_else(|| Error::new(ErrorKind::AddrNotAvailable, "no free ports on loopback"))?;
+            let first = reservation.local_addr()?.port();
+            self.unused = first + 1..first + BLOCK_SIZE;
+            self.reservations.push(reservation);
         }
     }
-    Err(Error::new(ErrorKind::AddrNotAvailable, "no free ports on loopback"))
+}
+
+fn listen(port: u16) -> Option<TcpListener> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()
 }

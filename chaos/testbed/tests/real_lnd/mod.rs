@@ -25,11 +25,10 @@ use mux_proto::{
 use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::{Beside, Cluster, ClusterOptions, Executable, ReplicaClient, until};
 use payments::AMOUNT_MSAT;
-use rand::Rng as _;
 use std::{
     cell::RefCell,
     collections::HashMap,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -57,9 +56,6 @@ const PAYER: &[&str] = &[
 
 /// What `PAYER` demands of front nodes. It ends after the cluster would call an unresolved HTLC UNCONFIRMED.
 pub const CSV_DELAY: u32 = 200;
-
-/// Below those that systems give to outgoing connections: a node that is restarted finds its port free.
-const PORTS: std::ops::Range<u16> = 12_000..32_000;
 
 /// The calls that docs/getting-started.md tells to permit.
 pub const PERMISSIONS: &[&str] = &[
@@ -379,8 +375,5 @@ impl Drop for Files {
 
 /// Two that were free a moment ago.
 fn free_ports() -> [SocketAddr; 2] {
-    let listen = || TcpListener::bind((Ipv4Addr::LOCALHOST, rand::rng().random_range(PORTS))).ok();
-    let mut listeners = std::iter::repeat_with(listen).flatten();
-    let both = [(); 2].map(|()| listeners.next().expect("endless"));
-    both.map(|listener| listener.local_addr().unwrap())
+    mux_testbed::cluster::ports::free(2).unwrap().try_into().unwrap()
 }

@@ -1,0 +1,23 @@
+//! End-to-end tests: replicas, proxies and simulated LND nodes run as separate processes.
+
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
+
+mod chaos_cluster;
+mod config;
+mod demo_command;
+mod drain;
+mod failover;
+mod faults;
+mod lnd;
+mod lnd_api;
+mod members;
+mod observability;
+mod payments;
+mod proxy;
+mod readme;
+mod readme_support;
+mod replays;
+mod restore;
+mod rolling;
+mod support;
+mod webhooks;

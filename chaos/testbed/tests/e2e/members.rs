@@ -1,0 +1,234 @@
+//! A cluster that grows and shrinks by what an operator types, while payments go on.
+
+use crate::support::{SOON, World, payments::Payments};
+use mux_raft::machine::level::{ARCHIVE, WANTED};
+use mux_testbed::{cluster::until, payer::PaymentPlan};
+use std::path::Path;
+
+/// `muxcli`: the cluster said no.
+const REFUSED: Option<i32> = Some(1);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
+    let mut world = World::start(|_| {}).await;
+    let load = Payments::start(&world);
+
+    world.step("the fourth learns first, and is promoted by another command");
+    let (_, address) = world.cluster.start_another(4, &[]).await.unwrap();
+    let said = world.cli(1, &["member", "add", "4", &address, "--learner"]).await;
+    assert_eq!(said, "replica 4 learns\n");
+    let members = world.cli(2, &["member", "list"]).await;
+    assert!(row(&members, "4").contains(&"learner".to_owned()), "{members}");
+    until("the fourth may vote", SOON, || async {
+        world.said(3, &["member", "promote", "4"]).await.done().then_some(())
+    })
+    .await
+    .unwrap();
+    load.go_on(3).await;
+    world.wait_members(3, 4).await;
+
+    world.step("the fifth copies the log and votes, by one call of a program");
+    let (_, address) = world.cluster.start_another(5, &[]).await.unwrap();
+    world.cluster.replicas[0].client.add_member(5, &address, SOON * 3).await.unwrap();
+    load.go_on(3).await;
+    world.wait_members(4, 5).await;
+
+    world.step("an id that was used, and an address that is taken, are refused");
+    let again = world.said(0, &["member", "add", "5", "127.0.0.1:1"]).await;
+    assert!(again.code == REFUSED && again.err.contains("replica 5 is a member already"), "{again:?}");
+
+    world.step("five become four become three, the leader first");
+    for count in [4, 3] {
+        let leader = world.cluster.leader().await.unwrap();
+        let id = world.cluster.replicas[leader].id;
+        let other = (leader + 1) % world.cluster.replicas.len();
+        let said = world.cli(other, &["member", "remove", &id.to_string()]).await;
+        assert_eq!(said, format!("replica {id} is removed\n"));
+        let status = world.cluster.replicas[leader].process.ended(SOON).await.unwrap();
+        assert!(status.success(), "{status}");
+        world.cluster.forget(leader);
+        load.go_on(3).await;
+        world.wait_members(0, count).await;
+        let members = world.cli(0, &["member", "list"]).await;
+        assert!(row(&members, &id.to_string()).is_empty(), "{members}");
+    }
+    load.stop().await;
+    world.cluster.wait_ready(SOON).await.unwrap();
+
+    world.step("with three, a replica is not given away without force");
+    let id = world.cluster.replicas[0].id.to_string();
+    let refused = world.said(1, &["member", "remove", &id]).await;
+    assert!(
+        refused.code == REFUSED && refused.err.contains("the next failure stops the cluster"),
+        "{refused:?}"
+    );
+    world.reckon().await;
+}
+
+/// As a chart does that is scaled up: it names the newcomer in every configuration, and restarts all.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins() {
+    let mut world = World::start(|_| {}).await;
+    until("the log remembers removals", SOON, || async {
+        let status = world.cluster.replicas[0].client.status().await.ok()?;
+        (status.feature_level >= u32::from(ARCHIVE)).then_some(())
+    })
+    .await
+    .unwrap();
+    let (_, address) = world.cluster.start_another(4, &[]).await.unwrap();
+
+    world.step("every configuration names the fourth, and all are restarted");
+    for at in 0..4 {
+        world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
+        let config = world.cluster.replicas[at].dir.join("muxd.toml");
+        let members = "[cluster.initial_members]\n";
+        let text = std::fs::read_to_string(&config).unwrap();
+        assert!(text.contains(members), "{text}");
+        let text = text.replace(members, &format!("{members}4 = \"{address}\"\n"));
+        std::fs::write(&config, text.replace("\njoin = true\n", "\njoin = false\n")).unwrap();
+        world.cluster.restart_replica(at).unwrap();
+    }
+    world.wait_members(0, 3).await;
+
+    world.step("it runs, and says what to type");
+    let add = format!("muxcli member add 4 {address}");
+    let log = world.cluster.replicas[3].process.log().to_owned();
+    until("it says how to add it", SOON, || async {
+        std::fs::read_to_string(&log).ok()?.contains(&add).then_some(())
+    })
+    .await
+    .unwrap();
+    let typed: Vec<_> = add.split(' ').skip(1).collect();
+    world.cli(0, &typed).await;
+    world.wait_members(3, 4).await;
+    assert!(!std::fs::read_to_string(&log).unwrap().contains("was removed"));
+
+    world.step("once removed it is removed, whatever the configurations say");
+    // As long as another one is not heard, the cluster has no failure to spare.
+    until("it is removed", SOON, || async {
+        (world.said(0, &["member", "remove", "4"]).await.code == Some(0)).then_some(())
+    })
+    .await
+    .unwrap();
+    let status = world.cluster.replicas[3].process.ended(SOON).await.unwrap();
+    assert!(status.success(), "{status}");
+    world.cluster.forget(3);
+    let again = world.said(0, &typed).await;
+    assert!(again.code == REFUSED && again.err.contains("replica 4 was removed"), "{again:?}");
+    world.cluster.wait_ready(SOON).await.unwrap();
+    world.reckon().await;
+}
+
+/// As a deployment tool does whose pods keep their names and their volumes: it says who is wanted, and starts and ends processes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_become_five_become_three_become_five_with_what_was_on_their_disks() {
+    let three = ["member", "want", "mux-0", "mux-1", "mux-2"];
+    let five = [&three[..], &["mux-3", "mux-4"]].concat();
+    let mut world = World::start(|_| {}).await;
+    until("the log takes names", SOON, || async {
+        let status = world.cluster.replicas[0].client.status().await.ok()?;
+        (status.feature_level >= u32::from(WANTED)).then_some(())
+    })
+    .await
+    .unwrap();
+    let load = Payments::start(&world);
+    let (request, hash) = world.invoice(1_000_000).await;
+
+    world.step("two more are wanted, and join by themselves");
+    let said = world.cli(1, &five).await;
+    assert_eq!(said, "mux-3 is awaited\nmux-4 is awaited\n");
+    let listed = world.cli(2, &["member", "list"]).await;
+    assert!(row(&listed, "mux-3").contains(&"AWAITED".to_owned()), "{listed}");
+    for (id, name) in [(4, "mux-3"), (5, "mux-4")] {
+        let (at, address) = world.cluster.start_another(id, &[]).await.unwrap();
+        world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
+        give_name(&world.cluster.replicas[at].dir, name, &address);
+        world.cluster.restart_replica(at).unwrap();
+    }
+    world.wait_members(0, 5).await;
+    load.go_on(3).await;
+
+    world.step("what would cost the quorum changes nothing");
+    cannot_shrink_with_two_silent(&mut world, &three).await;
+
+    world.step("two of them are wanted no more: they end by themselves, and keep their disks");
+    let said = world.cli(0, &three).await;
+    assert!(said.contains("replica 4 is removed\n") && said.contains("replica 5 is removed\n"), "{said}");
+    for at in [3, 4] {
+        let status = world.cluster.replicas[at].process.ended(SOON).await.unwrap();
+        assert!(status.success(), "{status}");
+    }
+    world.wait_members(0, 3).await;
+    load.go_on(3).await;
+    assert_eq!(world.cli(0, &three).await, "nothing changes\n", "it may be said again");
+
+    world.step("they are wanted again, and come back as others");
+    world.cli(2, &five).await;
+    for at in [3, 4] {
+        world.cluster.restart_replica(at).unwrap();
+    }
+    until("all five vote", SOON * 3, || async {
+        let said = world.said(0, &["member", "list"]).await;
+        let votes = said.out.lines().filter(|line| line.contains(" voter ") || line.contains(" leader "));
+        (said.done() && votes.count() == 5).then_some(())
+    })
+    .await
+    .unwrap();
+    world.wait_members(0, 5).await;
+    for (at, former) in [(3, "replica-4"), (4, "replica-5")] {
+        let replica = &mut world.cluster.replicas[at];
+        assert!(replica.dir.join("data/set-aside").join(former).join("log").is_dir(), "{former}");
+        replica.id = replica.client.status().await.unwrap().replica_id;
+        assert!(replica.id > 1_000);
+    }
+    load.go_on(3).await;
+    load.stop().await;
+
+    world.step("an invoice of the beginning is known to one of them, and paid");
+    let known = world.cluster.replicas[4].client.invoice(hash).await.unwrap();
+    assert!(known.is_some_and(|invoice| invoice.payment_request == request));
+    world.pay_well(PaymentPlan::new("of the beginning", request, 2)).await;
+    world.cluster.wait_ready(SOON).await.unwrap();
+    world.reckon().await;
+}
+
+/// Of five members, the first three of which are wanted.
+async fn cannot_shrink_with_two_silent(world: &mut World, want: &[&str]) {
+    for at in [1, 2] {
+        world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
+    }
+    until("two are silent", SOON, || async {
+        let said = world.said(0, &["member", "list"]).await;
+        (said.done() && said.out.matches("SILENT").count() == 2).then_some(())
+    })
+    .await
+    .unwrap();
+    let refused = world.said(0, &[want, &["--force"]].concat()).await;
+    assert!(refused.code == REFUSED && refused.err.contains("nothing was changed"), "{refused:?}");
+    assert!(refused.err.contains("first bring back"), "{refused:?}");
+    for at in [1, 2] {
+        world.cluster.restart_replica(at).unwrap();
+    }
+    world.wait_members(0, 5).await;
+    let members = world.json(0, &["member", "list"]).await;
+    assert_eq!(members["wanted"].as_array().map(Vec::len), Some(5), "{members}");
+}
+
+/// Configures a replica that `muxd add-replica` made by the name of a pod, as a chart does.
+fn give_name(dir: &Path, name: &str, address: &str) {
+    let config = dir.join("muxd.toml");
+    let text = std::fs::read_to_string(&config).unwrap();
+    let named = |line: &str| match line {
+        "join = true" => "join = false".to_owned(),
+        "[cluster.initial_members]" => format!("{line}\n{name} = \"{address}\""),
+        line if line.starts_with("replica_id = ") => format!("replica_name = \"{name}\""),
+        line => line.to_owned(),
+    };
+    std::fs::write(&config, text.lines().map(named).collect::<Vec<_>>().join("\n")).unwrap();
+}
+
+/// What the table says of one replica.
+fn row(members: &str, id: &str) -> Vec<String> {
+    let rows = members.lines().map(|line| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+    rows.into_iter().find(|row| row.first().is_some_and(|first| first == id)).unwrap_or_default()
+}

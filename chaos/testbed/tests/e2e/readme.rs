@@ -1,0 +1,171 @@
+//! The manual is true: whatever its pages tell an operator to do with LND nodes and in operations is done here as it is
+//! written, in its order, on a fresh cluster, and after every block the cluster is paid.
+
+use crate::readme_support::{
+    document::{Block, Place, What, blocks},
+    lnd,
+    machine::{Machine, lines_up},
+};
+use std::{path::Path, time::Duration};
+
+const DEMO: &str = env!("CARGO_BIN_EXE_demo");
+
+/// What is carried out, in this order: pages, each with its sections that have something to do. The last one ends the cluster.
+const PAGES: [(&str, &[&str]); 5] = [
+    (
+        "getting-started.md",
+        &[
+            "1. Start each LND",
+            "2. Bake a macaroon",
+            "3. Start a proxy next to each LND",
+            "4. Make the cluster's files",
+            "5. Name your LND nodes",
+            "6. Start the replicas",
+            "7. Receive a payment",
+        ],
+    ),
+    ("configuration.md", &["Check it", "Settings of the cluster"]),
+    (
+        "operations.md",
+        &[
+            "Look at the cluster",
+            "Grow",
+            "Shrink",
+            "Say who is wanted",
+            "Replace a replica",
+            "Move a replica",
+            "Drain and roll",
+            "Upgrade",
+            "Add a front node",
+            "Restart an LND",
+            "Remove a front node",
+        ],
+    ),
+    ("certificates.md", &["Renew a replica's certificates"]),
+    ("backup-and-restore.md", &["Back up", "Restore"]),
+];
+
+/// Files are looked at every 10 s.
+const RELOADED_MAX: Duration = Duration::from_secs(30);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_the_manual_tells_to_do_works_as_it_is_written() {
+    let mut machine = Machine::new(Path::new(DEMO), &["alice", "bob", "carol"]).await;
+    let mut flags = 0;
+    for (page, sections) in PAGES {
+        let all = blocks(&read(page)).unwrap();
+        let mut found: Vec<&str> = all.iter().map(|block| block.section.as_str()).collect();
+        found.dedup();
+        assert_eq!(found, sections, "{page}");
+
+        let mut section = "";
+        for block in &all {
+            println!("{page}:{}: {}", block.line, block.section);
+            if block.section != section {
+                before(&mut machine, &block.section).await;
+                section = &block.section;
+            }
+            let outcome = machine.carry_out(block).await;
+            outcome.unwrap_or_else(|why| failed(&machine, page, block, &why));
+            flags += usize::from(block.what == What::Flags);
+            if let Err(why) = after(&mut machine, block).await {
+                failed(&machine, page, block, &why);
+            }
+        }
+    }
+    assert_eq!(flags, 1, "but for LND's flags, everything was done");
+}
+
+fn read(page: &str) -> String {
+    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)).unwrap()
+}
+
+fn failed(machine: &Machine, page: &str, block: &Block, why: &str) -> ! {
+    for id in machine.running() {
+        let log = machine.log(id);
+        let last: Vec<_> = log.lines().rev().take(30).collect();
+        println!("--- replica {id}, newest first:\n{}", last.join("\n"));
+    }
+    panic!("docs/{page}:{} ({}): {why}", block.line, block.section)
+}
+
+/// What has happened when one reads this section.
+async fn before(machine: &mut Machine, section: &str) {
+    match section {
+        "Replace a replica" => {
+            machine.lose(2).await;
+            std::fs::remove_dir_all(machine.replica_dir(2)).unwrap();
+        }
+        "Add a front node" => {
+            let carol = machine.lnds.last().unwrap();
+            machine.running().into_iter().for_each(|id| machine.carry_files(carol, id));
+        }
+        "Restore" => {
+            for id in machine.running() {
+                machine.lose(id).await;
+            }
+        }
+        _ => {}
+    }
+}
+
+/// What must have come of it.
+async fn after(machine: &mut Machine, block: &Block) -> Result<(), String> {
+    match (block.section.as_str(), &block.what) {
+        ("Shrink", _) => machine.ended_well(4).await?,
+        ("Drain and roll", What::Console(commands))
+            if commands.iter().any(|line| line.contains(" drain ")) =>
+        {
+            machine.ended_well(3).await?;
+        }
+        ("Renew a replica's certificates", _) => {
+            for what in ["api", "raft"] {
+                let line = format!("reloaded: new connections use it what=\"{what}\"");
+                lines_up(&line, RELOADED_MAX, async || machine.log(1).contains(&line).then_some(())).await?;
+            }
+        }
+        _ => {}
+    }
+    if machine.running().is_empty() { Ok(()) } else { machine.is_paid().await }
+}
+
+#[tokio::test]
+async fn a_manual_that_is_not_true_is_found() {
+    let mut machine = Machine::new(Path::new(DEMO), &[]).await;
+    let block = |line: &str| Block {
+        section: "Grow".into(),
+        line: 1,
+        place: Place::In("".into()),
+        what: What::Console(vec![line.into()]),
+    };
+    machine.carry_out(&block("target/release/muxd init --dir mux-cluster")).await.unwrap();
+    for wrong in [
+        "muxd init --dir mux-cluster",
+        "muxd adopt",
+        "cargo build --release -p mux",
+        "muxcli --config mux-cluster/replica-1/muxd.toml status",
+        "muxd run --config mux-cluster/replica-4/muxd.toml",
+        "muxcli --config mux-cluster/replica-1/muxd.toml invoice watch",
+    ] {
+        assert!(machine.carry_out(&block(wrong)).await.is_err(), "{wrong}");
+    }
+    std::fs::write(machine.base().join("admin.macaroon"), "a macaroon").unwrap();
+    let exact: Vec<_> = lnd::calls().into_iter().collect();
+    let bake =
+        |calls: &[String]| block(&format!("lncli bakemacaroon --save_to mux.macaroon {}", calls.join(" ")));
+    machine.carry_out(&bake(&exact)).await.unwrap();
+    for at in 0..exact.len() {
+        let mut too_few = exact.clone();
+        let missing = too_few.remove(at);
+        let why = machine.carry_out(&bake(&too_few)).await.unwrap_err();
+        assert!(why.contains(&format!("< {missing}")), "{why}");
+    }
+    let too_many = [&exact[..], &["uri:/lnrpc.Lightning/SendCoins".to_owned()]].concat();
+    let why = machine.carry_out(&bake(&too_many)).await.unwrap_err();
+    assert!(why.contains("> uri:/lnrpc.Lightning/SendCoins"), "{why}");
+    for unclear in
+        ["## Operations\n```python\n```", "<!-- test: somewhere -->", "<!-- test: on each host -->\nx"]
+    {
+        assert!(blocks(unclear).is_err(), "{unclear}");
+    }
+}

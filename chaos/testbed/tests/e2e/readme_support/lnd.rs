@@ -1,0 +1,100 @@
+//! A simulated LND, as the manual finds it on its machine.
+
+use super::{machine::lines_up, proxy::Proxy};
+use serde_json::Value;
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+use tokio::process::{Child, Command};
+
+/// Everything that a replica ever calls at an LND: its clients are private to these files.
+const CLIENT: &str = concat!(
+    include_str!("../../../../../node/src/lnd/client.rs"),
+    include_str!("../../../../../node/src/lnd/client/blocks.rs"),
+    include_str!("../../../../../node/src/lnd/client/preimages.rs")
+);
+
+/// Its calls need no macaroon.
+const FREE: &str = "lnrpc.State";
+
+/// A proxy's, not LND's: it wants the macaroon that LND wants for intercepting.
+const SHARED: &str = "mux.proxy.v1.SeatService";
+
+const START_MAX: Duration = Duration::from_secs(60);
+
+pub struct Lnd {
+    pub alias: String,
+    /// Its files; `lncli` is at home here.
+    pub dir: PathBuf,
+    pub pubkey: String,
+    /// `host:port` of LND's services.
+    pub grpc: String,
+    /// Where a payer reaches it.
+    pub control: String,
+    pub proxy: Option<Proxy>,
+    _process: Child,
+}
+
+impl Lnd {
+    pub async fn start(demo: &Path, parent: &Path, alias: &str, seed: usize) -> Self {
+        let dir = parent.join(alias);
+        let process = Command::new(demo)
+            .args(["__lndsim", "--network", "mainnet", "--channels", "2", "--alias", alias])
+            .args(["--seed", &seed.to_string(), "--dir"])
+            .arg(&dir)
+            // Must stay open: a child ends with its parent.
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let read = || serde_json::from_slice::<Value>(&std::fs::read(dir.join("ready.json")).ok()?).ok();
+        let ready = lines_up("a simulated LND", START_MAX, async || read()).await.unwrap();
+        let text = |key: &str| ready[key].as_str().unwrap().to_owned();
+        Self {
+            alias: alias.to_owned(),
+            pubkey: text("identity_pubkey"),
+            grpc: text("grpc"),
+            control: text("control"),
+            dir,
+            proxy: None,
+            _process: process,
+        }
+    }
+}
+
+/// What a macaroon must allow, as `lncli bakemacaroon` wants it said: every call in [`CLIENT`].
+pub fn calls() -> BTreeSet<String> {
+    let services = [
+        ("self.lightning.clone()", "lnrpc.Lightning"),
+        ("LightningClient::with_interceptor", "lnrpc.Lightning"),
+        ("self.router.clone()", "routerrpc.Router"),
+        ("self.chain.clone()", "chainrpc.ChainNotifier"),
+        ("self.chain_kit()", "chainrpc.ChainKit"),
+        ("self.state.clone()", FREE),
+        ("self.seat.clone()", SHARED),
+    ];
+    let (mut calls, mut at) = (BTreeSet::new(), "");
+    for line in CLIENT.lines().filter(|line| !line.trim_start().starts_with("//")) {
+        if let Some((_, service)) = services.iter().find(|(client, _)| line.contains(client)) {
+            at = service;
+        }
+        if let Some((method, _)) = line.split_once("client.").and_then(|(_, call)| call.split_once('(')) {
+            assert!(!at.is_empty(), "{line}: of which service?");
+            if ![FREE, SHARED].contains(&at) {
+                calls.insert(format!("uri:/{at}/{}", camel(method)));
+            }
+        }
+    }
+    calls
+}
+
+/// `get_info`: `GetInfo`.
+fn camel(method: &str) -> String {
+    let upper =
+        |word: &str| word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect();
+    method.split('_').map(upper).collect::<Vec<String>>().concat()
+}

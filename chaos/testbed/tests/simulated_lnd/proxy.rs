@@ -1,0 +1,333 @@
+//! `muxd proxy` between a simulated LND and its clients.
+
+mod access;
+mod standby;
+
+use crate::support::{
+    Authed, SOON, WithMacaroon, channel_to, connect, control, htlc, macaroon, preimage, wait,
+};
+use metrics_exporter_prometheus::PrometheusBuilder;
+use mux_proto::chainrpc::{BlockEpoch, chain_notifier_client::ChainNotifierClient};
+use mux_proto::lndsim::v1 as ctl;
+use mux_proto::lnrpc::{GetInfoRequest, lightning_client::LightningClient};
+use mux_proto::mux::proxy::v1::seat_service_client::SeatServiceClient;
+use mux_proto::mux::proxy::v1::{SitRequest, SitResponse, sit_request, sit_response};
+use mux_proto::routerrpc::router_client::RouterClient;
+use mux_proto::routerrpc::{
+    ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, ResolveHoldForwardAction,
+};
+use mux_raft::machine::model::FrontNodePolicy;
+use mux_testbed::cluster::fetch;
+use mux_testbed::lndsim::{Config, Running, Server};
+use muxd::NodeWiring;
+use muxd::lnd::{Acquaintances, Dialer, EndpointConfig, FrontNodeConfig, LndError, Refusal};
+use muxd::proxy::{Proxy, ProxyConfig};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Code, Status, Streaming};
+
+/// A scid of the virtual node.
+const VIRTUAL: u64 = 9_000_000 << 40;
+
+/// One that has LND's seat.
+async fn start(node: &Running) -> Proxy {
+    let proxy = launch(node).await;
+    wait(node, |state| state.interceptor_connected).await;
+    proxy
+}
+
+/// With a listener for a cluster, for "opener" and for "firewall".
+async fn launch(node: &Running) -> Proxy {
+    let dir = tempfile::tempdir().unwrap();
+    let ready = node.ready();
+    let text = format!(
+        r#"
+        [lnd]
+        address = "{}"
+        tls_cert = "{}"
+        tls_key = "{}"
+        macaroon = "{}"
+        [cluster]
+        listen = "127.0.0.1:0"
+        [metrics]
+        listen = "127.0.0.1:0"
+        [[interceptors]]
+        name = "opener"
+        listen = "127.0.0.1:0"
+        [[interceptors]]
+        name = "firewall"
+        listen = "127.0.0.1:0"
+        answer_within_ms = 5000
+        "#,
+        ready.grpc,
+        ready.tls_cert.display(),
+        ready.tls_cert.with_file_name("tls.key").display(),
+        ready.macaroon.display(),
+    );
+    std::fs::write(dir.path().join("proxy.toml"), text).unwrap();
+    let (config, _) = ProxyConfig::load(&dir.path().join("proxy.toml"), &[]).unwrap();
+    let metrics = PrometheusBuilder::new().build_recorder().handle();
+    Proxy::start(&config, metrics, None).await.unwrap()
+}
+
+/// As a replica finds the node: by the proxy, or by LND's own address.
+fn dialer(node: &Running, proxy: &Proxy, met: &Acquaintances) -> Dialer {
+    let ready = node.ready();
+    let endpoint = |address: SocketAddr| EndpointConfig {
+        address: address.to_string(),
+        tls_cert: ready.tls_cert.clone().into(),
+    };
+    let front = FrontNodeConfig {
+        node: node.identity_pubkey().parse().unwrap(),
+        alias: "alice".into(),
+        endpoints: vec![endpoint(proxy.addresses()[0]), endpoint(ready.grpc)],
+        macaroon: ready.macaroon.clone(),
+        zone: String::new(),
+        policy: FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 },
+    };
+    Dialer::new(front, "regtest", NodeWiring::default().lnd, met.clone())
+}
+
+async fn to(proxy: &Proxy, node: &Running, listener: usize) -> Authed {
+    let channel = channel_to(proxy.addresses()[listener], &node.tls_cert_pem()).await;
+    InterceptedService::new(channel, WithMacaroon(Some(macaroon(node))))
+}
+
+struct Client {
+    answers: mpsc::Sender<ForwardHtlcInterceptResponse>,
+    offers: Streaming<ForwardHtlcInterceptRequest>,
+}
+
+impl Client {
+    /// Connects as soon as the proxy has LND's seat.
+    async fn sit(channel: &Authed) -> Result<Self, Status> {
+        loop {
+            let (answers, queued) = mpsc::channel(64);
+            let mut router = RouterClient::new(channel.clone());
+            let call = timeout(SOON, router.htlc_interceptor(ReceiverStream::new(queued)));
+            match call.await.expect("an answer") {
+                Ok(offers) => return Ok(Self { answers, offers: offers.into_inner() }),
+                Err(status) if status.code() == Code::Unavailable => sleep(Duration::from_millis(5)).await,
+                Err(status) => return Err(status),
+            }
+        }
+    }
+
+    async fn next(&mut self) -> Result<ForwardHtlcInterceptRequest, Status> {
+        let offer = timeout(SOON, self.offers.message()).await.expect("nothing from the proxy")?;
+        offer.ok_or_else(|| Status::ok("the end"))
+    }
+
+    async fn answer(&self, offer: &ForwardHtlcInterceptRequest, action: ResolveHoldForwardAction, n: u8) {
+        self.answers.send(answer_to(offer, action, n)).await.unwrap();
+    }
+}
+
+fn answer_to(
+    offer: &ForwardHtlcInterceptRequest,
+    action: ResolveHoldForwardAction,
+    n: u8,
+) -> ForwardHtlcInterceptResponse {
+    let settles = action == ResolveHoldForwardAction::Settle;
+    ForwardHtlcInterceptResponse {
+        incoming_circuit_key: offer.incoming_circuit_key,
+        action: action.into(),
+        preimage: if settles { preimage(n).to_vec().into() } else { Vec::new().into() },
+        ..ForwardHtlcInterceptResponse::default()
+    }
+}
+
+/// One of several that share the seat.
+struct Replica {
+    words: mpsc::Sender<SitRequest>,
+    told: Streaming<SitResponse>,
+}
+
+impl Replica {
+    async fn sit(channel: Authed) -> Self {
+        let (words, queued) = mpsc::channel(64);
+        let call = SeatServiceClient::new(channel).sit(ReceiverStream::new(queued)).await;
+        Self { words, told: call.unwrap().into_inner() }
+    }
+
+    async fn say(&self, word: sit_request::Word) {
+        self.words.send(SitRequest { word: Some(word) }).await.unwrap();
+    }
+
+    async fn hear(&mut self) -> Result<sit_response::Word, Status> {
+        let told = timeout(SOON, self.told.message()).await.expect("nothing from the proxy")?;
+        Ok(told.expect("it goes on").word.expect("a word"))
+    }
+
+    async fn offer(&mut self) -> ForwardHtlcInterceptRequest {
+        match self.hear().await.unwrap() {
+            sit_response::Word::Offer(offer) => offer,
+            sit_response::Word::IsServed(served) => panic!("served: {served}"),
+        }
+    }
+
+    async fn settle(&self, offer: &ForwardHtlcInterceptRequest, n: u8) {
+        let answer = answer_to(offer, ResolveHoldForwardAction::Settle, n);
+        self.say(sit_request::Word::Answer(answer)).await;
+    }
+}
+
+fn ours(n: u8, height: u32) -> ctl::AddHtlcRequest {
+    ctl::AddHtlcRequest { outgoing_requested_chan_id: VIRTUAL, ..htlc(n, height) }
+}
+
+#[tokio::test]
+async fn everything_but_the_seat_is_lnds_own() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let proxy = start(&node).await;
+    let (direct, through) = (connect(&node).await, to(&proxy, &node, 1).await);
+    let info = async |channel: Authed| LightningClient::new(channel).get_info(GetInfoRequest {}).await;
+    let height = info(direct.clone()).await.unwrap().into_inner().block_height;
+    assert_eq!(info(through.clone()).await.unwrap().into_inner().identity_pubkey, node.identity_pubkey());
+    let mut blocks = ChainNotifierClient::new(through.clone());
+    let mut blocks = blocks.register_block_epoch_ntfn(BlockEpoch::default()).await.unwrap().into_inner();
+    assert_eq!(blocks.message().await.unwrap().unwrap().height, height);
+    control(&node).await.mine_blocks(ctl::MineBlocksRequest { blocks: 1 }).await.unwrap();
+    assert_eq!(blocks.message().await.unwrap().unwrap().height, height + 1);
+
+    let channel = channel_to(proxy.addresses()[1], &node.tls_cert_pem()).await;
+    let with = |macaroon: Option<&str>| {
+        InterceptedService::new(channel.clone(), WithMacaroon(macaroon.map(str::to_owned)))
+    };
+    let refused = info(with(None)).await.unwrap_err();
+    let same = info(InterceptedService::new(
+        channel_to(node.grpc_addr(), &node.tls_cert_pem()).await,
+        WithMacaroon(None),
+    ));
+    assert_eq!((refused.code(), refused.message()), (Code::Unknown, same.await.unwrap_err().message()));
+    let refused = Client::sit(&with(None)).await.err().unwrap();
+    assert_eq!(refused.message(), "expected 1 macaroon, got 0");
+    let strange = macaroon(&node).replace('a', "b");
+    let refused = Client::sit(&with(Some(&strange))).await.err().unwrap();
+    assert_eq!(refused.message(), "verification failed: signature mismatch after caveat verification");
+    let bound = macaroon(&node) + &hex::encode("ipaddr 127.0.0.1");
+    let refused = info(with(Some(&bound))).await.unwrap_err();
+    assert!(refused.message().contains("bound to an IP address"), "{refused}");
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let proxy = start(&node).await;
+    let mut control = control(&node).await;
+    let (cluster, opener) = (to(&proxy, &node, 0).await, to(&proxy, &node, 1).await);
+    let firewall = to(&proxy, &node, 2).await;
+    let mut opener = Client::sit(&opener).await.unwrap();
+    let mut firewall = Client::sit(&firewall).await.unwrap();
+    let mut first = Replica::sit(cluster).await;
+    assert_eq!(first.hear().await.unwrap(), sit_response::Word::IsServed(true), "nobody else is there");
+
+    control.add_htlc(htlc(1, 800)).await.unwrap();
+    let offer = opener.next().await.unwrap();
+    opener.answer(&offer, ResolveHoldForwardAction::Resume, 1).await;
+    assert_eq!(firewall.next().await.unwrap(), offer);
+    firewall.answer(&offer, ResolveHoldForwardAction::Settle, 1).await;
+    wait(&node, |state| state.last_outcome_seq == 1).await;
+
+    control.add_htlc(ours(2, 800)).await.unwrap();
+    let offer = first.offer().await;
+    let mut second = Replica::sit(to(&proxy, &node, 0).await).await;
+    second.say(sit_request::Word::Claim(9)).await;
+    assert_eq!(second.hear().await.unwrap(), sit_response::Word::IsServed(true));
+    assert_eq!(second.offer().await, offer, "at once");
+    assert_eq!(first.hear().await.unwrap(), sit_response::Word::IsServed(false));
+    second.settle(&offer, 2).await;
+    wait(&node, |state| state.last_outcome_seq == 2).await;
+    drop(second);
+    assert_eq!(first.hear().await.unwrap(), sit_response::Word::IsServed(true));
+    control.add_htlc(ours(3, 800)).await.unwrap();
+    let offer = first.offer().await;
+    first.settle(&offer, 3).await;
+    wait(&node, |state| state.last_outcome_seq == 3).await;
+
+    // A wrong answer ends one stream, and not LND's.
+    first.settle(&offer, 3).await;
+    let ended = first.hear().await.unwrap_err();
+    assert!(ended.message().starts_with("forward does not exist"), "{ended}");
+    control.add_htlc(htlc(4, 800)).await.unwrap();
+    opener.next().await.expect("nobody else notices");
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn an_lnd_that_asks_for_no_macaroons_is_open_to_nobody_through_the_proxy() {
+    let node = Server::start(Config { no_macaroons: true, ..Config::new("alice") }).await.unwrap();
+    let proxy = launch(&node).await;
+    let page = loop {
+        let page = String::from_utf8(fetch(proxy.http(), "/readyz").await.unwrap()).unwrap();
+        if page.contains("--no-macaroons") {
+            break page;
+        }
+        sleep(Duration::from_millis(5)).await;
+    };
+    assert!(page.starts_with("HTTP/1.1 503"), "{page}");
+    let mut lightning = LightningClient::new(to(&proxy, &node, 1).await);
+    let refused = lightning.get_info(GetInfoRequest {}).await.unwrap_err();
+    assert!(refused.message().contains("--no-macaroons"), "{refused}");
+    assert_eq!(node.state().streams_accepted, 0);
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let mut control = control(&node).await;
+    let flags =
+        ctl::SetFlagsRequest { store_final_htlc_resolutions: Some(false), ..ctl::SetFlagsRequest::default() };
+    control.set_flags(flags).await.unwrap();
+    let proxy = start(&node).await;
+    let mut opener = Client::sit(&to(&proxy, &node, 1).await).await.unwrap();
+    control.add_htlc(htlc(1, 800)).await.unwrap();
+    let offer = opener.next().await.unwrap();
+    opener.answer(&offer, ResolveHoldForwardAction::Settle, 1).await;
+    wait(&node, |state| state.last_outcome_seq == 1).await;
+
+    let (_words, queued) = mpsc::channel(1);
+    let mut seat = SeatServiceClient::new(to(&proxy, &node, 0).await);
+    let refused = seat.sit(ReceiverStream::new(queued)).await.unwrap_err();
+    assert!(refused.message().contains("--store-final-htlc-resolutions"), "{refused}");
+    let refused = dialer(&node, &proxy, &Acquaintances::default()).attach().await.err();
+    assert!(matches!(refused, Some(LndError::Refused(Refusal::ResolutionsNotStored))), "{refused:?}");
+    let said = loop {
+        let page = fetch(proxy.http(), "/readyz").await.unwrap();
+        let page = String::from_utf8(page).unwrap();
+        assert!(page.starts_with("HTTP/1.1 200"), "{page}");
+        if page.contains("not for the cluster") {
+            break page;
+        }
+        sleep(Duration::from_millis(5)).await;
+    };
+    assert!(said.contains("--store-final-htlc-resolutions"), "{said}");
+    assert_eq!(node.state().streams_accepted, 1, "it never left the seat");
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn where_others_intercept_a_replica_that_has_met_the_proxy_never_passes_it_over() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let proxy = start(&node).await;
+    let met = Acquaintances::default();
+    let dialer = dialer(&node, &proxy, &met);
+    let attached = loop {
+        match dialer.attach().await {
+            Ok(attached) => break attached,
+            Err(_) => sleep(Duration::from_millis(5)).await,
+        }
+    };
+    assert!(attached.client.is_shared());
+    drop(attached);
+    proxy.stop().await;
+    let refused = dialer.attach().await.err().expect("LND itself is there, and not for replicas");
+    assert!(refused.to_string().contains("others intercept through that proxy"), "{refused}");
+    wait(&node, |state| !state.interceptor_connected).await;
+}

@@ -1,0 +1,45 @@
+use super::server::{Server, Setup, soon};
+use mux_proto::mux::v1::AddInvoiceRequest;
+use mux_raft::consensus::Consensus as _;
+use mux_raft::local::Weather;
+use std::error::Error as _;
+use tokio::net::TcpStream;
+use tonic::Code;
+
+#[tokio::test]
+async fn a_call_that_hangs_when_the_replica_stops_hears_that_its_outcome_is_unknown() {
+    let server = Server::start(Setup::default()).await;
+    server.consensus.set_weather(Weather::AnswerLate);
+    let mut client = server.invoices().await;
+    let waiting = tokio::spawn(async move { client.add_invoice(AddInvoiceRequest::default()).await });
+    let mut applied = server.consensus.state().watch();
+    soon(async {
+        while server.consensus.state().read(|state| state.resting_count()) == 0 {
+            applied.changed().await.unwrap();
+        }
+    })
+    .await;
+    server.streams.cancel();
+    soon(server.api.stop()).await;
+    let error = soon(waiting).await.unwrap().unwrap_err();
+    assert_eq!(error.code(), Code::Aborted, "{error}");
+    assert!(error.message().starts_with("outcome unknown"), "{error}");
+    assert!(error.source().is_none(), "the server said so, not the connection: {error:?}");
+}
+
+/// He may have sent his call before he hears that the replica stops.
+#[tokio::test]
+async fn who_has_connected_when_the_replica_stops_gets_an_answer() {
+    // On a busy machine the handshake may come too late: then it is tried again.
+    soon(async { while !is_answered_at_the_end().await {} }).await;
+}
+
+async fn is_answered_at_the_end() -> bool {
+    let server = Server::start(Setup::default()).await;
+    let mut client = server.invoices_over(TcpStream::connect(server.address).await.unwrap());
+    let stopping = tokio::spawn(server.api.stop());
+    while TcpStream::connect(server.address).await.is_ok() {}
+    let answer = client.add_invoice(AddInvoiceRequest::default()).await;
+    soon(stopping).await.unwrap();
+    answer.is_ok()
+}

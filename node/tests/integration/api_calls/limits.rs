@@ -1,0 +1,68 @@
+//! What is too much, or cannot be read, is refused at once, with the reason.
+
+use super::server::{Server, Setup, soon};
+use futures::future::join_all;
+use mux_proto::mux::v1::{
+    AddInvoiceRequest, AddInvoiceResponse, GetInvoiceRequest, SubscribeEventsRequest,
+    add_invoice_request::What,
+};
+use tonic::{Code, Request, Status};
+
+fn about(description: impl Into<String>) -> AddInvoiceRequest {
+    let what = Some(What::Description(description.into()));
+    AddInvoiceRequest { amount_msat: 1_000, what, ..AddInvoiceRequest::default() }
+}
+
+#[tokio::test]
+async fn a_call_too_many_on_one_connection_is_refused_and_hangs_not() {
+    let server = Server::start(Setup::default()).await;
+    let client = server.invoices().await;
+    let mut streams = join_all((0..10_000).map(|_| {
+        let mut client = client.clone();
+        async move { client.subscribe_events(SubscribeEventsRequest::default()).await.unwrap() }
+    }))
+    .await;
+    let refused = soon(client.clone().add_invoice(about("one more"))).await.unwrap_err();
+    assert_eq!(refused.code(), Code::ResourceExhausted);
+    assert!(refused.message().contains("open another connection"), "{refused}");
+    server.add(1_000).await;
+    streams.pop();
+    // The replica hears a little later that nobody wants it any more.
+    while client.clone().add_invoice(about("one less")).await.is_err() {}
+}
+
+/// As [`AddInvoiceRequest`] is on the wire, with whatever bytes for its text.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Raw {
+    #[prost(bytes, tag = "2")]
+    description: Vec<u8>,
+}
+
+async fn add_raw(server: &Server, description: Vec<u8>) -> Status {
+    let mut client = tonic::client::Grpc::new(server.link().await);
+    client.ready().await.unwrap();
+    let codec = tonic_prost::ProstCodec::<Raw, AddInvoiceResponse>::default();
+    let path = http::uri::PathAndQuery::from_static("/mux.v1.InvoiceService/AddInvoice");
+    client.unary(Request::new(Raw { description }), path, codec).await.unwrap_err()
+}
+
+#[tokio::test]
+async fn what_cannot_be_read_is_its_senders_fault() {
+    let server = Server::start(Setup::default()).await;
+    let no_text = add_raw(&server, vec![b'a', 0xff]).await;
+    assert_eq!(no_text.code(), Code::InvalidArgument, "{no_text}");
+    assert!(no_text.message().contains("UTF-8"), "{no_text}");
+    let mut client = server.invoices().await;
+    let too_big = client.add_invoice(about("x".repeat(5 << 20))).await.unwrap_err();
+    assert_eq!(too_big.code(), Code::InvalidArgument, "{too_big}");
+    assert!(too_big.message().contains("the limit is"), "{too_big}");
+    let too_long = client.add_invoice(about("x".repeat(640))).await.unwrap_err();
+    assert_eq!(too_long.code(), Code::InvalidArgument);
+    let nul = client.add_invoice(about("a\0b")).await.unwrap_err();
+    assert_eq!(nul.code(), Code::InvalidArgument);
+    assert!(nul.message().contains("NUL character at byte 1"), "{nul}");
+    let short = GetInvoiceRequest { hash: vec![0; 31].into(), ..Default::default() };
+    let short = client.get_invoice(short).await.unwrap_err();
+    assert!(short.message().contains("31 bytes"), "{short}");
+    server.add(1_000).await;
+}

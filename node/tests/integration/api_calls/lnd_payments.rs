@@ -1,0 +1,77 @@
+//! Outgoing payments fail definitely, with any valid macaroon and without a quorum.
+
+use super::rest::only_line;
+use super::server::{Server, Setup};
+use base64::Engine as _;
+use mux_proto::lndapi::routerrpc::router_client::RouterClient;
+use mux_proto::lndapi::{lnrpc, routerrpc};
+use mux_raft::local::Weather;
+use serde_json::json;
+
+#[tokio::test]
+async fn sends_fail_over_rest() {
+    let server = Server::start(Setup::default()).await;
+    let invoice = server.add(21_000).await;
+    server.consensus.set_weather(Weather::NoQuorum);
+    let body =
+        json!({ "payment_request": invoice.payment_request, "timeout_seconds": 30, "route": { "hops": [] } });
+    let body = body.to_string();
+    let track =
+        format!("/v2/router/track/{}", base64::engine::general_purpose::URL_SAFE.encode(&invoice.hash));
+    for (method, path, body) in [("POST", "/v2/router/send", body.as_str()), ("GET", &track, "")] {
+        let payment = &only_line(&server, method, path, body).await["result"];
+        assert_eq!(payment["status"], "FAILED");
+        assert_eq!(payment["payment_hash"], hex::encode(&invoice.hash));
+        // LNbits treats a response without these fields as pending.
+        assert!(payment["payment_preimage"].is_string() && payment["fee_msat"] == "0");
+    }
+    for (path, field, expected) in [
+        ("/v2/router/route/send", "/status", "FAILED"),
+        ("/v1/channels/transactions", "/payment_error", "only receives"),
+        ("/v1/channels/transactions/route", "/payment_error", "only receives"),
+        ("/v1/channels/transaction-stream", "/result/payment_error", "only receives"),
+    ] {
+        let response = only_line(&server, "POST", path, &body).await;
+        assert!(response.pointer(field).unwrap().as_str().unwrap().contains(expected), "{response}");
+    }
+    assert_eq!(only_line(&server, "GET", "/v1/payments?reversed=true", "").await["payments"], json!([]));
+}
+
+#[tokio::test]
+async fn router_calls_fail_over_grpc() {
+    let server = Server::start(Setup::default()).await;
+    let mut router = RouterClient::new(server.link().await);
+    let send = routerrpc::SendPaymentRequest { payment_request: "garbage".into(), ..Default::default() };
+    let track = routerrpc::TrackPaymentRequest { payment_hash: vec![1; 32].into() };
+    for response in [router.send_payment_v2(send.clone()).await, router.track_payment_v2(track.clone()).await]
+    {
+        let mut updates = response.unwrap().into_inner();
+        assert_eq!(updates.message().await.unwrap().unwrap().status(), lnrpc::payment::PaymentStatus::Failed);
+        assert_eq!(updates.message().await.unwrap(), None);
+    }
+    for response in [router.send_payment(send.clone()).await, router.track_payment(track).await] {
+        let update = response.unwrap().into_inner().message().await.unwrap().unwrap();
+        assert_eq!(update.state(), routerrpc::PaymentState::FailedNoRoute);
+    }
+    assert!(
+        router.send_to_route(routerrpc::SendToRouteRequest {}).await.unwrap().get_ref().failure.is_some()
+    );
+    let refused = RouterClient::new(server.channel().await).send_payment_v2(send).await.unwrap_err();
+    assert_eq!(refused.message(), "expected 1 macaroon, got 0");
+}
+
+#[tokio::test]
+async fn a_stream_of_sends_gets_one_failure_for_each() {
+    let server = Server::start(Setup::default()).await;
+    let mut client = tonic::client::Grpc::new(server.link().await);
+    client.ready().await.unwrap();
+    let sends = [1, 2]
+        .map(|byte| lnrpc::SendToRouteRequest { payment_hash: vec![byte; 32].into(), ..Default::default() });
+    let request = tonic::Request::new(tokio_stream::iter(sends.clone()));
+    let path = "/lnrpc.Lightning/SendToRoute".parse().unwrap();
+    let mut responses = client.streaming(request, path, tonic_prost::ProstCodec::default()).await.unwrap();
+    for send in sends {
+        let response: lnrpc::SendResponse = responses.get_mut().message().await.unwrap().unwrap();
+        assert!(response.payment_hash == send.payment_hash && !response.payment_error.is_empty());
+    }
+}

@@ -1,0 +1,102 @@
+//! From a Lightning address to an invoice that the cluster takes, and that tells its application who was paid.
+
+use super::server::{Server, Setup, soon};
+use super::webhooks::{receiver, webhooks};
+use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
+use mux_proto::lndapi::lnrpc;
+use mux_proto::mux::v1::{
+    AddWebhookRequest, Invoice, ListInvoicesRequest, RedeliverEventRequest, SubscribeEventsRequest,
+};
+use mux_raft::machine::command::FinalOutcome;
+use muxd::config::{Lnurl, LnurlName};
+use sha2::{Digest as _, Sha256};
+
+async fn start() -> Server {
+    let name = |name: &str| LnurlName {
+        name: name.into(),
+        description: "tea".into(),
+        min_sat: 1,
+        max_sat: 100,
+        comment_max: 20,
+        success_message: String::new(),
+        success_url: String::new(),
+    };
+    let lnurl =
+        Lnurl { domain: "pay.example".into(), names: vec![name("shop"), name("bar")], ..Lnurl::default() };
+    Server::start(Setup { auto_settle: true, lnurl, ..Setup::default() }).await
+}
+
+/// What a wallet does; `comment` as it stands in a URL. Returns the invoice's text.
+async fn ask(server: &Server, name: &str, comment: &str) -> String {
+    let described = server.lnurl(&format!("/.well-known/lnurlp/{name}")).await;
+    let callback = described["callback"].as_str().unwrap().strip_prefix("https://pay.example").unwrap();
+    let answer = server.lnurl(&format!("{callback}?amount=5000&comment={comment}")).await;
+    let text = answer["pr"].as_str().unwrap();
+    let invoice: Bolt11Invoice = text.parse().unwrap();
+    assert_eq!(invoice.amount_milli_satoshis(), Some(5_000));
+    let Bolt11InvoiceDescriptionRef::Hash(hash) = invoice.description() else { panic!("{text}") };
+    let metadata = described["metadata"].as_str().unwrap();
+    assert_eq!(hash.0.to_string(), hex::encode(Sha256::digest(metadata)));
+    text.to_owned()
+}
+
+async fn listed(server: &Server) -> Vec<Invoice> {
+    let request = ListInvoicesRequest::default();
+    server.invoices().await.list_invoices(request).await.unwrap().into_inner().invoices
+}
+
+#[tokio::test]
+async fn an_invoice_tells_its_application_which_address_was_paid() {
+    let server = start().await;
+    for (at, (name, comment, address, description, memo)) in (1..).zip([
+        ("shop", "", "shop@pay.example", "", "shop@pay.example"),
+        ("bar", "", "bar@pay.example", "", "bar@pay.example"),
+        ("shop", "for%20me", "shop@pay.example", "for me", "for me"),
+        ("shop+table5", "", "shop+table5@pay.example", "", "shop+table5@pay.example"),
+        ("Shop+Table5", "for%20me", "shop+table5@pay.example", "for me", "for me"),
+        // What payers write is no address.
+        ("shop", "bar%2Bx@pay.example", "shop@pay.example", "bar+x@pay.example", "bar+x@pay.example"),
+        ("shop", "shop@pay.example", "shop@pay.example", "shop@pay.example", "shop@pay.example"),
+    ]) {
+        let text = ask(&server, name, comment).await;
+        let is_stored = listed(&server).await.len() == at;
+        assert_eq!(
+            is_stored,
+            name.contains('+') || !comment.is_empty(),
+            "{name} {comment}: before it is paid"
+        );
+        server.offer(1, at as u64, &text, 5_000, 5_000);
+        if at % 2 == 0 {
+            // In the archive from now on.
+            server.finish(1, at as u64, FinalOutcome::Settled);
+        }
+
+        let found = listed(&server).await.into_iter().find(|invoice| invoice.add_index == at as u64).unwrap();
+        assert_eq!((found.lightning_address.as_str(), found.description.as_str()), (address, description));
+        assert_eq!(server.get(&found.hash).await, found);
+        let request = lnrpc::PaymentHash { r_hash: found.hash.clone(), ..Default::default() };
+        let shown = server.lightning().await.lookup_invoice(request).await.unwrap().into_inner();
+        assert_eq!(shown.memo, memo);
+        let request = SubscribeEventsRequest { hash: found.hash, ..Default::default() };
+        let mut events = server.invoices().await.subscribe_events(request).await.unwrap().into_inner();
+        assert_eq!(events.message().await.unwrap().unwrap().lightning_address, address);
+    }
+    let (mut api, (url, mut got)) = (webhooks(&server).await, receiver().await);
+    api.add_webhook(AddWebhookRequest { url, ..Default::default() }).await.unwrap();
+    api.redeliver_event(RedeliverEventRequest { id: 1, sequence: 1 }).await.unwrap();
+    assert!(soon(got.recv()).await.unwrap().contains(r#""lightning_address":"shop@pay.example""#));
+}
+
+#[tokio::test]
+async fn an_invoice_that_an_application_makes_has_no_address_whatever_it_says() {
+    let server = start().await;
+    for (memo, description_hash) in
+        [("shop+table5@pay.example", vec![]), ("shop+x@pay.example\nhi", vec![7; 32])]
+    {
+        let description_hash = description_hash.into();
+        let request = lnrpc::Invoice { memo: memo.into(), value: 1, description_hash, ..Default::default() };
+        let made = server.lightning().await.add_invoice(request).await.unwrap().into_inner();
+        let found = server.get(&made.r_hash).await;
+        assert_eq!((found.lightning_address.as_str(), found.description.as_str()), ("", memo));
+    }
+}

@@ -1,0 +1,251 @@
+//! `muxcli invoice hold`, and what else only newer replicas make, with a small server that notes what it is asked.
+
+use super::server::{Server, Setup};
+use super::{assert_golden, bare, muxcli, run, text};
+use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
+use mux_proto::mux::v1 as proto;
+use mux_proto::mux::v1::invoice_service_server::{InvoiceService, InvoiceServiceServer};
+use mux_raft::types::Preimage;
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::process::Output;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tonic::transport::{Identity, ServerTlsConfig};
+use tonic::{Request, Response, Status};
+
+#[derive(Default)]
+struct Asked {
+    adds: Vec<proto::AddInvoiceRequest>,
+    settles: Vec<proto::SettleInvoiceRequest>,
+    cancels: Vec<proto::CancelInvoiceRequest>,
+}
+
+#[derive(Clone)]
+struct Small {
+    asked: Arc<Mutex<Asked>>,
+    /// It passes over what it does not know.
+    is_old: bool,
+}
+
+fn payment_request(hash: [u8; 32], fallback: bool) -> String {
+    let key = secp256k1::SecretKey::from_slice(&[1; 32]).unwrap();
+    let hash = bitcoin::hashes::Hash::from_byte_array(hash);
+    let builder = InvoiceBuilder::new(Currency::Regtest)
+        .description("tea".into())
+        .amount_milli_satoshis(5_000)
+        .payment_hash(hash)
+        .payment_secret(PaymentSecret([2; 32]))
+        .duration_since_epoch(Duration::from_secs(1_700_000_000))
+        .min_final_cltv_expiry_delta(80);
+    let fallbacks = fallback
+        .then_some(lightning_invoice::Fallback::PubKeyHash(bitcoin::hashes::Hash::from_byte_array([3; 20])));
+    let builder = fallbacks.into_iter().fold(builder, InvoiceBuilder::fallback);
+    builder
+        .build_signed(|digest| secp256k1::SECP256K1.sign_ecdsa_recoverable(digest, &key))
+        .unwrap()
+        .to_string()
+}
+
+#[tonic::async_trait]
+impl InvoiceService for Small {
+    async fn add_invoice(
+        &self,
+        request: Request<proto::AddInvoiceRequest>,
+    ) -> Result<Response<proto::AddInvoiceResponse>, Status> {
+        let request = request.into_inner();
+        let given = [&request.payment_hash, &request.preimage].into_iter().find(|bytes| !bytes.is_empty());
+        let hash = match given {
+            Some(bytes) if !self.is_old && request.preimage.is_empty() => bytes.as_ref().try_into().unwrap(),
+            Some(bytes) if !self.is_old => Preimage(bytes.as_ref().try_into().unwrap()).payment_hash().0,
+            _ => [9; 32],
+        };
+        let has_fallback = !self.is_old && !request.fallback_address.is_empty();
+        self.asked.lock().adds.push(request);
+        Ok(Response::new(proto::AddInvoiceResponse {
+            hash: hash.to_vec().into(),
+            payment_request: payment_request(hash, has_fallback),
+            add_index: 1,
+            expires_at_ms: 1_700_003_600_000,
+            ..Default::default()
+        }))
+    }
+
+    async fn settle_invoice(
+        &self,
+        request: Request<proto::SettleInvoiceRequest>,
+    ) -> Result<Response<proto::SettleInvoiceResponse>, Status> {
+        self.asked.lock().settles.push(request.into_inner());
+        Ok(Response::new(proto::SettleInvoiceResponse { decision_index: 1 }))
+    }
+
+    async fn cancel_invoice(
+        &self,
+        request: Request<proto::CancelInvoiceRequest>,
+    ) -> Result<Response<proto::CancelInvoiceResponse>, Status> {
+        self.asked.lock().cancels.push(request.into_inner());
+        Ok(Response::new(Default::default()))
+    }
+
+    async fn get_invoice(
+        &self,
+        _: Request<proto::GetInvoiceRequest>,
+    ) -> Result<Response<proto::GetInvoiceResponse>, Status> {
+        Err(Status::not_found("none"))
+    }
+
+    async fn list_invoices(
+        &self,
+        _: Request<proto::ListInvoicesRequest>,
+    ) -> Result<Response<proto::ListInvoicesResponse>, Status> {
+        Ok(Response::new(Default::default()))
+    }
+
+    type SubscribeEventsStream = ReceiverStream<Result<proto::SubscribeEventsResponse, Status>>;
+
+    async fn subscribe_events(
+        &self,
+        _: Request<proto::SubscribeEventsRequest>,
+    ) -> Result<Response<Self::SubscribeEventsStream>, Status> {
+        Err(Status::unimplemented("none"))
+    }
+}
+
+/// A running [`Small`].
+struct Running {
+    asked: Arc<Mutex<Asked>>,
+    address: String,
+    cert: PathBuf,
+    _dir: tempfile::TempDir,
+}
+
+impl Running {
+    async fn start(is_old: bool) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let cert = dir.path().join("api.pem");
+        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        std::fs::write(&cert, made.cert.pem()).unwrap();
+        let identity = Identity::from_pem(made.cert.pem(), made.signing_key.serialize_pem());
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let small = Small { asked: Arc::default(), is_old };
+        let asked = Arc::clone(&small.asked);
+        let mut server = tonic::transport::Server::builder()
+            .tls_config(ServerTlsConfig::new().identity(identity))
+            .unwrap();
+        let serving = server.add_service(InvoiceServiceServer::new(small));
+        // Ends with the test's runtime.
+        tokio::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
+        Self { asked, address, cert, _dir: dir }
+    }
+
+    async fn muxcli(&self, arguments: &[&str]) -> Output {
+        let mut command = bare(arguments);
+        command.arg("--rpc").arg(&self.address).arg("--tls-cert").arg(&self.cert);
+        run(command).await
+    }
+}
+
+#[tokio::test]
+async fn a_hold_invoice_comes_with_a_preimage_that_settles_it() {
+    let small = Running::start(false).await;
+    let made = small.muxcli(&["invoice", "hold", "5sat", "-d", "tea", "--json"]).await;
+    assert!(text(&made.stderr).contains("keep the preimage"), "{}", text(&made.stderr));
+    let shown: serde_json::Value = serde_json::from_slice(&made.stdout).unwrap();
+    let [hash, preimage] = ["hash", "preimage"].map(|name| shown[name].as_str().unwrap().to_owned());
+    let bytes: [u8; 32] = hex::decode(&preimage).unwrap().try_into().unwrap();
+    assert_eq!(Preimage(bytes).payment_hash().to_string(), hash);
+    let request = small.asked.lock().adds.pop().unwrap();
+    assert_eq!(hex::encode(&request.payment_hash), hash);
+    assert!(request.preimage.is_empty(), "nobody else has it");
+    assert!(!request.idempotency_key.is_empty());
+
+    for arguments in [vec!["--preimage", &preimage], vec![&hash, "--preimage", &preimage]] {
+        let settled = small.muxcli(&[&["invoice", "settle"], &arguments[..]].concat()).await;
+        assert!(settled.status.success(), "{}", text(&settled.stderr));
+        let request = small.asked.lock().settles.pop().unwrap();
+        assert_eq!(
+            (hex::encode(&request.hash), hex::encode(&request.preimage)),
+            (hash.clone(), preimage.clone())
+        );
+    }
+    let other = "00".repeat(32);
+    let wrong = small.muxcli(&["invoice", "settle", &other, "--preimage", &preimage]).await;
+    assert!(wrong.status.code() == Some(2) && text(&wrong.stderr).contains("it belongs to the hash"));
+    let short = small.muxcli(&["invoice", "settle", "--preimage", &preimage[1..]]).await;
+    assert_eq!(short.status.code(), Some(2));
+    assert!(!text(&short.stderr).contains(&preimage[1..]), "{}", text(&short.stderr));
+    assert!(small.asked.lock().settles.is_empty());
+}
+
+#[tokio::test]
+async fn what_is_paid_for_a_hold_invoice_waits_for_the_preimage() {
+    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let json = async |arguments: &[&str]| {
+        let output = muxcli(&server, &[arguments, &["--json"]].concat()).await;
+        assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
+    };
+    let word = |shown: &serde_json::Value, name: &str| shown[name].as_str().unwrap().to_owned();
+    let held = json(&["invoice", "hold", "5sat"]).await;
+    let given = json(&["invoice", "add", "5sat", "--preimage", &"07".repeat(32)]).await;
+    let (hash, preimage) = (word(&held, "hash"), word(&held, "preimage"));
+    server.offer(1, 1, &word(&held, "payment_request"), 5_000, 5_000);
+    server.offer(1, 2, &word(&given, "payment_request"), 5_000, 5_000);
+    let shown = json(&["invoice", "show", &word(&given, "hash")]).await;
+    assert_eq!(word(&shown, "state"), "settling", "the cluster has the preimage");
+    let shown = json(&["invoice", "show", &hash]).await;
+    assert_eq!(word(&shown, "state"), "accepted");
+    assert!(
+        shown["settle_deadline_height"].as_u64() > Some(0) && shown["settle_deadline_ms"].as_u64() > Some(0)
+    );
+    for wrong in [vec![&hash[..]], vec![&hash, "--set", &"01".repeat(32), "--preimage", &preimage]] {
+        let refused = muxcli(&server, &[&["invoice", "settle"], &wrong[..]].concat()).await;
+        assert_eq!(refused.status.code(), Some(1), "{wrong:?}");
+    }
+    for _ in 0..2 {
+        json(&["invoice", "settle", "--preimage", &preimage]).await;
+    }
+    assert_eq!(word(&json(&["invoice", "show", &hash]).await, "preimage"), preimage);
+}
+
+#[tokio::test]
+async fn hash_and_preimage_may_be_given() {
+    let small = Running::start(false).await;
+    let (preimage, hash) = ("07".repeat(32), Preimage([7; 32]).payment_hash().to_string());
+    let held = small.muxcli(&["invoice", "hold", "5sat", "--preimage", &preimage]).await;
+    assert_golden("invoice_hold.txt", &held);
+    assert!(held.stderr.is_empty(), "who gave it has it: {}", text(&held.stderr));
+    assert_golden(
+        "invoice_hold.json",
+        &small.muxcli(&["invoice", "hold", "5sat", "--hash", &hash, "--json"]).await,
+    );
+    let added = small
+        .muxcli(&["invoice", "add", "5sat", "--preimage", &preimage, "--fallback-address", "bcrt1x"])
+        .await;
+    assert!(added.status.success() && text(&added.stdout).contains(&hash), "{}", text(&added.stderr));
+    let asked = std::mem::take(&mut small.asked.lock().adds);
+    let given = |at: usize| (hex::encode(&asked[at].payment_hash), hex::encode(&asked[at].preimage));
+    assert_eq!(
+        [given(0), given(1), given(2)],
+        [(hash.clone(), String::new()), (hash, String::new()), (String::new(), preimage)]
+    );
+    assert_eq!(asked[2].fallback_address, "bcrt1x");
+}
+
+#[tokio::test]
+async fn what_an_older_replica_makes_instead_is_canceled() {
+    let small = Running::start(true).await;
+    for arguments in [
+        vec!["hold"],
+        vec!["add", "--preimage", &"07".repeat(32)],
+        vec!["add", "--fallback-address", "bcrt1x"],
+    ] {
+        let refused = small.muxcli(&[&["invoice"], &arguments[..]].concat()).await;
+        assert!(refused.stdout.is_empty(), "nobody is to pay it");
+        assert!(refused.status.code() == Some(1) && text(&refused.stderr).contains("upgrade it first"));
+        let canceled = small.asked.lock().cancels.pop().unwrap().payment_request;
+        assert_eq!(canceled, payment_request([9; 32], false));
+    }
+}

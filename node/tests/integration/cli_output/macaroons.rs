@@ -1,0 +1,172 @@
+//! `muxcli bakemacaroon` and `muxcli macaroon`, against a service that does nothing else.
+
+use super::server::{Server, Setup};
+use super::{bare, run, text};
+use mux_proto::lndapi::lnrpc::lightning_server::{Lightning, LightningServer};
+use mux_proto::lndapi::lnrpc::*;
+use muxd::macaroon::{Bakery, Macaroon, calls};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Output;
+use std::sync::{Arc, Mutex};
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::{Identity, ServerTlsConfig};
+use tonic::{Request, Response, Status};
+
+type Answer<T> = Result<Response<T>, Status>;
+
+fn not_here<T>() -> Answer<T> {
+    Err(Status::unimplemented("only macaroons are served here"))
+}
+
+/// Root keys, and whether they are revoked.
+type Log = Arc<Mutex<Vec<(u64, bool)>>>;
+
+struct Baker {
+    bakery: Bakery,
+    log: Log,
+}
+
+impl Baker {
+    fn is_revoked(&self, id: u64) -> bool {
+        self.log.lock().unwrap().contains(&(id, true))
+    }
+
+    fn logged(&self) -> Vec<u64> {
+        self.log.lock().unwrap().iter().map(|(id, _)| *id).collect()
+    }
+}
+
+#[tonic::async_trait]
+impl Lightning for Baker {
+    type SubscribeInvoicesStream = tokio_stream::Empty<Result<Invoice, Status>>;
+
+    async fn bake_macaroon(&self, request: Request<BakeMacaroonRequest>) -> Answer<BakeMacaroonResponse> {
+        let request = request.into_inner();
+        let baked = calls::bake(&self.bakery, &request, &|id| self.is_revoked(id), &[1; 16])?;
+        self.log.lock().unwrap().push((request.root_key_id, false));
+        Ok(Response::new(BakeMacaroonResponse { macaroon: hex::encode(baked.to_bytes()) }))
+    }
+    async fn list_macaroon_i_ds(
+        &self,
+        _: Request<ListMacaroonIDsRequest>,
+    ) -> Answer<ListMacaroonIDsResponse> {
+        Ok(Response::new(calls::list_ids(self.logged(), &|id| self.is_revoked(id))))
+    }
+    async fn delete_macaroon_id(
+        &self,
+        request: Request<DeleteMacaroonIdRequest>,
+    ) -> Answer<DeleteMacaroonIdResponse> {
+        let request = request.into_inner();
+        let deleted = calls::delete_id(&request, self.logged(), &|id| self.is_revoked(id))?;
+        self.log.lock().unwrap().push((request.root_key_id, true));
+        Ok(Response::new(DeleteMacaroonIdResponse { deleted }))
+    }
+    async fn list_permissions(&self, _: Request<ListPermissionsRequest>) -> Answer<ListPermissionsResponse> {
+        not_here()
+    }
+    async fn check_macaroon_permissions(
+        &self,
+        _: Request<CheckMacPermRequest>,
+    ) -> Answer<CheckMacPermResponse> {
+        not_here()
+    }
+    async fn get_info(&self, _: Request<GetInfoRequest>) -> Answer<GetInfoResponse> {
+        not_here()
+    }
+    async fn channel_balance(&self, _: Request<ChannelBalanceRequest>) -> Answer<ChannelBalanceResponse> {
+        not_here()
+    }
+    async fn wallet_balance(&self, _: Request<WalletBalanceRequest>) -> Answer<WalletBalanceResponse> {
+        not_here()
+    }
+    async fn add_invoice(&self, _: Request<Invoice>) -> Answer<AddInvoiceResponse> {
+        not_here()
+    }
+    async fn list_invoices(&self, _: Request<ListInvoiceRequest>) -> Answer<ListInvoiceResponse> {
+        not_here()
+    }
+    async fn lookup_invoice(&self, _: Request<PaymentHash>) -> Answer<Invoice> {
+        not_here()
+    }
+    async fn subscribe_invoices(
+        &self,
+        _: Request<InvoiceSubscription>,
+    ) -> Answer<Self::SubscribeInvoicesStream> {
+        not_here()
+    }
+    async fn delete_canceled_invoice(
+        &self,
+        _: Request<DelCanceledInvoiceReq>,
+    ) -> Answer<DelCanceledInvoiceResp> {
+        not_here()
+    }
+    async fn decode_pay_req(&self, _: Request<PayReqString>) -> Answer<PayReq> {
+        not_here()
+    }
+}
+
+async fn serve(server: &Server) -> SocketAddr {
+    let baker = Baker { bakery: Bakery::new(&server.keys), log: Log::default() };
+    let own = &server.files.replicas[0].dir;
+    let [cert, key] = ["api.pem", "api.key"].map(|name| std::fs::read(own.join(name)).unwrap());
+    let tls = ServerTlsConfig::new().identity(Identity::from_pem(cert, key));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let router =
+        tonic::transport::Server::builder().tls_config(tls).unwrap().add_service(LightningServer::new(baker));
+    tokio::spawn(router.serve_with_incoming(TcpListenerStream::new(listener)));
+    address
+}
+
+async fn muxcli(server: &Server, address: SocketAddr, arguments: &[&str]) -> Output {
+    let mut command = bare(arguments);
+    command.arg("--rpc").arg(address.to_string()).arg("--tls-cert").arg(&server.files.api_cert);
+    run(command).await
+}
+
+fn read(file: &Path) -> Macaroon {
+    Macaroon::parse(&std::fs::read(file).unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn macaroons_are_baked_listed_and_revoked() {
+    let server = Server::start(Setup::default()).await;
+    let address = serve(&server).await;
+    let muxcli = async |arguments: &[&str]| muxcli(&server, address, arguments).await;
+    let file = server.files.dir.join("shop.macaroon");
+    let name = file.to_str().unwrap();
+
+    let words = ["bakemacaroon", "invoices:read", "uri:/lnrpc.Lightning/AddInvoice", "--root-key-id", "7"];
+    let shown = muxcli(&words).await;
+    assert!(shown.status.success(), "{}", text(&shown.stderr));
+    let permissions = ["invoices:read", "uri:/lnrpc.Lightning/AddInvoice"].map(|word| word.parse().unwrap());
+    let expected = Bakery::new(&server.keys).bake(7, &permissions, &[1; 16]);
+    assert_eq!(text(&shown.stdout), format!("{}\n", hex::encode(expected.to_bytes())));
+
+    let conditions = ["--save-to", name, "--ip-address", "10.1.2.3", "--valid-for", "1h"];
+    let saved = muxcli(&[&words[..], &conditions].concat()).await;
+    assert_eq!(text(&saved.stdout), format!("{name} is written; to revoke it: muxcli macaroon revoke 7\n"));
+    assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(format!("{:?}", read(&file)), "Macaroon(2 caveats, …)");
+    let again = muxcli(&[&words[..], &conditions].concat()).await;
+    assert_eq!(again.status.code(), Some(1), "a file is never overwritten");
+
+    assert_eq!(text(&muxcli(&["macaroon", "list"]).await.stdout), "0\n7\n1000001\n1000002\n1000003\n");
+    let revoked = muxcli(&["macaroon", "revoke", "7"]).await;
+    assert_eq!(text(&revoked.stdout), "root key 7 is revoked, with all macaroons that it signed\n");
+    let list = muxcli(&["macaroon", "list", "--json"]).await;
+    let list: serde_json::Value = serde_json::from_slice(&list.stdout).unwrap();
+    assert_eq!(list, serde_json::json!({ "root_key_ids": [0, 1_000_001, 1_000_002, 1_000_003] }));
+
+    for (arguments, code) in [
+        (&["macaroon", "revoke", "0"][..], 1),
+        (&words, 1),
+        (&["bakemacaroon", "foo:bar"], 1),
+        (&["bakemacaroon", "foo"], 2),
+        (&["bakemacaroon"], 2),
+    ] {
+        assert_eq!(muxcli(arguments).await.status.code(), Some(code), "{arguments:?}");
+    }
+}

@@ -1,0 +1,260 @@
+//! `muxcli` with several replicas: two APIs on one log, each with troubles of its own.
+
+use super::server::{NOW_MS, Server, Setup};
+use super::watching::{Watcher, has_lines};
+use super::{bare, run, text};
+use mux_raft::clock::Clock;
+use mux_raft::consensus::{Committed, Consensus, ProposeError, RaftStatus, StateCell};
+use mux_raft::local::LocalConsensus;
+use mux_raft::machine::{Command, RequestId};
+use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
+use mux_raft::types::{LogIndex, ReplicaId};
+use muxd::NodeWiring;
+use muxd::api::{ApiConfig, Context};
+use muxd::config::Invoices;
+use muxd::keys::Network;
+use muxd::lnurl::Payees;
+use muxd::macaroon::{Admission, Bakery};
+use muxd::rest::Origins;
+use muxd::server::{ApiRoutes, ApiServer, ApiTls};
+use std::fs::File;
+use std::net::SocketAddr;
+use std::process::Output;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// What troubles a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Trouble {
+    None,
+    /// It has lost the others.
+    Alone,
+    /// That, before it heard of anything.
+    Behind,
+    /// It writes, and never hears that it is written.
+    Deaf,
+    /// It says nothing.
+    Hangs,
+}
+
+/// The test's log, as one more replica sees it.
+struct Another {
+    log: Arc<LocalConsensus>,
+    nothing: StateCell,
+    trouble: watch::Sender<Trouble>,
+}
+
+impl Another {
+    async fn hear<T>(&self, value: T) -> Result<T, ProposeError> {
+        let trouble = *self.trouble.borrow();
+        match trouble {
+            Trouble::None => Ok(value),
+            Trouble::Alone | Trouble::Behind => Err(ProposeError::Unavailable("no leader is known".into())),
+            Trouble::Deaf => Err(ProposeError::Unknown("the leader is gone".into())),
+            Trouble::Hangs => std::future::pending().await,
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Consensus for Another {
+    async fn propose(&self, command: Command, id: Option<RequestId>) -> Result<Committed, ProposeError> {
+        let trouble = *self.trouble.borrow();
+        if !matches!(trouble, Trouble::None | Trouble::Deaf) {
+            self.hear(()).await?;
+        }
+        let committed = self.log.commit(command, id);
+        self.hear(committed).await
+    }
+
+    async fn read_barrier(&self) -> Result<LogIndex, ProposeError> {
+        self.hear(()).await?;
+        self.log.read_barrier().await
+    }
+
+    fn state(&self) -> &StateCell {
+        if *self.trouble.borrow() == Trouble::Behind { &self.nothing } else { self.log.state() }
+    }
+
+    fn status(&self) -> watch::Receiver<RaftStatus> {
+        self.log.status()
+    }
+
+    async fn transfer_leader(&self, target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError> {
+        self.log.transfer_leader(target).await
+    }
+
+    async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
+        self.log.members().await
+    }
+
+    async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError> {
+        self.log.change_members(change).await
+    }
+
+    fn leave(&self) {}
+}
+
+struct FixedClock;
+
+impl Clock for FixedClock {
+    fn wall_ms(&self) -> u64 {
+        NOW_MS
+    }
+
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// A replica's API on the log of `server`.
+struct Replica {
+    address: SocketAddr,
+    trouble: watch::Sender<Trouble>,
+    streams: CancellationToken,
+    _api: ApiServer,
+}
+
+impl Replica {
+    async fn beside(server: &Server) -> Self {
+        let dir = server.files.replicas[0].dir.clone();
+        let tls = ApiTls::read(&dir.join("api.pem"), &dir.join("api.key")).unwrap();
+        let trouble = watch::Sender::new(Trouble::None);
+        let config = ApiConfig {
+            cluster_name: "mux".into(),
+            cluster_id: server.keys.cluster_id("mux", Network::Regtest),
+            network: Network::Regtest,
+            invoices: Invoices::default(),
+            return_preimage: false,
+            payees: Payees::default(),
+            front_nodes: Vec::new(),
+            dir,
+        };
+        let (log, nothing) = (Arc::clone(&server.consensus), StateCell::default());
+        let another = Another { log, nothing, trouble: trouble.clone() };
+        let streams = CancellationToken::new();
+        let context = Context::new(
+            config,
+            Arc::new(another),
+            Arc::clone(&server.keys),
+            Arc::new(Vec::new),
+            NodeWiring { clock: Arc::new(FixedClock), ..NodeWiring::default() },
+            streams.clone(),
+        );
+        let clock = Arc::new(FixedClock);
+        let admission = Admission::by_macaroon(Bakery::new(&server.keys), Arc::new(|_| false), clock);
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let api = ApiServer::start(
+            &ApiRoutes::new(context, admission).await.unwrap(),
+            listener,
+            &tls,
+            64,
+            Origins::default(),
+        )
+        .unwrap();
+        Self { address: api.address(), trouble, streams, _api: api }
+    }
+}
+
+/// The shop's replicas: `first` is asked first.
+struct Shop {
+    server: Server,
+    first: Replica,
+    second: Replica,
+}
+
+impl Shop {
+    async fn open() -> Self {
+        let server = Server::start(Setup::default()).await;
+        let (first, second) = (Replica::beside(&server).await, Replica::beside(&server).await);
+        Self { server, first, second }
+    }
+
+    fn command(&self, arguments: &[&str]) -> std::process::Command {
+        let mut command = bare(arguments);
+        for replica in [&self.first, &self.second] {
+            command.arg("--address").arg(replica.address.to_string());
+        }
+        command.arg("--tls-cert").arg(&self.server.files.api_cert);
+        command.arg("--macaroon").arg(&self.server.files.admin_macaroon);
+        command.env("MUXCLI_TIMEOUT", "3s");
+        command
+    }
+
+    async fn muxcli(&self, arguments: &[&str]) -> Output {
+        run(self.command(arguments)).await
+    }
+
+    async fn json(&self, arguments: &[&str]) -> serde_json::Value {
+        let output = self.muxcli(&[arguments, &["--json"]].concat()).await;
+        assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_replica_is_asked_when_one_has_no_quorum_hangs_or_cannot_tell() {
+    let shop = Shop::open().await;
+    for (number, trouble) in (1..).zip([Trouble::Alone, Trouble::Behind, Trouble::Deaf, Trouble::Hangs]) {
+        shop.first.trouble.send_replace(trouble);
+        let made = shop.json(&["invoice", "add", "5sat"]).await;
+        assert_eq!(made["add_index"], 2 * number - 1, "{trouble:?}: one call makes one invoice");
+        shop.server.offer(1, number, made["payment_request"].as_str().unwrap(), 5_000, 5_000);
+        let settled = shop.json(&["invoice", "settle", made["hash"].as_str().unwrap()]).await;
+        assert_eq!(settled["decision_index"], number, "{trouble:?}");
+        let other = hex::encode(shop.server.add(6_000).await.hash);
+        assert_eq!(shop.json(&["invoice", "cancel", &other]).await["canceled"], true, "{trouble:?}");
+        assert_eq!(shop.json(&["invoice", "show", &other]).await["state"], "canceled");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn when_none_can_each_has_its_say_and_the_exit_code_tells_what_may_have_happened() {
+    let shop = Shop::open().await;
+    shop.first.trouble.send_replace(Trouble::Alone);
+    shop.second.trouble.send_replace(Trouble::Alone);
+    let output = shop.muxcli(&["invoice", "add", "5sat"]).await;
+    let said = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(4), "{said}");
+    for replica in [&shop.first, &shop.second] {
+        assert!(said.contains(&format!("{}: no leader is known", replica.address)), "{said}");
+    }
+    // The first may have done it, whatever the second says.
+    for (number, make) in (1..).zip(["add", "hold"]) {
+        shop.first.trouble.send_replace(Trouble::Deaf);
+        let output = shop.muxcli(&["invoice", make, "5sat"]).await;
+        let said = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(3), "{said}");
+        let (_, again) = said.trim().rsplit_once("run it again with ").unwrap();
+        shop.first.trouble.send_replace(Trouble::None);
+        let again = ["invoice", make, "5sat"].into_iter().chain(again.split(' ')).collect::<Vec<_>>();
+        assert_eq!(shop.json(&again).await["add_index"], number, "{again:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_goes_from_replica_to_replica_without_gap_or_duplicate() {
+    let shop = Shop::open().await;
+    let dir = tempfile::tempdir().unwrap();
+    let [shown, said] = ["shown", "said"].map(|name| dir.path().join(name));
+    let mut command = shop.command(&["invoice", "watch", "--json"]);
+    command.arg("--address").arg(shop.server.address.to_string());
+    command.stdout(File::create(&shown).unwrap()).stderr(File::create(&said).unwrap());
+    let mut watcher = Watcher(command.spawn().unwrap());
+    has_lines(&said, 1).await;
+    shop.server.add(1_000).await;
+    has_lines(&shown, 1).await;
+    // The next one has lost the others. It takes the watcher, and has nothing to tell.
+    shop.second.trouble.send_replace(Trouble::Behind);
+    shop.first.streams.cancel();
+    for number in 2..=3 {
+        shop.server.add(1_000).await;
+        has_lines(&shown, number).await;
+    }
+    assert!(watcher.0.try_wait().unwrap().is_none(), "it goes on");
+    let events = std::fs::read_to_string(&shown).unwrap();
+    let events = events.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    assert_eq!(events.map(|event| event["sequence"].as_u64().unwrap()).collect::<Vec<_>>(), [1, 2, 3]);
+}

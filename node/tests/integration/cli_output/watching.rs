@@ -1,0 +1,121 @@
+//! `muxcli invoice watch` behind a proxy that ends connections.
+
+use super::bare;
+use super::server::{Server, Setup, soon};
+use std::fs::File;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Child;
+use std::time::Duration;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// More than the watcher ever took in a row.
+const CUTS: u32 = 25;
+
+/// What the proxy does; and how many connections it has had.
+#[derive(Clone)]
+struct Proxy {
+    address: SocketAddr,
+    lets_through: watch::Sender<bool>,
+    connections: watch::Sender<u32>,
+}
+
+impl Proxy {
+    /// Hands on what comes to the server, until it is told to cut.
+    async fn before(server: SocketAddr) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Self {
+            address: listener.local_addr().unwrap(),
+            lets_through: watch::Sender::new(true),
+            connections: watch::Sender::new(0),
+        };
+        let this = proxy.clone();
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                let mut lets_through = this.lets_through.subscribe();
+                if !*lets_through.borrow_and_update() {
+                    continue;
+                }
+                this.connections.send_modify(|connections| *connections += 1);
+                tokio::spawn(async move {
+                    let mut server = TcpStream::connect(server).await.unwrap();
+                    tokio::select! {
+                        _ = copy_bidirectional(&mut client, &mut server) => {}
+                        _ = lets_through.changed() => {}
+                    }
+                });
+            }
+        });
+        proxy
+    }
+
+    async fn had(&self, connections: u32) {
+        soon(self.connections.subscribe().wait_for(|had| *had >= connections)).await.unwrap();
+        // The call follows the connection. Cut before it, the test would only see less.
+        sleep(Duration::from_millis(150)).await;
+    }
+
+    fn cut(&self) {
+        self.lets_through.send_modify(|lets_through| *lets_through = true);
+    }
+}
+
+/// Ended with the test, whatever happens.
+pub(crate) struct Watcher(pub(crate) Child);
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        // Gone already, perhaps.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_goes_on_whatever_ends_its_connections_and_misses_nothing() {
+    let server = Server::start(Setup::default()).await;
+    let proxy = Proxy::before(server.address).await;
+    let dir = tempfile::tempdir().unwrap();
+    let [shown, said] = ["shown", "said"].map(|name| dir.path().join(name));
+    let mut command = bare(&["invoice", "watch", "--json", "--rpc", &proxy.address.to_string()]);
+    command.arg("--tls-cert").arg(&server.files.api_cert);
+    command.arg("--macaroon").arg(&server.files.admin_macaroon);
+    command.stdout(File::create(&shown).unwrap()).stderr(File::create(&said).unwrap());
+    let mut watcher = Watcher(command.spawn().unwrap());
+    has_lines(&said, 1).await;
+    assert_eq!(std::fs::read_to_string(&said).unwrap(), "muxcli: showing what comes after event 0\n");
+
+    // Nobody answers, and that is when something happens for the first time.
+    proxy.lets_through.send_replace(false);
+    server.add(1_000).await;
+    has_lines(&said, 2).await;
+    proxy.lets_through.send_replace(true);
+    has_lines(&shown, 1).await;
+
+    for _ in 0..CUTS {
+        let had = *proxy.connections.borrow();
+        proxy.cut();
+        proxy.had(had + 1).await;
+    }
+    assert!(watcher.0.try_wait().unwrap().is_none(), "it goes on");
+    server.add(2_000).await;
+    has_lines(&shown, 2).await;
+    let events = std::fs::read_to_string(&shown).unwrap();
+    let sequences: Vec<u64> = events
+        .lines()
+        .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["sequence"].as_u64().unwrap())
+        .collect();
+    assert_eq!(sequences, [1, 2]);
+}
+
+pub(crate) async fn has_lines(file: &Path, count: usize) {
+    soon(async {
+        while std::fs::read_to_string(file).unwrap().lines().count() < count {
+            sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+}

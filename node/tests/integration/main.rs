@@ -1,0 +1,25 @@
+//! Integration tests. Those that install a global metrics recorder or tracing subscriber are separate binaries.
+
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
+
+mod api_calls;
+mod certificates;
+mod cli_output;
+mod cli_process;
+mod commands_support;
+mod config_layers;
+mod documented_commands;
+mod invoice_bolt11;
+mod link_stream;
+mod link_support;
+mod link_takeover;
+mod onion_bolt4;
+mod onion_ldk;
+#[path = "../../../chaos/testbed/src/cluster/ports.rs"]
+#[allow(unreachable_pub, reason = "public in its own crate")]
+mod ports;
+mod screen_htlcs;
+
+fn free() -> std::net::SocketAddr {
+    ports::free(1).unwrap()[0]
+}

@@ -1,0 +1,8 @@
+//! The stateless screening, seen from the payer's end: real onions over [front node → virtual node], and
+//! failures decoded by the payer with the front node's layer on them.
+
+mod amounts;
+mod answers;
+mod offers;
+mod onions;
+mod world;
