@@ -215,6 +215,8 @@ impl World {
             let found =
                 nodes.filter_map(|(at, lnd)| Some((at, lnd.running()?.htlc(chan_id, htlc_id)?))).next();
             let waits = |at| self.backends.may_wait_for_list(at, self.now);
+            // LND does not list a closing channel, and cannot forward from it.
+            let found = found.filter(|(_, entry)| entry.closing_unix_ms == 0);
             if found.is_none_or(|(at, entry)| entry.offers > 1 || entry.r#final.is_some() || waits(at)) {
                 continue;
             }
