@@ -47,7 +47,7 @@ pub(super) fn shown(state: InvoiceState) -> Shown {
 /// The log time since which the invoice is shown as SETTLED, if it is.
 pub(super) fn settled_at_ms(context: &Context, invoice: &Invoice) -> Option<LogTimeMs> {
     let early = context.read(|state| state.settled_early_at_ms(invoice));
-    early.or((invoice.state == InvoiceState::Settled).then_some(invoice.finalized_at_ms))
+    early.or_else(|| (invoice.state == InvoiceState::Settled).then_some(invoice.finalized_at_ms))
 }
 
 /// An invoice with the HTLCs of its set.

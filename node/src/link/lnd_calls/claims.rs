@@ -111,7 +111,7 @@ impl Verifier<'_> {
                 None => return Ok(None),
             },
         };
-        let proof = scan.advance(&self.blocks, &claim.htlc, tip).await?;
+        let proof = scan.advance(&self.blocks, claim, tip).await?;
         Ok(conclude(proof, claim.is_recorded, tip))
     }
 }

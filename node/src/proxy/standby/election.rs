@@ -98,6 +98,17 @@ async fn stand_by(active: &mut UnixStream, lnd: &mut WarmConnection) {
 /// A service manager that restarts a crashed proxy must get back a process that it can stop and reload.
 async fn replace_orphan(active: &mut UnixStream, lnd: &mut WarmConnection) {
     lnd.refresh().await;
+    if lnd.client.is_none() {
+        tracing::warn!(
+            "cannot use LND yet, so the running proxy stays active; check that LND runs, and [lnd] in the configuration"
+        );
+    }
+    while lnd.client.is_none() {
+        if let Ok(Err(_)) = timeout(CHECK_INTERVAL, active.read_u8()).await {
+            return;
+        }
+        lnd.refresh().await;
+    }
     if active.write_u8(message::STEP_DOWN).await.is_ok() {
         while active.read_u8().await.is_ok() {}
     }

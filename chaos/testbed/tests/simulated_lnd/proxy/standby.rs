@@ -85,6 +85,19 @@ async fn a_new_proxy_replaces_an_orphan_but_not_a_managed_process() {
 }
 
 #[tokio::test]
+async fn a_new_proxy_that_cannot_reach_lnd_leaves_the_orphan_active() {
+    let (node, mut proxy) = start().await;
+    proxy.kill_active(TIMEOUT).await.unwrap();
+    proxy.wait_for_standby(TIMEOUT).await.unwrap();
+    let nowhere = mux_testbed::cluster::ports::free(1).unwrap()[0].to_string();
+    let config = std::fs::read_to_string(&proxy.config).unwrap();
+    std::fs::write(&proxy.config, config.replace(&node.ready().grpc.to_string(), &nowhere)).unwrap();
+    let restarted = proxy.launch_another("restarted", &[]).unwrap();
+    wait_for_log(&restarted, "the running proxy stays active", 1).await;
+    assert!(fetch(proxy.metrics, "/readyz").await.unwrap().starts_with(b"HTTP/1.1 200"));
+}
+
+#[tokio::test]
 async fn peers_take_over_from_each_other() {
     let (_node, mut proxy) = start().await;
     proxy.kill_all().await.unwrap();

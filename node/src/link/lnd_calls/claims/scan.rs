@@ -6,7 +6,6 @@ use crate::lnd::{LndClient, LndError};
 use bitcoin::{Block, OutPoint};
 use bytes::Bytes;
 use mux_raft::blocking::{Blocking, Work};
-use mux_raft::machine::model::Htlc;
 use mux_raft::types::BlockHeight;
 use tonic::Code;
 
@@ -76,7 +75,7 @@ impl Scan {
             known => known,
         };
         let Some(funding) = funding else { return Ok(None) };
-        // LND does not claim from a commitment that confirms after the expiry.
+        // LND records the HTLC as failed if the commitment confirms after the expiry.
         let latest = tip.min(claim.htlc.incoming_expiry);
         for height in (latest.saturating_sub(SEARCH_BLOCKS)..=latest).rev() {
             if spender(&blocks.at(height).await?.0.txdata, funding).is_some() {
@@ -91,7 +90,7 @@ impl Scan {
     pub(super) async fn advance(
         &mut self,
         blocks: &Blocks<'_>,
-        htlc: &Htlc,
+        Claim { htlc, is_recorded, .. }: &Claim,
         tip: BlockHeight,
     ) -> Result<Proof, LndError> {
         if let Some((height, hash)) = &self.last
@@ -101,7 +100,10 @@ impl Scan {
         }
         let terms = Terms::from(htlc);
         let next = self.last.as_ref().map_or(self.first, |(height, _)| height.saturating_add(1));
-        for height in next..=tip.min(htlc.incoming_expiry.saturating_add(SEARCH_BLOCKS)) {
+        // LND writes its record only after the output was spent, by either side, so the spend is at `tip` or below.
+        let last =
+            if *is_recorded { tip } else { tip.min(htlc.incoming_expiry.saturating_add(SEARCH_BLOCKS)) };
+        for height in next..=last {
             if self.spends.proof(&terms) != Proof::Pending {
                 break;
             }
@@ -114,7 +116,7 @@ impl Scan {
             self.spends.add_block(height, &block.txdata);
             self.last = Some((height, hash));
         }
-        Ok(self.spends.proof(&terms))
+        Ok(if *is_recorded { self.spends.proof_if_spent(&terms) } else { self.spends.proof(&terms) })
     }
 
     /// Discards what was read from a branch that is no longer the best chain.

@@ -94,12 +94,17 @@ impl Spends {
 
     /// The caller must know that the commitment has an output for this HTLC.
     pub(super) fn proof(&self, htlc: &Terms) -> Proof {
-        if self.outputs.is_empty() {
-            return Proof::Pending;
-        }
+        let may_be_unspent =
+            self.outputs.values().any(|(output, spend)| output.value == htlc.amount && spend.is_none());
+        if self.outputs.is_empty() || may_be_unspent { Proof::Pending } else { self.proof_if_spent(htlc) }
+    }
+
+    /// The proof for an HTLC whose output is known to be spent in one of the added blocks. A peer cannot block it with an
+    /// unspent output of the same amount.
+    pub(super) fn proof_if_spent(&self, htlc: &Terms) -> Proof {
         let (mut claimed, mut timed_out, mut height) = (false, false, 0);
         for (output, spend) in self.outputs.values().filter(|(output, _)| output.value == htlc.amount) {
-            let Some(spend) = spend else { return Proof::Pending };
+            let Some(spend) = spend else { continue };
             height = height.max(spend.height);
             if spend.has_preimage(&htlc.hash) {
                 claimed = true;

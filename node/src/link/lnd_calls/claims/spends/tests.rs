@@ -27,8 +27,16 @@ fn transaction(previous_output: OutPoint, witness: Witness, output: Vec<TxOut>) 
     Transaction { version: Version::TWO, lock_time: LockTime::ZERO, input, output }
 }
 
-/// The proof from a commitment with outputs of these amounts, which are spent in order.
+fn terms() -> Terms {
+    Terms { hash: Preimage(PREIMAGE).payment_hash(), amount: Amount::from_sat(SAT), expiry: EXPIRY }
+}
+
 fn prove(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Proof {
+    spends(version, amounts, spent).proof(&terms())
+}
+
+/// A commitment with outputs of these amounts, which are spent in order.
+fn spends(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Spends {
     let script_pubkey = ScriptBuf::from([&[version, 32][..], &[7; 32]].concat());
     let output = |sat: &u64| TxOut { value: Amount::from_sat(*sat), script_pubkey: script_pubkey.clone() };
     let commitment = transaction(OutPoint::null(), Witness::new(), amounts.iter().map(output).collect());
@@ -38,8 +46,15 @@ fn prove(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Proo
     for ((height, witness), index) in spent.iter().zip(0..) {
         spends.add_block(*height, &[transaction(OutPoint::new(txid, index), witness.clone(), Vec::new())]);
     }
-    let hash = Preimage(PREIMAGE).payment_hash();
-    spends.proof(&Terms { hash, amount: Amount::from_sat(SAT), expiry: EXPIRY })
+    spends
+}
+
+#[test]
+fn an_unspent_output_of_the_same_amount_is_not_the_htlc_that_lnd_saw_spent() {
+    let prove = |spent: &[_]| spends(P2WSH, &[SAT; 3], spent).proof_if_spent(&terms());
+    assert_eq!(prove(&[(90, success())]), Proof::Claimed(90));
+    assert_eq!(prove(&[(90, success()), (101, timeout(PREIMAGE))]), Proof::Ambiguous);
+    assert_eq!(prove(&[]), Proof::Ambiguous);
 }
 
 #[test]
