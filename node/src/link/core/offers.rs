@@ -182,7 +182,7 @@ impl LinkCore {
                 let again = if news { recorded_offer(known, &offer.request, state) } else { None };
                 self.answer(htlc, action, state, now);
                 if let Some(again) = again {
-                    self.tell_on_chain(again);
+                    self.settled_on_chain(known.key, again, state, now);
                 }
             }
             Some(Verdict::Fail(reason)) if stream.barrier_passed && !offer.on_chain => {

@@ -5,8 +5,8 @@
 //! HTLC when LND delivers it from the chain.
 
 use super::{LinkCore, MonoMs, Output, Pending};
-use mux_raft::machine::command::HtlcOffer;
-use mux_raft::machine::model::{Htlc, LND_INTERCEPT_DELTA, Verdict};
+use mux_raft::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
+use mux_raft::machine::model::{FinalState, Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::{Command, State};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
@@ -30,12 +30,18 @@ const DUST_LIMIT: Msat = Msat(354_000);
 /// The pause between two attempts to close a channel at the same height.
 const CLOSE_RETRY_MS: MonoMs = 10_000;
 
+/// The pause between two proposals that report the same on-chain HTLCs.
+const REPORT_RETRY_MS: MonoMs = 1_000;
+
 /// Alarms and force-closes so far.
 #[derive(Debug, Default)]
 pub(super) struct Rescue {
     alarmed: BTreeMap<CircuitKey, BlockHeight>,
     /// Undecided HTLCs that were logged as being on chain.
     held_on_chain: BTreeSet<CircuitKey>,
+    /// HTLCs that were settled on chain, until the Raft log records that they are there. LND does not deliver them again.
+    unreported: BTreeMap<CircuitKey, HtlcOffer>,
+    report_at: MonoMs,
     attempts: BTreeMap<u64, CloseAttempt>,
     /// The macaroon does not permit `CloseChannel`.
     forbidden: bool,
@@ -88,7 +94,8 @@ impl Remedy {
                 "it is dust: closing its channel would lose it; see that LND and its peer go on with the channel"
             }
             Self::Claim => {
-                "LND must claim it on chain before it expires: see that its wallet can pay the fee"
+                "LND must claim it on chain before it expires: check that its wallet can pay the fee, and restart LND \
+                 if the HTLC is unspent and `lncli wallet pendingsweeps` does not list it"
             }
             Self::Close => "its channel is force-closed, so that LND claims it on chain",
             Self::Owner => "the replica that holds the link force-closes its channel, if LND permits it",
@@ -101,6 +108,7 @@ impl LinkCore {
     /// Raises an alarm for each endangered HTLC, once per block, and force-closes its channel if that can collect it.
     pub(super) fn check_rescue(&mut self, state: &State, now: MonoMs) {
         self.log_holds_on_chain(state);
+        self.report_on_chain(state, now);
         let node = self.config.node;
         // LND fails replays by its own height, which does not reach the Raft log without a quorum.
         let Some(height) = state.height_for(&node).max(self.tip.map(|tip| tip.height)) else { return };
@@ -136,6 +144,10 @@ impl LinkCore {
         let margin = if planted(Mutant::ClosesTooLate) { 4 } else { margin };
         let blocks_left = htlc.incoming_expiry.saturating_sub(height);
         if htlc.verdict != Some(Verdict::Settle) || blocks_left > LND_BROADCAST_DELTA.saturating_add(margin) {
+            return false;
+        }
+        if htlc.final_state == FinalState::Unconfirmed {
+            // It is no longer on an open channel, and has an alarm of its own.
             return false;
         }
         if htlc.on_chain {
@@ -185,13 +197,24 @@ impl LinkCore {
         }
     }
 
-    /// A decided HTLC is answered at once, also when it is offered from the chain, and the log is told here that it is there:
-    /// so everybody knows that its channel needs no closing, and that its end may take long.
-    pub(super) fn tell_on_chain(&mut self, offer: HtlcOffer) {
+    /// A decided HTLC was settled on chain. Recording that in the Raft log ends the attempts to close its channel, and starts
+    /// the search for the spend.
+    pub(super) fn settled_on_chain(&mut self, key: CircuitKey, offer: HtlcOffer, state: &State, now: MonoMs) {
+        self.rescue.unreported.insert(key, offer);
+        self.report_on_chain(state, now);
+    }
+
+    fn report_on_chain(&mut self, state: &State, now: MonoMs) {
+        let is_unreported = |htlc: &Htlc| !htlc.on_chain && !htlc.final_state.is_final();
+        self.rescue.unreported.retain(|key, _| state.htlc(key).is_some_and(is_unreported));
         let Some(stream) = &self.stream else { return };
         let Some(up) = stream.up else { return };
+        if self.rescue.unreported.is_empty() || !self.quorum || now < self.rescue.report_at {
+            return;
+        }
+        self.rescue.report_at = now.saturating_add(REPORT_RETRY_MS);
         let pending = Pending::Offers { stream: stream.number, htlcs: Vec::new() };
-        let offers = vec![offer];
+        let offers = self.rescue.unreported.values().take(OFFERS_PER_ENTRY_MAX).cloned().collect();
         self.propose(pending, Command::OfferHtlcs { node: self.config.node, session: up.session, offers });
     }
 

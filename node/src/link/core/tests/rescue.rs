@@ -132,3 +132,47 @@ fn an_on_chain_htlc_without_its_channel_id_is_settled_after_the_decision() {
     rig.settle(1);
     assert!(rig.sent.contains(&(HtlcId { chan_id: 0, htlc_id: 0 }, "settle")), "{:?}", rig.sent);
 }
+
+fn is_on_chain(rig: &Rig) -> bool {
+    rig.log.state().read(|state| state.htlc(&key(0)).unwrap().on_chain)
+}
+
+#[test]
+fn an_htlc_that_was_settled_on_chain_without_a_quorum_is_recorded_later() {
+    let mut rig = stranded();
+    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.close();
+    rig.open_as(Opened::Degraded);
+    rig.offer(on_chain(with_an_output()));
+    rig.pass(1_000);
+    assert!(!is_on_chain(&rig));
+    rig.close();
+    rig.tell(|core, state, now| core.quorum(true, state, now));
+    rig.open();
+    rig.pass(1_000);
+    assert!(is_on_chain(&rig));
+}
+
+#[test]
+fn a_lost_report_of_an_on_chain_htlc_is_repeated_until_it_is_recorded() {
+    let mut rig = stranded();
+    rig.keep_proposals = true;
+    rig.offer(on_chain(with_an_output()));
+    rig.fail_kept(&unavailable());
+    rig.keep_proposals = false;
+    assert!(!is_on_chain(&rig));
+    rig.pass(1_000);
+    assert!(is_on_chain(&rig));
+    let proposals = rig.offers_proposed();
+    rig.pass(1_000);
+    assert_eq!(rig.offers_proposed(), proposals);
+}
+
+#[test]
+fn the_channel_of_an_unconfirmed_htlc_is_not_closed_again() {
+    let mut rig = stranded();
+    let outcome = mux_raft::machine::command::FinalOutcome::Unconfirmed;
+    rig.tell(|core, state, now| core.final_known(htlc(0), outcome, state, now));
+    set_height(&mut rig, EXPIRY - 20);
+    assert_eq!((rig.alarms, rig.closed_channels.len()), (0, 0));
+}
