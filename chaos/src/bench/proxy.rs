@@ -39,6 +39,8 @@ pub struct Proxy {
     pub handed_over: Quantiles,
     /// The same when the standby took over after SIGKILL of the active process.
     pub killed: Quantiles,
+    /// The same with two `--standby peer` processes, as in the sidecar set-up.
+    pub killed_peer: Quantiles,
 }
 
 pub(super) async fn measure(options: &Options, story: &Story) -> Result<Proxy, BenchError> {
@@ -53,6 +55,11 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Proxy, B
     let handed_over = unheld(&mut cluster, restarts, true).await?;
     story.say(format!("proxy: SIGKILL, and the standby takes over, {restarts} times."));
     let killed = unheld(&mut cluster, restarts, false).await?;
+    story.say(format!("proxy: SIGKILL, and a peer takes over, {restarts} times."));
+    for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
+        proxy.restart_as_peers(END_WITHIN).await?;
+    }
+    let killed_peer = unheld(&mut cluster, restarts, false).await?;
 
     story.say(format!("proxy: {htlcs} HTLCs at one node, and no replica."));
     let payments = mint.make(htlcs, Shape::SingleAt(0)).await?;
@@ -72,7 +79,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Proxy, B
     .await
     .map_err(ClusterError::from)?;
     let resident_bytes = memory(&cluster);
-    Ok(Proxy { htlcs, idle_bytes, resident_bytes, restarts, handed_over, killed })
+    Ok(Proxy { htlcs, idle_bytes, resident_bytes, restarts, handed_over, killed, killed_peer })
 }
 
 async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result<Quantiles, BenchError> {

@@ -327,6 +327,7 @@ fn print_proxy(story: &Story, proxy: &Proxy) {
     let mut all = table(&["Restarts of a proxy (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
     all.add_row(row("interceptor slot empty: reload", proxy.handed_over.count, &proxy.handed_over));
     all.add_row(row("interceptor slot empty: SIGKILL", proxy.killed.count, &proxy.killed));
+    all.add_row(row("interceptor slot empty: SIGKILL, peers", proxy.killed_peer.count, &proxy.killed_peer));
     story.print(&format!("\n{all}"));
     story.print(&format!(
         "{} restarts of a proxy. Its memory: {} MiB, with {} open HTLCs {} MiB.",

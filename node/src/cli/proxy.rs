@@ -9,6 +9,7 @@ use crate::proxy::{
 use crate::{shutdown, telemetry};
 use clap::Args;
 use metrics_exporter_prometheus::PrometheusHandle;
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sd_notify::NotifyState;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -54,6 +55,10 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
             }
             Err(error) => refuse(&error.to_string()),
         };
+    }
+    // A core dump would contain LND's TLS key and delay the takeover, and systemd ignores SuccessExitStatus after one.
+    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
+        eprintln!("warning: cannot disable core dumps, which would contain LND's TLS key: {error}");
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -116,7 +121,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), Failure> {
     tokio::select! {
         signal = &mut signal => tracing::info!(signal, "stopping"),
         () = run_until_reloaded(&proxy, &metrics, &mut hangup) => {}
-        () = supervise(&proxy, args.standby, is_orphan) => tracing::info!("stopping: a restarted proxy replaces this one"),
+        () = supervise(&proxy, args.standby, is_orphan) => tracing::info!("stopping at the request of a restarted proxy"),
     }
     proxy.stop().await;
     Ok(())

@@ -39,12 +39,23 @@ impl Neighbour {
         Ok(client)
     }
 
-    /// If LND has refused the macaroon, and another one that it takes is there by now, that one is used.
+    /// Connects, and checks that a proxy could intercept on this connection.
+    ///
+    /// # Errors
+    /// As [`Self::connect`], or LND runs without macaroons or rejects the one in the file.
+    pub(crate) async fn connect_authorized(&self) -> Result<LndClient, LndError> {
+        let client = self.connect().await?;
+        client.asks_for_macaroons().await?;
+        client.accepts_macaroon().await?;
+        Ok(client)
+    }
+
+    /// Switches to the macaroon in the file if LND accepts it and rejects the current one. Calls LND only if the two differ.
     pub(crate) async fn exchange_macaroon(&self, client: &LndClient) {
-        if client.is_refused()
-            && let Ok(other) = self.read_macaroon().await
+        if let Ok(other) = self.read_macaroon().await
+            && client.rotate_macaroon(other).await
         {
-            client.exchange_macaroon(other).await;
+            tracing::info!("LND rejected the previous macaroon; switched to the one in lnd.macaroon");
         }
     }
 

@@ -52,7 +52,7 @@ pub enum ProxyError {
     /// A listener.
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, io::Error),
-    /// It was to take over from another proxy, and does not reach LND.
+    /// It was to take over from another proxy, but cannot reach LND, or LND rejects its macaroon.
     #[error(transparent)]
     Lnd(#[from] LndError),
     /// The same, and that one has gone or goes on.
@@ -234,8 +234,7 @@ fn share(ports: &[OwnedFd], is_shared: bool) -> io::Result<()> {
 
 /// Reaches LND, and asks the proxy that has its seat for the ports.
 async fn approach(neighbour: &Neighbour, line: &mut Line) -> Result<LndClient, ProxyError> {
-    let client = neighbour.connect().await?;
-    client.asks_for_macaroons().await?;
+    let client = neighbour.connect_authorized().await?;
     let asked = async {
         line.say().await?;
         line.hear().await

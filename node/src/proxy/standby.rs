@@ -24,9 +24,9 @@ mod message {
     pub(super) const MANAGED: u8 = b'm';
     /// Greeting of an active process that no service manager tracks. It obeys [`STEP_DOWN`].
     pub(super) const ORPHANED: u8 = b'o';
-    /// The standby is connected to LND.
+    /// The standby is connected to LND, which accepts its macaroon.
     pub(super) const WARM: u8 = b'w';
-    /// The standby is not connected to LND.
+    /// The standby cannot use LND.
     pub(super) const COLD: u8 = b'c';
     /// A restarted proxy asks the orphan to exit.
     pub(super) const STEP_DOWN: u8 = b's';

@@ -23,6 +23,9 @@ const VARIABLE: &str = "MUXD_PROXY_PREDECESSOR";
 /// For each word of the other one.
 const PATIENCE: Duration = Duration::from_secs(20);
 
+/// How long a failed successor may take to exit before it is killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Between a proxy and the one before or after it.
 #[derive(Debug)]
 pub struct Line(UnixStream);
@@ -72,7 +75,10 @@ pub async fn hand_over(proxy: &Proxy) -> io::Result<u32> {
         line.hear().await
     };
     if let Err(error) = prepared.await {
-        successor.kill().await?;
+        // A failing successor closes the socket before it logs the reason.
+        if timeout(EXIT_TIMEOUT, successor.wait()).await.is_err() {
+            successor.kill().await?;
+        }
         proxy.share_ports(false)?;
         return Err(io::Error::new(error.kind(), format!("the successor gave up, see its words: {error}")));
     }

@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+const PEER: [&str; 2] = ["--standby", "peer"];
+
 /// A proxy: running, or dead for the moment.
 pub struct Beside {
     /// For people.
@@ -24,6 +26,8 @@ pub struct Beside {
     pub process: Process,
     /// And the one that has taken over from it.
     successor: Option<Successor>,
+    /// The waiting process, after [`Self::restart_as_peers`].
+    peer: Option<Process>,
     /// What it reads when it starts.
     pub config: PathBuf,
     executable: Executable,
@@ -81,6 +85,7 @@ impl Beside {
             interceptors,
             process,
             successor: None,
+            peer: None,
             executable,
             config,
             logs,
@@ -119,17 +124,44 @@ impl Beside {
         Ok(ready.await?)
     }
 
-    /// Waits for a standby, sends SIGKILL to the active process, and waits until the standby has taken over.
+    /// Waits for a standby, sends SIGKILL to the active process, and waits until the standby has taken over. A killed peer is
+    /// then restarted, as the kubelet would do.
     ///
     /// # Errors
     /// One of the waits takes longer than `within`.
     pub async fn kill_active(&mut self, within: Duration) -> Result<(), ClusterError> {
         self.wait_for_standby(within).await?;
+        if let Some(peer) = self.peer.take() {
+            std::mem::replace(&mut self.process, peer).kill().await?;
+            return self.start_peer(within).await;
+        }
         match &self.successor {
             Some(successor) => successor.signal(Signal::KILL),
             None => self.process.kill().await?,
         }
         self.follow_takeover(within).await
+    }
+
+    /// Replaces the proxy with two `--standby peer` processes, as in the sidecar set-up.
+    ///
+    /// # Errors
+    /// They cannot be started, or are not ready within this time.
+    pub async fn restart_as_peers(&mut self, within: Duration) -> Result<(), ClusterError> {
+        self.kill_all().await?;
+        self.process = self.launch_another(&self.name, &PEER)?;
+        self.start_peer(within).await?;
+        self.wait_for_standby(within).await
+    }
+
+    /// Starts the second peer once `self.process` holds the slot, so that their roles are known.
+    async fn start_peer(&mut self, within: Duration) -> Result<(), ClusterError> {
+        let active = until("a peer holds the slot", within, || async {
+            let page = String::from_utf8(fetch(self.metrics, "/metrics").await.ok()?).ok()?;
+            page.contains("\nmux_proxy_seat_held 1\n").then_some(())
+        });
+        active.await?;
+        self.peer = Some(self.launch_another(&self.name, &PEER)?);
+        Ok(())
     }
 
     /// Sends SIGKILL to the standby, if there is one.
@@ -145,6 +177,7 @@ impl Beside {
     /// The signal cannot be sent.
     pub async fn kill_all(&mut self) -> Result<(), ProcessError> {
         self.kill_standby();
+        self.peer = None;
         self.successor = None;
         if self.process.is_running() {
             self.process.kill().await?;

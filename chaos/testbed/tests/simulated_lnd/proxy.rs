@@ -1,6 +1,7 @@
 //! `muxd proxy` between a simulated LND and its clients.
 
 mod access;
+mod revoking;
 mod standby;
 
 use crate::support::{

@@ -1,9 +1,10 @@
-use super::{CALL_DEADLINE, LndClient, LndError};
+use super::{CALL_DEADLINE, LndClient, LndError, Macaroon};
 use crate::lnd::Refusal;
 use mux_proto::lnrpc::{
     CheckMacPermRequest, ListMacaroonIDsRequest, LookupHtlcResolutionRequest, MacaroonPermission,
 };
 use std::error::Error as _;
+use std::sync::atomic::Ordering;
 use tonic::Status;
 
 impl LndClient {
@@ -41,6 +42,35 @@ impl LndClient {
         }
     }
 
+    /// Checks that LND allows this client's own macaroon to intercept. It needs neither the chain backend nor stored resolutions.
+    /// Call it only after [`Self::asks_for_macaroons`] has succeeded on this connection.
+    ///
+    /// # Errors
+    /// [`Refusal::Macaroon`], or why there was no answer.
+    pub(crate) async fn accepts_macaroon(&self) -> Result<(), LndError> {
+        let macaroon = hex::decode(self.macaroon.0.read().as_bytes()).unwrap_or_default();
+        let mut client = self.lightning.clone();
+        let call = client.check_macaroon_permissions(interceptor_permission(macaroon.into()));
+        self.once("CheckMacaroonPermissions", call).await.map(drop)
+    }
+
+    /// Switches all clones to `other` if LND rejects the current macaroon and accepts that one. Open streams continue.
+    pub(in crate::lnd) async fn rotate_macaroon(&self, other: Macaroon) -> bool {
+        let value = other.0.read().clone();
+        if *self.macaroon.0.read() == value {
+            return false;
+        }
+        // An idle proxy makes no call that would reveal a revocation. This one records it.
+        let _ = self.accepts_macaroon().await;
+        let candidate = Self::new(self.channel.clone(), &self.endpoint, other);
+        if !self.is_refused() || candidate.accepts_macaroon().await.is_err() {
+            return false;
+        }
+        *self.macaroon.0.write() = value;
+        self.is_refused.store(false, Ordering::Release);
+        true
+    }
+
     /// Any word of LND's will do: why it refused, if it did.
     async fn any_answer<T>(
         &self,
@@ -52,7 +82,8 @@ impl LndClient {
             return Err(LndError::Deadline { call, deadline_ms });
         };
         let Err(status) = answer else { return Ok(None) };
-        match self.error(call, &status) {
+        // The macaroon need not permit these calls, so a denial does not mark it as refused.
+        match LndError::from_status(call, &self.endpoint, &status) {
             error @ LndError::NotActive { .. } => Err(error),
             // Those of the connection have a source, those of LND have none.
             error if status.source().is_some() => Err(error),
@@ -66,17 +97,20 @@ impl LndClient {
     /// LND's, as it would say it.
     pub(crate) async fn may_intercept(&self, macaroon: bytes::Bytes) -> Result<(), Status> {
         let mut client = self.lightning.clone();
-        let write = MacaroonPermission { entity: "offchain".into(), action: "write".into() };
-        let call = client.check_macaroon_permissions(CheckMacPermRequest {
-            macaroon,
-            permissions: vec![write],
-            full_method: "/routerrpc.Router/HtlcInterceptor".into(),
-        });
+        let call = client.check_macaroon_permissions(interceptor_permission(macaroon));
         match tokio::time::timeout(CALL_DEADLINE, call).await {
             Ok(Ok(_)) => Ok(()),
             // For a stranger's macaroon it is InvalidArgument here, and Unknown with the call itself.
             Ok(Err(status)) => Err(Status::unknown(status.message())),
             Err(_) => Err(Status::unavailable("LND does not say whether this macaroon permits to intercept")),
         }
+    }
+}
+
+fn interceptor_permission(macaroon: bytes::Bytes) -> CheckMacPermRequest {
+    CheckMacPermRequest {
+        macaroon,
+        permissions: vec![MacaroonPermission { entity: "offchain".into(), action: "write".into() }],
+        full_method: "/routerrpc.Router/HtlcInterceptor".into(),
     }
 }

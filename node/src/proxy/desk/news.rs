@@ -10,6 +10,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
+/// How often the macaroon file is checked for a rotation.
+const MACAROON_INTERVAL: Duration = Duration::from_secs(1);
+
 /// What LND tells of itself, on a connection.
 pub(super) enum News {
     Block(u32),
@@ -40,6 +43,12 @@ pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender
                 Err(_) => {}
             }
             sleep(RETRY).await;
+        }
+    };
+    // LND checks a macaroon only when a call starts, so a revocation ends no stream.
+    let macaroon = async {
+        loop {
+            sleep(MACAROON_INTERVAL).await;
             lnd.exchange_macaroon(&client).await;
         }
     };
@@ -92,7 +101,7 @@ pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender
         };
         let _ = told.send(missing).await;
     };
-    tokio::join!(blocks, lists, commitments, flags);
+    tokio::join!(blocks, macaroon, lists, commitments, flags);
 }
 
 /// Incoming HTLCs that have an outgoing half. On a channel they are numbered by who sent them.

@@ -1,10 +1,11 @@
 //! How a starting process or a standby becomes the active proxy.
 
 use super::{Parent, StandbyMode, is_same_user, message, socket_name, socket_path};
-use crate::lnd::{LndClient, Neighbour};
+use crate::lnd::{LndClient, LndError, Neighbour};
 use crate::proxy::run::{Listeners, neighbour};
 use crate::proxy::{Proxy, ProxyConfig, ProxyError};
 use metrics_exporter_prometheus::PrometheusHandle;
+use rustix::net::{SendFlags, send};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -21,7 +22,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the proxy, after waiting as a standby if another process is active.
 ///
-/// Returns `None` to a spawned standby that is no longer needed because a third process has replaced its parent.
+/// Returns `None` to a spawned standby that is no longer needed because a third process has replaced its parent. Dropping the future
+/// stops an orphan that this process was waiting to replace.
 pub(crate) async fn become_active(
     config: &ProxyConfig,
     metrics: PrometheusHandle,
@@ -80,8 +82,17 @@ async fn stand_by(active: &mut UnixStream, lnd: &mut WarmConnection) {
     tracing::info!(pid = std::process::id(), "waiting as the standby");
     let (mut reader, mut writer) = active.split();
     let report = async {
+        let mut is_logged = false;
         loop {
-            lnd.refresh().await;
+            match lnd.refresh().await {
+                Ok(()) => is_logged = false,
+                // The active process reports an outage of LND, but it may use another macaroon or certificate.
+                Err(LndError::Refused(error)) if !is_logged => {
+                    tracing::warn!(%error, "the standby cannot use LND");
+                    is_logged = true;
+                }
+                Err(_) => {}
+            }
             let state = if lnd.client.is_some() { message::WARM } else { message::COLD };
             if writer.write_u8(state).await.is_err() {
                 return;
@@ -97,20 +108,30 @@ async fn stand_by(active: &mut UnixStream, lnd: &mut WarmConnection) {
 
 /// A service manager that restarts a crashed proxy must get back a process that it can stop and reload.
 async fn replace_orphan(active: &mut UnixStream, lnd: &mut WarmConnection) {
-    lnd.refresh().await;
-    if lnd.client.is_none() {
+    let orphan = StepDownOnDrop(active);
+    if let Err(error) = lnd.refresh().await {
         tracing::warn!(
+            %error,
             "cannot use LND yet, so the running proxy stays active; check that LND runs, and [lnd] in the configuration"
         );
     }
     while lnd.client.is_none() {
-        if let Ok(Err(_)) = timeout(CHECK_INTERVAL, active.read_u8()).await {
+        if let Ok(Err(_)) = timeout(CHECK_INTERVAL, orphan.0.read_u8()).await {
             return;
         }
-        lnd.refresh().await;
+        let _ = lnd.refresh().await;
     }
-    if active.write_u8(message::STEP_DOWN).await.is_ok() {
-        while active.read_u8().await.is_ok() {}
+    drop(orphan);
+    while active.read_u8().await.is_ok() {}
+}
+
+/// Stops the orphan even if SIGTERM cancels the wait for LND: the service manager knows only this process.
+struct StepDownOnDrop<'a>(&'a mut UnixStream);
+
+impl Drop for StepDownOnDrop<'_> {
+    fn drop(&mut self) {
+        // The send buffer is empty, so this fails only if the orphan has exited.
+        let _ = send(&*self.0, &[message::STEP_DOWN], SendFlags::NOSIGNAL);
     }
 }
 
@@ -121,18 +142,15 @@ struct WarmConnection {
 }
 
 impl WarmConnection {
-    /// Reconnects if necessary. Errors are not logged: the active process reports the same ones.
-    async fn refresh(&mut self) {
+    /// Reconnects, and reads the macaroon file again, if the connection is lost or LND has revoked the macaroon.
+    async fn refresh(&mut self) -> Result<(), LndError> {
         if let Some(client) = &self.client
-            && client.require_active().await.is_ok()
+            && client.accepts_macaroon().await.is_ok()
         {
-            return;
+            return Ok(());
         }
         self.client = None;
-        if let Ok(client) = self.lnd.connect().await
-            && client.asks_for_macaroons().await.is_ok()
-        {
-            self.client = Some(client);
-        }
+        self.client = Some(self.lnd.connect_authorized().await?);
+        Ok(())
     }
 }

@@ -27,7 +27,7 @@ const SOCKET_WARNING_AFTER: Duration = Duration::from_secs(5);
 
 /// Keeps a standby for `proxy`. Dropping the future kills a spawned standby, and must precede a graceful stop.
 ///
-/// Returns only if this process `is_orphan` and a restarted proxy is ready to replace it.
+/// Returns only if this process `is_orphan` and a restarted proxy replaces it or was stopped.
 pub(crate) async fn supervise(proxy: &Proxy, mode: StandbyMode, is_orphan: bool) {
     if mode == StandbyMode::Off {
         return pending().await;
@@ -50,7 +50,7 @@ async fn listen(name: &str) -> UnixListener {
             Err(error) => error,
         };
         if failing_since.take_if(|since| since.elapsed() >= SOCKET_WARNING_AFTER).is_some() {
-            tracing::warn!(%error, name, "no standby: cannot bind its Unix socket; `ss -xlp` shows which process has the name");
+            tracing::warn!(%error, name, "no standby: cannot bind its Unix socket; `ss -xlp` as root shows which process has the name");
         }
         sleep(SOCKET_RETRY).await;
     }

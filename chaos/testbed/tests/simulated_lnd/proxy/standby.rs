@@ -1,24 +1,51 @@
 //! Real proxy processes are killed, reloaded and stopped next to a simulated LND.
 
 use super::Client;
+use super::revoking::RevokingLnd;
 use crate::support::{WithMacaroon, channel_to, control, htlc, macaroon, wait};
 use mux_proto::routerrpc::ResolveHoldForwardAction;
 use mux_testbed::cluster::{Beside, Executable, Neighbour, Process, Spot, fetch, until};
 use mux_testbed::lndsim::{Config, Running, Server};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+use std::net::SocketAddr;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
 use std::time::Duration;
+use tokio::net::UnixDatagram;
+use tokio::time::timeout;
 use tonic::service::interceptor::InterceptedService;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn start() -> (Running, Beside) {
     let node = Server::start(Config::new("alice")).await.unwrap();
-    let files = node.ready();
-    let lnd =
-        Neighbour { alias: "alice", grpc: files.grpc, tls_cert: &files.tls_cert, macaroon: &files.macaroon };
-    let executable = Executable::at(env!("CARGO_BIN_EXE_demo"));
-    let proxy = Beside::start(&executable, (&Spot::here(), node.dir()), &lnd, 1).unwrap();
-    proxy.wait_for_standby(TIMEOUT).await.unwrap();
+    let proxy = start_at(&node, node.ready().grpc, &Spot::here()).await;
     (node, proxy)
+}
+
+/// The proxy gets a macaroon that its clients do not use, in a file that tests can replace.
+async fn start_at(node: &Running, grpc: SocketAddr, spot: &Spot) -> Beside {
+    let macaroon = macaroon_file(node);
+    std::fs::copy(node.dir().join("multiplexer.macaroon"), &macaroon).unwrap();
+    let lnd = Neighbour { alias: "alice", grpc, tls_cert: &node.ready().tls_cert, macaroon: &macaroon };
+    let executable = Executable::at(env!("CARGO_BIN_EXE_demo"));
+    let proxy = Beside::start(&executable, (spot, node.dir()), &lnd, 1).unwrap();
+    proxy.wait_for_standby(TIMEOUT).await.unwrap();
+    proxy
+}
+
+fn macaroon_file(node: &Running) -> PathBuf {
+    node.dir().join("proxy.macaroon")
+}
+
+fn corrupt_macaroon(node: &Running) {
+    let mut macaroon = std::fs::read(macaroon_file(node)).unwrap();
+    *macaroon.last_mut().unwrap() ^= 1;
+    std::fs::write(macaroon_file(node), macaroon).unwrap();
+}
+
+async fn is_ready(proxy: &Beside) -> bool {
+    fetch(proxy.metrics, "/readyz").await.unwrap().starts_with(b"HTTP/1.1 200")
 }
 
 async fn wait_for_log(process: &Process, text: &str, times: usize) {
@@ -85,16 +112,107 @@ async fn a_new_proxy_replaces_an_orphan_but_not_a_managed_process() {
 }
 
 #[tokio::test]
-async fn a_new_proxy_that_cannot_reach_lnd_leaves_the_orphan_active() {
+async fn a_new_proxy_that_cannot_reach_lnd_leaves_the_orphan_active_until_sigterm() {
     let (node, mut proxy) = start().await;
     proxy.kill_active(TIMEOUT).await.unwrap();
     proxy.wait_for_standby(TIMEOUT).await.unwrap();
     let nowhere = mux_testbed::cluster::ports::free(1).unwrap()[0].to_string();
     let config = std::fs::read_to_string(&proxy.config).unwrap();
     std::fs::write(&proxy.config, config.replace(&node.ready().grpc.to_string(), &nowhere)).unwrap();
+    let mut restarted = proxy.launch_another("restarted", &[]).unwrap();
+    wait_for_log(&restarted, "the running proxy stays active", 1).await;
+    assert!(is_ready(&proxy).await);
+
+    assert!(restarted.terminate(TIMEOUT).await.unwrap().success());
+    wait_for_processes(&proxy, 0).await;
+}
+
+#[tokio::test]
+async fn a_new_proxy_with_a_rejected_macaroon_leaves_the_orphan_active() {
+    let (node, mut proxy) = start().await;
+    proxy.kill_active(TIMEOUT).await.unwrap();
+    proxy.wait_for_standby(TIMEOUT).await.unwrap();
+    corrupt_macaroon(&node);
     let restarted = proxy.launch_another("restarted", &[]).unwrap();
     wait_for_log(&restarted, "the running proxy stays active", 1).await;
-    assert!(fetch(proxy.metrics, "/readyz").await.unwrap().starts_with(b"HTTP/1.1 200"));
+    assert!(is_ready(&proxy).await);
+
+    std::fs::copy(&node.ready().macaroon, macaroon_file(&node)).unwrap();
+    wait_for_log(&restarted, "proxy runs", 1).await;
+    proxy.wait_for_standby(TIMEOUT).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_reload_with_a_rejected_macaroon_keeps_the_running_proxy() {
+    let (node, mut proxy) = start().await;
+    corrupt_macaroon(&node);
+    proxy.process.hang_up().unwrap();
+    wait_for_log(&proxy.process, "no other proxy takes over", 1).await;
+    wait_for_log(&proxy.process, "verification failed", 1).await;
+    assert!(proxy.process.is_running());
+    assert!(is_ready(&proxy).await);
+    assert_eq!(node.state().streams_accepted, 1, "the proxy kept its stream");
+}
+
+#[tokio::test]
+async fn both_processes_switch_to_a_rotated_macaroon_without_a_reload() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let lnd = RevokingLnd::start(&node).await;
+    let mut proxy = start_at(&node, lnd.address, &Spot::here()).await;
+    let channel = channel_to(proxy.interceptors[0], &node.tls_cert_pem()).await;
+    let channel = InterceptedService::new(channel, WithMacaroon(Some(macaroon(&node))));
+
+    lnd.revoke(&std::fs::read(macaroon_file(&node)).unwrap());
+    let cold = until("the standby is not counted", TIMEOUT, || async {
+        let page = String::from_utf8(fetch(proxy.metrics, "/metrics").await.ok()?).ok()?;
+        page.contains("\nmux_proxy_standbys 0\n").then_some(())
+    });
+    cold.await.unwrap();
+    assert!(Client::sit(&channel).await.is_err(), "the proxy cannot check a client's macaroon");
+
+    std::fs::copy(&node.ready().macaroon, macaroon_file(&node)).unwrap();
+    until("a client is admitted", TIMEOUT, || async { Client::sit(&channel).await.ok() }).await.unwrap();
+    assert_eq!(node.state().streams_accepted, 1, "the proxy kept its stream");
+    proxy.kill_active(TIMEOUT).await.unwrap();
+    wait(&node, |state| state.streams_accepted == 2).await;
+}
+
+#[tokio::test]
+async fn a_crash_dumps_no_core() {
+    let (_node, mut proxy) = start().await;
+    let pid = Pid::from_raw(proxy.pid().try_into().unwrap()).unwrap();
+    let maximum = getrlimit(Resource::Core).maximum;
+    prlimit(Some(pid), Resource::Core, Rlimit { current: maximum, maximum }).unwrap();
+    kill_process(pid, Signal::ABORT).unwrap();
+    let status = proxy.process.ended(TIMEOUT).await.unwrap();
+    assert_eq!((status.signal(), status.core_dumped()), (Some(Signal::ABORT.as_raw()), false));
+}
+
+#[tokio::test]
+async fn a_standby_that_takes_over_reports_itself_to_systemd() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let path = node.dir().join("notify");
+    let systemd = UnixDatagram::bind(&path).unwrap();
+    let enter = vec!["env".into(), format!("NOTIFY_SOCKET={}", path.display()).into()];
+    let mut proxy = start_at(&node, node.ready().grpc, &Spot { enter, ..Spot::here() }).await;
+    proxy.kill_active(TIMEOUT).await.unwrap();
+    let mut message = [0; 64];
+    let length = timeout(TIMEOUT, systemd.recv(&mut message)).await.unwrap().unwrap();
+    assert_eq!(String::from_utf8_lossy(&message[..length]), format!("MAINPID={}\n", proxy.pid()));
+}
+
+/// The sequence that `bench proxy` measures.
+#[tokio::test]
+async fn each_kill_of_a_restarted_peer_causes_one_takeover() {
+    let (node, mut proxy) = start().await;
+    proxy.restart_as_peers(TIMEOUT).await.unwrap();
+    let before = node.state().streams_accepted;
+    for kills in 1..=2 {
+        proxy.kill_active(TIMEOUT).await.unwrap();
+        proxy.wait_for_standby(TIMEOUT).await.unwrap();
+        wait(&node, |state| state.streams_accepted == before + kills).await;
+        wait_for_processes(&proxy, 2).await;
+    }
 }
 
 #[tokio::test]
