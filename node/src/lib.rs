@@ -1,43 +1,73 @@
-//! The replica: onions, invoices, links to LND, and the client API, around the replicated state machine of
-//! `mux_raft`.
+//! The programs `muxd` and `muxcli`, and the stable Rust API of the crates that implement them.
 //!
-//! * [`config`], [`init`]: one replica's configuration, and how a cluster's is made. `founding_order`: the word that it is new.
-//! * [`input`]: what people type, paste and mount, made into what the program works with.
-//! * [`keys`], [`secrets`]: what follows from the cluster's seed.
-//! * [`invoice`], [`onion`], [`screen`]: what payers see, and what is made of what they send.
-//! * [`link`], [`lnd`]: from LND's interceptor streams to the log and back.
-//! * [`macaroon`]: who may call what. [`api`]: the client API. [`rest`]: LND's REST interface to it. [`muxcli`]: its command line
-//!   client. `assign`: who holds which stream.
-//! * [`lnurl`]: Lightning addresses. [`webhook`]: what becomes of invoices, told to applications over HTTP.
-//! * [`server`]: all of it together ([`server::Node`]), and the process around that, with [`cli`], [`telemetry`],
-//!   [`shutdown`]. [`NodeWiring`]: what simulations replace; [`fault`]: where they
-//!   step in.
+//! Use these paths. The crates below are internal, and each depends only on those before it: `muxd_common`, `muxd_lightning`,
+//! `muxd_front_node`, `muxd_proxy`, `muxd_replica`, `muxd_cli`.
 
-pub mod api;
-mod assign;
-pub mod cli;
-pub mod config;
-pub mod fault;
-mod founding_order;
-pub mod init;
-pub mod input;
-pub mod invoice;
-pub mod keys;
-pub mod link;
-pub mod lnd;
-pub mod lnurl;
-pub mod macaroon;
-pub mod muxcli;
-pub mod onion;
-pub mod proxy;
-pub mod rest;
-pub mod restore;
-pub mod screen;
-pub mod secrets;
-pub mod server;
-pub mod shutdown;
-pub mod telemetry;
-pub mod webhook;
-mod wiring;
+pub use muxd_cli::{cli, muxcli};
+pub use muxd_lightning::{onion, secrets};
+pub use muxd_replica::{
+    NodeWiring, api, fault, init, link, lnurl, macaroon, rest, restore, shutdown, telemetry, webhook,
+};
 
-pub use wiring::NodeWiring;
+/// The configuration of a replica.
+pub mod config {
+    pub use muxd_replica::config::{
+        Api, ApiAuth, Cluster, Config, ConfigError, EXAMPLE, Endpoint, Examined, FrontNode, Invoices, Links,
+        Lnmux, Lnurl, LnurlName, Log, LogFormat, Metrics, Otlp, Problem, Raft, Shutdown, Telemetry, Webhooks,
+    };
+}
+
+/// Parsers for what users type, paste and mount.
+pub mod input {
+    pub use muxd_common::input::{
+        address, amount, count, duration, encoded, identifier, payment_request, shown, switch,
+    };
+}
+
+/// Creates and parses BOLT 11 invoices.
+pub mod invoice {
+    pub use muxd_lightning::invoice::{
+        DEFAULT_EXPIRY_S, DEFAULT_MIN_FINAL_CLTV, DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, FallbackAddress,
+        FallbackError, HINTS_MAX, Hint, InvoiceDescription, InvoiceError, InvoiceHash, InvoiceSpec,
+        IssuedInvoice, MIN_FINAL_CLTV_RANGE, OwnInvoice, PAYABLE_BLOCKS_MAX, ParseError, amount_msat, create,
+        fallback_text, parse,
+    };
+}
+
+/// The cluster seed and the keys that are derived from it.
+pub mod keys {
+    pub use muxd_lightning::keys::{
+        ClusterKeys, ClusterSeed, Fingerprint, Network, SCID_BLOCK_MAX, SCID_BLOCK_MIN, SeedError,
+        UnknownNetwork, is_virtual_scid,
+    };
+}
+
+/// The client for a front node.
+pub mod lnd {
+    pub use muxd_front_node::{
+        Acquaintances, Attached, CertificateSource, Dialer, EndpointConfig, FrontNodeConfig,
+        InterceptorStream, LndClient, LndError, LndListener, LndNet, NodeVersion, PinnedCertificates,
+        Refusal, TlsError, gate,
+    };
+}
+
+/// `muxd proxy`, which holds and shares LND's interceptor slot.
+pub mod proxy {
+    pub use muxd_proxy::{Interceptor, Line, Proxy, ProxyConfig, ProxyError, Service, Side, hand_over};
+}
+
+/// The stateless validation of intercepted HTLCs.
+pub mod screen {
+    pub use muxd_lightning::screen::{
+        ClusterScreener, Failure, FrontNodeCode, InterceptedHtlc, MalformedRequest, RejectCause,
+        ScreenContext, Screened, Screener, answer_for, answer_recorded, screen,
+    };
+}
+
+/// Starts, runs and stops a replica.
+pub mod server {
+    pub use muxd_replica::server::{
+        ApiRoutes, ApiServer, ApiTls, Check, HttpServer, Node, NodeConfig, NodeEnd, Readiness, RunError,
+        Work, replica_config, router, run,
+    };
+}

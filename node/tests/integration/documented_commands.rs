@@ -72,7 +72,7 @@ fn every_command_is_in_the_manual() {
 
 #[test]
 fn every_key_of_the_configuration_is_in_the_manual() {
-    let example: toml::Table = include_str!("../../src/config/example.toml").parse().unwrap();
+    let example: toml::Table = include_str!("../../replica/src/config/example.toml").parse().unwrap();
     let pages = pages();
     let (_, page) = pages.iter().find(|(path, _)| path.ends_with("configuration.md")).unwrap();
     let mut sections = vec![(String::new(), &example)];

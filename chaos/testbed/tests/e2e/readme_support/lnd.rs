@@ -12,9 +12,9 @@ use tokio::process::{Child, Command};
 
 /// Everything that a replica ever calls at an LND: its clients are private to these files.
 const CLIENT: &str = concat!(
-    include_str!("../../../../../node/src/lnd/client.rs"),
-    include_str!("../../../../../node/src/lnd/client/blocks.rs"),
-    include_str!("../../../../../node/src/lnd/client/preimages.rs")
+    include_str!("../../../../../node/front-node/src/client.rs"),
+    include_str!("../../../../../node/front-node/src/client/blocks.rs"),
+    include_str!("../../../../../node/front-node/src/client/preimages.rs")
 );
 
 /// Its calls need no macaroon.

@@ -1,0 +1,194 @@
+//! `muxd proxy`
+
+use super::{give_up, refuse};
+use clap::Args;
+use metrics_exporter_prometheus::PrometheusHandle;
+use muxd_proxy::{
+    FILES_OF_LND, Line, Parent, Proxy, ProxyConfig, StandbyMode, become_active, hand_over, own_command,
+    serve_liveness, supervise,
+};
+use muxd_replica::config::{ConfigError, Problem};
+use muxd_replica::shutdown;
+use muxd_replica::telemetry;
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use sd_notify::NotifyState;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::signal::unix::Signal;
+
+/// How often gauges of the process are brought up to date.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often missing files are looked for.
+const FILES_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub(super) struct ProxyArgs {
+    /// The proxy's configuration.
+    #[arg(long, env = "MUXD_PROXY_CONFIG", value_name = "FILE")]
+    config: PathBuf,
+    /// Overrides one key; may be repeated.
+    #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
+    overrides: Vec<String>,
+    /// Tells every mistake in the configuration, and starts nothing.
+    #[arg(long)]
+    check: bool,
+    /// How to run the standby process that takes over when the active proxy dies.
+    #[arg(long, value_enum, value_name = "MODE", default_value = "spawn")]
+    standby: StandbyMode,
+    /// Serves /livez for this process on IP:PORT, also while it is the standby. For use with `--standby peer`.
+    #[arg(long, value_name = "ADDRESS")]
+    livez_listen: Option<SocketAddr>,
+}
+
+pub(super) fn run(args: &ProxyArgs) -> ExitCode {
+    if args.check {
+        return match ProxyConfig::load(&args.config, &args.overrides) {
+            Ok((config, warnings)) => {
+                warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+                println!("{}: a proxy beside {} is configured", args.config.display(), config.lnd.address);
+                ExitCode::SUCCESS
+            }
+            Err(error) => refuse(&error.to_string()),
+        };
+    }
+    // A core dump would contain LND's TLS key and delay the takeover, and systemd ignores SuccessExitStatus after one.
+    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
+        eprintln!("warning: cannot disable core dumps, which would contain LND's TLS key: {error}");
+    }
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return give_up(&error.to_string()),
+    };
+    let outcome = runtime.block_on(serve(args));
+    runtime.shutdown_background();
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(Failure::Config(error)) => refuse(&error),
+        Err(Failure::Start(error)) => give_up(&error.to_string()),
+    }
+}
+
+/// Why no proxy runs.
+enum Failure {
+    /// The operator must change the configuration first.
+    Config(String),
+    /// Another start may succeed.
+    Start(Box<dyn std::error::Error>),
+}
+
+impl<E: Into<Box<dyn std::error::Error>>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::Start(error.into())
+    }
+}
+
+async fn serve(args: &ProxyArgs) -> Result<(), Failure> {
+    let mut signal = pin!(shutdown::on_signal()?);
+    let (config, warnings) = tokio::select! {
+        loaded = load(args) => loaded.map_err(|error| Failure::Config(error.to_string()))?,
+        _ = &mut signal => return Ok(()),
+    };
+    telemetry::init_lines(&config.log).map_err(Failure::Config)?;
+    telemetry::exit_on_panic();
+    for Problem { place, key, wrong, remedy, .. } in &warnings {
+        tracing::warn!(place, config_key = key, remedy, "{wrong}");
+    }
+    let metrics = telemetry::install_metrics()?;
+    let mut hangup = shutdown::on_hangup()?;
+    let _liveness = args.livez_listen.map(serve_liveness).transpose()?;
+    let parent = Parent::from_environment();
+    let proxy = match Line::to_predecessor()? {
+        Some(line) => Some(Proxy::start(&config, metrics.clone(), Some(line)).await?),
+        None => tokio::select! {
+            biased;
+            _ = &mut signal => None,
+            proxy = Box::pin(become_active(&config, metrics.clone(), args.standby, parent.as_ref())) => proxy?,
+            never = reload_peer(args, &mut hangup), if args.standby == StandbyMode::Peer => match never {},
+        },
+    };
+    let Some(proxy) = proxy else { return Ok(()) };
+    tracing::info!(lnd = config.lnd.address, listeners = ?proxy.addresses(), http = %proxy.http(), "proxy runs");
+    if parent.is_some() {
+        set_main_pid(std::process::id());
+    }
+    // systemd adopts a standby that has taken over. Other service managers start a new proxy instead.
+    let is_orphan = parent.is_some() && std::env::var_os("NOTIFY_SOCKET").is_none();
+    tokio::select! {
+        signal = &mut signal => tracing::info!(signal, "stopping"),
+        () = run_until_reloaded(&proxy, &metrics, &mut hangup) => {}
+        () = supervise(&proxy, args.standby, is_orphan) => tracing::info!("stopping at the request of a restarted proxy"),
+    }
+    proxy.stop().await;
+    Ok(())
+}
+
+/// A waiting peer holds nothing, so on SIGHUP it executes the program again.
+async fn reload_peer(args: &ProxyArgs, hangup: &mut Signal) -> Infallible {
+    loop {
+        hangup.recv().await;
+        let error = match ProxyConfig::load(&args.config, &args.overrides) {
+            Ok(_) => own_command().map_or_else(|error| error, |mut command| command.exec()).to_string(),
+            Err(error) => error.to_string(),
+        };
+        tracing::error!(error, "SIGHUP: cannot reload; the standby keeps its previous configuration");
+    }
+}
+
+async fn run_until_reloaded(proxy: &Proxy, metrics: &PrometheusHandle, hangup: &mut Signal) {
+    let sampling = async {
+        let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
+        loop {
+            sampled.tick().await;
+            telemetry::record_process();
+            metrics.run_upkeep();
+        }
+    };
+    let succeeded = async {
+        loop {
+            hangup.recv().await;
+            match hand_over(proxy).await {
+                Ok(pid) => return pid,
+                Err(error) => {
+                    tracing::error!(%error, "SIGHUP: no other proxy takes over, and this one goes on")
+                }
+            }
+        }
+    };
+    tokio::select! {
+        pid = succeeded => {
+            tracing::info!(pid, "another proxy has taken over");
+            set_main_pid(pid);
+        }
+        () = sampling => unreachable!("it samples for ever"),
+    }
+}
+
+fn set_main_pid(pid: u32) {
+    if let Err(error) = sd_notify::notify(&[NotifyState::MainPid(pid)]) {
+        tracing::warn!(%error, "cannot report the new main process to systemd");
+    }
+}
+
+/// Waits for files that LND has yet to make: it starts at the same time.
+async fn load(args: &ProxyArgs) -> Result<(ProxyConfig, Vec<Problem>), ConfigError> {
+    let mut looks = 0_u32;
+    loop {
+        let loaded = ProxyConfig::load(&args.config, &args.overrides);
+        let Err(error) = &loaded else { return loaded };
+        // One that was missing may be there half written.
+        if !error.is_only_missing(&FILES_OF_LND) && looks != 1 {
+            return loaded;
+        }
+        if looks == 0 {
+            eprintln!("muxd: {error}\n  LND may be about to make them: the proxy waits");
+        }
+        looks = if error.is_only_missing(&FILES_OF_LND) { 1 } else { 2 };
+        tokio::time::sleep(FILES_INTERVAL).await;
+    }
+}

@@ -1,0 +1,4 @@
+//! The command lines of the two programs: [`cli`] is `muxd`, and [`muxcli`] is its client.
+
+pub mod cli;
+pub mod muxcli;

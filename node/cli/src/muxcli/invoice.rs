@@ -1,0 +1,284 @@
+//! `muxcli invoice …`.
+
+use super::args::{GivenPreimage, InvoiceCommand, ListArgs, State};
+use super::connect::{Client, InvoiceApi};
+use super::failure::Failure;
+use super::listed::Listed;
+use super::output::{self, json, pairs, short};
+use super::turns::Effect;
+use super::{htlc, make, qr, watch};
+use mux_proto::mux::v1 as proto;
+use mux_proto::mux::v1::add_invoice_request::What;
+use mux_raft::types::{PaymentHash, Preimage, SetId};
+use muxd_common::input::amount::format_amount;
+use muxd_common::time::format_ms;
+use serde_json::{Value, json as value};
+
+/// Of `muxcli invoice try`.
+const TRIED_MSAT: u64 = 1_000;
+const TRIED_SECS: u64 = 60;
+
+pub(super) async fn run(mut client: Client, command: InvoiceCommand, as_json: bool) -> Result<(), Failure> {
+    let text = match command {
+        InvoiceCommand::Add(args) => return make::add(&mut client, args, as_json).await,
+        InvoiceCommand::Hold(args) => return make::hold(&mut client, args, as_json).await,
+        InvoiceCommand::Show { hash, stale, qr } => {
+            return show(&mut client, &hash, stale, qr, as_json).await;
+        }
+        InvoiceCommand::List(args) => return list(&mut client, &args, as_json).await,
+        InvoiceCommand::Watch(args) => return watch::watch(client, &args, as_json).await,
+        InvoiceCommand::Settle { hash, preimage, set } => {
+            settle(&mut client, settled(hash, preimage, set)?, as_json).await?
+        }
+        InvoiceCommand::Try => try_out(&mut client, as_json).await?,
+        InvoiceCommand::Cancel { hash, set, payment_request } => {
+            let request = proto::CancelInvoiceRequest {
+                hash: hash.map_or_else(Default::default, |hash| hash.0.to_vec().into()),
+                set_id: set_bytes(set),
+                payment_request: payment_request.unwrap_or_default(),
+            };
+            make::cancel(&mut client, request).await?;
+            if as_json { json(&value!({ "canceled": true })) } else { "canceled\n".to_owned() }
+        }
+    };
+    output::print(&text)
+}
+
+/// If it cannot cancel the invoice, that ends by itself soon.
+async fn try_out(client: &mut Client, as_json: bool) -> Result<String, Failure> {
+    let request = proto::AddInvoiceRequest {
+        amount_msat: TRIED_MSAT,
+        expiry_secs: TRIED_SECS,
+        idempotency_key: make::new_key(),
+        what: Some(What::Description("muxcli invoice try".to_owned())),
+        ..Default::default()
+    };
+    let made = client
+        .call(Effect::Idempotent, request, async |channel, request| {
+            InvoiceApi::new(channel).add_invoice(request).await
+        })
+        .await?;
+    let proto::AddInvoiceResponse { hash, warnings, .. } = made;
+    for warning in &warnings {
+        output::note(&format!("warning: {warning}"));
+    }
+    make::cancel(client, proto::CancelInvoiceRequest { hash: hash.clone(), ..Default::default() }).await?;
+    Ok(if as_json {
+        json(&value!({ "hash": hex::encode(&hash), "canceled": true, "warnings": warnings }))
+    } else {
+        "made an invoice and canceled it\n".to_owned()
+    })
+}
+
+async fn show(
+    client: &mut Client,
+    hash: &PaymentHash,
+    stale: bool,
+    with_qr: bool,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let request = proto::GetInvoiceRequest { hash: hash.0.to_vec().into(), consistency: consistency(stale) };
+    let invoice = client
+        .call(Effect::Reads, request, async |channel, request| {
+            InvoiceApi::new(channel).get_invoice(request).await
+        })
+        .await?
+        .invoice
+        .unwrap_or_default();
+    output::print(&if as_json { json(&to_json(&invoice)) } else { to_text(&invoice) })?;
+    if with_qr { qr::show(&invoice.payment_request, as_json) } else { Ok(()) }
+}
+
+/// Prints each page when it comes: there may be millions.
+async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(), Failure> {
+    let header = ["ADDED", "NUMBER", "STATE", "AMOUNT", "RECEIVED", "HASH", "DESCRIPTION"];
+    let mut listed = if as_json { Listed::json("invoices") } else { Listed::table(&header, "No invoices.") };
+    let (mut left, mut after) = (args.limit, args.after);
+    // A page may be short although there is more.
+    while left > 0 {
+        let request = proto::ListInvoicesRequest {
+            after_add_index: after,
+            limit: left,
+            states: args.state.iter().map(|state| state.number()).collect(),
+            newest_first: !args.oldest_first,
+            consistency: consistency(args.stale),
+        };
+        let page = client
+            .call(Effect::Reads, request, async |channel, request| {
+                InvoiceApi::new(channel).list_invoices(request).await
+            })
+            .await?;
+        left = left.saturating_sub(u32::try_from(page.invoices.len()).unwrap_or(u32::MAX));
+        after = page.next_add_index;
+        let text = match &mut listed {
+            Listed::Json(list) => list.page(page.invoices.iter().map(to_json)),
+            Listed::Table(list) => list.page(page.invoices.iter().map(row)),
+        };
+        if !output::is_read(&text)? {
+            return Ok(());
+        }
+        if after == 0 {
+            break;
+        }
+    }
+    output::print(&match listed {
+        Listed::Json(list) => list.end(&[("next_add_index", after.into())]),
+        Listed::Table(list) => list.end(),
+    })
+}
+
+fn settled(
+    hash: Option<PaymentHash>,
+    preimage: Option<GivenPreimage>,
+    set: Option<SetId>,
+) -> Result<proto::SettleInvoiceRequest, Failure> {
+    let preimage = preimage.map(GivenPreimage::get).transpose()?;
+    let own = preimage.as_ref().map(Preimage::payment_hash);
+    if let (Some(hash), Some(own)) = (hash, own)
+        && hash != own
+    {
+        return Err(Failure::Usage(format!("--preimage: it belongs to the hash {own}, not to {hash}")));
+    }
+    Ok(proto::SettleInvoiceRequest {
+        hash: hash.or(own).map_or_else(Default::default, |hash| hash.0.to_vec().into()),
+        set_id: set_bytes(set),
+        preimage: preimage.map_or_else(Default::default, |preimage| preimage.0.to_vec().into()),
+    })
+}
+
+/// A second time the answer is the same.
+async fn settle(
+    client: &mut Client,
+    request: proto::SettleInvoiceRequest,
+    as_json: bool,
+) -> Result<String, Failure> {
+    let answer = client
+        .call(Effect::Idempotent, request, async |channel, request| {
+            InvoiceApi::new(channel).settle_invoice(request).await
+        })
+        .await?;
+    Ok(if as_json {
+        json(&value!({ "decision_index": answer.decision_index }))
+    } else {
+        format!("decided to settle (number {})\n", answer.decision_index)
+    })
+}
+
+fn row(invoice: &proto::Invoice) -> Vec<String> {
+    vec![
+        format_ms(invoice.created_at_ms),
+        invoice.add_index.to_string(),
+        state_name(invoice.state()).to_owned(),
+        asked(invoice),
+        format_amount(invoice.amount_received_msat),
+        hex::encode(&invoice.hash),
+        invoice.description.clone(),
+    ]
+}
+
+fn asked(invoice: &proto::Invoice) -> String {
+    if invoice.amount_msat == 0 { "any".to_owned() } else { format_amount(invoice.amount_msat) }
+}
+
+fn to_text(invoice: &proto::Invoice) -> String {
+    let mut rows = vec![
+        ("Hash", hex::encode(&invoice.hash)),
+        ("State", state_name(invoice.state()).to_owned()),
+        ("Amount", asked(invoice)),
+        ("Paid", format_amount(invoice.amount_paid_msat)),
+        ("Received", format_amount(invoice.amount_received_msat)),
+        ("Added", format!("{} (number {})", format_ms(invoice.created_at_ms), invoice.add_index)),
+        ("Expires", format_ms(invoice.expires_at_ms)),
+        ("Decided", format_ms(invoice.decided_at_ms)),
+        ("Finished", format_ms(invoice.finalized_at_ms)),
+    ];
+    let optional = [
+        ("Address", invoice.lightning_address.clone()),
+        ("Description", invoice.description.clone()),
+        ("Descr. hash", hex::encode(&invoice.description_hash)),
+        ("Set", hex::encode(&invoice.set_id)),
+        ("Preimage", hex::encode(&invoice.preimage)),
+        ("Invoice", invoice.payment_request.clone()),
+    ];
+    if invoice.settle_deadline_height != 0 {
+        let about = match invoice.settle_deadline_ms {
+            0 => String::new(),
+            ms => format!(" (about {})", format_ms(ms)),
+        };
+        rows.push(("Settle before", format!("block {}{about}", invoice.settle_deadline_height)));
+    }
+    rows.extend(optional.into_iter().filter(|(_, text)| !text.is_empty()));
+    let text = pairs(rows);
+    if invoice.htlcs.is_empty() { text } else { format!("{text}\n{}", htlc::to_table(&invoice.htlcs)) }
+}
+
+fn to_json(invoice: &proto::Invoice) -> Value {
+    value!({
+        "hash": hex::encode(&invoice.hash),
+        "state": state_name(invoice.state()),
+        "amount_msat": invoice.amount_msat,
+        "amount_paid_msat": invoice.amount_paid_msat,
+        "amount_received_msat": invoice.amount_received_msat,
+        "payment_request": invoice.payment_request,
+        "description": invoice.description,
+        "description_hash": hex::encode(&invoice.description_hash),
+        "created_at_ms": invoice.created_at_ms,
+        "expires_at_ms": invoice.expires_at_ms,
+        "decided_at_ms": invoice.decided_at_ms,
+        "finalized_at_ms": invoice.finalized_at_ms,
+        "set_id": hex::encode(&invoice.set_id),
+        "add_index": invoice.add_index,
+        "decision_index": invoice.decision_index,
+        "settle_index": invoice.settle_index,
+        "stateless": invoice.stateless,
+        "preimage": hex::encode(&invoice.preimage),
+        "settle_deadline_height": invoice.settle_deadline_height,
+        "settle_deadline_ms": invoice.settle_deadline_ms,
+        "lightning_address": invoice.lightning_address,
+        "htlcs": invoice.htlcs.iter().map(htlc::to_json).collect::<Vec<_>>(),
+    })
+}
+
+/// As everywhere: lower case.
+pub(super) fn state_name(state: proto::InvoiceState) -> &'static str {
+    match state {
+        proto::InvoiceState::Unspecified => "unknown",
+        proto::InvoiceState::Open => "open",
+        proto::InvoiceState::Accepted => "accepted",
+        proto::InvoiceState::Settling => "settling",
+        proto::InvoiceState::Settled => "settled",
+        proto::InvoiceState::Partial => "partial",
+        proto::InvoiceState::Canceled => "canceled",
+        proto::InvoiceState::Expired => "expired",
+    }
+}
+
+impl State {
+    /// On the wire.
+    fn number(self) -> i32 {
+        let state = match self {
+            Self::Open => proto::InvoiceState::Open,
+            Self::Accepted => proto::InvoiceState::Accepted,
+            Self::Settling => proto::InvoiceState::Settling,
+            Self::Settled => proto::InvoiceState::Settled,
+            Self::Partial => proto::InvoiceState::Partial,
+            Self::Canceled => proto::InvoiceState::Canceled,
+            Self::Expired => proto::InvoiceState::Expired,
+        };
+        state.into()
+    }
+}
+
+fn consistency(stale: bool) -> i32 {
+    let consistency = if stale { proto::Consistency::Stale } else { proto::Consistency::Linearizable };
+    consistency.into()
+}
+
+fn set_bytes(set: Option<SetId>) -> bytes::Bytes {
+    set.map_or_else(Default::default, |set| set.0.to_vec().into())
+}
+
+/// For the watcher.
+pub(super) fn short_hash(hash: &[u8]) -> String {
+    short(hash)
+}

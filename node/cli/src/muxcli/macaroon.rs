@@ -1,0 +1,151 @@
+//! `muxcli bakemacaroon` and `muxcli macaroon`.
+
+use super::connect::Client;
+use super::failure::Failure;
+use super::output::json;
+use clap::{Args, Subcommand};
+use mux_proto::lndapi::lnrpc::{
+    BakeMacaroonRequest, DeleteMacaroonIdRequest, ListMacaroonIDsRequest, MacaroonPermission,
+};
+use mux_raft::clock::{Clock as _, SystemClock};
+use muxd_common::input::count::count;
+use muxd_common::input::duration;
+use muxd_replica::macaroon::{Macaroon, Permission, Standard, expiry_caveat, ip_caveat};
+use serde_json::json as value;
+use std::fs::File;
+use std::io::Write as _;
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use zeroize::Zeroizing;
+
+/// `muxcli bakemacaroon`
+#[derive(Debug, Args)]
+pub struct BakeArgs {
+    /// What it permits: entity:action, such as invoices:read, or single calls, such as uri:/lnrpc.Lightning/AddInvoice. Or all that
+    /// one of LND's own macaroons permits: admin, invoice, readonly.
+    #[arg(required = true, value_name = "PERMISSION")]
+    pub permissions: Vec<Grant>,
+    /// Write it into this new file, readable for its owner alone. Left out: it is shown in hexadecimal.
+    #[arg(long, alias = "save_to", value_name = "FILE")]
+    pub save_to: Option<PathBuf>,
+    /// The root key that signs it; whoever revokes the key revokes all that it signed. Left out: a new one.
+    #[arg(long, alias = "root_key_id", value_name = "ID", value_parser = count::<u64>)]
+    pub root_key_id: Option<u64>,
+    /// It ends after this time, in seconds or as in 12h, 30d.
+    #[arg(long, value_name = "TIME", value_parser = duration::seconds)]
+    pub valid_for: Option<u64>,
+    /// Only calls from this address may use it.
+    #[arg(long, alias = "ip_address", value_name = "IP")]
+    pub ip_address: Option<IpAddr>,
+}
+
+/// `muxcli macaroon …`
+#[derive(Debug, Subcommand)]
+pub enum MacaroonCommand {
+    /// Lists the root keys that macaroons may be signed with.
+    List,
+    /// Revokes all macaroons of a root key, for good.
+    Revoke {
+        /// Its number, as `muxcli bakemacaroon` and `lncli printmacaroon` show it.
+        #[arg(value_name = "ROOT_KEY_ID", value_parser = count::<u64>)]
+        id: u64,
+    },
+}
+
+/// A word for permissions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant(Vec<Permission>);
+
+impl FromStr for Grant {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let standard = match text {
+            "admin" => Standard::Admin,
+            "invoice" => Standard::Invoice,
+            "readonly" => Standard::ReadOnly,
+            text => return Ok(Self(vec![text.parse()?])),
+        };
+        Ok(Self(standard.permissions()))
+    }
+}
+
+pub(super) async fn bake(client: &Client, asked: BakeArgs, as_json: bool) -> Result<String, Failure> {
+    if let Some(file) = asked.save_to.as_ref().filter(|file| file.exists()) {
+        return Err(Failure::Refused(format!("{} exists: name a new file", file.display())));
+    }
+    // A key of its own, so that this one can be revoked without any other. Small enough for every JSON reader.
+    let root_key_id =
+        asked.root_key_id.unwrap_or_else(|| u64::from(rand::random_range(1_000_004..=u32::MAX)));
+    let permissions = asked.permissions.into_iter().flat_map(|grant| grant.0);
+    let request = BakeMacaroonRequest {
+        permissions: permissions
+            .map(|Permission { entity, action }| MacaroonPermission { entity, action })
+            .collect(),
+        root_key_id,
+        allow_external_permissions: false,
+    };
+    let answer =
+        client.lightning().bake_macaroon(client.request(request)).await.map_err(Failure::of_write)?;
+    let baked = Zeroizing::new(answer.into_inner().macaroon);
+    let bytes = hex::decode(baked.as_str()).map(Zeroizing::new).unwrap_or_default();
+    let mut macaroon = Macaroon::parse(&bytes)
+        .map_err(|error| Failure::Refused(format!("the cluster sent no macaroon: {error}")))?;
+    if let Some(seconds) = asked.valid_for {
+        let end = SystemClock::new().wall_ms().saturating_add(seconds.saturating_mul(1_000));
+        let caveat =
+            expiry_caveat(end).ok_or_else(|| Failure::Usage("--valid-for: that is too long".into()))?;
+        macaroon = macaroon.with_caveat(&caveat);
+    }
+    if let Some(address) = asked.ip_address {
+        macaroon = macaroon.with_caveat(&ip_caveat(address));
+    }
+    let bytes = macaroon.to_bytes();
+    let Some(file) = asked.save_to else {
+        let text = hex::encode(&bytes);
+        return Ok(if as_json {
+            json(&value!({ "macaroon": text, "root_key_id": root_key_id }))
+        } else {
+            format!("{text}\n")
+        });
+    };
+    save(&file, &bytes).map_err(|error| Failure::Refused(format!("{}: {error}", file.display())))?;
+    let file = file.display().to_string();
+    Ok(if as_json {
+        json(&value!({ "file": file, "root_key_id": root_key_id }))
+    } else {
+        format!("{file} is written; to revoke it: muxcli macaroon revoke {root_key_id}\n")
+    })
+}
+
+fn save(path: &Path, macaroon: &[u8]) -> std::io::Result<()> {
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(macaroon)?;
+    file.sync_all()
+}
+
+pub(super) async fn run(client: &Client, command: MacaroonCommand, as_json: bool) -> Result<String, Failure> {
+    match command {
+        MacaroonCommand::List => {
+            let request = client.request(ListMacaroonIDsRequest {});
+            let answer = client.lightning().list_macaroon_i_ds(request).await.map_err(Failure::of_read)?;
+            let ids = answer.into_inner().root_key_ids;
+            Ok(if as_json {
+                json(&value!({ "root_key_ids": ids }))
+            } else {
+                ids.iter().map(|id| format!("{id}\n")).collect()
+            })
+        }
+        MacaroonCommand::Revoke { id } => {
+            let request = client.request(DeleteMacaroonIdRequest { root_key_id: id });
+            client.lightning().delete_macaroon_id(request).await.map_err(Failure::of_write)?;
+            Ok(if as_json {
+                json(&value!({ "root_key_id": id, "result": "is revoked" }))
+            } else {
+                format!("root key {id} is revoked, with all macaroons that it signed\n")
+            })
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! `muxcli member want`.
+
+use super::args::{Target, WantArgs};
+use super::connect::Client;
+use super::failure::Failure;
+use super::output::{json, note};
+use mux_proto::mux::v1::{ListMembersRequest, WantMembersRequest, WantMembersResponse};
+use mux_raft::types::ReplicaId;
+use muxd_common::input::mask;
+use muxd_replica::config::{Config, id_of_key};
+use serde_json::json as value;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+/// Some replicas go, one after the other.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+
+/// How long a cluster that does not answer is tried again, with `--former` and without `--timeout`.
+const TRY_MAX: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// `--former`: there may be no cluster yet, or none that answers.
+pub(super) async fn run_in_place_of(
+    former: &Path,
+    target: &Target,
+    wish: &WantArgs,
+    as_json: bool,
+) -> Result<String, Failure> {
+    let nothing = || Ok(show(&WantMembersResponse::default(), as_json));
+    if !former.exists() {
+        note(&format!("{} is not there: there is no cluster yet", mask::path(former)));
+        return nothing();
+    }
+    let (before, after) = (members_of(former)?, ids_of(&wish.names)?);
+    let (began, patience) = (Instant::now(), target.timeout.map_or(TRY_MAX, Duration::from_secs));
+    loop {
+        let outcome = match Client::connect(target).await {
+            Ok(client) => run(&client, wish, before.is_subset(&after), as_json).await,
+            Err(failure) => Err(failure),
+        };
+        match outcome {
+            Err(Failure::Unavailable(_) | Failure::Unknown(_)) if began.elapsed() < patience => {
+                sleep(PAUSE).await
+            }
+            // What is about to be installed may be what repairs it.
+            Err(Failure::Unavailable(why)) if before == after => {
+                note(&format!(
+                    "warning: the cluster does not answer, and the same replicas are wanted as before: {why}"
+                ));
+                return nothing();
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// `stay`: nobody is to go.
+pub(super) async fn run(
+    client: &Client,
+    wish: &WantArgs,
+    stay: bool,
+    as_json: bool,
+) -> Result<String, Failure> {
+    let ids = ids_of(&wish.names)?;
+    let message = WantMembersRequest { names: wish.names.clone(), force: wish.force, keep_others: stay };
+    let request = client.request_within(message, client.timeout_or(ANSWER_MAX));
+    match client.cluster().want_members(request).await {
+        Ok(answer) => Ok(show(&answer.into_inner(), as_json)),
+        Err(status) if status.code() == Code::Unimplemented => {
+            check_nothing_changes(client, &ids, stay).await?;
+            note("the replicas are of an older version, which notes no names: there is nothing to change");
+            Ok(show(&WantMembersResponse::default(), as_json))
+        }
+        Err(status) => Err(Failure::of_write(status)),
+    }
+}
+
+fn ids_of(names: &[String]) -> Result<BTreeSet<ReplicaId>, Failure> {
+    names.iter().map(|name| id_of_key(name).map_err(Failure::Usage)).collect()
+}
+
+/// Whom a configuration names, whatever is wrong with it otherwise.
+fn members_of(config: &Path) -> Result<BTreeSet<ReplicaId>, Failure> {
+    let examined = Config::examine(config, &[]).map_err(|error| Failure::Usage(error.to_string()))?;
+    Ok(examined.config.cluster.initial_members.into_keys().collect())
+}
+
+/// An older version cannot be told. It need not be, if its members are those that are wanted.
+async fn check_nothing_changes(
+    client: &Client,
+    ids: &BTreeSet<ReplicaId>,
+    stay: bool,
+) -> Result<(), Failure> {
+    let request = client.request(ListMembersRequest {});
+    let members =
+        client.cluster().list_members(request).await.map_err(Failure::of_read)?.into_inner().members;
+    let members: BTreeSet<ReplicaId> = members.iter().map(|member| member.id).collect();
+    if ids.is_subset(&members) && (stay || members.is_subset(ids)) {
+        return Ok(());
+    }
+    let text = "the replicas are of an older version, which notes no names: upgrade them first, and change their number afterwards";
+    Err(Failure::Refused(text.to_owned()))
+}
+
+fn show(answer: &WantMembersResponse, as_json: bool) -> String {
+    let WantMembersResponse { removed, warnings, awaited } = answer;
+    if as_json {
+        return json(&value!({ "removed": removed, "awaited": awaited, "warnings": warnings }));
+    }
+    for warning in warnings {
+        note(&format!("warning: {warning}"));
+    }
+    if !removed.is_empty() {
+        note("what was removed ends by itself within seconds; only its name may come back");
+    }
+    if !awaited.is_empty() {
+        note("who is awaited joins by himself once he runs: muxcli member list");
+    }
+    let removed = removed.iter().map(|id| format!("replica {id} is removed\n"));
+    let awaited = awaited.iter().map(|name| format!("{name} is awaited\n"));
+    match removed.chain(awaited).collect::<String>() {
+        nothing if nothing.is_empty() => "nothing changes\n".to_owned(),
+        changes => changes,
+    }
+}

@@ -1,0 +1,196 @@
+//! `muxcli invoice watch`: a line for each event, going on at another replica when one ends.
+
+use super::args::WatchArgs;
+use super::connect::Client;
+use super::failure::Failure;
+use super::invoice::{short_hash, state_name};
+use super::output;
+use mux_proto::mux::v1::{
+    EventKind, InvoiceState, ListInvoicesRequest, SubscribeEventsRequest, SubscribeEventsResponse,
+};
+use muxd_common::input::amount::format_amount;
+use muxd_common::input::shown;
+use muxd_common::time::format_ms;
+use muxd_replica::api::AFTER_SEQUENCE;
+use serde_json::{Value, json as value};
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+use tonic::{Code, Streaming};
+
+/// Between attempts to find a replica.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Before a stream that worked is taken up again.
+const RESUME_PAUSE: Duration = Duration::from_millis(50);
+
+/// After that it is asked whether it still belongs to the cluster.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// How long no replica may take the subscription, unless `--timeout` says otherwise.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -> Result<(), Failure> {
+    let hash = args.hash.map_or_else(Default::default, |hash| bytes::Bytes::copy_from_slice(&hash.0));
+    let mut request = SubscribeEventsRequest {
+        after_sequence: args.after.unwrap_or(0),
+        from_now: args.after.is_none() && args.hash.is_none(),
+        hash,
+    };
+    let patience = client.timeout_or(PATIENCE);
+    // Since when no replica took the subscription. Streams end all the time, by proxies and restarts: that is no news as long as
+    // the next one begins.
+    let mut alone: Option<Instant> = None;
+    loop {
+        let failure = match subscribe(&client, &mut request).await {
+            Ok(events) => {
+                alone = None;
+                match follow(&client, events, &mut request, as_json).await {
+                    Ok(()) => return Ok(()),
+                    Err(failure) => failure,
+                }
+            }
+            Err(failure @ Failure::Unavailable(_)) if alone.is_none() => {
+                output::note(&format!("muxcli: {failure}; going on as soon as a replica answers"));
+                alone = Some(Instant::now());
+                failure
+            }
+            Err(failure) => failure,
+        };
+        let is_over = alone.is_some_and(|since| since.elapsed() >= patience);
+        if is_over || !matches!(failure, Failure::Unavailable(_)) {
+            return Err(failure);
+        }
+        tokio::time::sleep(if alone.is_some() { RETRY_PAUSE } else { RESUME_PAUSE }).await;
+        // The next turn reports it if this does not work either.
+        let _ = client.reconnect().await;
+    }
+}
+
+/// Begins a stream. From then on nothing is missed, whatever happens to it.
+async fn subscribe(
+    client: &Client,
+    request: &mut SubscribeEventsRequest,
+) -> Result<Streaming<SubscribeEventsResponse>, Failure> {
+    let call = client.stream(request.clone());
+    let answer = client.invoices().subscribe_events(call).await.map_err(failure)?;
+    let after = answer.metadata().get(AFTER_SEQUENCE).and_then(|after| after.to_str().ok()?.parse().ok());
+    // An older replica does not tell; then it is "now" again until the first event.
+    if let Some(after) = after.filter(|_| request.from_now) {
+        output::note(&format!("muxcli: showing what comes after event {after}"));
+        request.after_sequence = after;
+        request.from_now = false;
+    }
+    Ok(answer.into_inner())
+}
+
+/// Until the stream ends, or nothing more can happen to the one invoice.
+async fn follow(
+    client: &Client,
+    mut events: Streaming<SubscribeEventsResponse>,
+    request: &mut SubscribeEventsRequest,
+    as_json: bool,
+) -> Result<(), Failure> {
+    loop {
+        let event = match timeout(SILENCE_MAX, events.message()).await {
+            Ok(event) => event.map_err(failure)?,
+            Err(_) => {
+                hears_of_the_cluster(client).await?;
+                continue;
+            }
+        };
+        let event = event.ok_or_else(|| Failure::Unavailable("the stream of events ended".into()))?;
+        // Each has its number: what comes a second time, from another replica perhaps, is known.
+        if event.sequence <= request.after_sequence {
+            continue;
+        }
+        request.after_sequence = event.sequence;
+        request.from_now = false;
+        let line =
+            if as_json { shown::json(&to_json(&event).to_string()).into_owned() } else { to_line(&event) };
+        output::print(&format!("{line}\n"))?;
+        if !request.hash.is_empty() && is_end(event.invoice_state()) {
+            return Ok(());
+        }
+    }
+}
+
+/// Replicas before 0.7.0 keep the stream open and silent when they lose their quorum.
+async fn hears_of_the_cluster(client: &Client) -> Result<(), Failure> {
+    if !client.has_choice() {
+        return Ok(());
+    }
+    let request = client.request(ListInvoicesRequest { limit: 1, newest_first: true, ..Default::default() });
+    match client.invoices().list_invoices(request).await.map_err(Failure::of_read) {
+        Err(Failure::Unavailable(why)) => Err(Failure::Unavailable(why)),
+        // Whoever may only subscribe has heard from it, too.
+        _ => Ok(()),
+    }
+}
+
+fn failure(status: tonic::Status) -> Failure {
+    if status.code() == Code::Unknown {
+        Failure::Unavailable(status.message().into())
+    } else {
+        Failure::of_read(status)
+    }
+}
+
+fn is_end(state: InvoiceState) -> bool {
+    match state {
+        InvoiceState::Settled | InvoiceState::Partial | InvoiceState::Canceled | InvoiceState::Expired => {
+            true
+        }
+        InvoiceState::Unspecified | InvoiceState::Open | InvoiceState::Accepted | InvoiceState::Settling => {
+            false
+        }
+    }
+}
+
+fn to_line(event: &SubscribeEventsResponse) -> String {
+    let mut line = format!(
+        "{}  {:>6}  {}  {:<16} {}",
+        format_ms(event.log_time_ms),
+        event.sequence,
+        short_hash(&event.hash),
+        kind_name(event.kind()),
+        state_name(event.invoice_state()),
+    );
+    if event.amount_msat > 0 {
+        line.push_str(&format!("  {}", format_amount(event.amount_msat)));
+    }
+    if !event.detail.is_empty() {
+        line.push_str(&format!("  {}", shown::line(&event.detail)));
+    }
+    line
+}
+
+fn to_json(event: &SubscribeEventsResponse) -> Value {
+    value!({
+        "sequence": event.sequence,
+        "kind": kind_name(event.kind()),
+        "hash": hex::encode(&event.hash),
+        "log_time_ms": event.log_time_ms,
+        "invoice_state": state_name(event.invoice_state()),
+        "amount_msat": event.amount_msat,
+        "set_id": hex::encode(&event.set_id),
+        "detail": event.detail,
+        "lightning_address": event.lightning_address,
+    })
+}
+
+fn kind_name(kind: EventKind) -> &'static str {
+    match kind {
+        EventKind::Unspecified => "unknown",
+        EventKind::Added => "added",
+        EventKind::HtlcJoined => "htlc-joined",
+        EventKind::Accepted => "accepted",
+        EventKind::SetFailed => "set-failed",
+        EventKind::Settling => "settling",
+        EventKind::Settled => "settled",
+        EventKind::Partial => "partial",
+        EventKind::Canceled => "canceled",
+        EventKind::Expired => "expired",
+        EventKind::HtlcFinal => "htlc-final",
+        EventKind::HtlcUnconfirmed => "htlc-unconfirmed",
+    }
+}

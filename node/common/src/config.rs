@@ -1,0 +1,17 @@
+//! Reads a TOML configuration with overrides from the environment and flags, and reports all of its errors at once.
+
+mod alias;
+mod example;
+mod files;
+mod layers;
+mod problem;
+mod reader;
+mod toml_format;
+
+pub use alias::{ALIAS_LEN_MAX, wrong_alias};
+pub use example::{example_of, in_full};
+pub use files::{Chain, Files, TILDE_REMEDY, is_in_tilde, wrong_issuer};
+pub use layers::{Layers, Origin, misnamed};
+pub use problem::{ConfigError, Problem, is_below, placed};
+pub use reader::Reader;
+pub use toml_format::Toml;

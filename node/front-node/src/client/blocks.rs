@@ -1,0 +1,50 @@
+//! Calls that read the chain through LND.
+
+use super::{ANSWER_BYTES_MAX, LndClient, LndError, Macaroon, Refusal};
+use bytes::Bytes;
+use mux_proto::chainrpc::{GetBlockHashRequest, GetBlockRequest, chain_kit_client::ChainKitClient};
+use mux_raft::network::PeerChannel;
+use mux_raft::types::BlockHeight;
+use std::time::Duration;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Response, Status};
+
+/// With Neutrino or a pruned backend, LND downloads the block from a peer first.
+const BLOCK_DEADLINE: Duration = Duration::from_secs(60);
+
+impl LndClient {
+    /// The current height of LND's chain notifier. LND has not acted on any spend in a later block.
+    pub async fn notifier_height(&self) -> Result<BlockHeight, LndError> {
+        let mut epochs = self.block_epochs().await?;
+        let first = async {
+            let epoch = epochs.message().await?;
+            epoch.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended without a block"))
+        };
+        Ok(self.once("RegisterBlockEpochNtfn", first).await?.height)
+    }
+
+    /// The hash of the best chain's block at this height.
+    pub async fn block_hash(&self, height: BlockHeight) -> Result<Bytes, LndError> {
+        let mut client = self.chain_kit();
+        let request = GetBlockHashRequest { block_height: height.into() };
+        Ok(self.once("GetBlockHash", client.get_block_hash(request)).await?.block_hash)
+    }
+
+    /// A block in consensus encoding.
+    pub async fn raw_block(&self, block_hash: Bytes) -> Result<Bytes, LndError> {
+        let mut client = self.chain_kit();
+        let request = GetBlockRequest { block_hash };
+        Ok(self.within("GetBlock", BLOCK_DEADLINE, client.get_block(request)).await?.raw_block)
+    }
+
+    /// Whether the macaroon permits both calls. LND checks it before the arguments, so no block is downloaded.
+    pub async fn may_read_blocks(&self) -> bool {
+        let is_denied = |answer| matches!(answer, Err(LndError::Refused(Refusal::Macaroon { .. })));
+        !is_denied(self.block_hash(0).await) && !is_denied(self.raw_block(Bytes::new()).await)
+    }
+
+    fn chain_kit(&self) -> ChainKitClient<InterceptedService<PeerChannel, Macaroon>> {
+        ChainKitClient::with_interceptor(self.channel.clone(), self.macaroon.clone())
+            .max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+}

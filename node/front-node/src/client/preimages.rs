@@ -1,0 +1,38 @@
+//! Stores a preimage in LND's invoice registry.
+//!
+//! LND defends an incoming HTLC on chain only if it finds the preimage in its witness cache or in one of its own invoices
+//! (`isPreimageAvailable` in contractcourt/channel_arbitrator.go). An interceptor's SETTLE writes to neither.
+
+use super::{LndClient, LndError};
+use crate::Refusal;
+use bytes::Bytes;
+use mux_proto::lndapi::lnrpc::{Invoice, lightning_client::LightningClient};
+use mux_raft::types::Preimage;
+
+/// Explains the invoice to an operator who lists the front node's invoices.
+const MEMO: &str = "muxd: preimage for a protective force-close, do not pay";
+
+/// LND may delete an expired invoice, so this outlasts the HTLC by far.
+const EXPIRY_S: i64 = 7 * 24 * 3_600;
+
+impl LndClient {
+    /// Adds an invoice with this preimage, unless LND already has one. Its payment request is discarded.
+    pub async fn store_preimage(&self, preimage: &Preimage) -> Result<(), LndError> {
+        match self.add_invoice(&preimage.0).await {
+            Err(LndError::Rpc { message, .. }) if message.contains("already exists") => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Whether the macaroon permits [`Self::store_preimage`]. LND checks the macaroon first, then rejects the short preimage.
+    pub async fn may_store_preimages(&self) -> bool {
+        !matches!(self.add_invoice(&[0]).await, Err(LndError::Refused(Refusal::Macaroon { .. })))
+    }
+
+    async fn add_invoice(&self, preimage: &[u8]) -> Result<(), LndError> {
+        let mut client = LightningClient::with_interceptor(self.channel.clone(), self.macaroon.clone());
+        let r_preimage = Bytes::copy_from_slice(preimage);
+        let invoice = Invoice { memo: MEMO.to_owned(), r_preimage, expiry: EXPIRY_S, ..Invoice::default() };
+        self.once("AddInvoice", Box::pin(client.add_invoice(invoice))).await.map(drop)
+    }
+}

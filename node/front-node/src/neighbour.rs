@@ -1,0 +1,65 @@
+use super::client::{LndClient, Macaroon};
+use super::config::EndpointConfig;
+use super::error::LndError;
+use super::net::{LndListener, LndNet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// An LND node for what stands beside it and serves nobody else: whichever node is there is the right one.
+#[derive(Clone)]
+pub struct Neighbour {
+    net: Arc<dyn LndNet>,
+    listener: Arc<dyn LndListener>,
+    address: String,
+    macaroon: PathBuf,
+}
+
+impl Neighbour {
+    pub fn new(net: Arc<dyn LndNet>, endpoint: &EndpointConfig, macaroon: PathBuf) -> Self {
+        Self { listener: net.listener(endpoint), net, address: endpoint.address.clone(), macaroon }
+    }
+
+    /// How it is reached.
+    pub fn listener(&self) -> Arc<dyn LndListener> {
+        Arc::clone(&self.listener)
+    }
+
+    /// Connects, once LND serves calls. The client does not reconnect: a restarted LND may have other flags.
+    ///
+    /// # Errors
+    /// It does not yet, or is not reached.
+    pub async fn connect(&self) -> Result<LndClient, LndError> {
+        let (channel, _) = self.listener.connect_once().await?;
+        let client = LndClient::new(channel, &self.address, self.read_macaroon().await?);
+        client.require_active().await?;
+        if client.is_shared() {
+            let reason = "a proxy answers there, and not LND: correct lnd.address".to_owned();
+            return Err(LndError::Unreachable { endpoint: self.address.clone(), reason });
+        }
+        Ok(client)
+    }
+
+    /// Connects, and checks that a proxy could intercept on this connection.
+    ///
+    /// # Errors
+    /// As [`Self::connect`], or LND runs without macaroons or rejects the one in the file.
+    pub async fn connect_authorized(&self) -> Result<LndClient, LndError> {
+        let client = self.connect().await?;
+        client.asks_for_macaroons().await?;
+        client.accepts_macaroon().await?;
+        Ok(client)
+    }
+
+    /// Switches to the macaroon in the file if LND accepts it and rejects the current one. Calls LND only if the two differ.
+    pub async fn exchange_macaroon(&self, client: &LndClient) {
+        if let Ok(other) = self.read_macaroon().await
+            && client.rotate_macaroon(other).await
+        {
+            tracing::info!("LND rejected the previous macaroon; switched to the one in lnd.macaroon");
+        }
+    }
+
+    async fn read_macaroon(&self) -> Result<Macaroon, LndError> {
+        Ok(Macaroon::read(&*self.net, &self.macaroon).await?)
+    }
+}

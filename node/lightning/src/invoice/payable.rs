@@ -1,0 +1,210 @@
+//! Whether somebody can pay an invoice, before it is handed out.
+//!
+//! What is impossible is corrected where that is possible; what keeps some wallets away is told. Nobody learns of it otherwise:
+//! a payment that fails at its payer leaves no trace here.
+
+use super::{Hint, InvoiceSpec, MIN_FINAL_CLTV_RANGE, PAYABLE_BLOCKS_MAX};
+use mux_raft::machine::model::{ACCEPT_SLACK_BLOCKS, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS};
+use mux_raft::types::Msat;
+use muxd_common::input::amount::format_amount;
+
+/// Somebody has to see the invoice, decide, and wait for a route.
+const EXPIRY_S_MIN: u64 = 60;
+
+const MSAT_PER_SAT: u64 = 1_000;
+
+/// Up to this amount LND's payers pay as much again in fees, and above it the share below, unless they say otherwise. Other wallets
+/// pay less.
+const FULL_FEE_UP_TO_MSAT: u64 = 1_000_000;
+const FEE_PERCENT_MAX: u64 = 5;
+
+/// By this one fees are judged where the payer chooses the amount.
+const USUAL_MSAT: u64 = 100_000_000;
+
+/// LND cancels an accepted hold invoice this many blocks before its HTLC expires (`invoices.holdexpirydelta`). This is the
+/// default up to LND 0.20; an application that assumes the 18 blocks of later versions acts earlier.
+pub const LND_HOLD_EXPIRY_DELTA: u32 = 12;
+
+/// What to do about [`dear_hop`].
+pub const FEE_REMEDY: &str = "use a smaller fee: fee_base_msat counts thousandths of a satoshi, fee_ppm millionths of the \
+                                     amount; 0 is the default of both";
+
+/// The fewest blocks that a payer may leave in the last two hops together, so that the HTLC is not refused on arrival. A few
+/// may be found while it is on its way.
+pub fn blocks_needed(margin_blocks: u32) -> u32 {
+    let needed = LND_INTERCEPT_DELTA.saturating_add(margin_blocks).saturating_add(ACCEPT_SLACK_BLOCKS);
+    needed.saturating_add(MIN_FINAL_SLACK_BLOCKS.saturating_mul(2))
+}
+
+/// What is wrong with a hop that costs so much that payers' wallets find no route over it. 0 msat: the payer chooses.
+pub fn dear_hop(fee_base_msat: u32, fee_ppm: u32, amount_msat: Msat) -> Option<String> {
+    let amount = if amount_msat.0 == 0 { USUAL_MSAT } else { amount_msat.0 };
+    let share = u128::from(amount) * u128::from(fee_ppm) / 1_000_000;
+    let fee = u64::try_from(share).unwrap_or(u64::MAX).saturating_add(fee_base_msat.into());
+    let most = if amount <= FULL_FEE_UP_TO_MSAT { amount } else { amount / 100 * FEE_PERCENT_MAX };
+    (fee > most).then(|| {
+        format!(
+            "the hop to this cluster costs {} for a payment of {}: hardly any wallet pays that",
+            format_amount(fee),
+            format_amount(amount)
+        )
+    })
+}
+
+/// Raises the `min_final_cltv` of a hold invoice if the cluster would otherwise hold a payment for fewer blocks than LND does.
+/// With the default settings the route hints' `cltv_delta` already covers the difference. Returns a warning if it was raised.
+pub fn keep_hold_time(spec: &mut InvoiceSpec, margin_blocks: u32) -> Option<String> {
+    let delta = spec.hints.iter().map(|hint| hint.policy.cltv_delta).min()?;
+    let reserved =
+        margin_blocks.saturating_add(LND_INTERCEPT_DELTA + MIN_FINAL_SLACK_BLOCKS - LND_HOLD_EXPIRY_DELTA);
+    let missing = u16::try_from(reserved).unwrap_or(u16::MAX).saturating_sub(delta);
+    let wanted = spec.min_final_cltv;
+    if missing == 0 || !MIN_FINAL_CLTV_RANGE.contains(&wanted) {
+        return None;
+    }
+    let raised = wanted.saturating_add(missing).min(*MIN_FINAL_CLTV_RANGE.end());
+    spec.min_final_cltv = raised;
+    Some(format!(
+        "min_final_cltv is {raised} instead of {wanted} blocks: with margin_blocks = {margin_blocks} and a front node's \
+         cltv_delta of {delta}, the payment needs {missing} more blocks to be held as long as LND would hold it"
+    ))
+}
+
+/// Corrects what nobody could pay, and says that and everything else that payers may stumble over. `margin_blocks`: the
+/// cluster's setting.
+pub fn make_payable(spec: &mut InvoiceSpec, margin_blocks: u32) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let deltas = spec.hints.iter().map(|hint| hint.policy.cltv_delta);
+    let (least, most) = (deltas.clone().min().unwrap_or(0), deltas.max().unwrap_or(0));
+    let wanted = spec.min_final_cltv;
+    let needed = blocks_needed(margin_blocks).saturating_sub(least.into());
+    // What is out of range is refused, not corrected.
+    if MIN_FINAL_CLTV_RANGE.contains(&wanted) && u32::from(wanted) < needed {
+        spec.min_final_cltv = u16::try_from(needed).unwrap_or(u16::MAX);
+        warnings.push(format!(
+            "min_final_cltv is {needed} instead of {wanted} blocks: the hop to this cluster has only {least} (cltv_delta of a front \
+             node), and a payment that left fewer would be refused"
+        ));
+    }
+    let blocks = u32::from(spec.min_final_cltv) + u32::from(most);
+    if blocks > PAYABLE_BLOCKS_MAX {
+        warnings.push(format!(
+            "min_final_cltv and the cltv_delta of a front node are {blocks} blocks together: wallets that are built with LDK find no \
+             route above {PAYABLE_BLOCKS_MAX}"
+        ));
+    }
+    // Payers take the cheapest one that works.
+    let dear = |hint: &Hint| dear_hop(hint.policy.fee_base_msat, hint.policy.fee_ppm, spec.amount_msat);
+    let dear: Option<Vec<String>> = spec.hints.iter().map(dear).collect();
+    if let Some(wrong) = dear.and_then(|all| all.into_iter().next()) {
+        warnings.push(format!("{wrong} (fee_base_msat and fee_ppm of every front node that it names)"));
+    }
+    if spec.expiry_s < EXPIRY_S_MIN {
+        warnings.push(format!("it expires after {} s: hardly anybody pays that fast", spec.expiry_s));
+    }
+    if !spec.amount_msat.0.is_multiple_of(MSAT_PER_SAT) {
+        let msat = spec.amount_msat.0;
+        warnings
+            .push(format!("{msat} msat are no whole number of satoshi: many wallets cannot pay fractions"));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invoice::{InvoiceDescription, InvoiceHash};
+    use mux_raft::machine::model::FrontNodePolicy;
+    use mux_raft::types::NodePubkey;
+
+    fn spec(amount_msat: u64, expiry_s: u64, min_final_cltv: u16, deltas: &[u16]) -> InvoiceSpec {
+        let hint = |(number, cltv_delta): (u8, &u16)| Hint {
+            node: NodePubkey([number; 33]),
+            policy: FrontNodePolicy {
+                scid: number.into(),
+                fee_base_msat: 0,
+                fee_ppm: 0,
+                cltv_delta: *cltv_delta,
+            },
+        };
+        InvoiceSpec {
+            hash: InvoiceHash::Stored,
+            amount_msat: Msat(amount_msat),
+            description: InvoiceDescription::Plain(String::new()),
+            label: None,
+            expiry_s,
+            min_final_cltv,
+            fallback: None,
+            hints: (1..).zip(deltas).map(hint).collect(),
+        }
+    }
+
+    #[test]
+    fn what_is_sound_is_left_alone() {
+        for sound in [spec(1_000, 60, 80, &[80]), spec(0, 3_600, 24, &[80, 40]), spec(5_000, 600, 928, &[80])]
+        {
+            let mut made = sound.clone();
+            assert_eq!(make_payable(&mut made, 6), Vec::<String>::new());
+            assert_eq!(made, sound);
+        }
+    }
+
+    #[test]
+    fn a_hold_invoice_is_held_as_long_as_on_lnd_with_any_margin() {
+        for (margin, delta, expected) in
+            [(6, 80, 144), (67, 80, 144), (68, 80, 145), (144, 80, 221), (6, 2, 161)]
+        {
+            let mut made = spec(1_000, 3_600, 144, &[90, delta]);
+            assert_eq!(keep_hold_time(&mut made, margin).is_some(), expected != 144);
+            assert_eq!(made.min_final_cltv, expected);
+            let held_blocks =
+                u32::from(expected + delta) - MIN_FINAL_SLACK_BLOCKS - LND_INTERCEPT_DELTA - margin;
+            assert!(held_blocks >= 144 - LND_HOLD_EXPIRY_DELTA);
+        }
+    }
+
+    #[test]
+    fn too_few_blocks_are_corrected_by_the_hop_that_has_fewest() {
+        let mut made = spec(1_000, 3_600, 24, &[80, 2]);
+        let warnings = make_payable(&mut made, 6);
+        assert_eq!(made.min_final_cltv, 38);
+        assert!(warnings.len() == 1 && warnings[0].contains("38 instead of 24"), "{warnings:?}");
+        assert_eq!(make_payable(&mut made, 6), Vec::<String>::new(), "now it can be paid");
+    }
+
+    #[test]
+    fn a_hop_that_costs_more_than_payers_pay_is_told() {
+        for (base, ppm, amount_msat, told) in [
+            (0, 0, 1, false),
+            (1_000, 1, 1_000, false),
+            (1_000, 100, 50_000_000, false),
+            (1_001, 0, 1_000, true),
+            (0, 50_001, 10_000_000, true),
+            (4_000_000_000, 2_000_000, 5_000, true),
+            (4_000_000_000, 0, 0, true),
+            (1_000, 50, 0, false),
+            (u32::MAX, u32::MAX, u64::MAX, true),
+        ] {
+            let dear = dear_hop(base, ppm, Msat(amount_msat));
+            assert_eq!(dear.is_some(), told, "{base} msat, {ppm} ppm, {amount_msat} msat: {dear:?}");
+        }
+        let mut made = spec(5_000, 3_600, 80, &[80, 80]);
+        made.hints[0].policy.fee_base_msat = 4_000_000_000;
+        assert_eq!(make_payable(&mut made, 6), Vec::<String>::new(), "there is another way");
+        made.hints[1].policy.fee_ppm = 2_000_000;
+        let warnings = make_payable(&mut made, 6);
+        assert!(warnings.len() == 1 && warnings[0].contains("costs 4,000,000 sat for"), "{warnings:?}");
+    }
+
+    #[test]
+    fn what_keeps_some_wallets_away_is_told() {
+        for (mut doubtful, told) in [
+            (spec(1_500, 3_600, 80, &[80]), "fractions"),
+            (spec(1_000, 1, 80, &[80]), "expires after 1 s"),
+            (spec(1_000, 3_600, 1_008, &[80]), "1088 blocks together"),
+        ] {
+            let warnings = make_payable(&mut doubtful, 6);
+            assert!(warnings.len() == 1 && warnings[0].contains(told), "{warnings:?}");
+        }
+    }
+}

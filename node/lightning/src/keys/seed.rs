@@ -1,0 +1,252 @@
+use hkdf::Hkdf;
+use mux_raft::text_file;
+use muxd_common::input::mounted::{NO_FILE_REMEDY, closing, is_open_to_all};
+use muxd_common::input::{encoded, mask};
+use rand::CryptoRng;
+use sha2::Sha256;
+use std::fs;
+use std::io::{self, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::{fmt, str::FromStr};
+use zeroize::{ZeroizeOnDrop, Zeroizing};
+
+/// Longest seed file that is read: 64 hexadecimal digits and some white space.
+const SEED_FILE_BYTES_MAX: u64 = 256;
+
+/// The secret that makes a cluster this cluster. Wiped from memory when dropped.
+#[derive(Clone, ZeroizeOnDrop)]
+pub struct ClusterSeed([u8; 32]);
+
+/// Why there is no seed. All of these are for the operator to mend.
+#[derive(Debug, thiserror::Error)]
+pub enum SeedError {
+    /// The file is not there, or cannot be read.
+    #[error("cannot {action} the seed file {}: {source}", mask::path(.path))]
+    Io {
+        /// "open", "read" …
+        action: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// What the system says.
+        source: io::Error,
+    },
+    /// It is a directory.
+    #[error("the seed file {} is a directory: {}", mask::path(.0), NO_FILE_REMEDY)]
+    Directory(PathBuf),
+    /// Every user can get at it.
+    #[error(
+        "the seed file {shown} has mode {mode:04o}, so that every user of this machine can read it, and whoever reads it can \
+         spend the cluster's money: {remedy}",
+        shown = mask::path(.path),
+        remedy = closing(.path)
+    )]
+    Mode {
+        /// The file.
+        path: PathBuf,
+        /// Its permission bits.
+        mode: u32,
+    },
+    /// Not 32 bytes as text.
+    #[error("{0} holds no seed: that is 32 bytes in hexadecimal (64 digits) or Base64, and not all zero")]
+    Format(String),
+}
+
+impl ClusterSeed {
+    /// A fresh seed.
+    pub fn generate(rng: &mut (impl CryptoRng + ?Sized)) -> Self {
+        let mut bytes = [0; 32];
+        rng.fill_bytes(&mut bytes);
+        Self(bytes)
+    }
+
+    /// From its bytes; for tests and for seeds that come from elsewhere than a file.
+    #[must_use]
+    pub fn from_bytes(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+
+    /// Reads a seed file, in whichever form it was saved.
+    ///
+    /// # Errors
+    /// [`SeedError::Mode`] if others may read it; [`SeedError::Format`] if it is not a seed.
+    pub fn load(path: &Path) -> Result<Self, SeedError> {
+        let failed = |action| move |source| SeedError::Io { action, path: path.to_path_buf(), source };
+        let file = fs::File::open(path).map_err(failed("open"))?;
+        // Of the open file, not of the path: what is checked is what is read.
+        let metadata = file.metadata().map_err(failed("examine"))?;
+        if metadata.is_dir() {
+            return Err(SeedError::Directory(path.to_path_buf()));
+        }
+        let mode = metadata.permissions().mode() & 0o7777;
+        if is_open_to_all(mode) {
+            return Err(SeedError::Mode { path: path.to_path_buf(), mode });
+        }
+        // As large as it can get, so that no stale copy is left behind by a reallocation.
+        let mut bytes = Zeroizing::new(Vec::with_capacity(SEED_FILE_BYTES_MAX as usize + 1));
+        file.take(SEED_FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(failed("read"))?;
+        let text = text_file::text(&bytes).map(|text| Zeroizing::new(text.into_owned()));
+        let seed = text.ok().and_then(|text| text.parse().ok());
+        seed.ok_or_else(|| SeedError::Format(format!("the seed file {}", mask::path(path))))
+    }
+
+    /// The content of a seed file.
+    #[must_use]
+    pub fn to_file_text(&self) -> Zeroizing<String> {
+        let digits = Zeroizing::new(hex::encode(self.0));
+        Zeroizing::new(format!("{}\n", *digits))
+    }
+
+    /// The password of the backups that the chart makes: 64 hexadecimal digits. It opens them and nothing else.
+    #[must_use]
+    pub fn backup_key(&self) -> Zeroizing<String> {
+        let (key, _) = Hkdf::<Sha256>::extract(Some(&self.0), b"mux backup");
+        Zeroizing::new(hex::encode(key))
+    }
+
+    pub(super) fn bytes(&self) -> &[u8; 32] {
+        &self.0
+    }
+}
+
+impl FromStr for ClusterSeed {
+    type Err = SeedError;
+
+    fn from_str(text: &str) -> Result<Self, SeedError> {
+        let once = encoded::decode(text);
+        // Kubernetes shows a file in Base64, whatever it holds.
+        let twice = once.as_deref().and_then(|bytes| encoded::decode(std::str::from_utf8(bytes).ok()?));
+        let mut decoded = [once, twice].into_iter().flatten();
+        let seed = decoded.find_map(|bytes| <[u8; 32]>::try_from(bytes.as_slice()).ok());
+        // The digits themselves, or half of them: what was to be decoded twice was cut.
+        let is_cut = |seed: &[u8; 32]| seed.iter().all(u8::is_ascii_hexdigit);
+        let seed = seed.filter(|seed| *seed != [0; 32] && !is_cut(seed)).map(Self);
+        seed.ok_or_else(|| SeedError::Format("this text".into()))
+    }
+}
+
+impl fmt::Debug for ClusterSeed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClusterSeed(…)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base64::Engine as _;
+    use base64::prelude::BASE64_STANDARD;
+
+    fn scratch() -> (tempfile::TempDir, PathBuf) {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("seed");
+        (folder, path)
+    }
+
+    fn write(seed: &ClusterSeed, path: &Path) {
+        fs::write(path, seed.to_file_text().as_bytes()).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+
+    #[test]
+    fn a_written_seed_loads_again() {
+        let (_folder, path) = scratch();
+        let seed = ClusterSeed::generate(&mut rand::rng());
+        write(&seed, &path);
+        assert_eq!(ClusterSeed::load(&path).unwrap().0, seed.0);
+    }
+
+    /// HMAC-SHA256 with the seed as key, of "mux backup": another value would open no backup that is there.
+    #[test]
+    fn the_key_of_backups_never_changes() {
+        let key = "c7e79a2eb0e402cdb3aa43e74b9e78b6de68b89c1773ae57b5f51defcb679f42";
+        assert_eq!(*ClusterSeed::from_bytes([1; 32]).backup_key(), key);
+    }
+
+    #[test]
+    fn a_seed_that_every_user_can_read_is_refused_with_its_remedy() {
+        let (_folder, path) = scratch();
+        write(&ClusterSeed::from_bytes([1; 32]), &path);
+        for mode in [0o604, 0o644, 0o444, 0o601] {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+            let error = ClusterSeed::load(&path).unwrap_err().to_string();
+            assert!(error.contains("chmod 600") && error.contains(&format!("{mode:04o}")), "{error}");
+        }
+    }
+
+    /// Kubernetes gives it to the group of `fsGroup`, whoever owns it, and the pod cannot change that.
+    #[test]
+    fn a_mounted_secret_is_taken_although_a_group_reads_it() {
+        let (_folder, path) = scratch();
+        write(&ClusterSeed::from_bytes([1; 32]), &path);
+        for mode in [0o400, 0o440, 0o640, 0o660] {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+            assert!(ClusterSeed::load(&path).is_ok(), "{mode:o}");
+        }
+    }
+
+    #[test]
+    fn a_seed_is_the_same_in_every_form() {
+        let (_folder, path) = scratch();
+        let seed = [0xab; 32];
+        write(&ClusterSeed::from_bytes(seed), &path);
+        let digits = hex::encode(seed);
+        let wide: Vec<u8> =
+            format!("\u{feff}{digits}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for form in [
+            format!("\u{feff}{digits}\n").into_bytes(),
+            digits.to_uppercase().into_bytes(),
+            BASE64_STANDARD.encode(seed).into_bytes(),
+            BASE64_STANDARD.encode(format!("{digits}\n")).into_bytes(),
+            wide,
+        ] {
+            fs::write(&path, form).unwrap();
+            assert_eq!(ClusterSeed::load(&path).unwrap().0, seed);
+        }
+    }
+
+    #[test]
+    fn a_seed_that_was_cut_never_becomes_another_one() {
+        let digits = hex::encode([0xab; 32]);
+        for end in 0..digits.len() {
+            assert!(digits[..end].parse::<ClusterSeed>().is_err(), "{end} digits");
+        }
+        let seed = ClusterSeed::generate(&mut rand::rng());
+        for file in
+            [seed.to_file_text().to_string(), hex::encode(seed.bytes()), hex::encode_upper(seed.bytes())]
+        {
+            let (encoded, digits) = (BASE64_STANDARD.encode(&file), hex::encode(&file));
+            for text in [encoded, digits] {
+                for end in 0..text.len() {
+                    let cut = text[..end].parse::<ClusterSeed>();
+                    assert!(cut.is_err() || cut.is_ok_and(|cut| cut.0 == seed.0), "{end} of {}", text.len());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_directory_in_place_of_the_seed_is_told_as_such() {
+        let (folder, _) = scratch();
+        let error = ClusterSeed::load(folder.path()).unwrap_err().to_string();
+        assert!(error.contains("is a directory") && !error.contains("chmod"), "{error}");
+    }
+
+    #[test]
+    fn what_is_not_a_seed_is_refused_without_quoting_it() {
+        let (_folder, path) = scratch();
+        for text in ["", "abcd", &"zz".repeat(32), &"00".repeat(32), &"ab".repeat(33), &"ab".repeat(4000)] {
+            fs::write(&path, text).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+            let error = ClusterSeed::load(&path).unwrap_err().to_string();
+            assert!(error.contains("64 digits"), "{error}");
+            assert!(text.len() < 4 || !error.contains(text), "{error}");
+        }
+        assert!(matches!(ClusterSeed::load(&path.join("none")), Err(SeedError::Io { .. })));
+    }
+
+    #[test]
+    fn a_seed_does_not_print() {
+        assert_eq!(format!("{:?}", ClusterSeed::from_bytes([7; 32])), "ClusterSeed(…)");
+    }
+}

@@ -1,0 +1,132 @@
+//! Access control: a client can do no more through the proxy than LND would allow it.
+
+use bytes::Bytes;
+use http::HeaderMap;
+use muxd_front_node::{LndClient, LndError, NO_RECORDS, Refusal};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::Status;
+
+/// How long a replica waits for LND's database to say whether it keeps records.
+const RECORDS_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Conditions of a macaroon that name its holder's address. LND would compare them with the proxy's.
+const ADDRESS_CONDITIONS: [&[u8]; 2] = [b"ipaddr ", b"iprange "];
+
+/// The condition of a caveat that an RPC middleware enforces, message by message.
+const CUSTOM_CONDITION: &[u8] = b"lnd-custom";
+
+/// The two services that LND serves without a macaroon (`macaroonWhitelist` in rpcperms/interceptor.go).
+const WALLET_UNLOCKER: &str = "lnrpc.WalletUnlocker";
+const STATE: &str = "lnrpc.State";
+
+/// Whether only a macaroon protects this call. True for every unusual spelling of a path.
+pub(super) fn needs_macaroon(path: &str) -> bool {
+    let parts = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
+    !matches!(parts, Some((WALLET_UNLOCKER | STATE, _)))
+}
+
+/// LND protects its wallet calls by listening on loopback, which the proxy must not undo.
+///
+/// # Errors
+/// It is a wallet call, and the client's address is unknown or not a loopback address.
+pub(super) fn refuse_remote_unlock(path: &str, client: Option<SocketAddr>) -> Result<(), Status> {
+    let is_local = client.is_some_and(|client| client.ip().to_canonical().is_loopback());
+    // Not a prefix match: grpc-go before 1.79.3 also routes a path without the leading slash.
+    if !is_local && path.contains(WALLET_UNLOCKER) {
+        return Err(Status::permission_denied(
+            "the proxy refuses WalletUnlocker calls from other hosts because they need no macaroon: call from LND's host \
+             over loopback, or set lnd.allow_remote_unlock = true in proxy.toml",
+        ));
+    }
+    Ok(())
+}
+
+/// Both binary macaroon formats store conditions as plain text.
+fn has_condition(macaroon: &[u8], condition: &[u8]) -> bool {
+    macaroon.windows(condition.len()).any(|part| part == condition)
+}
+
+/// A macaroon that is bound to an address would open LND to whoever reaches the proxy, or to nobody.
+///
+/// # Errors
+/// It is.
+pub(super) fn refuse_bound(headers: &HeaderMap) -> Result<(), Status> {
+    let macaroons = headers.get_all("macaroon").iter().filter_map(|value| hex::decode(value.as_bytes()).ok());
+    for macaroon in macaroons {
+        if ADDRESS_CONDITIONS.iter().any(|condition| has_condition(&macaroon, condition)) {
+            return Err(Status::unknown(
+                "this macaroon is bound to an IP address, which LND cannot see behind the proxy: use another one, or call LND itself",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// A replica asks LND how HTLCs ended. One that has met this LND before may come before it has heard of a change.
+///
+/// # Errors
+/// LND keeps no records of that.
+pub(super) async fn require_records(lnd: &LndClient) -> Result<(), Status> {
+    match timeout(RECORDS_PATIENCE, lnd.answers()).await {
+        Ok(Err(LndError::Refused(Refusal::ResolutionsNotStored))) => {
+            Err(Status::failed_precondition(format!("LND was started with {NO_RECORDS}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Lets a caller in whose macaroon LND accepts for intercepting.
+///
+/// # Errors
+/// In LND's words.
+pub(super) async fn check(lnd: &LndClient, headers: &HeaderMap) -> Result<(), Status> {
+    refuse_bound(headers)?;
+    let given: Vec<_> = headers.get_all("macaroon").iter().collect();
+    let [macaroon] = given[..] else {
+        return Err(Status::unknown(format!("expected 1 macaroon, got {}", given.len())));
+    };
+    let macaroon = hex::decode(macaroon.as_bytes())
+        .map_err(|error| Status::unknown(format!("cannot get macaroon: encoding/hex: {error}")))?;
+    // CheckMacaroonPermissions only checks that the middleware is registered, and does not consult it.
+    if has_condition(&macaroon, CUSTOM_CONDITION) {
+        return Err(Status::unknown(
+            "permission denied: LND's middleware cannot enforce this macaroon's lnd-custom caveat on an interceptor stream \
+             that the proxy serves: use a macaroon without custom caveats",
+        ));
+    }
+    lnd.may_intercept(Bytes::from(macaroon)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wallet_calls_are_accepted_only_from_loopback() {
+        for path in ["/lnrpc.WalletUnlocker/InitWallet", "lnrpc.WalletUnlocker/GenSeed"] {
+            for local in ["127.0.0.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
+                assert!(refuse_remote_unlock(path, local.parse().ok()).is_ok(), "{path} {local}");
+            }
+            for remote in ["192.0.2.1:1", "[2001:db8::1]:1", "[::ffff:192.0.2.1]:1", "unknown"] {
+                assert!(refuse_remote_unlock(path, remote.parse().ok()).is_err(), "{path} {remote}");
+            }
+        }
+        assert!(refuse_remote_unlock("/lnrpc.State/GetState", None).is_ok());
+    }
+
+    #[test]
+    fn only_the_exact_service_names_need_no_macaroon() {
+        assert!(!needs_macaroon("/lnrpc.State/GetState"));
+        assert!(!needs_macaroon("/lnrpc.WalletUnlocker/UnlockWallet"));
+        for path in [
+            "/lnrpc.Lightning/SendCoins",
+            "/lnrpc.State/../lnrpc.Lightning/SendCoins",
+            "lnrpc.State/GetState",
+            "",
+        ] {
+            assert!(needs_macaroon(path), "{path}");
+        }
+    }
+}

@@ -1,0 +1,532 @@
+mod counterparties;
+
+use super::*;
+use mux_proto::lnrpc::failure::FailureCode;
+use mux_raft::types::PaymentHash;
+use muxd_front_node::{Commitment, Listing};
+use sha2::{Digest as _, Sha256};
+
+const OPENER: Role = Role::Interceptor(0);
+const FIREWALL: Role = Role::Interceptor(1);
+const CHANNEL: u64 = 7;
+const LIMIT: Duration = Duration::from_secs(5);
+const HEIGHT: u32 = 800_000;
+const EXPIRY: u32 = HEIGHT + 100;
+
+/// A seat with a required interceptor and an optional one after it.
+struct Rig {
+    seat: Seat,
+    now: Duration,
+    clients: u64,
+    /// Who was told, and what.
+    told: Vec<(ClientId, bool)>,
+}
+
+impl Rig {
+    fn new() -> Self {
+        let mut seat = Seat::new(vec![Patience::Required, Patience::Optional(LIMIT)], true);
+        seat.block(HEIGHT);
+        Self { seat, now: Duration::ZERO, clients: 0, told: Vec::new() }
+    }
+
+    /// LND has told that nothing was there before, and that something came into being since.
+    fn up() -> Self {
+        let mut rig = Self::new();
+        rig.list(&[], &[]);
+        rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![0] });
+        rig
+    }
+
+    /// LND is asked what is pending, and answers. Whether it was.
+    fn try_list(&mut self, pending: &[u64], forwarded: &[u64]) -> bool {
+        let is_asked = self.seat.asks_for_list(self.now);
+        let hash = |id: u64| PaymentHash(Sha256::digest(preimage(id)).into());
+        let pending = pending.iter().map(|id| (*id, hash(*id))).collect();
+        let listing = Listing {
+            pending: [(CHANNEL, pending)].into(),
+            commitments: [(CHANNEL, Commitment::default())].into(),
+            ..Listing::default()
+        };
+        let forwarded = forwarded.iter().copied().map(key).collect();
+        self.seat.listed(self.now, Duration::ZERO, (&listing, &forwarded));
+        is_asked
+    }
+
+    fn list(&mut self, pending: &[u64], forwarded: &[u64]) -> Vec<Sent> {
+        assert!(self.try_list(pending, forwarded), "nobody asks");
+        self.sent()
+    }
+
+    fn connect(&mut self, role: Role) -> ClientId {
+        self.clients += 1;
+        self.seat.connect(self.now, ClientId(self.clients), role).unwrap();
+        ClientId(self.clients)
+    }
+
+    fn offer(&mut self, offer: ForwardHtlcInterceptRequest) -> Vec<Sent> {
+        self.seat.offered(self.now, Arc::new(offer));
+        self.sent()
+    }
+
+    fn answer(&mut self, client: ClientId, answer: ForwardHtlcInterceptResponse) -> Vec<Sent> {
+        self.seat.answered(self.now, client, answer);
+        self.sent()
+    }
+
+    fn pass(&mut self, time: Duration) -> Vec<Sent> {
+        self.now += time;
+        self.seat.tick(self.now);
+        self.sent()
+    }
+
+    fn sent(&mut self) -> Vec<Sent> {
+        let (mut sent, told) = (Vec::new(), &mut self.told);
+        for output in self.seat.take_outputs() {
+            match output {
+                Output::Served(client, is_served) => told.push((client, is_served)),
+                other => sent.push(Sent::from(other)),
+            }
+        }
+        sent
+    }
+}
+
+/// An output, in short.
+#[derive(Clone, Debug, PartialEq)]
+enum Sent {
+    Lnd(u64, ResolveHoldForwardAction),
+    /// A guarded resume.
+    Guard(u64),
+    Offer(ClientId, u64),
+    End(ClientId, String),
+}
+
+impl From<Output> for Sent {
+    fn from(output: Output) -> Self {
+        match output {
+            Output::Answer(answer) => {
+                let id = answer.incoming_circuit_key.unwrap().htlc_id;
+                if answer == guarded_resume(&foreign(id)) {
+                    Self::Guard(id)
+                } else {
+                    Self::Lnd(id, answer.action())
+                }
+            }
+            Output::Offer(client, offer) => {
+                Self::Offer(client, offer.incoming_circuit_key.as_ref().unwrap().htlc_id)
+            }
+            Output::End(client, status) => Self::End(client, status.message().to_owned()),
+            Output::Served(..) => unreachable!("see `Rig::sent`"),
+        }
+    }
+}
+
+fn preimage(id: u64) -> bytes::Bytes {
+    Sha256::digest(id.to_be_bytes()).to_vec().into()
+}
+
+fn key(id: u64) -> Key {
+    Key { chan_id: CHANNEL, htlc_id: id }
+}
+
+/// An HTLC for somebody else.
+fn foreign(id: u64) -> ForwardHtlcInterceptRequest {
+    ForwardHtlcInterceptRequest {
+        incoming_circuit_key: Some(key(id).into()),
+        payment_hash: Sha256::digest(preimage(id)).to_vec().into(),
+        incoming_amount_msat: 1_001,
+        outgoing_amount_msat: 1_000,
+        incoming_expiry: EXPIRY,
+        auto_fail_height: i32::try_from(EXPIRY - 19).unwrap(),
+        outgoing_requested_chan_id: 700_000 << 40,
+        ..ForwardHtlcInterceptRequest::default()
+    }
+}
+
+/// One for the virtual node.
+fn ours(id: u64) -> ForwardHtlcInterceptRequest {
+    ForwardHtlcInterceptRequest { outgoing_requested_chan_id: 9_000_000 << 40, ..foreign(id) }
+}
+
+fn on_chain(offer: ForwardHtlcInterceptRequest) -> ForwardHtlcInterceptRequest {
+    ForwardHtlcInterceptRequest { auto_fail_height: i32::try_from(EXPIRY).unwrap(), ..offer }
+}
+
+fn answer(id: u64, action: ResolveHoldForwardAction) -> ForwardHtlcInterceptResponse {
+    ForwardHtlcInterceptResponse {
+        incoming_circuit_key: Some(key(id).into()),
+        action: action.into(),
+        ..ForwardHtlcInterceptResponse::default()
+    }
+}
+
+fn resume(id: u64) -> ForwardHtlcInterceptResponse {
+    answer(id, ResolveHoldForwardAction::Resume)
+}
+
+fn fail(id: u64) -> ForwardHtlcInterceptResponse {
+    answer(id, ResolveHoldForwardAction::Fail)
+}
+
+fn settle(id: u64) -> ForwardHtlcInterceptResponse {
+    let preimage = preimage(id);
+    ForwardHtlcInterceptResponse { preimage, ..answer(id, ResolveHoldForwardAction::Settle) }
+}
+
+use ResolveHoldForwardAction::{Fail, Resume, ResumeModified, Settle};
+
+#[test]
+fn interceptors_are_asked_in_their_order_and_the_first_that_ends_an_htlc_ends_it() {
+    let mut rig = Rig::up();
+    let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
+    assert_eq!(rig.offer(foreign(1)), [Sent::Offer(opener, 1)]);
+    assert_eq!(rig.answer(opener, resume(1)), [Sent::Offer(firewall, 1)]);
+    assert_eq!(rig.answer(firewall, resume(1)), [Sent::Lnd(1, Resume)]);
+    assert_eq!(rig.offer(foreign(2)), [Sent::Offer(opener, 2)]);
+    assert_eq!(rig.answer(opener, settle(2)), [Sent::Lnd(2, Settle)]);
+    assert_eq!(rig.offer(foreign(3)), [Sent::Offer(opener, 3)]);
+    assert_eq!(rig.answer(opener, resume(3)), [Sent::Offer(firewall, 3)]);
+    assert_eq!(rig.answer(firewall, fail(3)), [Sent::Lnd(3, Fail)]);
+}
+
+#[test]
+fn changes_add_up_and_the_next_one_sees_them() {
+    let mut rig = Rig::up();
+    let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
+    rig.offer(foreign(1));
+    let changed = |out_amount_msat, record: u8| ForwardHtlcInterceptResponse {
+        out_amount_msat,
+        out_wire_custom_records: [(65_536 + u64::from(record), vec![record].into())].into(),
+        ..answer(1, ResumeModified)
+    };
+    rig.seat.answered(rig.now, opener, changed(900, 1));
+    let outputs = rig.seat.take_outputs();
+    let [Output::Offer(client, seen)] = &outputs[..] else { panic!("{outputs:?}") };
+    assert_eq!((*client, seen.outgoing_amount_msat, seen.incoming_amount_msat), (firewall, 900, 1_001));
+    rig.seat.answered(rig.now, firewall, changed(0, 2));
+    let outputs = rig.seat.take_outputs();
+    let [Output::Answer(answer)] = &outputs[..] else { panic!("{outputs:?}") };
+    assert_eq!((answer.action(), answer.out_amount_msat, answer.in_amount_msat), (ResumeModified, 900, 0));
+    assert_eq!(answer.out_wire_custom_records.len(), 2);
+}
+
+#[test]
+fn htlcs_wait_for_who_is_required_and_pass_who_is_not() {
+    let mut rig = Rig::up();
+    assert_eq!(rig.offer(foreign(1)), []);
+    assert_eq!(rig.pass(LIMIT * 100), []);
+    let opener = rig.connect(OPENER);
+    assert_eq!(rig.sent(), [Sent::Offer(opener, 1)]);
+    assert_eq!(rig.answer(opener, resume(1)), [Sent::Lnd(1, Resume)], "the firewall is away");
+    let firewall = rig.connect(FIREWALL);
+    rig.offer(foreign(2));
+    assert_eq!(rig.answer(opener, resume(2)), [Sent::Offer(firewall, 2)]);
+    assert_eq!(rig.pass(LIMIT / 2), []);
+    assert_eq!(rig.pass(LIMIT / 2), [Sent::Lnd(2, Resume)], "its time is over");
+    assert_eq!(rig.answer(firewall, fail(2)), [], "too late, and no reason to end its stream");
+    // Whoever goes leaves what it had to the next, or takes it with him.
+    rig.offer(foreign(3));
+    rig.seat.disconnect(rig.now, opener);
+    assert_eq!(rig.sent(), []);
+    let again = rig.connect(OPENER);
+    assert_eq!(rig.sent(), [Sent::Offer(again, 3)]);
+    assert_eq!(rig.answer(again, resume(3)), [Sent::Offer(firewall, 3)]);
+    rig.seat.disconnect(rig.now, firewall);
+    assert_eq!(rig.sent(), [Sent::Lnd(3, Resume)]);
+}
+
+#[test]
+fn htlcs_for_the_virtual_node_are_the_replicas_alone() {
+    let mut rig = Rig::new();
+    let opener = rig.connect(OPENER);
+    assert_eq!(rig.offer(ours(1)), [], "also before LND has told what it has");
+    let replica = rig.connect(Role::Replica { claim: 5 });
+    assert_eq!(rig.sent(), [Sent::Offer(replica, 1)]);
+    let unknown = "forward does not exist: (Chan ID=0:0:7, HTLC ID=1)".to_owned();
+    assert_eq!(rig.answer(opener, settle(1)), [Sent::End(opener, unknown)]);
+    assert_eq!(rig.answer(replica, fail(1)), [Sent::Lnd(1, Fail)]);
+}
+
+#[test]
+fn the_latest_claim_counts_and_who_was_replaced_may_only_settle() {
+    let mut rig = Rig::up();
+    let first = rig.connect(Role::Replica { claim: 5 });
+    for id in 1..=4 {
+        rig.offer(ours(id));
+    }
+    let standby = rig.connect(Role::Replica { claim: 3 });
+    assert_eq!(rig.sent(), [], "an earlier claim");
+    let second = rig.connect(Role::Replica { claim: 9 });
+    assert_eq!(rig.sent(), [1, 2, 3, 4].map(|id| Sent::Offer(second, id)));
+    assert_eq!(rig.answer(first, fail(1)), []);
+    assert_eq!(rig.answer(first, resume(1)), []);
+    assert_eq!(rig.answer(first, settle(2)), [Sent::Lnd(2, Settle)]);
+    assert_eq!(rig.answer(second, settle(2)), [], "it could not know");
+    assert_eq!(rig.answer(second, settle(1)), [Sent::Lnd(1, Settle)]);
+    assert_eq!(rig.answer(first, settle(1)), [], "LND has it");
+    rig.seat.disconnect(rig.now, second);
+    assert_eq!(rig.sent(), [3, 4].map(|id| Sent::Offer(first, id)), "at once");
+    rig.seat.disconnect(rig.now, first);
+    assert_eq!(rig.sent(), [3, 4].map(|id| Sent::Offer(standby, id)));
+}
+
+#[test]
+fn whoever_has_no_claim_is_served_only_while_nobody_has_one() {
+    let mut rig = Rig::up();
+    let standby = Role::Replica { claim: 0 };
+    let [first, second, third] = [(); 3].map(|()| rig.connect(standby));
+    rig.offer(ours(1));
+    assert_eq!(std::mem::take(&mut rig.told), [(first, true)], "who came later takes nothing away");
+    rig.seat.claimed(third, 7);
+    assert_eq!(rig.sent(), [Sent::Offer(third, 1)]);
+    assert_eq!(std::mem::take(&mut rig.told), [(first, false), (third, true)]);
+    rig.seat.claimed(third, 0);
+    assert_eq!(rig.sent(), [Sent::Offer(first, 1)]);
+    rig.seat.disconnect(rig.now, first);
+    assert_eq!(rig.sent(), [Sent::Offer(second, 1)]);
+    assert_eq!(rig.told, [(third, false), (first, true), (second, true)]);
+}
+
+#[test]
+fn there_is_one_of_each() {
+    let mut rig = Rig::up();
+    rig.connect(OPENER);
+    let standby = rig.connect(Role::Replica { claim: 0 });
+    let alone = rig.connect(Role::Alone);
+    rig.offer(ours(1));
+    assert_eq!(rig.sent(), [], "it was sent already");
+    assert_eq!(rig.told, [(standby, true), (standby, false)], "one of an older version holds the link");
+    let refused = |rig: &mut Rig, role| {
+        let refusal = rig.seat.connect(rig.now, ClientId(99), role).unwrap_err();
+        assert_eq!(refusal.message(), "interceptor already exists");
+    };
+    refused(&mut rig, OPENER);
+    refused(&mut rig, Role::Alone);
+    rig.seat.disconnect(rig.now, alone);
+    rig.seat.claimed(standby, 5);
+    refused(&mut rig, Role::Alone);
+    rig.connect(FIREWALL);
+}
+
+#[test]
+fn nothing_that_was_let_through_is_failed() {
+    let mut rig = Rig::new();
+    let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
+    for id in 1..=2 {
+        assert_eq!(rig.offer(foreign(id)), [], "before LND has told what it has");
+    }
+    assert_eq!(
+        rig.list(&[1, 2], &[1]),
+        [Sent::Guard(1), Sent::Offer(opener, 2)],
+        "nobody is asked about the first"
+    );
+    assert_eq!(rig.answer(opener, fail(2)), [Sent::Offer(firewall, 2)], "it may have been let through");
+    assert_eq!(rig.answer(firewall, fail(2)), [Sent::Guard(2)]);
+    rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2, 3] });
+    assert_eq!(rig.offer(foreign(3)), [Sent::Offer(opener, 3)], "that one is new");
+    assert_eq!(rig.answer(opener, resume(3)), [Sent::Offer(firewall, 3)]);
+    assert_eq!(rig.answer(firewall, resume(3)), [Sent::Lnd(3, Resume)]);
+    // Its channel was down and is back.
+    assert_eq!(rig.offer(foreign(3)), []);
+    rig.pass(Duration::from_secs(1));
+    assert_eq!(rig.list(&[1, 2, 3], &[3]), [Sent::Guard(3)]);
+}
+
+#[test]
+fn a_preimage_beats_the_refusal_of_who_was_asked_before_if_an_htlc_comes_again() {
+    let mut rig = Rig::new();
+    let (first, second) = (rig.connect(OPENER), rig.connect(FIREWALL));
+    rig.offer(foreign(1));
+    assert_eq!(rig.list(&[1], &[]), [Sent::Offer(first, 1)]);
+    assert_eq!(rig.answer(first, fail(1)), [Sent::Offer(second, 1)], "who may have paid for it before");
+    assert_eq!(rig.answer(second, settle(1)), [Sent::Lnd(1, Settle)]);
+    // A new one has nobody paid for.
+    rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![2] });
+    assert_eq!(rig.offer(foreign(2)), [Sent::Offer(first, 2)]);
+    assert_eq!(rig.answer(first, fail(2)), [Sent::Lnd(2, Fail)]);
+}
+
+#[test]
+fn what_has_ended_is_neither_let_go_nor_failed() {
+    let mut rig = Rig::new();
+    let opener = rig.connect(OPENER);
+    // LND offers three again. One has ended, and one is already forwarded.
+    for id in 1..=3 {
+        rig.offer(foreign(id));
+    }
+    assert_eq!(rig.list(&[2, 3], &[3]), [Sent::Offer(opener, 2), Sent::Guard(3)]);
+    assert_eq!(rig.pass(DOUBTED_MAX * 3), []);
+    assert_eq!(rig.seat.htlcs.keys().copied().collect::<Vec<_>>(), [key(2)]);
+    // Another HTLC of that number is none of those.
+    let mut other = foreign(2);
+    other.payment_hash = Sha256::digest([9]).to_vec().into();
+    rig.offer(other);
+    rig.pass(Duration::from_secs(1));
+    assert_eq!(rig.list(&[2], &[]), []);
+    assert!(rig.seat.htlcs.is_empty());
+}
+
+#[test]
+fn htlcs_for_others_go_on_when_lnd_does_not_say_what_it_has() {
+    let mut rig = Rig::new();
+    let opener = rig.connect(OPENER);
+    assert!(rig.seat.asks_for_list(rig.now));
+    rig.offer(foreign(1));
+    assert_eq!(rig.pass(DOUBTED_MAX - Duration::from_secs(1)), []);
+    assert_eq!(rig.pass(Duration::from_secs(1)), [Sent::Offer(opener, 1)]);
+    assert!(!rig.seat.asks_for_list(rig.now), "it is asked already");
+    assert_eq!(rig.answer(opener, resume(1)), [Sent::Guard(1)]);
+}
+
+#[test]
+fn what_may_have_been_let_through_goes_on_before_lnd_fails_it() {
+    let mut rig = Rig::new();
+    rig.offer(foreign(1));
+    rig.offer(foreign(2));
+    assert_eq!(rig.list(&[1, 2], &[2]), [Sent::Guard(2)], "the opener is required, and away");
+    rig.seat.block(EXPIRY - 22);
+    assert_eq!(rig.sent(), []);
+    rig.seat.block(EXPIRY - 21);
+    assert_eq!(rig.sent(), [Sent::Guard(1)]);
+}
+
+#[test]
+fn a_refusal_that_ended_lnds_stream_twice_is_not_sent_again() {
+    let mut rig = Rig::new();
+    for expected in [vec![Sent::Lnd(1, Fail)], vec![Sent::Lnd(1, Fail)], vec![]] {
+        let replica = rig.connect(Role::Replica { claim: 1 });
+        rig.offer(ours(1));
+        assert_eq!(rig.answer(replica, fail(1)), expected);
+        rig.seat.stream_ended(rig.now, &Status::unknown("unable to find channel"));
+        rig.sent();
+    }
+    let replica = rig.connect(Role::Replica { claim: 1 });
+    rig.offer(ours(1));
+    let message = ForwardHtlcInterceptResponse { failure_message: vec![0; 292].into(), ..fail(1) };
+    assert_eq!(rig.answer(replica, message), [Sent::Lnd(1, Fail)], "LND needs no update for that");
+}
+
+#[test]
+fn without_a_cluster_virtual_scids_are_anybodys() {
+    let mut rig = Rig::up();
+    rig.seat.has_cluster = false;
+    let opener = rig.connect(OPENER);
+    assert_eq!(rig.offer(ours(1)), [Sent::Offer(opener, 1)]);
+}
+
+#[test]
+fn a_new_stream_of_lnd_begins_anew_for_all() {
+    let mut rig = Rig::up();
+    let (opener, replica) = (rig.connect(OPENER), rig.connect(Role::Replica { claim: 1 }));
+    rig.offer(foreign(1));
+    rig.offer(ours(2));
+    rig.answer(opener, resume(1));
+    rig.seat.stream_ended(rig.now, &Status::unavailable("LND is gone"));
+    let gone = |client| Sent::End(client, "LND is gone".into());
+    assert_eq!(rig.sent(), [gone(opener), gone(replica)]);
+    assert_eq!(rig.answer(replica, settle(2)), [], "it was meant for the stream that has ended");
+    rig.connect(OPENER);
+    assert_eq!(rig.offer(foreign(1)), []);
+    assert_eq!(rig.list(&[1], &[1]), [Sent::Guard(1)]);
+    assert_eq!(rig.seat.clients_as(OPENER), 1);
+}
+
+#[test]
+fn near_the_end_only_a_preimage_is_passed_on() {
+    let mut rig = Rig::up();
+    let (opener, replica) = (rig.connect(OPENER), rig.connect(Role::Replica { claim: 1 }));
+    for id in [1, 2] {
+        rig.offer(foreign(id));
+    }
+    for id in [11, 12] {
+        rig.offer(ours(id));
+    }
+    rig.seat.block(EXPIRY - 21);
+    assert_eq!(rig.answer(opener, fail(1)), []);
+    assert_eq!(rig.answer(opener, resume(2)), []);
+    assert_eq!(rig.answer(replica, fail(11)), []);
+    assert_eq!(rig.answer(replica, settle(11)), [Sent::Lnd(11, Settle)]);
+    rig.seat.block(EXPIRY - 19);
+    assert_eq!(rig.answer(replica, fail(12)), [], "LND has failed it, and nobody's stream ends for that");
+    assert!(rig.seat.htlcs.is_empty());
+}
+
+#[test]
+fn on_chain_everybody_may_settle_and_nobody_can_do_anything_else() {
+    let mut rig = Rig::up();
+    let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
+    let replica = rig.connect(Role::Replica { claim: 1 });
+    rig.offer(foreign(1));
+    assert_eq!(rig.offer(on_chain(foreign(1))), [Sent::Offer(opener, 1), Sent::Offer(firewall, 1)]);
+    assert_eq!(rig.answer(opener, resume(1)), [], "it was on its way");
+    let refusal = "cannot resume held htlc in the on-chain flow".to_owned();
+    assert_eq!(rig.answer(opener, resume(1)), [Sent::End(opener, refusal)]);
+    assert_eq!(rig.answer(firewall, settle(1)), [Sent::Lnd(1, Settle)]);
+    rig.offer(ours(2));
+    assert_eq!(rig.offer(on_chain(ours(2))), [Sent::Offer(firewall, 2), Sent::Offer(replica, 2)]);
+    rig.seat.block(EXPIRY - 1);
+    assert_eq!(rig.answer(replica, fail(2)), [], "it was on its way");
+    assert_eq!(rig.answer(replica, settle(2)), [Sent::Lnd(2, Settle)]);
+}
+
+#[test]
+fn what_no_replica_has_seen_is_given_back_after_two_minutes() {
+    let mut rig = Rig::new();
+    rig.offer(ours(1));
+    rig.list(&[1], &[]);
+    rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2] });
+    let replica = rig.connect(Role::Replica { claim: 1 });
+    rig.offer(ours(2));
+    rig.seat.disconnect(rig.now, replica);
+    rig.offer(ours(3));
+    rig.offer(ours(4));
+    rig.offer(ours(1));
+    rig.sent();
+    assert_eq!(rig.pass(GIVEN_BACK_AFTER - Duration::from_secs(1)), []);
+    assert_eq!(rig.pass(Duration::from_secs(1)), [Sent::Lnd(3, Fail), Sent::Lnd(4, Fail)]);
+    assert_eq!(rig.pass(GIVEN_BACK_AFTER * 100), [], "a replica may have settled the others");
+}
+
+#[test]
+fn a_wrong_answer_ends_its_own_stream_in_lnds_words() {
+    let wrong = |change: &dyn Fn(&mut ForwardHtlcInterceptResponse), right: ForwardHtlcInterceptResponse| {
+        let mut rig = Rig::up();
+        let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
+        rig.offer(foreign(1));
+        let mut answer = right;
+        change(&mut answer);
+        let sent = rig.answer(opener, answer);
+        let [Sent::End(client, why)] = &sent[..] else { panic!("{sent:?}") };
+        assert_eq!(*client, opener);
+        let again = rig.connect(OPENER);
+        assert_eq!(rig.sent(), [Sent::Offer(again, 1)], "nothing is lost");
+        assert_eq!(rig.answer(again, resume(1)), [Sent::Offer(firewall, 1)]);
+        why.clone()
+    };
+    assert_eq!(
+        wrong(&|a| a.incoming_circuit_key = None, resume(1)),
+        "CircuitKey missing from ForwardHtlcInterceptResponse"
+    );
+    assert_eq!(
+        wrong(&|a| a.incoming_circuit_key = Some(key(2).into()), resume(1)),
+        "forward does not exist: (Chan ID=0:0:7, HTLC ID=2)"
+    );
+    assert_eq!(wrong(&|a| a.action = 4, resume(1)), "unrecognized resolve action 4");
+    assert_eq!(wrong(&|a| a.preimage.clear(), settle(1)), "missing preimage");
+    assert_eq!(wrong(&|a| a.preimage.truncate(31), settle(1)), "invalid preimage length of 31, want 32");
+    assert_eq!(wrong(&|a| a.preimage = preimage(2), settle(1)), "preimage does not match hash");
+    assert_eq!(
+        wrong(&|a| a.failure_message = vec![0; 291].into(), fail(1)),
+        "failure message length invalid"
+    );
+    let both = |a: &mut ForwardHtlcInterceptResponse| {
+        a.failure_message = vec![0; 292].into();
+        a.set_failure_code(FailureCode::InvalidOnionHmac);
+    };
+    assert_eq!(wrong(&both, fail(1)), "failure message and failure code are mutually exclusive");
+    assert_eq!(wrong(&|a| a.failure_code = 99, fail(1)), "unsupported failure code: 99");
+    let record = |a: &mut ForwardHtlcInterceptResponse| {
+        a.out_wire_custom_records.insert(65_535, bytes::Bytes::new());
+    };
+    assert!(wrong(&record, answer(1, ResumeModified)).starts_with("failed to validate custom records"));
+}

@@ -1,0 +1,75 @@
+//! The warm standby: a second process that takes LND's interceptor slot when the active proxy dies.
+//!
+//! The process that holds the TCP ports is the active one, so the kernel decides every race. It also listens on an abstract Unix
+//! socket, which all containers of a pod can reach. A standby keeps one connection to that socket and one to LND. When the first
+//! closes, it binds the ports and opens the interceptor stream on the second. No state is transferred: LND replays its HTLCs.
+//!
+//! * `election`: how a process becomes active. `supervisor`: how the active process keeps a standby.
+
+mod election;
+mod supervisor;
+
+pub use election::become_active;
+pub use supervisor::supervise;
+
+use std::net::SocketAddr;
+use tokio::net::UnixStream;
+
+/// Set for a spawned standby: the parent's process id and socket name, separated by a space.
+pub(super) const PARENT_VARIABLE: &str = "MUXD_PROXY_STANDBY_OF";
+
+/// The one-byte messages on the socket. Different versions exchange them, so the values never change.
+mod message {
+    /// Greeting of an active process that keeps its role.
+    pub(super) const MANAGED: u8 = b'm';
+    /// Greeting of an active process that no service manager tracks. It obeys [`STEP_DOWN`].
+    pub(super) const ORPHANED: u8 = b'o';
+    /// The standby is connected to LND, which accepts its macaroon.
+    pub(super) const WARM: u8 = b'w';
+    /// The standby cannot use LND.
+    pub(super) const COLD: u8 = b'c';
+    /// A restarted proxy asks the orphan to exit.
+    pub(super) const STEP_DOWN: u8 = b's';
+}
+
+/// Where the standby comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum StandbyMode {
+    /// The active proxy starts a standby process, and replaces it when needed.
+    Spawn,
+    /// You run two proxies with the same configuration, for example in two containers of a pod. The second waits as the standby.
+    Peer,
+    /// No standby.
+    Off,
+}
+
+/// The active process that spawned this one.
+pub struct Parent {
+    pid: i32,
+    /// Passed on because the configuration file may have changed since the parent read it.
+    socket: String,
+}
+
+impl Parent {
+    /// `None` unless this process is a spawned standby.
+    pub fn from_environment() -> Option<Self> {
+        let value = std::env::var(PARENT_VARIABLE).ok()?;
+        let (pid, socket) = value.split_once(' ')?;
+        Some(Self { pid: pid.parse().ok()?, socket: socket.to_owned() })
+    }
+}
+
+/// Named after the first gRPC listener, which is unique in the network namespace.
+fn socket_name(first_listener: Option<SocketAddr>) -> String {
+    format!("mux-proxy-active-{}", first_listener.map(|address| address.to_string()).unwrap_or_default())
+}
+
+/// Tokio's notation for an abstract socket.
+fn socket_path(name: &str) -> String {
+    format!("\0{name}")
+}
+
+/// Abstract sockets have no file permissions, so both ends check this.
+fn is_same_user(stream: &UnixStream) -> bool {
+    stream.peer_cred().is_ok_and(|peer| peer.uid() == rustix::process::geteuid().as_raw())
+}

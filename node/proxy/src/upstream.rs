@@ -1,0 +1,58 @@
+//! One client's connection to LND, and the proof that LND checks macaroons on it.
+
+use mux_proto::lnrpc::ListMacaroonIDsRequest;
+use mux_proto::lnrpc::lightning_client::LightningClient;
+use mux_raft::network::PeerChannel;
+use muxd_front_node::{LndError, LndListener, PROXY, Refusal};
+use std::error::Error as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Never reconnects, so a proof cannot outlive the LND process that gave it.
+#[derive(Clone)]
+pub(super) struct Upstream {
+    pub(super) channel: PeerChannel,
+    closed: CancellationToken,
+    checks_macaroons: Arc<OnceCell<()>>,
+}
+
+impl Upstream {
+    pub(super) async fn connect(lnd: &dyn LndListener) -> Result<Self, Status> {
+        let (channel, closed) = lnd.connect_once().await.map_err(unreachable)?;
+        Ok(Self { channel, closed, checks_macaroons: Arc::default() })
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !self.closed.is_cancelled()
+    }
+
+    /// Succeeds once LND has rejected a call on this connection for lack of a macaroon.
+    pub(super) async fn require_macaroons(&self) -> Result<(), Status> {
+        self.checks_macaroons.get_or_try_init(|| self.probe()).await.copied()
+    }
+
+    async fn probe(&self) -> Result<(), Status> {
+        let mut request = Request::new(ListMacaroonIDsRequest {});
+        // Stops the recursion if lnd.address leads to a proxy.
+        request.metadata_mut().insert(PROXY, MetadataValue::from_static("passed"));
+        let mut client = LightningClient::new(self.channel.clone());
+        match timeout(PROBE_TIMEOUT, client.list_macaroon_i_ds(request)).await.map_err(unreachable)? {
+            Err(status) if status.message().starts_with("expected 1 macaroon") => Ok(()),
+            Err(status) if status.source().is_some() => Err(unreachable(status.message())),
+            // LND is locked or starting, and would give the client's call the same answer.
+            Err(status) if !status.message().contains("macaroon authentication disabled") => Err(status),
+            _ => Err(Status::failed_precondition(LndError::from(Refusal::NoMacaroons).to_string())),
+        }
+    }
+}
+
+fn unreachable(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(format!("the proxy does not reach its LND: {error}"))
+}

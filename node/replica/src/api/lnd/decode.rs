@@ -1,0 +1,198 @@
+//! What a BOLT 11 text says, in LND's messages.
+
+use super::error::LndError;
+use crate::api::view::bytes;
+use bytes::Bytes;
+use lightning_invoice::{Bolt11ParseError, RawBolt11Invoice, SignedRawBolt11Invoice};
+use mux_proto::lndapi::lnrpc;
+use muxd_lightning::invoice::{fallback_text, network_of};
+use muxd_lightning::keys::Network;
+use std::collections::HashMap;
+
+/// BOLT 11's own, where a text names none.
+const EXPIRY_S_DEFAULT: u64 = 3_600;
+
+/// LND's, where a text names none.
+const CLTV_DEFAULT: u64 = 24;
+
+const PICO_BTC_PER_MSAT: u64 = 10;
+const MSAT_PER_SAT: i64 = 1_000;
+
+/// Names of features, by the greater number of each pair, as LND has them. Others are not known.
+const FEATURES: [(u32, &str); 14] = [
+    (9, "tlv-onion"),
+    (13, "static-remote-key"),
+    (15, "payment-addr"),
+    (17, "multi-path-payments"),
+    (19, "wumbo-channels"),
+    (23, "anchors-zero-fee-htlc-tx"),
+    (25, "route-blinding"),
+    (27, "shutdown-any-segwit"),
+    (31, "amp"),
+    (45, "explicit-commitment-type"),
+    (47, "scid-alias"),
+    (49, "payment-metadata"),
+    (55, "keysend"),
+    (263, "bolt-11-blinded-paths"),
+];
+
+/// Answers `lnrpc.Lightning/DecodePayReq`, whoever made the invoice.
+pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndError> {
+    let text = text.trim();
+    let text = text.strip_prefix("lightning:").unwrap_or(text);
+    let refused = |text: &str| LndError::Refused(text.to_owned());
+    let signed: SignedRawBolt11Invoice = text.parse().map_err(|error| match error {
+        Bolt11ParseError::Bech32Error(error) => LndError::Refused(format!("checksum failed. {error}")),
+        error => LndError::Refused(error.to_string()),
+    })?;
+    let raw = signed.raw_invoice();
+    if network_of(raw.currency(), network) != Some(network) {
+        let name = match network {
+            Network::Testnet => "testnet3",
+            other => other.name(),
+        };
+        return Err(LndError::Refused(format!("invoice not for current active network '{name}'")));
+    }
+    if !signed.check_signature() {
+        return Err(refused("invalid invoice signature"));
+    }
+    let recovered = signed.recover_payee_pub_key();
+    let destination = match raw.payee_pub_key() {
+        Some(named) => named.0,
+        None => recovered.map_err(|_| refused("invalid invoice signature"))?.0,
+    };
+    let hash = raw.payment_hash().ok_or_else(|| refused("no payment hash found"))?;
+    match (raw.description(), raw.description_hash()) {
+        (Some(_), Some(_)) => return Err(refused("both description and description hash set")),
+        (None, None) => return Err(refused("neither description nor description hash set")),
+        _ => {}
+    }
+    let amount = raw.amount_pico_btc().unwrap_or(0);
+    if !amount.is_multiple_of(PICO_BTC_PER_MSAT) {
+        return Err(LndError::Refused(format!("amount {amount} pBTC not expressible in msat")));
+    }
+    let num_msat = amount / PICO_BTC_PER_MSAT;
+    let num_msat = i64::try_from(num_msat).unwrap_or(i64::MAX);
+    Ok(lnrpc::PayReq {
+        destination: destination.to_string(),
+        payment_hash: hash.0.to_string(),
+        num_satoshis: num_msat / MSAT_PER_SAT,
+        timestamp: i64::try_from(raw.data.timestamp.as_unix_timestamp()).unwrap_or(i64::MAX),
+        expiry: expiry_s(raw),
+        description: raw.description().map_or_else(String::new, |text| text.as_inner().0.clone()),
+        description_hash: raw.description_hash().map_or_else(String::new, |hash| hash.0.to_string()),
+        fallback_addr: fallback_addr(network, raw),
+        cltv_expiry: i64::try_from(raw.min_final_cltv_expiry_delta().map_or(CLTV_DEFAULT, |delta| delta.0))
+            .unwrap_or(i64::MAX),
+        route_hints: route_hints(raw),
+        payment_addr: raw.payment_secret().map_or_else(|| Bytes::from_static(&[0; 32]), |own| bytes(&own.0)),
+        num_msat,
+        features: features(raw),
+        blinded_paths: Vec::new(),
+    })
+}
+
+/// Seconds from its making.
+pub(super) fn expiry_s(raw: &RawBolt11Invoice) -> i64 {
+    let expiry = raw.expiry_time().map_or(EXPIRY_S_DEFAULT, |expiry| expiry.as_seconds());
+    i64::try_from(expiry).unwrap_or(i64::MAX)
+}
+
+/// The first one; empty: none.
+pub(super) fn fallback_addr(network: Network, raw: &RawBolt11Invoice) -> String {
+    raw.fallbacks().into_iter().find_map(|fallback| fallback_text(network, fallback)).unwrap_or_default()
+}
+
+pub(super) fn route_hints(raw: &RawBolt11Invoice) -> Vec<lnrpc::RouteHint> {
+    let hint = |route: &lightning_invoice::PrivateRoute| lnrpc::RouteHint {
+        hop_hints: route
+            .0
+            .iter()
+            .map(|hop| lnrpc::HopHint {
+                node_id: hop.src_node_id.to_string(),
+                chan_id: hop.short_channel_id,
+                fee_base_msat: hop.fees.base_msat,
+                fee_proportional_millionths: hop.fees.proportional_millionths,
+                cltv_expiry_delta: hop.cltv_expiry_delta.into(),
+            })
+            .collect(),
+    };
+    raw.private_routes().into_iter().map(hint).collect()
+}
+
+pub(super) fn features(raw: &RawBolt11Invoice) -> HashMap<u32, lnrpc::Feature> {
+    let flags = raw.features().map_or(&[][..], |features| features.le_flags());
+    let bits = (0..).zip(flags).flat_map(|(at, byte): (u32, &u8)| {
+        (0..8).filter(move |bit| byte & (1 << bit) != 0).map(move |bit| at * 8 + bit)
+    });
+    bits.map(|bit| (bit, feature(bit))).collect()
+}
+
+/// A feature by its number; even ones are required.
+pub(super) fn feature(bit: u32) -> lnrpc::Feature {
+    let name = FEATURES.iter().find(|(odd, _)| *odd == bit | 1).map(|(_, name)| *name);
+    lnrpc::Feature {
+        name: name.unwrap_or("unknown").to_owned(),
+        is_required: bit.is_multiple_of(2),
+        is_known: name.is_some(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// From BOLT 11: a donation, and one with an amount, hints and an address.
+    const DONATION: &str = "lnbc1pvjluezsp5zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zygspp5qqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqypqdpl2pkx2ctnv5sxxmmwwd5kgetjypeh2ursdae8g6twvus8g6rfwvs8qun0dfjkxaq9qrsgq357wnc5r2ueh7ck6q93dj32dlqnls087fxdwk8qakdyafkq3yap9us6v52vjjsrvywa6rt52cm9r9zqt8r2t7mlcwspyetp5h2tztugp9lfyql";
+
+    #[test]
+    fn an_invoice_of_anybody_is_decoded() {
+        let decoded = decode(Network::Mainnet, &format!("lightning:{DONATION}")).unwrap();
+        assert_eq!(decoded.destination, "03e7156ae33b0a208d0744199163177e909e80176e55d97a2f221ede0f934dd9ad");
+        assert_eq!(decoded.payment_hash, "0001020304050607080900010203040506070809000102030405060708090102");
+        assert_eq!((decoded.num_msat, decoded.timestamp, decoded.expiry), (0, 1_496_314_658, 3_600));
+        assert_eq!(decoded.description, "Please consider supporting this project");
+        assert_eq!(decoded.payment_addr, vec![0x11; 32]);
+        let mut features: Vec<_> = decoded.features.into_iter().collect();
+        features.sort_by_key(|(bit, _)| *bit);
+        let names: Vec<_> = features.iter().map(|(bit, feature)| (*bit, feature.name.as_str())).collect();
+        assert_eq!(names, [(8, "tlv-onion"), (14, "payment-addr")]);
+    }
+
+    #[test]
+    fn what_is_no_invoice_of_this_network_is_refused_as_by_lnd() {
+        let told = |network, text: &str| decode(network, text).unwrap_err().to_string();
+        assert_eq!(told(Network::Regtest, DONATION), "invoice not for current active network 'regtest'");
+        assert_eq!(told(Network::Testnet, DONATION), "invoice not for current active network 'testnet3'");
+        assert!(told(Network::Mainnet, &DONATION.replace("pvjl", "pvjq")).starts_with("checksum failed"));
+        assert!(!told(Network::Mainnet, "").is_empty());
+        // Half a millisatoshi too much.
+        let signed = |build: fn(RawBolt11Invoice) -> RawBolt11Invoice| {
+            let raw = DONATION.parse::<SignedRawBolt11Invoice>().unwrap().raw_invoice().clone();
+            let key = secp256k1::SecretKey::from_slice(&[7; 32]).unwrap();
+            let sign = |message: &secp256k1::Message| {
+                Ok::<_, ()>(secp256k1::Secp256k1::new().sign_ecdsa_recoverable(message, &key))
+            };
+            build(raw).sign(sign).unwrap().to_string()
+        };
+        let odd = signed(|mut raw| {
+            raw.hrp.raw_amount = Some(15);
+            raw.hrp.si_prefix = Some(lightning_invoice::SiPrefix::Pico);
+            raw
+        });
+        assert_eq!(told(Network::Mainnet, &odd), "amount 15 pBTC not expressible in msat");
+        let silent = signed(|mut raw| {
+            let is_description = |field: &lightning_invoice::RawTaggedField| {
+                matches!(
+                    field,
+                    lightning_invoice::RawTaggedField::KnownSemantics(
+                        lightning_invoice::TaggedField::Description(_)
+                    )
+                )
+            };
+            raw.data.tagged_fields.retain(|field| !is_description(field));
+            raw
+        });
+        assert_eq!(told(Network::Mainnet, &silent), "neither description nor description hash set");
+    }
+}

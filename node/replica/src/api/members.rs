@@ -1,0 +1,118 @@
+//! Who belongs to the cluster: found it; list, add, promote, remove.
+
+use super::context::{Context, deadline};
+use super::error::ApiError;
+use mux_proto::mux::v1 as proto;
+use mux_raft::members::{MemberChange, MemberError, MemberView, RefusalKind};
+use mux_raft::types::ReplicaId;
+use muxd_common::input::address::Address;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use tonic::{Request, Response, Status};
+
+/// Between two tries to make a change for which it is too early.
+const NOT_YET_PAUSE: Duration = Duration::from_millis(250);
+
+/// `mux.v1.ClusterService/FoundCluster`
+pub(super) async fn found_cluster(
+    context: &Context,
+) -> Result<Response<proto::FoundClusterResponse>, Status> {
+    context.consensus.found().await.map_err(ApiError::from)?;
+    Ok(Response::new(proto::FoundClusterResponse {}))
+}
+
+/// `mux.v1.ClusterService/ListMembers`
+pub(super) async fn list_members(context: &Context) -> Result<Response<proto::ListMembersResponse>, Status> {
+    let members = context.consensus.members().await.map_err(ApiError::from)?;
+    // Who leads has answered. If he is gone by now, the names are a moment older than the members.
+    let _ = context.consensus.read_barrier().await;
+    let members = members.into_iter().map(info).collect();
+    Ok(Response::new(proto::ListMembersResponse { members, wanted: wanted(context) }))
+}
+
+/// `mux.v1.ClusterService/AddMember`
+pub(super) async fn add_member(
+    context: &Context,
+    request: Request<proto::AddMemberRequest>,
+) -> Result<Response<proto::AddMemberResponse>, Status> {
+    let deadline = deadline(request.metadata());
+    let proto::AddMemberRequest { id, address, wait_and_promote } = request.into_inner();
+    let parsed = Address::parse(&address, None);
+    if let Some((wrong, remedy)) = parsed.as_ref().ok().and_then(Address::doubt) {
+        return Err(ApiError::Invalid(format!("{wrong}: {remedy}")).into());
+    }
+    // What is none is for the rules of members to refuse.
+    let address = parsed.map_or(address, |address| address.to_string());
+    let added = change(context, MemberChange::AddLearner { id, address }).await?;
+    let promote = MemberChange::Promote { id };
+    let warnings = if wait_and_promote { change_by(context, &promote, deadline).await? } else { added };
+    Ok(Response::new(proto::AddMemberResponse { warnings }))
+}
+
+/// `mux.v1.ClusterService/PromoteMember`
+pub(super) async fn promote_member(
+    context: &Context,
+    request: proto::PromoteMemberRequest,
+) -> Result<Response<proto::PromoteMemberResponse>, Status> {
+    let warnings = change(context, MemberChange::Promote { id: request.id }).await?;
+    Ok(Response::new(proto::PromoteMemberResponse { warnings }))
+}
+
+/// `mux.v1.ClusterService/RemoveMember`
+pub(super) async fn remove_member(
+    context: &Context,
+    request: proto::RemoveMemberRequest,
+) -> Result<Response<proto::RemoveMemberResponse>, Status> {
+    let proto::RemoveMemberRequest { id, force } = request;
+    let warnings = change(context, MemberChange::Remove { id, force }).await?;
+    Ok(Response::new(proto::RemoveMemberResponse { warnings }))
+}
+
+async fn change(context: &Context, change: MemberChange) -> Result<Vec<String>, ApiError> {
+    Ok(context.consensus.change_members(change).await?.warnings)
+}
+
+/// Tries again for as long as it is too early: a learner has to catch up, or another change is under way.
+pub(super) async fn change_by(
+    context: &Context,
+    change: &MemberChange,
+    deadline: Instant,
+) -> Result<Vec<String>, ApiError> {
+    loop {
+        match context.consensus.change_members(change.clone()).await {
+            Ok(changed) => return Ok(changed.warnings),
+            Err(MemberError::Refused(refusal))
+                if refusal.kind == RefusalKind::NotYet && Instant::now() + NOT_YET_PAUSE < deadline =>
+            {
+                sleep(NOT_YET_PAUSE).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Whom the log wants.
+fn wanted(context: &Context) -> Vec<proto::WantedMember> {
+    context.read(|state| {
+        let of = |(seat, name): (&ReplicaId, &String)| {
+            let id = if state.is_open(*seat) { 0 } else { state.holder_of(*seat) };
+            proto::WantedMember { name: name.clone(), id }
+        };
+        state.wanted().iter().map(of).collect()
+    })
+}
+
+fn info(view: MemberView) -> proto::MemberInfo {
+    let MemberView { id, address, voter, leader, matched, lag, heard_ms, reachable, leaving } = view;
+    proto::MemberInfo {
+        id,
+        address,
+        voter,
+        leader,
+        matched_index: matched,
+        lag_entries: lag,
+        heard_ms,
+        reachable,
+        leaving,
+    }
+}

@@ -1,0 +1,160 @@
+//! Reading a configuration and saying everything that is wrong with it.
+
+use super::EXAMPLE;
+use super::print::{self, Sources};
+use super::read::{Read, read};
+use super::sections::Config;
+use figment::value::{Dict, Value};
+use muxd_common::config::{ConfigError, Problem, example_of, is_below, placed};
+use muxd_common::config::{Layers, misnamed};
+use muxd_common::input::address::{Address, GRPC_PORT};
+use muxd_common::logs::filter_of_environment;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// A configuration and everything that was found about it.
+pub struct Examined {
+    /// The configuration; not to be used if there are problems.
+    pub config: Config,
+    /// What makes it unusable.
+    pub problems: Vec<Problem>,
+    /// What works but is probably not meant.
+    pub warnings: Vec<Problem>,
+    file: PathBuf,
+    layers: Layers,
+    replaced: BTreeSet<String>,
+}
+
+impl Examined {
+    /// The configuration in effect as TOML, each value with where it comes from; secrets are masked, and what was not
+    /// understood is told as such.
+    #[must_use]
+    pub fn print(&self) -> String {
+        let filter = filter_of_environment();
+        let sources = Sources { layers: &self.layers, replaced: &self.replaced, filter: filter.as_deref() };
+        print::print(&self.config, &sources)
+    }
+
+    /// Also looks at the machine: ports, data directory. `starting`: the replica is about to run, so that nobody else
+    /// may be running it.
+    pub fn examine_machine(&mut self, starting: bool) {
+        let (mut problems, warnings) = self.config.check_machine(starting);
+        // What stands in for a wrong value is nobody's mistake.
+        problems.retain(|problem| !self.replaced.iter().any(|key| is_below(&problem.key, key)));
+        self.problems.extend(placed(problems, &self.layers));
+        self.warnings.extend(placed(warnings, &self.layers));
+    }
+
+    /// The configuration, if it can be used.
+    ///
+    /// # Errors
+    /// [`ConfigError`] with every problem.
+    pub fn into_config(self) -> Result<Config, ConfigError> {
+        if self.problems.is_empty() {
+            return Ok(self.config);
+        }
+        Err(ConfigError { file: self.file, problems: self.problems })
+    }
+}
+
+impl Config {
+    /// Reads `file`, the environment and `overrides` (`section.key=value`, as TOML values or bare text),
+    /// resolves relative paths, and checks what can be checked without starting.
+    ///
+    /// # Errors
+    /// [`ConfigError`] with every mistake.
+    pub fn load(file: &Path, overrides: &[String]) -> Result<Self, ConfigError> {
+        Self::examine(file, overrides)?.into_config()
+    }
+
+    /// Like [`Config::load`], and keeps what was found.
+    ///
+    /// # Errors
+    /// [`ConfigError`], if there is no file, or it is not TOML.
+    pub fn examine(file: &Path, overrides: &[String]) -> Result<Examined, ConfigError> {
+        let (layers, Read { config, mut problems, replaced }) = Self::layered(file, overrides)?;
+        let sound = |problem: &Problem| !replaced.iter().any(|key| is_below(&problem.key, key));
+        let (wrong, warnings) = config.check();
+        problems.extend(wrong.into_iter().filter(sound));
+        let problems = placed(problems, &layers);
+        let mut warnings = placed(warnings.into_iter().filter(sound).collect(), &layers);
+        let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        warnings.extend(misnamed(variables, &keys_of("", &example())));
+        Ok(Examined { config, problems, warnings, file: file.to_owned(), layers, replaced })
+    }
+
+    /// Like [`Config::load`], without looking whether the named files are there and sound.
+    ///
+    /// # Errors
+    /// [`ConfigError`].
+    pub fn parse(file: &Path, overrides: &[String]) -> Result<Self, ConfigError> {
+        let (layers, read) = Self::layered(file, overrides)?;
+        if read.problems.is_empty() {
+            return Ok(read.config);
+        }
+        Err(ConfigError { file: file.to_owned(), problems: placed(read.problems, &layers) })
+    }
+
+    fn layered(file: &Path, overrides: &[String]) -> Result<(Layers, Read), ConfigError> {
+        let (layers, mut problems) = Layers::read(file, overrides)?;
+        let mut read = read(layers.merged()?, &example());
+        problems.append(&mut read.problems);
+        read.config.settle_addresses();
+        read.config.cluster.settle_name(&mut problems);
+        read.config.resolve(file.parent().unwrap_or_else(|| Path::new(".")));
+        Ok((layers, Read { problems, ..read }))
+    }
+
+    /// Makes relative paths relative to `base`.
+    fn resolve(&mut self, base: &Path) {
+        let own = [
+            &mut self.cluster.seed_file,
+            &mut self.raft.tls_ca,
+            &mut self.raft.tls_cert,
+            &mut self.raft.tls_key,
+            &mut self.raft.data_dir,
+            &mut self.api.tls_cert,
+            &mut self.api.tls_key,
+        ];
+        for path in own.into_iter().chain(&mut self.cluster.founding_order).chain(&mut self.webhooks.tls_ca) {
+            *path = base.join(&*path);
+        }
+        for node in &mut self.front_nodes {
+            node.macaroon = base.join(&node.macaroon);
+            for endpoint in &mut node.endpoints {
+                endpoint.tls_cert = base.join(&endpoint.tls_cert);
+            }
+        }
+        base.clone_into(&mut self.dir);
+    }
+
+    /// Puts addresses that were copied from elsewhere into the form in which they are used. What is none stays, for the checks
+    /// to tell.
+    fn settle_addresses(&mut self) {
+        let members = self.cluster.initial_members.values_mut().map(|address| (address, None));
+        let endpoints = self.front_nodes.iter_mut().flat_map(|node| &mut node.endpoints);
+        let endpoints = endpoints.map(|endpoint| (&mut endpoint.address, Some(GRPC_PORT)));
+        for (address, port) in members.chain(endpoints) {
+            if let Ok(settled) = Address::parse(address, port) {
+                *address = settled.to_string();
+            }
+        }
+    }
+}
+
+fn example() -> Dict {
+    example_of(EXAMPLE)
+}
+
+/// Every `section.key` in a table. Lists are not given by variables.
+fn keys_of(path: &str, table: &Dict) -> Vec<String> {
+    let keys = table.iter().map(|(name, value)| {
+        let key = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+        match value {
+            Value::Dict(_, table) => keys_of(&key, table),
+            Value::Array(..) => Vec::new(),
+            _ => vec![key],
+        }
+    });
+    keys.flatten().collect()
+}

@@ -1,0 +1,92 @@
+//! Reads a replica's [`Config`] from the merged layers.
+
+use super::sections::{Config, Endpoint, FrontNode, Lnurl, Telemetry};
+use figment::value::{Dict, Value};
+use muxd_common::config::{Problem, Reader};
+use std::collections::BTreeSet;
+
+/// What was read, and what was wrong on the way.
+pub(super) struct Read {
+    pub(super) config: Config,
+    pub(super) problems: Vec<Problem>,
+    /// Keys whose value is the example's.
+    pub(super) replaced: BTreeSet<String>,
+}
+
+/// See the module.
+pub(super) fn read(mut given: Dict, example: &Dict) -> Read {
+    let mut reader = Reader::new(example);
+    let nodes = given.remove("front_nodes");
+    let config = Config {
+        cluster: reader.section(&mut given, "cluster"),
+        raft: reader.section(&mut given, "raft"),
+        api: reader.section(&mut given, "api"),
+        metrics: reader.section(&mut given, "metrics"),
+        log: reader.section(&mut given, "log"),
+        lnmux: reader.section(&mut given, "lnmux"),
+        invoices: reader.section(&mut given, "invoices"),
+        front_nodes: front_nodes(&mut reader, nodes),
+        links: reader.section(&mut given, "links"),
+        telemetry: telemetry(&mut reader, &mut given),
+        shutdown: reader.section(&mut given, "shutdown"),
+        webhooks: reader.section(&mut given, "webhooks"),
+        lnurl: lnurl(&mut reader, &mut given),
+        dir: Default::default(),
+    };
+    let (problems, replaced) = reader.finish(&given);
+    Read { config, problems, replaced }
+}
+
+fn telemetry(reader: &mut Reader<'_>, given: &mut Dict) -> Telemetry {
+    let model = reader.example.get("telemetry").and_then(Value::as_dict).cloned().unwrap_or_default();
+    let model = model.get("otlp").and_then(Value::as_dict).cloned().unwrap_or_default();
+    let value = given.remove("telemetry").unwrap_or_else(|| Dict::new().into());
+    let mut parts = reader.dict("telemetry", value);
+    let otlp = parts.remove("otlp").unwrap_or_else(|| Dict::new().into());
+    for name in parts.keys() {
+        reader.unknown("telemetry", name, &["otlp"]);
+    }
+    let otlp = reader.dict("telemetry.otlp", otlp);
+    Telemetry { otlp: reader.table("telemetry.otlp", otlp, &model) }
+}
+
+fn lnurl(reader: &mut Reader<'_>, given: &mut Dict) -> Lnurl {
+    let model = reader.example.get("lnurl").and_then(Value::as_dict).cloned().unwrap_or_default();
+    let models = model.get("names").and_then(Value::as_array).and_then(|all| all.first());
+    let name_model = models.and_then(Value::as_dict).cloned().unwrap_or_default();
+    let value = given.remove("lnurl").unwrap_or_else(|| Dict::new().into());
+    let mut section = reader.dict("lnurl", value);
+    let mut names = Vec::new();
+    for (at, one) in reader.list("lnurl.names", section.remove("names")).into_iter().enumerate() {
+        let path = format!("lnurl.names[{at}]");
+        let one = reader.dict(&path, one);
+        names.push(reader.table(&path, one, &name_model));
+    }
+    Lnurl { names, ..reader.table("lnurl", section, &model) }
+}
+
+fn front_nodes(reader: &mut Reader<'_>, nodes: Option<Value>) -> Vec<FrontNode> {
+    let models = reader.example.get("front_nodes").and_then(Value::as_array).and_then(|all| all.first());
+    let model = models.and_then(Value::as_dict).cloned().unwrap_or_default();
+    let endpoints = model.get("endpoints").and_then(Value::as_array).and_then(|all| all.first());
+    let endpoint_model = endpoints.and_then(Value::as_dict).cloned().unwrap_or_default();
+    let mut read = Vec::new();
+    for (at, node) in reader.list("front_nodes", nodes).into_iter().enumerate() {
+        let path = format!("front_nodes[{at}]");
+        let mut given = reader.dict(&path, node);
+        let mut endpoints = Vec::new();
+        if let Some(list) = given.remove("endpoints") {
+            let list_path = format!("{path}.endpoints");
+            for (at, endpoint) in reader.list(&list_path, Some(list)).into_iter().enumerate() {
+                let path = format!("{list_path}[{at}]");
+                let endpoint = reader.dict(&path, endpoint);
+                endpoints.push(reader.table::<Endpoint>(&path, endpoint, &endpoint_model));
+            }
+            given.insert("endpoints".into(), Vec::<Value>::new().into());
+        }
+        let mut node = reader.table::<FrontNode>(&path, given, &model);
+        node.endpoints = endpoints;
+        read.push(node);
+    }
+    read
+}

@@ -1,0 +1,68 @@
+//! What a new cluster consists of, before anything is written.
+
+use super::files::Secrecy;
+use super::pki::{self, Authority};
+use super::{ClusterPlan, InitError, render};
+use crate::founding_order::{FILE as ORDER_FILE, new_order};
+use crate::macaroon::AdminToken;
+use crate::macaroon::{Bakery, Standard};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use rand::{RngCore as _, TryRngCore as _};
+use std::time::SystemTime;
+use zeroize::Zeroizing;
+
+/// A file to be.
+pub(super) struct NewFile {
+    /// Below the cluster's directory.
+    pub(super) name: String,
+    pub(super) content: Zeroizing<Vec<u8>>,
+    pub(super) secrecy: Secrecy,
+}
+
+/// Makes seed, keys and certificates, and all files with them.
+///
+/// # Errors
+/// [`InitError::Certificate`]
+pub(super) fn contents(plan: &ClusterPlan) -> Result<Vec<NewFile>, InitError> {
+    use Secrecy::{Public, Secret};
+    let seed = ClusterSeed::generate(&mut rand::rngs::OsRng.unwrap_err());
+    let keys = ClusterKeys::derive(&seed);
+    let (macaroon, bakery) = (AdminToken::derive(&keys).to_file_bytes(), Bakery::new(&keys));
+    let seed = seed.to_file_text();
+    let authority = Authority::new(&plan.name)?;
+    let ca_key = Zeroizing::new(authority.key_pem());
+    let api = pki::api_certificate(&plan.name, plan.api_hosts())?;
+    let mut order = [0; 16];
+    rand::rngs::OsRng.unwrap_err().fill_bytes(&mut order);
+    let order = new_order(order, SystemTime::now());
+
+    let mut files = Vec::new();
+    let mut add = |dir: &str, name: &str, content: &[u8], secrecy| {
+        let content = Zeroizing::new(content.to_vec());
+        files.push(NewFile { name: format!("{dir}{name}"), content, secrecy });
+    };
+    add("", "ca.pem", authority.cert_pem().as_bytes(), Public);
+    add("", "ca.key", ca_key.as_bytes(), Secret);
+    add("", "api.pem", api.cert.as_bytes(), Public);
+    add("", "admin.macaroon", &macaroon, Secret);
+    for which in Standard::ALL {
+        let macaroon = bakery.bake_standard(which, &rand::random());
+        add("", which.file_name(), &macaroon.to_bytes(), Secret);
+    }
+    add("", "seed", seed.as_bytes(), Secret);
+    add("", ORDER_FILE, order.as_bytes(), Public);
+    for replica in &plan.replicas {
+        let own = format!("{}/", replica.dir_name());
+        let raft = authority.replica_certificate(replica.id, replica.raft_hosts(&plan.hosts))?;
+        add(&own, "seed", seed.as_bytes(), Secret);
+        add(&own, ORDER_FILE, order.as_bytes(), Public);
+        add(&own, "ca.pem", authority.cert_pem().as_bytes(), Public);
+        add(&own, "raft.pem", raft.cert.as_bytes(), Public);
+        add(&own, "raft.key", raft.key.as_bytes(), Secret);
+        add(&own, "api.pem", api.cert.as_bytes(), Public);
+        add(&own, "api.key", api.key.as_bytes(), Secret);
+        add(&own, "admin.macaroon", &macaroon, Secret);
+        add(&own, "muxd.toml", render::config(plan, replica).as_bytes(), Public);
+    }
+    Ok(files)
+}

@@ -1,0 +1,243 @@
+use super::*;
+use crate::config::{Config, Endpoint, FrontNode};
+use muxd_lightning::keys::Network;
+use std::os::unix::fs::PermissionsExt as _;
+
+fn mode(path: &Path) -> u32 {
+    std::fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+fn plan(dir: &Path) -> ClusterPlan {
+    let mut plan = ClusterPlan::loopback(dir.join("cluster"), 3);
+    plan.name = "shop".into();
+    plan.network = Network::Signet;
+    plan.hosts = vec!["mux.example".into()];
+    plan.replicas[1].zone = "b".into();
+    plan.settings =
+        vec![("raft.election_min_ms".into(), "600".into()), ("raft.election_max_ms".into(), "900".into())];
+    plan
+}
+
+#[test]
+fn what_is_written_is_a_configuration_that_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut plan = plan(dir.path());
+    let cert = dir.path().join("alice \"1\".cert");
+    let key = rcgen::KeyPair::generate().unwrap();
+    let params = rcgen::CertificateParams::new(vec!["alice".to_owned()]).unwrap();
+    std::fs::write(&cert, params.self_signed(&key).unwrap().pem()).unwrap();
+    plan.front_nodes = vec![FrontNode {
+        pubkey: "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798".parse().unwrap(),
+        alias: "alice".into(),
+        endpoints: vec![Endpoint { address: "127.0.0.1:1".into(), tls_cert: cert.clone() }],
+        zone: "b".into(),
+        macaroon: cert,
+        fee_base_msat: 1,
+        fee_ppm: 2,
+        cltv_delta: 90,
+    }];
+    let written = write_cluster(&plan).unwrap();
+    for (replica, files) in plan.replicas.iter().zip(&written.replicas) {
+        let config = Config::load(&files.config, &[]).unwrap();
+        assert_eq!(config.cluster.name, "shop");
+        assert_eq!(config.cluster.network, Network::Signet);
+        assert_eq!(config.cluster.replica_id, replica.id);
+        assert_eq!(config.cluster.zones.into_iter().collect::<Vec<_>>(), [(2, "b".to_owned())]);
+        assert_eq!(config.cluster.initial_members.len(), 3);
+        assert_eq!(config.raft.election_min_ms, 600);
+        assert_eq!(config.raft.listen, replica.raft_listen);
+        assert_eq!(config.raft.data_dir, files.data_dir);
+        assert_eq!(config.api.listen, replica.api_listen);
+        assert_eq!(config.front_nodes, plan.front_nodes);
+        let text = std::fs::read_to_string(&files.config).unwrap();
+        let comments = crate::config::EXAMPLE.lines().filter(|line| line.starts_with('#'));
+        assert!(comments.into_iter().all(|comment| text.contains(comment)), "it is commented");
+    }
+    let seeds: Vec<_> =
+        written.replicas.iter().map(|files| std::fs::read(files.dir.join("seed")).unwrap()).collect();
+    assert!(seeds.iter().all(|seed| *seed == std::fs::read(&written.seed).unwrap()));
+}
+
+#[test]
+fn a_section_that_is_a_comment_is_written_for_whoever_sets_a_key_of_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut plan = plan(dir.path());
+    plan.settings = vec![("webhooks.allow".into(), "[\"10.0.0.0/8\"]".into())];
+    let files = write_cluster(&plan).unwrap().replicas.remove(0);
+    let config = Config::load(&files.config, &[]).unwrap();
+    assert_eq!(config.webhooks.allow.len(), 1);
+    let text = std::fs::read_to_string(&files.config).unwrap();
+    assert!(
+        text.contains("\n#give_up_after_secs = ") && text.contains("\n#[lnurl]\n"),
+        "others stay comments"
+    );
+}
+
+#[test]
+fn secrets_are_for_their_owner_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let written = write_cluster(&plan(dir.path())).unwrap();
+    assert_eq!(mode(&written.dir), 0o700);
+    for secret in [&written.seed, &written.ca_key, &written.admin_macaroon] {
+        assert_eq!(mode(secret), 0o600, "{}", secret.display());
+    }
+    for name in ["seed", "raft.key", "api.key", "admin.macaroon"] {
+        assert_eq!(mode(&written.replicas[0].dir.join(name)), 0o600, "{name}");
+    }
+    assert!(
+        !next_steps(&plan(dir.path()), &written).contains(&std::fs::read_to_string(&written.seed).unwrap())
+    );
+}
+
+#[test]
+fn nothing_is_ever_overwritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let plan = plan(dir.path());
+    let written = write_cluster(&plan).unwrap();
+    let seed = std::fs::read(&written.seed).unwrap();
+    assert!(matches!(write_cluster(&plan), Err(InitError::NotEmpty(_))));
+    assert_eq!(std::fs::read(&written.seed).unwrap(), seed);
+    let other = ClusterPlan { dir: dir.path().join("other"), ..plan };
+    assert_ne!(
+        std::fs::read(write_cluster(&other).unwrap().seed).unwrap(),
+        seed,
+        "every cluster has its own"
+    );
+}
+
+#[test]
+fn an_impossible_plan_leaves_nothing_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut plan = plan(dir.path());
+    plan.replicas[1].raft_address = plan.replicas[0].raft_address.clone();
+    assert!(matches!(write_cluster(&plan), Err(InitError::Plan(_))));
+    plan.replicas[1].raft_address = "127.0.0.1:9".into();
+    plan.settings = vec![("raft.no_such_key".into(), "1".into())];
+    assert!(matches!(write_cluster(&plan), Err(InitError::Plan(_))));
+    assert!(!plan.dir.exists());
+}
+
+#[test]
+fn one_more_replica_gets_what_the_others_have_and_its_own_number() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut plan = plan(dir.path());
+    plan.front_nodes = vec![FrontNode {
+        pubkey: "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798".parse().unwrap(),
+        alias: "alice".into(),
+        endpoints: vec![Endpoint { address: "127.0.0.1:1".into(), tls_cert: "alice.cert".into() }],
+        zone: "b".into(),
+        macaroon: "alice.macaroon".into(),
+        fee_base_msat: 1,
+        fee_ppm: 2,
+        cltv_delta: 90,
+    }];
+    let written = write_cluster(&plan).unwrap();
+    let api = std::fs::read(&written.api_cert).unwrap();
+    std::fs::write(written.replicas[0].dir.join("alice.cert"), &api).unwrap();
+    std::fs::write(written.replicas[0].dir.join("alice.macaroon"), "m").unwrap();
+    let replica = |id: u16| ReplicaPlan {
+        zone: "d".into(),
+        ..ClusterPlan::loopback(plan.dir.clone(), id).replicas.pop().unwrap()
+    };
+    let add = |replica: ReplicaPlan| {
+        add_replica(&AddReplica { dir: plan.dir.clone(), like: None, replica, hosts: Vec::new() })
+    };
+    let added = add(replica(4)).unwrap();
+    let config = Config::load(&added.files.config, &[]).unwrap();
+    let first = Config::load(&written.replicas[0].config, &[]).unwrap();
+    assert!(config.cluster.join && config.cluster.replica_id == 4);
+    assert_eq!(config.cluster.initial_members, first.cluster.initial_members);
+    assert_eq!(config.cluster.zones.get(&4).map(String::as_str), Some("d"));
+    assert_eq!(config.raft.listen.port(), 7_404);
+    assert_eq!(config.api.listen.port(), 10_012);
+    assert_eq!(config.metrics.listen.port(), 9_104);
+    assert_eq!(config.raft.data_dir, added.files.data_dir);
+    assert_eq!(config.raft.election_min_ms, 600);
+    assert_eq!(config.front_nodes[0].macaroon, added.files.dir.join("alice.macaroon"));
+    assert!(!added.own_api_cert && std::fs::read(added.files.dir.join("api.pem")).unwrap() == api);
+    for name in ["seed", "raft.key", "api.key", "admin.macaroon"] {
+        assert_eq!(mode(&added.files.dir.join(name)), 0o600, "{name}");
+    }
+    let again = add(replica(4)).unwrap_err();
+    assert!(matches!(again, InitError::Taken(_)), "nothing is overwritten: {again}");
+    assert!(again.to_string().contains("--id") && !again.to_string().contains("--dir"), "{again}");
+    assert!(matches!(add(replica(2)), Err(InitError::Plan(_))), "a number is never used again");
+    let elsewhere = ReplicaPlan { raft_address: "zone-d.example:7401".into(), ..replica(5) };
+    let added = add(elsewhere).unwrap();
+    assert!(added.own_api_cert, "the others' certificate does not name its host");
+    assert!(next_steps_of_added(&added).contains("member add 5 zone-d.example:7401"));
+    Config::load(&added.files.config, &[]).unwrap();
+}
+
+#[test]
+fn a_replica_for_a_cluster_that_got_another_name_is_issued_by_the_same_authority() {
+    let dir = tempfile::tempdir().unwrap();
+    let plan = plan(dir.path());
+    let written = write_cluster(&plan).unwrap();
+    // As an operator does it who restores a backup.
+    let like = written.replicas[0].config.clone();
+    let text = std::fs::read_to_string(&like).unwrap();
+    let renamed = text.replacen(&format!("name = \"{}\"", plan.name), "name = \"restored\"", 1);
+    assert_ne!(renamed, text);
+    std::fs::write(&like, renamed).unwrap();
+    let replica = ClusterPlan::loopback(plan.dir.clone(), 4).replicas.pop().unwrap();
+    let add = AddReplica { dir: plan.dir.clone(), like: Some(like), replica, hosts: Vec::new() };
+    let added = add_replica(&add).unwrap();
+    assert_eq!(Config::load(&added.files.config, &[]).unwrap().cluster.name, "restored");
+}
+
+#[test]
+fn replicas_with_names_are_configured_by_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut plan = plan(dir.path());
+    for (at, replica) in plan.replicas.iter_mut().enumerate() {
+        replica.name = Some(format!("mux-{at}"));
+    }
+    let written = write_cluster(&plan).unwrap();
+    for (at, files) in written.replicas.iter().enumerate() {
+        let config = Config::load(&files.config, &[]).unwrap();
+        assert_eq!(config.cluster.replica_name, Some(format!("mux-{at}")));
+        assert_eq!(config.cluster.replica_id, files.id);
+        assert!(config.cluster.initial_members.keys().eq([1, 2, 3].iter()));
+        let cert = std::fs::read_to_string(&config.raft.tls_cert).unwrap();
+        assert!(pki::covers(&cert, &[format!("mux-{at}.mux"), format!("replica-{}.mux", files.id)]));
+    }
+    let misnamed = ClusterPlan { dir: dir.path().join("other"), ..plan };
+    let mut swapped = misnamed.clone();
+    swapped.replicas[0].name = Some("mux-2".into());
+    assert!(matches!(write_cluster(&swapped), Err(InitError::Plan(_))));
+}
+
+#[test]
+fn every_replica_gets_the_order_to_found_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let written = write_cluster(&plan(dir.path())).unwrap();
+    let order = std::fs::read_to_string(written.dir.join("founding-order")).unwrap();
+    for files in &written.replicas {
+        assert_eq!(std::fs::read_to_string(files.dir.join("founding-order")).unwrap(), order);
+    }
+}
+
+#[test]
+fn the_secret_for_the_chart_has_what_pods_need_and_not_the_authority() {
+    let dir = tempfile::tempdir().unwrap();
+    let plan = plan(dir.path());
+    let name = SecretName { name: "mux-cluster".into(), namespace: Some("pay".into()) };
+    let parsed = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+    let new = parsed(&secret_of_new_cluster(&plan, &name).unwrap());
+    assert!(!plan.dir.exists(), "nothing is written");
+    assert_eq!(new["metadata"], serde_json::json!({"name": "mux-cluster", "namespace": "pay"}));
+
+    write_cluster(&plan).unwrap();
+    let written = parsed(&secret_of(&plan.dir, &name).unwrap());
+    let keys = |secret: &serde_json::Value| -> Vec<String> {
+        secret["data"].as_object().unwrap().keys().cloned().collect()
+    };
+    assert_eq!(keys(&new), keys(&written));
+    let own = (1..=3).flat_map(|id| [format!("replica-{id}.key"), format!("replica-{id}.pem")]);
+    let shared = ["admin.macaroon", "api.key", "api.pem", "backup.key", "ca.pem", "founding-order", "seed"];
+    let mut expected: Vec<String> = own.chain(shared.map(str::to_owned)).collect();
+    expected.sort();
+    assert_eq!(keys(&written), expected);
+    assert_ne!(new["data"]["seed"], written["data"]["seed"], "every cluster has its own");
+}

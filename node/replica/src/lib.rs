@@ -1,0 +1,22 @@
+//! The replica: links to the front nodes, the client API and the process around the replicated state machine of `mux_raft`.
+//!
+//! Start reading at [`server::Node`].
+
+pub mod api;
+pub mod config;
+pub mod fault;
+mod founding_order;
+mod grpc_timeout;
+pub mod init;
+pub mod link;
+pub mod lnurl;
+pub mod macaroon;
+pub mod rest;
+pub mod restore;
+pub mod server;
+pub mod shutdown;
+pub mod telemetry;
+pub mod webhook;
+mod wiring;
+
+pub use wiring::NodeWiring;

@@ -1,0 +1,141 @@
+//! Verifies who took an HTLC output on chain.
+//!
+//! Up to 0.20.3 and 0.21.2, LND records an HTLC as settled once it knows the preimage and the output is spent, even by the
+//! peer's timeout transaction (lnd#10869). An on-chain result therefore enters the Raft log only from here, with one of two proofs:
+//!
+//! * LND has the record before the HTLC expires, when the peer cannot spend the output yet.
+//! * The spending witness, read from the blocks (`scan`, `spends`). This also concludes a claim on LND's own commitment without
+//!   waiting for the CSV delay, after which LND writes its record.
+//!
+//! All state here is a cache: the next link owner derives the same result from LND.
+
+mod scan;
+mod spends;
+
+use super::finals::Finding;
+use bitcoin::OutPoint;
+use mux_raft::blocking::Blocking;
+use mux_raft::machine::command::FinalOutcome;
+use mux_raft::machine::model::{FinalState, Htlc};
+use mux_raft::mutant::{Mutant, planted};
+use mux_raft::types::BlockHeight;
+use muxd_front_node::{LndClient, LndError, Refusal};
+use scan::{Blocks, Scan};
+use spends::Proof;
+use std::collections::{BTreeMap, btree_map::Entry};
+use tokio::sync::{mpsc, watch};
+
+/// Confirmations after which a spend is final although LND has no record of it, or a contrary one.
+const CONFIRMATIONS: BlockHeight = 6;
+
+/// An unresolved HTLC that has an output on a confirmed commitment.
+#[derive(Clone)]
+pub(super) struct Claim {
+    pub(super) htlc: Htlc,
+    /// LND has recorded it as settled on chain.
+    pub(super) is_recorded: bool,
+    /// The funding output, if this replica saw the channel while it was open.
+    pub(super) funding: Option<OutPoint>,
+}
+
+/// Verifies each list of claims that the look-ups publish. It runs apart from them because it waits for the chain backend.
+pub(super) async fn verify(
+    client: &LndClient,
+    blocking: &Blocking,
+    mut published: watch::Receiver<Vec<Claim>>,
+    findings: &mpsc::Sender<Finding>,
+) {
+    let mut verifier = Verifier { blocks: Blocks { client, blocking }, scans: BTreeMap::new() };
+    while published.changed().await.is_ok() {
+        let claims = published.borrow_and_update().clone();
+        verifier.scans.retain(|chan_id, _| claims.iter().any(|claim| claim.htlc.key.chan_id == *chan_id));
+        for claim in claims {
+            if let Some(outcome) = verifier.outcome(&claim).await {
+                let _ = findings.send(Finding::Final(claim.htlc.key.into(), outcome)).await;
+            }
+        }
+    }
+}
+
+/// Warns when a replica connects, so that the macaroon can be replaced before a channel closes.
+pub(crate) async fn check_permissions(client: LndClient, alias: String) {
+    if !client.may_read_blocks().await {
+        tracing::warn!(
+            front_node = %alias,
+            "the macaroon does not permit reading blocks: an HTLC that LND reports as settled on chain after its expiry, as it \
+             does after a protective force-close, cannot be verified and becomes UNCONFIRMED; bake a macaroon that also permits \
+             uri:/chainrpc.ChainKit/GetBlockHash and uri:/chainrpc.ChainKit/GetBlock"
+        );
+    }
+}
+
+struct Verifier<'a> {
+    blocks: Blocks<'a>,
+    /// By channel.
+    scans: BTreeMap<u64, Scan>,
+}
+
+impl Verifier<'_> {
+    async fn outcome(&mut self, claim: &Claim) -> Option<FinalOutcome> {
+        let Claim { htlc, is_recorded, .. } = claim;
+        let reason = match self.prove(claim).await {
+            Ok(Some(outcome)) => return Some(outcome),
+            Ok(None) => "the blocks do not prove that LND's claim spent the output".to_owned(),
+            Err(error @ LndError::Refused(Refusal::Macaroon { .. })) => error.to_string(),
+            Err(error) => {
+                tracing::warn!(circuit_key = %htlc.key, %error, "cannot verify an on-chain HTLC yet; retrying");
+                return None;
+            }
+        };
+        if !is_recorded || htlc.final_state == FinalState::Unconfirmed {
+            return None;
+        }
+        tracing::warn!(
+            circuit_key = %htlc.key, payment_hash = %htlc.hash, %reason,
+            "LND reports an HTLC as settled on chain, but the peer may have timed it out: it is not counted without proof"
+        );
+        // Only a restore leaves an expired HTLC undecided. It stays in doubt: an outcome would reopen an invoice that may be paid.
+        htlc.verdict.map(|_| FinalOutcome::Unconfirmed)
+    }
+
+    async fn prove(&mut self, claim: &Claim) -> Result<Option<FinalOutcome>, LndError> {
+        // Read after the record, so the recorded spend is at this height or below.
+        let tip = self.blocks.client.notifier_height().await?;
+        if claim.is_recorded && (tip < claim.htlc.incoming_expiry || planted(Mutant::TrustsOnChainRecord)) {
+            return Ok(Some(FinalOutcome::Settled));
+        }
+        let scan = match self.scans.entry(claim.htlc.key.chan_id) {
+            Entry::Occupied(scan) => scan.into_mut(),
+            Entry::Vacant(slot) => match Scan::locate(&self.blocks, claim, tip).await? {
+                Some(scan) => slot.insert(scan),
+                None => return Ok(None),
+            },
+        };
+        let proof = scan.advance(&self.blocks, claim, tip).await?;
+        Ok(conclude(proof, claim.is_recorded, tip))
+    }
+}
+
+fn conclude(proof: Proof, is_recorded: bool, tip: BlockHeight) -> Option<FinalOutcome> {
+    let is_deep = |height: BlockHeight| tip.saturating_add(1).saturating_sub(height) >= CONFIRMATIONS;
+    match proof {
+        Proof::Claimed(height) => (is_recorded || is_deep(height)).then_some(FinalOutcome::Settled),
+        Proof::TimedOut(height) => is_deep(height).then_some(FinalOutcome::Failed),
+        Proof::Pending | Proof::Ambiguous => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_spend_needs_six_confirmations_unless_lnd_agrees_with_it() {
+        assert_eq!(conclude(Proof::Claimed(100), true, 100), Some(FinalOutcome::Settled));
+        assert_eq!(conclude(Proof::Claimed(100), false, 104), None);
+        assert_eq!(conclude(Proof::Claimed(100), false, 105), Some(FinalOutcome::Settled));
+        assert_eq!(conclude(Proof::TimedOut(100), true, 104), None);
+        assert_eq!(conclude(Proof::TimedOut(100), true, 105), Some(FinalOutcome::Failed));
+        assert_eq!(conclude(Proof::Ambiguous, true, 500), None);
+    }
+}

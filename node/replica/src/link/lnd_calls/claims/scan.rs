@@ -1,0 +1,127 @@
+//! Finds a closed channel's commitment transaction, and reads the blocks from there on.
+
+use super::spends::{Proof, Spends, Terms, spender};
+use super::{CONFIRMATIONS, Claim};
+use bitcoin::{Block, OutPoint};
+use bytes::Bytes;
+use mux_raft::blocking::{Blocking, Work};
+use mux_raft::types::BlockHeight;
+use muxd_front_node::{LndClient, LndError};
+use tonic::Code;
+
+/// Limits the search for the commitment before an HTLC's expiry, and for the spend after it.
+const SEARCH_BLOCKS: BlockHeight = 2_016;
+
+/// The best chain of a front node.
+pub(super) struct Blocks<'a> {
+    pub(super) client: &'a LndClient,
+    pub(super) blocking: &'a Blocking,
+}
+
+impl Blocks<'_> {
+    /// The block at this height, and its hash.
+    async fn at(&self, height: BlockHeight) -> Result<(Block, Bytes), LndError> {
+        let hash = self.client.block_hash(height).await?;
+        let raw = self.client.raw_block(hash.clone()).await?;
+        let decoded = self.blocking.run(Work::Screen, move || bitcoin::consensus::deserialize(&raw)).await;
+        let Ok(Ok(block)) = decoded else {
+            let message = format!("cannot decode block {height}");
+            return Err(LndError::Rpc { call: "GetBlock", code: Code::DataLoss, message });
+        };
+        Ok((block, hash))
+    }
+
+    /// The output that a short channel id names. `None` for the alias of a zero-conf channel.
+    async fn funding(&self, chan_id: u64, tip: BlockHeight) -> Result<Option<OutPoint>, LndError> {
+        let [h0, h1, h2, t0, t1, t2, o0, o1] = chan_id.to_be_bytes();
+        let height = u32::from_be_bytes([0, h0, h1, h2]);
+        if height > tip {
+            return Ok(None);
+        }
+        let (block, _) = self.at(height).await?;
+        let transaction = block.txdata.get(u32::from_be_bytes([0, t0, t1, t2]) as usize);
+        Ok(transaction.map(|tx| OutPoint::new(tx.compute_txid(), u16::from_be_bytes([o0, o1]).into())))
+    }
+}
+
+/// How far the blocks have been read for one channel.
+pub(super) struct Scan {
+    spends: Spends,
+    first: BlockHeight,
+    /// The last block that was read, and its hash.
+    last: Option<(BlockHeight, Bytes)>,
+}
+
+impl Scan {
+    /// Starts a few blocks before the commitment, which a reorganization may move.
+    fn new(funding: OutPoint, close_height: BlockHeight) -> Self {
+        Self { spends: Spends::new(funding), first: close_height.saturating_sub(CONFIRMATIONS), last: None }
+    }
+
+    /// `None`: the funding output is unknown until LND lists the channel as closed and resolved.
+    pub(super) async fn locate(
+        blocks: &Blocks<'_>,
+        claim: &Claim,
+        tip: BlockHeight,
+    ) -> Result<Option<Self>, LndError> {
+        let chan_id = claim.htlc.key.chan_id;
+        let closed = blocks.client.closed_channels().await?;
+        if let Some(channel) = closed.iter().find(|channel| channel.chan_id == chan_id) {
+            let funding = channel.channel_point.parse().ok();
+            return Ok(funding.map(|funding| Self::new(funding, channel.close_height)));
+        }
+        let funding = match claim.funding {
+            None => blocks.funding(chan_id, tip).await?,
+            known => known,
+        };
+        let Some(funding) = funding else { return Ok(None) };
+        // LND records the HTLC as failed if the commitment confirms after the expiry.
+        let latest = tip.min(claim.htlc.incoming_expiry);
+        for height in (latest.saturating_sub(SEARCH_BLOCKS)..=latest).rev() {
+            if spender(&blocks.at(height).await?.0.txdata, funding).is_some() {
+                return Ok(Some(Self::new(funding, height)));
+            }
+        }
+        // A reorganization has removed the commitment: wait for it to confirm again.
+        Ok(Some(Self::new(funding, latest)))
+    }
+
+    /// Reads blocks up to `tip`, or until further blocks cannot change the result for this HTLC.
+    pub(super) async fn advance(
+        &mut self,
+        blocks: &Blocks<'_>,
+        Claim { htlc, is_recorded, .. }: &Claim,
+        tip: BlockHeight,
+    ) -> Result<Proof, LndError> {
+        if let Some((height, hash)) = &self.last
+            && (*height > tip || blocks.client.block_hash(*height).await? != *hash)
+        {
+            self.restart();
+        }
+        let terms = Terms::from(htlc);
+        let next = self.last.as_ref().map_or(self.first, |(height, _)| height.saturating_add(1));
+        // LND writes its record only after the output was spent, by either side, so the spend is at `tip` or below.
+        let last =
+            if *is_recorded { tip } else { tip.min(htlc.incoming_expiry.saturating_add(SEARCH_BLOCKS)) };
+        for height in next..=last {
+            if self.spends.proof(&terms) != Proof::Pending {
+                break;
+            }
+            let (block, hash) = blocks.at(height).await?;
+            if self.last.as_ref().is_some_and(|(_, last)| last[..] != block.header.prev_blockhash[..]) {
+                self.restart();
+                let message = format!("the chain was reorganized below block {height}");
+                return Err(LndError::Rpc { call: "GetBlock", code: Code::Aborted, message });
+            }
+            self.spends.add_block(height, &block.txdata);
+            self.last = Some((height, hash));
+        }
+        Ok(if *is_recorded { self.spends.proof_if_spent(&terms) } else { self.spends.proof(&terms) })
+    }
+
+    /// Discards what was read from a branch that is no longer the best chain.
+    fn restart(&mut self) {
+        self.spends.clear();
+        self.last = None;
+    }
+}

@@ -1,0 +1,214 @@
+//! Finds out how HTLCs ended whose end the log does not know.
+//!
+//! Events first, look-ups second: whatever ends while the subscription is being made is found by the
+//! look-up. Repeated at every (re)connect and on a timer, starting from applied state, so that nothing
+//! depends on an event that LND did not send.
+
+use super::claims::{self, Claim};
+use crate::link::core::HtlcId;
+use bitcoin::OutPoint;
+use mux_proto::lnrpc::{Channel, LookupHtlcResolutionResponse};
+use mux_proto::routerrpc::{HtlcEvent, htlc_event::Event};
+use mux_raft::blocking::Blocking;
+use mux_raft::consensus::Consensus;
+use mux_raft::machine::command::FinalOutcome;
+use mux_raft::machine::model::{Htlc, UNCONFIRMED_AFTER_BLOCKS, Verdict};
+use mux_raft::types::{BlockHeight, NodePubkey};
+use muxd_front_node::{LndClient, LndError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+/// How soon an ended subscription is opened again.
+const SUBSCRIBE_RETRY: Duration = Duration::from_millis(500);
+
+/// What is found.
+pub(crate) enum Finding {
+    /// LND said something about an HTLC.
+    Event(Box<HtlcEvent>),
+    /// A look-up gave the end of an HTLC.
+    Final(HtlcId, FinalOutcome),
+}
+
+/// Runs until its receiver is gone.
+pub(crate) async fn follow(
+    client: LndClient,
+    consensus: Arc<dyn Consensus>,
+    blocking: Blocking,
+    node: NodePubkey,
+    interval: Duration,
+    findings: mpsc::Sender<Finding>,
+) {
+    let (client, consensus, findings) = (&client, &*consensus, &findings);
+    let (claims, published) = watch::channel(Vec::new());
+    let mut follower = Follower { client, consensus, node, findings, claims, funding: BTreeMap::new() };
+    let following = async move {
+        while !findings.is_closed() {
+            if let Err(error) = follower.follow_once(interval).await {
+                tracing::debug!(front_node = %node.short(), %error, "following HTLC events was interrupted");
+            }
+            sleep(SUBSCRIBE_RETRY).await;
+        }
+    };
+    tokio::join!(Box::pin(following), Box::pin(claims::verify(client, &blocking, published, findings)));
+}
+
+struct Follower<'a> {
+    client: &'a LndClient,
+    consensus: &'a dyn Consensus,
+    node: NodePubkey,
+    findings: &'a mpsc::Sender<Finding>,
+    /// The HTLCs whose result must be verified on chain, as of the last round of look-ups.
+    claims: watch::Sender<Vec<Claim>>,
+    /// Funding outputs of the channels that have unresolved HTLCs. LND does not list a channel while it closes.
+    funding: BTreeMap<u64, OutPoint>,
+}
+
+impl Follower<'_> {
+    async fn follow_once(&mut self, interval: Duration) -> Result<(), LndError> {
+        let Self { client, node, findings, .. } = *self;
+        let mut events = client.htlc_events().await?;
+        let spent = Notify::new();
+        let listen = async {
+            loop {
+                let event =
+                    events.message().await.map_err(|status| client.error("SubscribeHtlcEvents", &status))?;
+                let Some(event) = event else { return Ok(()) };
+                if matches!(&event.event, Some(Event::FinalHtlcEvent(end)) if end.settled && !end.offchain) {
+                    spent.notify_one();
+                }
+                if findings.send(Finding::Event(Box::new(event))).await.is_err() {
+                    return Ok(());
+                }
+            }
+        };
+        let look_up = async {
+            loop {
+                if let Err(error) = self.look_up_all().await {
+                    tracing::warn!(front_node = %node.short(), %error, "looking up how HTLCs ended failed");
+                }
+                let _ = timeout(interval, spent.notified()).await;
+            }
+        };
+        tokio::select! {
+            ended = listen => ended,
+            () = look_up => Ok(()),
+        }
+    }
+
+    async fn look_up_all(&mut self) -> Result<(), LndError> {
+        let Self { client, node, findings, .. } = *self;
+        let (open, height) = self.consensus.state().read(|state| {
+            let open: Vec<Htlc> = state.unresolved_htlcs(&node).cloned().collect();
+            (open, state.height_for(&node))
+        });
+        if open.is_empty() {
+            return Ok(());
+        }
+        // The record is written together with the HTLC's leaving the commitment, so what is no longer
+        // pending in a list made first must have its record in a look-up made second.
+        let channels = client.list_channels_patiently().await?;
+        self.remember_funding(&open, &channels);
+        let pending: BTreeSet<HtlcId> = channels
+            .iter()
+            .flat_map(|channel| channel.pending_htlcs.iter().map(move |htlc| (channel.chan_id, htlc)))
+            .filter(|(_, htlc)| htlc.incoming)
+            .map(|(chan_id, htlc)| HtlcId { chan_id, htlc_id: htlc.htlc_index })
+            .collect();
+        let listed: BTreeSet<u64> = channels.iter().map(|channel| channel.chan_id).collect();
+        let (mut resolved_channels, mut claims) = (None, Vec::new());
+        for htlc in open.into_iter().filter(|htlc| !pending.contains(&HtlcId::from(htlc.key))) {
+            let id = HtlcId::from(htlc.key);
+            let record = match client.lookup_htlc(id.chan_id, id.htlc_id).await {
+                Ok(record) => record,
+                // One that LND cannot look up must not keep the others from being looked up.
+                Err(error @ LndError::Rpc { .. }) => {
+                    tracing::warn!(front_node = %node.short(), chan_id = id.chan_id, %error, "no look-up");
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            let over = if record.is_some() {
+                false
+            } else if listed.contains(&id.chan_id) {
+                is_long_expired(htlc.incoming_expiry, height)
+            } else {
+                let resolved = match &resolved_channels {
+                    Some(resolved) => resolved,
+                    None => &*resolved_channels.insert(fetch_resolved(client).await?),
+                };
+                // Looked up before the channels were: once more, or a record made in between is missed.
+                resolved.contains(&id.chan_id) || is_long_expired(htlc.incoming_expiry, height)
+            };
+            let record = match record {
+                None if over => client.lookup_htlc(id.chan_id, id.htlc_id).await?,
+                record => record,
+            };
+            let is_recorded = record.is_some_and(|record| record.settled && !record.offchain);
+            if is_recorded || (record.is_none() && htlc.on_chain && htlc.verdict == Some(Verdict::Settle)) {
+                claims.push(Claim { htlc, is_recorded, funding: self.funding.get(&id.chan_id).copied() });
+            }
+            if let Some(outcome) = conclude(record, over).filter(|_| !is_recorded)
+                && findings.send(Finding::Final(id, outcome)).await.is_err()
+            {
+                return Ok(());
+            }
+        }
+        self.claims.send_replace(claims);
+        Ok(())
+    }
+
+    fn remember_funding(&mut self, open: &[Htlc], channels: &[Channel]) {
+        let used: BTreeSet<u64> = open.iter().map(|htlc| htlc.key.chan_id).collect();
+        let funding =
+            |channel: &Channel| Some((channel.chan_id, channel.channel_point.parse::<OutPoint>().ok()?));
+        self.funding.extend(channels.iter().filter_map(funding));
+        self.funding.retain(|chan_id, _| used.contains(chan_id));
+    }
+}
+
+async fn fetch_resolved(client: &LndClient) -> Result<BTreeSet<u64>, LndError> {
+    Ok(client.closed_channels().await?.iter().map(|channel| channel.chan_id).collect())
+}
+
+fn is_long_expired(incoming_expiry: BlockHeight, height: Option<BlockHeight>) -> bool {
+    height.is_some_and(|height| height > incoming_expiry.saturating_add(UNCONFIRMED_AFTER_BLOCKS))
+}
+
+/// What a look-up says. `over`: if there is no record now, there will never be one.
+pub(super) fn conclude(record: Option<LookupHtlcResolutionResponse>, over: bool) -> Option<FinalOutcome> {
+    match record {
+        Some(LookupHtlcResolutionResponse { settled: true, offchain: true }) => Some(FinalOutcome::Settled),
+        // Only `claims` can tell LND's claim from the peer's timeout spend.
+        Some(LookupHtlcResolutionResponse { settled: true, offchain: false }) => {
+            Some(FinalOutcome::Unconfirmed)
+        }
+        Some(LookupHtlcResolutionResponse { settled: false, .. }) => Some(FinalOutcome::Failed),
+        None => over.then_some(FinalOutcome::Unconfirmed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_record_is_proof_and_only_an_end_without_record_is_unconfirmed() {
+        let record = |settled| Some(LookupHtlcResolutionResponse { settled, offchain: true });
+        assert_eq!(conclude(record(true), false), Some(FinalOutcome::Settled));
+        assert_eq!(conclude(record(false), true), Some(FinalOutcome::Failed));
+        let on_chain = LookupHtlcResolutionResponse { settled: true, offchain: false };
+        assert_eq!(conclude(Some(on_chain), false), Some(FinalOutcome::Unconfirmed));
+        assert_eq!(conclude(None, false), None);
+        assert_eq!(conclude(None, true), Some(FinalOutcome::Unconfirmed));
+    }
+
+    #[test]
+    fn an_htlc_is_given_up_only_long_after_its_expiry() {
+        assert!(!is_long_expired(1_000, None));
+        assert!(!is_long_expired(1_000, Some(1_144)));
+        assert!(is_long_expired(1_000, Some(1_145)));
+    }
+}

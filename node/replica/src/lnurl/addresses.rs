@@ -1,0 +1,224 @@
+//! Which address an invoice was made for.
+//!
+//! Its payment secret has a [`Label`] of it, so that nothing has to be stored, no payer can forge it, and no change of descriptions
+//! matters. Names are known by their labels. A tag can be anything: it is kept in the memo, and believed if the label says the same.
+
+use super::payees::Payees;
+use mux_raft::blocking::{Blocking, Work};
+use mux_raft::consensus::Consensus;
+use mux_raft::machine::model::{Event, Invoice, InvoiceKind};
+use mux_raft::types::PaymentHash;
+use muxd_lightning::keys::ClusterKeys;
+use muxd_lightning::secrets::Label;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+/// What has to be kept with an invoice; empty: nothing. Comments have no line breaks.
+pub(super) fn memo(address: &str, comment: String) -> String {
+    match (without_tag(address), comment.as_str()) {
+        (None, _) => comment,
+        (Some(_), "") => address.to_owned(),
+        (Some(_), comment) => format!("{address}\n{comment}"),
+    }
+}
+
+/// `None`: it has none.
+fn without_tag(address: &str) -> Option<String> {
+    let (name, rest) = address.split_once('+')?;
+    let (_, domain) = rest.split_once('@')?;
+    Some(format!("{name}@{domain}"))
+}
+
+/// The addresses of a configuration.
+pub struct Addresses {
+    keys: Arc<ClusterKeys>,
+    by_label: BTreeMap<Label, String>,
+    /// Of invoices that were read for an event: a thousand subscribers are told the same. Empty: it has none.
+    known: Mutex<HashMap<PaymentHash, String>>,
+}
+
+/// Then all are forgotten.
+const KNOWN_MAX: usize = 10_000;
+
+impl Addresses {
+    /// Of those who can be paid.
+    #[must_use]
+    pub fn new(payees: &Payees, keys: Arc<ClusterKeys>) -> Self {
+        let label = |address: &str| (keys.secrets().label(address), address.to_owned());
+        let by_label = payees.addresses().map(label).collect();
+        Self { keys, by_label, known: Mutex::default() }
+    }
+
+    /// The address that an invoice was made for, and its description without it. The address is empty if there was none, or if it is
+    /// not configured any more.
+    #[must_use]
+    pub fn read<'a>(&'a self, invoice: &'a Invoice) -> (&'a str, &'a str) {
+        let (secrets, description) = (self.keys.secrets(), invoice.description.as_str());
+        if invoice.terms.kind == InvoiceKind::Hold {
+            return ("", description);
+        }
+        let label = secrets.label_of(&invoice.secret);
+        if let Some(address) = self.by_label.get(&label) {
+            return (address, description);
+        }
+        let (address, comment) = description.split_once('\n').unwrap_or((description, ""));
+        match without_tag(address) {
+            Some(name) if secrets.label(address) == label => {
+                let is_known = self.by_label.contains_key(&secrets.label(&name));
+                (if is_known { address } else { "" }, comment)
+            }
+            _ => ("", description),
+        }
+    }
+
+    /// For each event's invoice that was made for an address: which.
+    ///
+    /// # Errors
+    /// A text: the archive cannot be read.
+    pub(crate) async fn of_events(
+        self: &Arc<Self>,
+        events: impl Iterator<Item = &Event>,
+        consensus: &Arc<dyn Consensus>,
+        blocking: &Blocking,
+    ) -> Result<BTreeMap<PaymentHash, String>, String> {
+        if self.by_label.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let mut wanted: BTreeSet<_> = events.map(|event| event.hash).collect();
+        let mut addresses = BTreeMap::new();
+        {
+            let known = self.known.lock();
+            wanted.retain(|hash| {
+                known.get(hash).is_none_or(|address| {
+                    addresses.insert(*hash, address.clone());
+                    false
+                })
+            });
+        }
+        // Mostly they are in memory, and a thousand subscribers hear of them at the same moment: no thread is woken for each.
+        let mut found = Vec::new();
+        wanted.retain(|hash| {
+            let recent = consensus.state().invoice_in_memory(hash);
+            let is_archived = recent.is_none();
+            found.extend(recent);
+            is_archived
+        });
+        if !wanted.is_empty() {
+            let consensus = Arc::clone(consensus);
+            let read = move || {
+                let find = |hash| consensus.state().find_invoice(hash);
+                wanted.iter().map(find).collect::<Result<Vec<_>, _>>()
+            };
+            let archived = blocking.run(Work::Archive, read).await.map_err(|error| error.to_string())?;
+            found.extend(archived.map_err(|error| error.to_string())?.into_iter().flatten());
+        }
+        if !found.is_empty() {
+            let mut known = self.known.lock();
+            if known.len() > KNOWN_MAX {
+                known.clear();
+            }
+            for invoice in found.into_iter().map(|found| found.invoice) {
+                let address = self.read(&invoice).0.to_owned();
+                known.insert(invoice.hash, address.clone());
+                addresses.insert(invoice.hash, address);
+            }
+        }
+        addresses.retain(|_, address| !address.is_empty());
+        Ok(addresses)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::payees::tests::shop;
+    use super::*;
+    use crate::config::{Lnurl, LnurlName};
+    use mux_raft::local::LocalConsensus;
+    use mux_raft::machine::Command;
+    use mux_raft::machine::command::NewInvoice;
+    use mux_raft::machine::model::{InvoiceState, InvoiceTerms};
+    use mux_raft::types::Msat;
+    use muxd_lightning::keys::ClusterSeed;
+    use muxd_lightning::secrets::KEY_EPOCH;
+
+    fn keys() -> Arc<ClusterKeys> {
+        Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([1; 32])))
+    }
+
+    fn addresses(names: &[&str]) -> Addresses {
+        let names = names.iter().map(|name| LnurlName { name: (*name).into(), ..shop() }).collect();
+        let config = Lnurl { domain: "pay.example".into(), names, ..Lnurl::default() };
+        Addresses::new(&Payees::of(&config).0, keys())
+    }
+
+    fn invoice(address: &str, description: String) -> Invoice {
+        let terms = InvoiceTerms {
+            kind: InvoiceKind::Stored,
+            amount_msat: Msat(1),
+            expires_at_ms: 1_000,
+            min_final_cltv: 80,
+            key_epoch: KEY_EPOCH,
+        };
+        let label = Some(keys().secrets().label(address)).filter(|_| !address.is_empty());
+        let (secret, hash) = keys().secrets().issue_labelled(&terms, label, &mut rand::rng()).unwrap();
+        Invoice {
+            hash,
+            secret,
+            terms,
+            state: InvoiceState::Open,
+            payment_request: String::new(),
+            description,
+            description_hash: None,
+            add_index: 1,
+            decision_index: 0,
+            settle_index: 0,
+            created_at_ms: 0,
+            decided_at_ms: 0,
+            finalized_at_ms: 0,
+            attempt: 0,
+            set: None,
+            received_msat: Msat::ZERO,
+            preimage: None,
+        }
+    }
+
+    #[test]
+    fn an_address_is_told_while_its_name_is_configured_and_no_other_ever() {
+        let (plain, tagged) = ("shop@pay.example", "shop+table5@pay.example");
+        for (address, comment) in [(plain, ""), (plain, "hi"), (tagged, ""), (tagged, "hi"), (tagged, tagged)]
+        {
+            let invoice = invoice(address, memo(address, comment.into()));
+            assert_eq!(addresses(&["bar", "shop"]).read(&invoice), (address, comment));
+            assert_eq!(addresses(&["bar"]).read(&invoice), ("", comment));
+            assert_eq!(addresses(&[]).read(&invoice), ("", comment));
+        }
+    }
+
+    #[tokio::test]
+    async fn whoever_hears_of_a_recent_invoice_wakes_no_thread() {
+        let (address, local) = ("shop@pay.example", LocalConsensus::new(1, 0));
+        let Invoice { hash, secret, terms, .. } = invoice(address, String::new());
+        let (payment_request, description) = (String::new(), String::new());
+        let new =
+            NewInvoice { hash, secret, terms, payment_request, description, description_hash: Some([1; 32]) };
+        local.commit(Command::AddInvoice(Box::new(new)), None);
+        let events: Vec<_> = local.state().read(|state| state.events_after(0).cloned().collect());
+        let consensus: Arc<dyn Consensus> = Arc::new(local);
+        let blocking = Blocking::inline(|_| panic!("it is in memory"));
+        let found = Arc::new(addresses(&["shop"])).of_events(events.iter(), &consensus, &blocking).await;
+        assert_eq!(found, Ok(BTreeMap::from([(hash, address.to_owned())])));
+    }
+
+    #[test]
+    fn what_people_write_is_no_address() {
+        let addresses = addresses(&["shop"]);
+        for text in ["shop@pay.example", "shop+a@pay.example", "shop+a@pay.example\nhi", "+@", ""] {
+            assert_eq!(addresses.read(&invoice("", text.into())), ("", text));
+            assert_eq!(addresses.read(&invoice("shop@pay.example", text.into())), ("shop@pay.example", text));
+        }
+        let hold = invoice("shop@pay.example", "hi".into());
+        let terms = InvoiceTerms { kind: InvoiceKind::Hold, ..hold.terms };
+        assert_eq!(addresses.read(&Invoice { terms, ..hold }), ("", "hi"));
+    }
+}

@@ -1,0 +1,138 @@
+//! The layer before all services of the client API: nobody gets past it whose macaroon does not permit the call.
+
+use super::bakery::Permitted;
+use super::calls::DEFAULT_ROOT_KEY;
+use super::methods::{Access, Dialect, access};
+use super::revocations::RevocableKey;
+use super::{Bakery, Caller, Refusal, RootKeys};
+use crate::macaroon::METADATA_KEY;
+use axum::body::Body;
+use futures::future::{Either, Ready, ready};
+use http::{HeaderMap, Request, Response};
+use mux_raft::clock::Clock;
+use mux_raft::network::GuestInfo;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tonic::transport::server::TlsConnectInfo;
+use tower::{Layer, Service};
+use zeroize::Zeroizing;
+
+/// Where a call comes from that reaches the services by another way than their own connections: an extension of the request,
+/// set by whoever passes it on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallerAddress(pub IpAddr);
+
+/// Lets calls pass that may.
+#[derive(Clone)]
+pub struct Admission(Option<Arc<Rules>>);
+
+struct Rules {
+    bakery: Bakery,
+    keys: Arc<dyn RootKeys>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Admission {
+    /// Judges macaroons.
+    #[must_use]
+    pub fn by_macaroon(bakery: Bakery, keys: Arc<dyn RootKeys>, clock: Arc<dyn Clock>) -> Self {
+        Self(Some(Arc::new(Rules { bakery, keys, clock })))
+    }
+
+    /// Lets every call pass.
+    #[must_use]
+    pub fn of_everybody() -> Self {
+        Self(None)
+    }
+}
+
+impl Rules {
+    fn judge<T>(&self, request: &mut Request<T>) -> Result<(), tonic::Status> {
+        let path = request.uri().path();
+        let Access::Needs(dialect, needs) = access(path) else { return Ok(()) };
+        let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
+        let permitted = sent(request.headers(), dialect)
+            .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys))
+            .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted))
+            .map_err(|refusal| refuse(&refusal, dialect))?;
+        // A call that needs no permission only reports that the cluster cannot do it.
+        if let Permitted::These { root_key, .. } = permitted
+            && root_key != DEFAULT_ROOT_KEY
+            && !needs.is_empty()
+        {
+            request.extensions_mut().insert(RevocableKey { id: root_key, dialect });
+        }
+        Ok(())
+    }
+}
+
+/// Counts a refusal and returns its status.
+pub(super) fn refuse(refusal: &Refusal, dialect: Dialect) -> tonic::Status {
+    metrics::counter!("mux_api_refused_macaroons_total", "reason" => refusal.reason()).increment(1);
+    refusal.status(dialect)
+}
+
+/// What the caller shows. LND wants exactly one; elsewhere the first one counts.
+fn sent(headers: &HeaderMap, dialect: Dialect) -> Result<Zeroizing<Vec<u8>>, Refusal> {
+    let all: Vec<_> = headers.get_all(METADATA_KEY).iter().collect();
+    let digits = match (all.as_slice(), dialect) {
+        ([only], _) => only.as_bytes(),
+        ([first, ..], Dialect::Own) => first.as_bytes(),
+        (none_or_several, _) => return Err(Refusal::Count(none_or_several.len())),
+    };
+    if let Some(wrong) = digits.iter().find(|byte| !byte.is_ascii_hexdigit()) {
+        let sign = char::from(*wrong);
+        let shown = if sign.is_control() { String::new() } else { format!(" '{sign}'") };
+        return Err(Refusal::NotHex(format!("invalid byte: U+{wrong:04X}{shown}")));
+    }
+    hex::decode(digits).map(Zeroizing::new).map_err(|_| Refusal::NotHex("odd length hex string".into()))
+}
+
+fn address<T>(request: &Request<T>) -> Option<IpAddr> {
+    let passed_on = request.extensions().get::<CallerAddress>().map(|caller| caller.0);
+    let connection = || request.extensions().get::<TlsConnectInfo<GuestInfo>>()?.get_ref().address;
+    passed_on.or_else(|| connection().map(|address| address.ip()))
+}
+
+impl fmt::Debug for Admission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "Admission(by macaroon)" } else { "Admission(of everybody)" })
+    }
+}
+
+/// A service behind [`Admission`].
+#[derive(Clone, Debug)]
+pub struct Admitted<S> {
+    inner: S,
+    admission: Admission,
+}
+
+impl<S> Layer<S> for Admission {
+    type Service = Admitted<S>;
+
+    fn layer(&self, inner: S) -> Admitted<S> {
+        Admitted { inner, admission: self.clone() }
+    }
+}
+
+impl<S, Asked> Service<Request<Asked>> for Admitted<S>
+where
+    S: Service<Request<Asked>, Response = Response<Body>>,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = Either<S::Future, Ready<Result<S::Response, S::Error>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request<Asked>) -> Self::Future {
+        match self.admission.0.as_ref().map_or(Ok(()), |rules| rules.judge(&mut request)) {
+            Ok(()) => Either::Left(self.inner.call(request)),
+            Err(status) => Either::Right(ready(Ok(status.into_http()))),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Keeps a replica that is behind from accepting a revoked macaroon.
+//!
+//! [`super::Admission`] checks a macaroon against the applied state, which may be old. If its root key can be revoked, this layer
+//! waits for a read barrier and checks again. One barrier serves all calls for [`REVOCATION_LEASE`].
+//!
+//! A replica that reaches no quorum cannot know of later revocations. It serves only [`WITHOUT_QUORUM`], with what it has applied.
+
+use super::Refusal;
+use super::admission::refuse;
+use super::methods::{Dialect, WITHOUT_QUORUM};
+use crate::grpc_timeout::parse_timeout;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use mux_raft::consensus::Consensus;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+/// How long a read barrier counts as current, from its start. A revocation is acknowledged this long after its commit.
+pub(crate) const REVOCATION_LEASE: Duration = Duration::from_millis(250);
+
+/// How long a call that needs no quorum waits for a read barrier.
+const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
+
+/// For this long after its start, a replica without a leader assumes that the leader has not reconnected yet.
+const STARTUP: Duration = Duration::from_secs(3);
+
+const TIMEOUT_HEADER: &str = "grpc-timeout";
+
+/// A request extension: the root key of the macaroon that admitted the call.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RevocableKey {
+    pub(super) id: u64,
+    pub(super) dialect: Dialect,
+}
+
+/// The state of [`check_revocation`].
+pub(crate) struct Revocations {
+    consensus: Arc<dyn Consensus>,
+    started: Instant,
+    /// The start of the latest successful read barrier.
+    confirmed: Mutex<Option<Instant>>,
+}
+
+impl Revocations {
+    pub(crate) fn new(consensus: Arc<dyn Consensus>) -> Self {
+        Self { consensus, started: Instant::now(), confirmed: Mutex::new(None) }
+    }
+
+    /// Waits at most `limit` until the applied state is current enough for the call.
+    async fn catch_up(&self, needs_quorum: bool, limit: Duration) -> Result<(), String> {
+        let confirmed = *self.confirmed.lock();
+        if confirmed.is_some_and(|at| at.elapsed() < REVOCATION_LEASE) {
+            return Ok(());
+        }
+        if needs_quorum {
+            return self.confirm(limit).await;
+        }
+        let is_starting = || confirmed.is_none() && self.started.elapsed() < STARTUP;
+        let wait = if is_starting() { STARTUP } else { OPTIONAL_WAIT };
+        let has_leader = self.consensus.status().borrow().quorum;
+        if (has_leader || is_starting()) && self.confirm(wait.min(limit)).await.is_ok() {
+            return Ok(());
+        }
+        let applied = self.consensus.state().read(|state| state.applied().index);
+        // A short deadline must not get a caller past the check.
+        let was_cut_short = is_starting() || (has_leader && limit < OPTIONAL_WAIT);
+        if was_cut_short || applied < self.consensus.last_read_index() {
+            return Err("this replica is still catching up".into());
+        }
+        Ok(())
+    }
+
+    async fn confirm(&self, limit: Duration) -> Result<(), String> {
+        let started = Instant::now();
+        let barrier = timeout(limit, self.consensus.read_barrier()).await;
+        barrier
+            .map_err(|_| "no quorum confirmed this replica's state in time")?
+            .map_err(|error| error.to_string())?;
+        let mut confirmed = self.confirmed.lock();
+        *confirmed = (*confirmed).max(Some(started));
+        Ok(())
+    }
+
+    fn refusal(&self, key: RevocableKey) -> Option<Response> {
+        let root_key = self.consensus.state().read(|state| state.root_keys().get(&key.id).copied())?;
+        root_key.revoked.then(|| refuse(&Refusal::Revoked(key.id), key.dialect).into_http())
+    }
+}
+
+/// The layer behind [`super::Admission`]; see the module.
+pub(crate) async fn check_revocation(
+    State(this): State<Arc<Revocations>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let Some(key) = request.extensions().get::<RevocableKey>().copied() else {
+        return next.run(request).await;
+    };
+    let arrived = Instant::now();
+    let needs_quorum = !WITHOUT_QUORUM.contains(&request.uri().path());
+    let budget = request.headers().get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
+    let limit = budget.map_or(Duration::MAX, |budget| budget / 4 * 3);
+    if let Err(why) = this.catch_up(needs_quorum, limit).await {
+        let text = format!("cannot check whether the macaroon is revoked: {why}; use another replica");
+        return Status::unavailable(text).into_http();
+    }
+    if let Some(refusal) = this.refusal(key) {
+        return refusal;
+    }
+    // Handlers derive their deadline from this header, which has at most eight digits.
+    let left_ms = budget.map(|budget| budget.saturating_sub(arrived.elapsed()).as_millis().min(99_999_999));
+    if let Some(value) = left_ms.and_then(|left_ms| format!("{left_ms}m").parse().ok()) {
+        request.headers_mut().insert(TIMEOUT_HEADER, value);
+    }
+    let response = next.run(request).await;
+    // A call that was admitted without a quorum may have waited for its return, and then has current data.
+    if needs_quorum { response } else { this.refusal(key).unwrap_or(response) }
+}
+
+#[cfg(test)]
+mod tests;

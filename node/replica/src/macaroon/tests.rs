@@ -1,0 +1,368 @@
+use super::calls::{self, bake, check_permissions, delete_id, list_ids, list_permissions};
+use super::identifier;
+use super::methods::{Access, Dialect, METHODS, access};
+use super::*;
+use crate::macaroon::AdminToken;
+use axum::body::Body;
+use http::{Request, Response};
+use mux_proto::lndapi::lnrpc::{
+    BakeMacaroonRequest, CheckMacPermRequest, DeleteMacaroonIdRequest, MacaroonPermission,
+};
+use mux_raft::clock::Clock;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use proptest::prelude::*;
+use prost::Message as _;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Code;
+use tower::{Layer as _, ServiceExt as _};
+
+/// Baked by LND's own code (macaroons.Service.NewMacaroon) with a root key of 32 sevens, for info:write, info:read (twice) and
+/// invoices:read.
+const OF_LND: &str = "0201036c6e64023d030a10d97a306904b67b7fde152313f41130441201301a130a04696e666f12047265616412057772697465\
+                      1a100a08696e766f6963657312047265616400000620f845074f4678d405f757888ade35ec451a1a06468f507a0602633f4ea2976440";
+
+const NOW_MS: u64 = 1_700_000_000_000;
+const CALL: &str = "/lnrpc.Lightning/AddInvoice";
+
+fn keys(seed: u8) -> ClusterKeys {
+    ClusterKeys::derive(&ClusterSeed::from_bytes([seed; 32]))
+}
+
+fn bakery() -> Bakery {
+    Bakery::new(&keys(1))
+}
+
+fn caller() -> Caller {
+    Caller { address: Some("10.1.2.3".parse().unwrap()), now_ms: NOW_MS }
+}
+
+fn permissions(words: &str) -> Vec<Permission> {
+    words.split(' ').map(|word| word.parse().unwrap()).collect()
+}
+
+fn baked(words: &str) -> Macaroon {
+    bakery().bake(7, &permissions(words), &[5; 16])
+}
+
+/// LND's words for what `invoices:write` is refused with, or nothing.
+fn said(bytes: &[u8]) -> String {
+    let permitted = bakery().verify(bytes, &caller(), &|id| id == 13);
+    let result = permitted.and_then(|permitted| permitted.check([("invoices", "write")], CALL));
+    result.map_or_else(|refusal| refusal.to_string(), |()| String::new())
+}
+
+#[test]
+fn a_macaroon_is_what_lnds_code_makes_it() {
+    let bytes = hex::decode(OF_LND).unwrap();
+    let theirs = Macaroon::parse(&bytes).unwrap();
+    assert!(theirs.is_signed_with(&[7; 32]));
+    assert!(!theirs.is_signed_with(&[8; 32]));
+    let nonce = hex::decode("d97a306904b67b7fde152313f4113044").unwrap();
+    let identifier = identifier::encode(
+        0,
+        &nonce.try_into().unwrap(),
+        &permissions("info:write info:read invoices:read info:read"),
+    );
+    let ours = Macaroon::new(&[7; 32], "lnd", identifier);
+    assert_eq!(hex::encode(ours.to_bytes()), OF_LND);
+    assert_eq!(ours, theirs);
+}
+
+#[test]
+fn root_keys_never_change() {
+    // Computed by another program from the labels: a different value here ends every macaroon that applications have.
+    const SIGNATURE: &str = "ad497c39a5b7386cc7ee6a8b31c843ce7627bac20ee896ba70a54b354b1f3161";
+    let macaroon = baked("info:read").to_bytes();
+    assert_eq!(hex::encode(macaroon.last_chunk::<32>().unwrap()), SIGNATURE);
+}
+
+#[test]
+fn a_macaroon_opens_what_it_permits() {
+    for enough in
+        ["invoices:write", "invoices:read invoices:write info:read", "uri:/lnrpc.Lightning/AddInvoice"]
+    {
+        assert_eq!(said(&baked(enough).to_bytes()), "", "{enough}");
+    }
+    for less in ["invoices:read", "uri:/lnrpc.Lightning/ListInvoices", "info:write"] {
+        assert_eq!(said(&baked(less).to_bytes()), "permission denied", "{less}");
+    }
+    assert_eq!(said(&AdminToken::derive(&keys(1)).to_file_bytes()), "");
+}
+
+#[test]
+fn what_is_wrong_is_said_in_lnds_words() {
+    let foreign = "verification failed: signature mismatch after caveat verification";
+    let mut changed = baked("invoices:write").to_bytes();
+    let last = changed.len() - 1;
+    changed[last] ^= 1;
+    assert_eq!(said(&changed), foreign);
+    assert_eq!(
+        said(&Bakery::new(&keys(2)).bake(7, &permissions("invoices:write"), &[5; 16]).to_bytes()),
+        foreign
+    );
+    assert_eq!(said(&hex::decode(OF_LND).unwrap()), foreign);
+    assert_eq!(
+        said(&bakery().bake(13, &permissions("invoices:write"), &[5; 16]).to_bytes()),
+        "cannot retrieve macaroon: cannot get macaroon: root key with id 13 doesn't exist"
+    );
+    assert_eq!(said(b""), "empty macaroon data");
+    assert_eq!(said(&[0xff; 32]), "cannot determine data format of binary-encoded macaroon");
+    assert_eq!(said(&[2, 1]), "unmarshal v2: varint value extends past end of buffer");
+    let in_digits = hex::encode(baked("invoices:write").to_bytes());
+    assert_eq!(said(in_digits.as_bytes()), "unmarshal v1: packet size too big");
+    let with = |identifier: &[u8]| said(&Macaroon::new(&[1; 32], "lnd", identifier.to_vec()).to_bytes());
+    assert_eq!(with(&[]), "invalid ID");
+    assert_eq!(with(&[2, 1]), "invalid ID");
+    assert_eq!(with(&[3]), "cannot retrieve macaroon: no operations found in macaroon");
+    assert_eq!(with(&[3, 0xff]), "cannot retrieve macaroon: cannot unmarshal macaroon id");
+}
+
+#[test]
+fn caveats_hold_or_are_refused_in_lnds_words() {
+    let with = |caveat: &str| said(&baked("invoices:write").with_caveat(caveat).to_bytes());
+    for holds in [
+        "time-before 2999-01-01T00:00:00.123456789+01:00",
+        "time-before 2023-11-14T22:13:20.000000001Z",
+        "ipaddr 10.1.2.3",
+        "ipaddr ::ffff:10.1.2.3",
+        "iprange 10.1.0.0/16",
+        "iprange 0.0.0.0/0",
+    ] {
+        assert_eq!(with(holds), "", "{holds}");
+    }
+    for (caveat, why) in [
+        ("foo bar", "caveat not recognized"),
+        ("time-before 2020-01-01T00:00:00Z", "macaroon has expired"),
+        ("time-before 2023-11-14T22:13:20Z", "macaroon has expired"),
+        ("ipaddr 10.1.2.4", "macaroon locked to different IP address"),
+        ("ipaddr x", "macaroon locked to different IP address"),
+        ("iprange 10.2.0.0/16", "macaroon locked to different IP range"),
+        ("iprange ::/0", "macaroon locked to different IP range"),
+        ("iprange x", "unable to parse macaroon IP range: invalid CIDR address: x"),
+        ("iprange 10.1.2.3/33", "unable to parse macaroon IP range: invalid CIDR address: 10.1.2.3/33"),
+        ("lnd-custom", "expected custom caveat, got empty string"),
+        ("lnd-custom  a", "unexpected white space found in caveat condition"),
+        (
+            "lnd-custom a b",
+            "cannot accept macaroon with custom caveat 'a', no middleware registered to handle it",
+        ),
+    ] {
+        assert_eq!(with(caveat), format!("caveat {caveat:?} not satisfied: {why}"));
+    }
+    assert!(with("time-before x").starts_with("caveat \"time-before x\" not satisfied: parsing time \"x\""));
+    assert_eq!(with(""), "cannot parse caveat \"\": empty caveat");
+    assert_eq!(with(" x"), "cannot parse caveat \" x\": caveat starts with space character");
+    let nowhere = Caller { address: None, ..caller() };
+    let bound = baked("invoices:write").with_caveat(&ip_caveat("10.1.2.3".parse().unwrap()));
+    assert_eq!(bakery().verify(&bound.to_bytes(), &nowhere, &|_| false).unwrap_err().reason(), "caveat");
+    let ends = baked("invoices:write").with_caveat(&expiry_caveat(NOW_MS).unwrap());
+    assert_eq!(bakery().verify(&ends.to_bytes(), &caller(), &|_| false).unwrap_err().reason(), "expired");
+}
+
+#[test]
+fn every_call_that_is_served_has_its_needs() {
+    let own = prost_types::FileDescriptorSet::decode(mux_proto::DESCRIPTORS).unwrap();
+    let own = own.file.into_iter().filter(|file| ["lnmux", "mux.v1"].contains(&file.package()));
+    let lnd = prost_types::FileDescriptorSet::decode(mux_proto::lndapi::DESCRIPTORS).unwrap();
+    let mut served = BTreeSet::new();
+    for file in own.chain(lnd.file) {
+        for service in &file.service {
+            for method in &service.method {
+                served.insert(format!("/{}.{}/{}", file.package(), service.name(), method.name()));
+            }
+        }
+    }
+    served.retain(|path| !path.starts_with("/lnrpc.State/"));
+    // Outgoing payments fail for every valid macaroon.
+    served.retain(|path| !path.contains("Payment") && !path.contains("/SendToRoute"));
+    assert!(methods::WITHOUT_QUORUM.iter().all(|path| served.contains(*path)));
+    let known: BTreeSet<String> = METHODS.iter().map(|(method, _)| (*method).to_owned()).collect();
+    assert_eq!(served, known);
+    assert!(METHODS.iter().all(|(_, needs)| !needs.is_empty()));
+}
+
+#[test]
+fn no_service_is_open_by_mistake() {
+    for free in ["/lnrpc.State/GetState", "/grpc.health.v1.Health/Check", "/"] {
+        assert_eq!(access(free), Access::Free, "{free}");
+    }
+    assert_eq!(access("/lnrpc.Lightning/SendPaymentSync"), Access::Needs(Dialect::Lnd, &[]));
+    assert_eq!(access("/mux.v1.NewService/Call"), Access::Needs(Dialect::Own, methods::OPERATE));
+    assert_eq!(access("/mux.v1.InvoiceService/AddInvoice/"), Access::Needs(Dialect::Own, methods::OPERATE));
+}
+
+#[test]
+fn the_files_of_the_start_permit_what_lnds_do() {
+    let opens = |which: Standard, path: &str| {
+        let macaroon = bakery().bake_standard(which, &[0; 16]).to_bytes();
+        let permitted = bakery().verify(&macaroon, &caller(), &|_| false).unwrap();
+        let (_, needs) = METHODS.iter().find(|(method, _)| *method == path).unwrap();
+        permitted.check(needs.iter().copied(), path).is_ok()
+    };
+    assert!(METHODS.iter().all(|(path, _)| opens(Standard::Admin, path)));
+    for (path, by_invoice, by_readonly) in [
+        ("/lnrpc.Lightning/AddInvoice", true, false),
+        ("/lnrpc.Lightning/ListInvoices", true, true),
+        ("/lnrpc.Lightning/GetInfo", false, true),
+        ("/lnrpc.Lightning/BakeMacaroon", false, false),
+        ("/mux.v1.ClusterService/GetStatus", false, true),
+        ("/mux.v1.ClusterService/Drain", false, false),
+    ] {
+        assert_eq!(opens(Standard::Invoice, path), by_invoice, "{path}");
+        assert_eq!(opens(Standard::ReadOnly, path), by_readonly, "{path}");
+    }
+}
+
+fn asked(words: &str) -> BakeMacaroonRequest {
+    let of = |word: &str| {
+        let (entity, action) = word.split_once(':').unwrap();
+        MacaroonPermission { entity: entity.into(), action: action.into() }
+    };
+    let permissions = words.split_whitespace().map(of).collect();
+    BakeMacaroonRequest { permissions, root_key_id: 7, allow_external_permissions: false }
+}
+
+#[test]
+fn what_cannot_be_baked_is_refused_in_lnds_words() {
+    const HELP: &str = "supported actions are [read write generate], supported entities are [onchain offchain address \
+                        message peers info invoices signer macaroon uri]";
+    let refused = |words: &str| bake(&bakery(), &asked(words), &|_| false, &[0; 16]).unwrap_err();
+    for (words, text) in [
+        ("", format!("permission list cannot be empty. specify at least one action/entity pair. {HELP}")),
+        ("foo:read", format!("invalid permission entity. {HELP}")),
+        ("info:foo", format!("invalid permission action. {HELP}")),
+        (
+            "info:read uri:/lnrpc.Lightning/SendCoins",
+            "invalid permission action, must be an existing URI in the format /package.Service/MethodName"
+                .into(),
+        ),
+    ] {
+        assert_eq!((refused(words).code(), refused(words).message()), (Code::Unknown, text.as_str()));
+    }
+    let external = BakeMacaroonRequest { allow_external_permissions: true, ..asked("foo:bar") };
+    bake(&bakery(), &external, &|_| false, &[0; 16]).unwrap();
+    let revoked = bake(&bakery(), &asked("info:read"), &|_| true, &[0; 16]).unwrap_err();
+    assert_eq!(revoked.code(), Code::FailedPrecondition);
+    assert_eq!(
+        bake(&bakery(), &asked("invoices:write"), &|_| false, &[5; 16]).unwrap(),
+        baked("invoices:write")
+    );
+}
+
+#[test]
+fn root_keys_are_listed_until_they_are_revoked() {
+    let is_revoked = |id| id == 5 || id == Standard::Admin.root_key_id();
+    assert_eq!(list_ids([9, 5, 1 << 40], &is_revoked).root_key_ids, [0, 9, 1_000_002, 1_000_003, 1 << 40]);
+    let delete = |root_key_id| delete_id(&DeleteMacaroonIdRequest { root_key_id }, [9, 5], &is_revoked);
+    assert!(delete(9).unwrap());
+    assert!(delete(1_000_002).unwrap());
+    assert!(!delete(5).unwrap());
+    assert!(!delete(77).unwrap());
+    let refused = delete(calls::DEFAULT_ROOT_KEY).unwrap_err();
+    assert_eq!((refused.code(), refused.message()), (Code::Unknown, "the specified ID cannot be deleted"));
+}
+
+#[test]
+fn permissions_can_be_asked_for() {
+    let all = list_permissions().method_permissions;
+    assert_eq!(all.len(), METHODS.len());
+    assert_eq!(all[CALL].permissions, asked("invoices:write").permissions);
+    let check = |words: &str, full_method: &str, by_method| {
+        let request = CheckMacPermRequest {
+            macaroon: baked("invoices:write").to_bytes().to_vec().into(),
+            permissions: asked(words).permissions,
+            full_method: full_method.into(),
+            check_default_perms_from_full_method: by_method,
+        };
+        let answer = check_permissions(&bakery(), &request, &caller(), &|_| false);
+        answer.map(|answer| answer.valid).map_err(|status| (status.code(), status.message().to_owned()))
+    };
+    assert_eq!(check("invoices:write", "", false), Ok(true));
+    assert_eq!(check("", CALL, true), Ok(true));
+    assert_eq!(check("invoices:read", "", false), Err((Code::InvalidArgument, "permission denied".into())));
+    assert_eq!(
+        check("", "/a.B/C", true),
+        Err((Code::Unknown, "no permissions found for full method /a.B/C".into()))
+    );
+    assert_eq!(check("", "", true).unwrap_err().0, Code::Unknown);
+    assert_eq!(check("info:read", CALL, true).unwrap_err().0, Code::Unknown);
+}
+
+#[test]
+fn secrets_do_not_print() {
+    let text = format!("{:?} {:?}", baked("info:read"), bakery());
+    assert_eq!(text, "Macaroon(0 caveats, …) Bakery(…)");
+}
+
+struct StoppedClock;
+
+impl Clock for StoppedClock {
+    fn wall_ms(&self) -> u64 {
+        NOW_MS
+    }
+
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+#[tokio::test]
+async fn a_call_that_was_passed_on_comes_from_where_it_is_said_to() {
+    let admission = Admission::by_macaroon(bakery(), Arc::new(|_| false), Arc::new(StoppedClock));
+    let macaroon = baked("invoices:write").with_caveat("ipaddr 10.1.2.3");
+    for (from, code) in [(Some("10.1.2.3"), None), (Some("10.1.2.4"), Some("2")), (None, Some("2"))] {
+        let service = tower::service_fn(async |_| Ok::<_, Infallible>(Response::new(Body::empty())));
+        let request = Request::post(CALL).header("macaroon", hex::encode(macaroon.to_bytes()));
+        let mut request = request.body(()).unwrap();
+        let from = from.map(|from| CallerAddress(from.parse().unwrap()));
+        from.map(|from| request.extensions_mut().insert(from));
+        let answer = admission.layer(service).oneshot(request).await.unwrap();
+        assert_eq!(answer.headers().get("grpc-status").map(|code| code.to_str().unwrap()), code, "{from:?}");
+    }
+}
+
+fn words() -> impl Strategy<Value = Vec<(String, String)>> {
+    proptest::collection::vec(("[a-z]{0,6}", "[ -~]{0,20}"), 1..6)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 500, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..100), second: bool) {
+        let bytes = if second { [&[2], bytes.as_slice()].concat() } else { bytes };
+        if let Ok(macaroon) = Macaroon::parse(&bytes) {
+            prop_assert_eq!(Macaroon::parse(&macaroon.to_bytes()).unwrap(), macaroon);
+        }
+        prop_assert_ne!(said(&bytes), "");
+    }
+
+    #[test]
+    fn what_was_changed_opens_nothing(
+        caveat in "[ -~]{1,40}", at: prop::sample::Index, change in 1_u8..,
+    ) {
+        let macaroon = baked("invoices:write").with_caveat("ipaddr 10.1.2.3").with_caveat(&caveat);
+        let mut bytes = macaroon.to_bytes().to_vec();
+        prop_assert_eq!(&Macaroon::parse(&bytes).unwrap(), &macaroon);
+        prop_assert!(Macaroon::parse(&bytes[..at.index(bytes.len())]).is_err());
+        let at = at.index(bytes.len());
+        bytes[at] ^= change;
+        // The location, "lnd", is not signed.
+        prop_assume!(!(1..6).contains(&at));
+        prop_assert!(bakery().verify(&bytes, &caller(), &|_| false).is_err());
+    }
+
+    #[test]
+    fn what_is_baked_is_what_was_asked_for(words in words(), id: u64) {
+        let asked: Vec<_> =
+            words.iter().map(|(entity, action)| Permission::of((entity, action))).collect();
+        let identifier = identifier::decode(&identifier::encode(id, &[0; 16], &asked)).unwrap();
+        prop_assert_eq!(identifier.root_key, identifier::RootKeyId::Number(id));
+        let (asked, baked): (BTreeSet<_>, BTreeSet<_>) =
+            (asked.into_iter().collect(), identifier.permissions.into_iter().collect());
+        prop_assert_eq!(asked, baked);
+    }
+}

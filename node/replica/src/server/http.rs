@@ -1,0 +1,58 @@
+//! Plain HTTP: `/metrics`, `/livez`, `/readyz`, `/readyz/without-quorum`.
+//!
+//! `/livez` says whether the process can still do its work when the cluster lets it; it never depends on a
+//! quorum, or an outage of the network would restart every replica. `/readyz` says whether to send work here, and the page
+//! below it whether to send what needs no quorum.
+
+use super::readiness::{Readiness, Work};
+use axum::Router;
+use axum::extract::{RawQuery, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use metrics_exporter_prometheus::PrometheusHandle;
+use muxd_common::http::metrics_page;
+use std::sync::Arc;
+
+#[derive(Clone)]
+struct Shared {
+    readiness: Arc<Readiness>,
+    metrics: PrometheusHandle,
+}
+
+/// The pages.
+pub fn router(readiness: Arc<Readiness>, metrics: PrometheusHandle) -> Router {
+    Router::new()
+        .route("/metrics", get(own_metrics))
+        .route("/livez", get(livez))
+        .route("/readyz", get(readyz))
+        .route("/readyz/without-quorum", get(readyz_without_quorum))
+        .with_state(Shared { readiness, metrics })
+}
+
+async fn own_metrics(State(shared): State<Shared>) -> Response {
+    metrics_page(&shared.metrics)
+}
+
+async fn livez(State(shared): State<Shared>) -> Response {
+    match shared.readiness.fatal() {
+        None => (StatusCode::OK, "ok\n").into_response(),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    }
+}
+
+async fn readyz(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Response {
+    ready_page(&shared.readiness, Work::Any, query)
+}
+
+async fn readyz_without_quorum(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Response {
+    ready_page(&shared.readiness, Work::WithoutQuorum, query)
+}
+
+fn ready_page(readiness: &Readiness, work: Work, query: Option<String>) -> Response {
+    let ready = readiness.is_ready_for(work);
+    let verbose = query.is_some_and(|query| query.split('&').any(|one| one.starts_with("verbose")));
+    let code = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let text = if ready && !verbose { "ok\n".to_owned() } else { readiness.text(work) };
+    (code, text).into_response()
+}

@@ -1,0 +1,46 @@
+//! Installs a replica's `tracing` subscriber: the log output and the export of spans.
+
+use super::otlp;
+use crate::config::Config;
+use muxd_common::logs::{filter_of_environment, lines};
+use tracing_subscriber::Layer as _;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+/// Ends the export of spans: hands over what is left.
+#[must_use]
+pub struct Telemetry(Option<otlp::Provider>);
+
+/// Starts logging to standard error and, if configured, the export of spans, which needs a tokio runtime
+/// around it. `RUST_LOG` wins over the configured filter.
+///
+/// # Errors
+/// A text for the operator: the filter or the collector's address is wrong, or logging was started before.
+pub fn init_logs(config: &Config) -> Result<Telemetry, String> {
+    let lines = lines(&config.log)?;
+    let (spans, provider) = match otlp::start(&config.telemetry.otlp, config.cluster.replica_id)? {
+        Some((layer, provider)) => {
+            let own = Targets::new()
+                .with_target("muxd", LevelFilter::DEBUG)
+                .with_target("mux_raft", LevelFilter::DEBUG);
+            (Some(layer.with_filter(own)), Some(provider))
+        }
+        None => (None, None),
+    };
+    let started = tracing_subscriber::registry().with(lines).with(spans).try_init();
+    started.map_err(|error| error.to_string())?;
+    if let Some(filter) = filter_of_environment().filter(|filter| *filter != config.log.filter) {
+        tracing::warn!(filter, configured = config.log.filter, "RUST_LOG wins over log.filter");
+    }
+    Ok(Telemetry(provider))
+}
+
+impl Telemetry {
+    /// Hands over what was not exported yet; takes a second or two at most.
+    pub fn end(self) {
+        if let Some(provider) = self.0 {
+            provider.end();
+        }
+    }
+}

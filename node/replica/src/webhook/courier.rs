@@ -1,0 +1,315 @@
+//! The leader's task: reads events, has them sent, and notes in the log how far each webhook is.
+//!
+//! It only ever reads and proposes. A receiver that does not answer costs its own few connections and nothing else; a webhook that
+//! is paused keeps its place in the log.
+
+use super::Setup;
+use super::deliveries::{Deliveries, Failure, Progress};
+use super::key::SigningKey;
+use super::message::{Change, Message};
+use super::sender::Idle;
+use super::target::Target;
+use crate::lnurl::Addresses;
+use mux_raft::blocking::{Blocking, Work};
+use mux_raft::clock::Clock;
+use mux_raft::consensus::Consensus;
+use mux_raft::machine::model::Event;
+use mux_raft::machine::{Command, DeadLetter, WEBHOOK_TEXT_BYTES_MAX, Webhook};
+use mux_raft::types::PaymentHash;
+use muxd_lightning::keys::ClusterKeys;
+use rand::Rng as _;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// Events read at a time: apply waits meanwhile.
+const BATCH: usize = 256;
+
+/// Between two looks whether there are webhooks at all.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Between two notes of one webhook: what is delivered within this time is delivered again if the leader is lost.
+const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long one note may take; whatever is still to be told is proposed again.
+const NOTE_DEADLINE: Duration = Duration::from_secs(2);
+
+/// What the task works with.
+pub(crate) struct Courier {
+    pub(crate) setup: Setup,
+    pub(crate) keys: Arc<ClusterKeys>,
+    pub(crate) addresses: Arc<Addresses>,
+    pub(crate) consensus: Arc<dyn Consensus>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) blocking: Blocking,
+}
+
+/// Runs until stopped; does nothing unless this replica leads.
+pub(crate) async fn run(courier: Courier, stop: CancellationToken) {
+    let mut status = courier.consensus.status();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            led = status.wait_for(|status| status.leads) => if led.is_err() { return },
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            // Somebody else goes on. What is under way is cut off, and comes from him again.
+            _ = status.wait_for(|status| !status.leads) => {}
+            () = courier.lead() => {}
+        }
+        show(Duration::ZERO, 0);
+    }
+}
+
+/// One webhook as the leader serves it.
+struct Route {
+    url: String,
+    active: bool,
+    /// `None`: an older version registered what this one cannot read.
+    target: Option<Arc<Target>>,
+    key: SigningKey,
+    idle: Arc<Idle>,
+    deliveries: Deliveries,
+    noted_at: Duration,
+}
+
+/// How an attempt ended.
+struct Ended {
+    webhook: u64,
+    sequence: u64,
+    outcome: Result<(), Failure>,
+}
+
+impl Courier {
+    async fn lead(&self) {
+        // The last leader's notes are applied here, too, after this. Without it some events come twice.
+        let _ = self.consensus.read_barrier().await;
+        let mut applied = self.consensus.state().watch();
+        let mut routes: BTreeMap<u64, Route> = BTreeMap::new();
+        let mut sent: JoinSet<Ended> = JoinSet::new();
+        loop {
+            // Marked as seen before it is read, so that no change is missed.
+            applied.mark_unchanged();
+            while let Some(ended) = sent.try_join_next() {
+                self.take(&mut routes, ended);
+            }
+            self.follow(&mut routes);
+            let mut is_behind = false;
+            for (id, route) in routes.iter_mut().filter(|(_, route)| route.active) {
+                is_behind |= self.read(*id, route).await;
+                self.start(*id, route, &mut sent);
+            }
+            self.note(&mut routes).await;
+            self.show_oldest(&routes);
+            if is_behind {
+                // More to read: others have their turn in between.
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let pause = self.pause(&routes);
+            tokio::select! {
+                Some(ended) = sent.join_next() => self.take(&mut routes, ended),
+                () = sleep(pause) => {}
+                // While there are none, an event is nobody's business.
+                Ok(()) = applied.changed(), if !routes.is_empty() => {}
+            }
+        }
+    }
+
+    /// Brings the routes to what the log says.
+    fn follow(&self, routes: &mut BTreeMap<u64, Route>) {
+        self.consensus.state().read(|state| {
+            routes.retain(|id, _| state.webhook(*id).is_some());
+            for webhook in state.webhooks() {
+                let route = routes.entry(webhook.id).or_insert_with(|| self.route(webhook));
+                let is_new = route.url != webhook.url;
+                if is_new || (webhook.active && !route.active) {
+                    // Somebody has seen to it: nobody waits for an hour to find out.
+                    route.deliveries.hurry(self.clock.monotonic());
+                }
+                if is_new {
+                    let new = self.route(webhook);
+                    (route.url, route.target, route.idle) = (new.url, new.target, new.idle);
+                }
+                route.active = webhook.active;
+            }
+        });
+    }
+
+    fn route(&self, webhook: &Webhook) -> Route {
+        Route {
+            url: webhook.url.clone(),
+            active: webhook.active,
+            target: Target::parse(&webhook.url).ok().map(Arc::new),
+            key: SigningKey::of(&self.keys, webhook.id),
+            idle: Arc::default(),
+            deliveries: Deliveries::new(self.setup.rules, &webhook.told),
+            noted_at: self.clock.monotonic(),
+        }
+    }
+
+    /// Reads on, if there is room. Returns whether there is more.
+    async fn read(&self, id: u64, route: &mut Route) -> bool {
+        let Some(after) = route.deliveries.wants() else { return false };
+        let (events, addresses) = match self.events_with_addresses(after).await {
+            Ok(read) => read,
+            Err(why) => {
+                tracing::warn!(webhook = id, %why, "events cannot be read: they are delivered later");
+                return false;
+            }
+        };
+        let lost = events.first().and_then(|first| route.deliveries.skip_to(first.sequence));
+        if let Some((from, to)) = lost {
+            tracing::error!(
+                webhook = id,
+                from,
+                to,
+                "events were no longer kept when the receiver was there again: what he did not have of them is not delivered \
+                 (muxcli settings --keep-finished)"
+            );
+        }
+        for event in &events {
+            route.deliveries.offer(event.sequence, Change::of(event, &addresses));
+        }
+        events.len() == BATCH
+    }
+
+    async fn events_with_addresses(
+        &self,
+        after: u64,
+    ) -> Result<(Vec<Event>, BTreeMap<PaymentHash, String>), String> {
+        let events = self.events(after).await?;
+        let addresses = self.addresses.of_events(events.iter(), &self.consensus, &self.blocking).await?;
+        Ok((events, addresses))
+    }
+
+    /// Those in memory without leaving the thread.
+    async fn events(&self, after: u64) -> Result<Vec<Event>, String> {
+        let recent = self.consensus.state().read(|state| {
+            let is_recent = after.saturating_add(1) >= state.first_event_in_memory();
+            is_recent.then(|| state.events_after(after).take(BATCH).cloned().collect())
+        });
+        if let Some(events) = recent {
+            return Ok(events);
+        }
+        let consensus = Arc::clone(&self.consensus);
+        let read =
+            self.blocking.run(Work::Archive, move || consensus.state().list_events(after, BATCH)).await;
+        read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
+
+    fn start(&self, webhook: u64, route: &mut Route, sent: &mut JoinSet<Ended>) {
+        while let Some(change) = route.deliveries.next(self.clock.monotonic()) {
+            let (setup, clock) = (self.setup.clone(), Arc::clone(&self.clock));
+            let (target, key, idle) = (route.target.clone(), route.key.clone(), Arc::clone(&route.idle));
+            sent.spawn(async move {
+                let (sequence, message) = (change.sequence, Message::of(&change));
+                let outcome = match target {
+                    Some(target) => {
+                        let now_s = clock.wall_ms() / 1_000;
+                        setup.sender.send(&target, &key, &message, now_s, &idle).await.map(|_| ())
+                    }
+                    None => Err(Failure { error: "its URL cannot be read".into(), ..Failure::default() }),
+                };
+                Ended { webhook, sequence, outcome }
+            });
+        }
+    }
+
+    fn take(&self, routes: &mut BTreeMap<u64, Route>, ended: Result<Ended, tokio::task::JoinError>) {
+        // A panic ends the process; nothing else cancels them.
+        let Ok(Ended { webhook, sequence, outcome }) = ended else { return };
+        let Some(route) = routes.get_mut(&webhook) else { return };
+        let now = self.clock.monotonic();
+        let result = match outcome {
+            Ok(()) => {
+                route.deliveries.delivered(sequence, now);
+                "delivered"
+            }
+            Err(failure) => {
+                let error = failure.error.clone();
+                if route.deliveries.failed(sequence, failure, now, rand::rng().random_range(0.0..1.0)) {
+                    tracing::warn!(
+                        webhook,
+                        sequence,
+                        error,
+                        "an event is given up: see muxcli webhook dead-letters"
+                    );
+                    "dead"
+                } else {
+                    tracing::debug!(webhook, sequence, error, "a webhook's receiver does not take an event");
+                    "failed"
+                }
+            }
+        };
+        metrics::counter!("mux_webhook_deliveries_total", "result" => result).increment(1);
+    }
+
+    async fn note(&self, routes: &mut BTreeMap<u64, Route>) {
+        let now = self.clock.monotonic();
+        for (id, route) in routes {
+            if now.saturating_sub(route.noted_at) < NOTE_INTERVAL {
+                continue;
+            }
+            let Some(progress) = route.deliveries.progress() else { continue };
+            route.noted_at = now;
+            let command = self.told(*id, &progress);
+            match timeout(NOTE_DEADLINE, self.consensus.propose(command, None)).await {
+                Ok(Ok(_)) => route.deliveries.noted(&progress),
+                Ok(Err(error)) => tracing::debug!(%error, "progress of a webhook was not noted"),
+                Err(_) => tracing::debug!("progress of a webhook was not noted in time"),
+            }
+        }
+    }
+
+    fn told(&self, id: u64, progress: &Progress) -> Command {
+        let time_ms = self.consensus.state().read(mux_raft::machine::State::time_ms);
+        let dead = progress.dead.iter().map(|dead| DeadLetter {
+            sequence: dead.sequence,
+            hash: dead.hash,
+            attempts: dead.attempts,
+            error: short(&dead.error),
+            time_ms,
+        });
+        Command::NoteDeliveries { id, told: progress.told.clone(), dead: dead.collect() }
+    }
+
+    /// How long nothing happens by itself.
+    fn pause(&self, routes: &BTreeMap<u64, Route>) -> Duration {
+        let now = self.clock.monotonic();
+        let due = routes.values().filter(|route| route.active).flat_map(|route| {
+            let note = route.deliveries.has_news().then(|| route.noted_at.saturating_add(NOTE_INTERVAL));
+            [route.deliveries.next_at(), note]
+        });
+        due.flatten()
+            .map(|due| due.saturating_sub(now))
+            .min()
+            .map_or(IDLE_INTERVAL, |due| due.min(IDLE_INTERVAL))
+    }
+
+    fn show_oldest(&self, routes: &BTreeMap<u64, Route>) {
+        let oldest =
+            routes.values().filter(|route| route.active).filter_map(|route| route.deliveries.oldest());
+        let oldest = oldest.map(|change| self.clock.wall_ms().saturating_sub(change.time_ms)).max();
+        let dead =
+            self.consensus.state().read(|state| state.webhooks().map(|webhook| webhook.dead.len()).sum());
+        show(Duration::from_millis(oldest.unwrap_or(0)), dead);
+    }
+}
+
+/// The log takes no more.
+fn short(error: &str) -> String {
+    error[..error.floor_char_boundary(WEBHOOK_TEXT_BYTES_MAX)].to_owned()
+}
+
+fn show(oldest: Duration, dead: usize) {
+    metrics::gauge!("mux_webhook_dead_letters").set(dead as f64);
+    metrics::gauge!("mux_webhook_oldest_undelivered_seconds").set(oldest.as_secs_f64());
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,243 @@
+//! The real log and state without other replicas, and receivers of the tests' own on loopback.
+
+use super::super::{Allowed, Rules, Sender, SystemNetwork};
+use super::*;
+use crate::lnurl::Payees;
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::routing::post;
+use mux_raft::clock::SystemClock;
+use mux_raft::local::LocalConsensus;
+use mux_raft::machine::Reply;
+use mux_raft::machine::command::{CancelScope, NewInvoice};
+use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+use muxd_lightning::keys::ClusterSeed;
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::net::SocketAddr;
+use tokio::task::JoinHandle;
+
+/// Nothing here takes that long unless it hangs.
+const SOON: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+struct Receiver {
+    /// What he took: invoice and state.
+    got: Mutex<Vec<(String, String)>>,
+    /// Whom the invoices were for.
+    addresses: Mutex<Vec<Value>>,
+    /// How many he refuses first.
+    refuses: Mutex<u32>,
+    /// What he always refuses, of this invoice.
+    dislikes: Mutex<Option<String>>,
+}
+
+async fn hook(State(receiver): State<Arc<Receiver>>, headers: HeaderMap, body: String) -> StatusCode {
+    let mut refuses = receiver.refuses.lock();
+    if *refuses > 0 {
+        *refuses -= 1;
+        return StatusCode::INTERNAL_SERVER_ERROR;
+    }
+    assert!(headers.contains_key("webhook-signature"));
+    let body: Value = serde_json::from_str(&body).unwrap();
+    let text = |name: &str| body["data"][name].as_str().unwrap().to_owned();
+    if receiver.dislikes.lock().as_ref() == Some(&text("payment_hash")) {
+        return StatusCode::INTERNAL_SERVER_ERROR;
+    }
+    receiver.got.lock().push((text("payment_hash"), text("state")));
+    receiver.addresses.lock().push(body["data"]["lightning_address"].clone());
+    StatusCode::OK
+}
+
+async fn receiver(refuses: u32) -> (SocketAddr, Arc<Receiver>) {
+    let receiver = Arc::new(Receiver { refuses: Mutex::new(refuses), ..Receiver::default() });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let router = Router::new().route("/", post(hook)).with_state(Arc::clone(&receiver));
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    (address, receiver)
+}
+
+fn cluster() -> Arc<LocalConsensus> {
+    let consensus = Arc::new(LocalConsensus::new(1, 1_700_000_000_000));
+    consensus.commit(Command::raise_feature_level(), None);
+    consensus
+}
+
+fn register(consensus: &LocalConsensus, address: SocketAddr) -> u64 {
+    let (url, description) = (format!("http://{address}/"), String::new());
+    match consensus.commit(Command::PutWebhook { id: None, url, description, active: true }, None).reply {
+        Reply::Webhook { id } => id,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn keys() -> Arc<ClusterKeys> {
+    Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([1; 32])))
+}
+
+fn payees() -> Payees {
+    let config = serde_json::json!({ "domain": "pay.example", "names": [{ "name": "shop" }] });
+    Payees::of(&serde_json::from_value(config).unwrap()).0
+}
+
+/// A leader, until the task is ended.
+fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
+    let allowed = Allowed(vec!["127.0.0.1".parse().unwrap()]);
+    let sender = Sender::new(allowed, None, Arc::new(SystemNetwork)).unwrap();
+    let rules = Rules {
+        first_pause: Duration::from_millis(5),
+        longest_pause: Duration::from_millis(50),
+        give_up_after: SOON,
+        ..Rules::default()
+    };
+    let courier = Courier {
+        setup: Setup { sender: Arc::new(sender), rules },
+        keys: keys(),
+        addresses: Arc::new(Addresses::new(&payees(), keys())),
+        consensus: Arc::clone(consensus) as Arc<dyn Consensus>,
+        clock: Arc::new(SystemClock::new()),
+        blocking: Blocking::on_threads(),
+    };
+    tokio::spawn(run(courier, CancellationToken::new()))
+}
+
+const TERMS: InvoiceTerms = InvoiceTerms {
+    kind: InvoiceKind::Stored,
+    amount_msat: Msat(1_000),
+    expires_at_ms: 1_800_000_000_000,
+    min_final_cltv: 80,
+    key_epoch: 0,
+};
+
+fn add(consensus: &LocalConsensus, hash: PaymentHash, secret: PaymentSecret) {
+    let (payment_request, description) = (String::new(), String::new());
+    let new = NewInvoice { hash, secret, terms: TERMS, payment_request, description, description_hash: None };
+    let reply = consensus.commit(Command::AddInvoice(Box::new(new)), None).reply;
+    assert!(matches!(reply, Reply::InvoiceAdded { .. }), "{reply:?}");
+}
+
+/// Two changes of each: OPEN, CANCELED.
+fn add_and_cancel(consensus: &LocalConsensus, invoices: std::ops::Range<u8>) {
+    for number in invoices.clone() {
+        add(consensus, PaymentHash([number; 32]), PaymentSecret([number; 32]));
+    }
+    for number in invoices {
+        let (hash, scope) = (PaymentHash([number; 32]), CancelScope::Invoice);
+        consensus.commit(Command::CancelInvoice { hash, scope }, None);
+    }
+}
+
+async fn until(what: &str, is_so: impl Fn() -> bool) {
+    let waited = timeout(SOON, async {
+        while !is_so() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    });
+    assert!(waited.await.is_ok(), "{what} takes too long");
+}
+
+fn is_all_noted(consensus: &LocalConsensus, id: u64) -> bool {
+    consensus.state().read(|state| state.webhook(id).unwrap().told.without_gap() == state.event_sequence())
+}
+
+/// For each invoice what came, in order, without repetitions.
+fn orders(receiver: &Receiver) -> BTreeMap<String, Vec<String>> {
+    let mut orders: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (hash, state) in receiver.got.lock().iter() {
+        let order = orders.entry(hash.clone()).or_default();
+        if !order.contains(state) {
+            order.push(state.clone());
+        }
+    }
+    orders
+}
+
+#[tokio::test]
+async fn everything_arrives_in_order_although_the_receiver_fails_and_the_leader_is_lost() {
+    let (consensus, (address, receiver)) = (cluster(), receiver(30).await);
+    let id = register(&consensus, address);
+    let first = lead(&consensus);
+    add_and_cancel(&consensus, 0..20);
+    until("the first deliveries", || receiver.got.lock().len() >= 5).await;
+    first.abort();
+    add_and_cancel(&consensus, 20..40);
+    let _second = lead(&consensus);
+    until("the rest", || is_all_noted(&consensus, id)).await;
+    let orders = orders(&receiver);
+    assert_eq!(orders.len(), 40);
+    assert!(orders.values().all(|order| order == &["OPEN", "CANCELED"]), "{orders:?}");
+}
+
+#[tokio::test]
+async fn a_receiver_hears_which_address_was_paid() {
+    let (consensus, (address, receiver)) = (cluster(), receiver(0).await);
+    let id = register(&consensus, address);
+    let label = Some(keys().secrets().label("shop@pay.example"));
+    let (secret, hash) = keys().secrets().issue_labelled(&TERMS, label, &mut rand::rng()).unwrap();
+    add(&consensus, hash, secret);
+    let _leader = lead(&consensus);
+    until("the first", || is_all_noted(&consensus, id)).await;
+    add_and_cancel(&consensus, 0..1);
+    until("the others", || is_all_noted(&consensus, id)).await;
+    assert_eq!(*receiver.addresses.lock(), ["shop@pay.example".into(), Value::Null, Value::Null]);
+}
+
+#[tokio::test]
+async fn what_is_noted_is_not_sent_again_by_the_next_leader() {
+    let (consensus, (address, receiver)) = (cluster(), receiver(0).await);
+    let id = register(&consensus, address);
+    let first = lead(&consensus);
+    add_and_cancel(&consensus, 0..3);
+    until("the note", || is_all_noted(&consensus, id)).await;
+    first.abort();
+    let _second = lead(&consensus);
+    add_and_cancel(&consensus, 3..4);
+    until("the next note", || is_all_noted(&consensus, id)).await;
+    assert_eq!(receiver.got.lock().len(), 8);
+}
+
+#[tokio::test]
+async fn what_is_delivered_beside_a_failure_is_not_sent_again_by_the_next_leader() {
+    let (consensus, (address, receiver)) = (cluster(), receiver(0).await);
+    let (id, disliked) = (register(&consensus, address), hex::encode([3; 32]));
+    *receiver.dislikes.lock() = Some(disliked.clone());
+    let first = lead(&consensus);
+    add_and_cancel(&consensus, 0..10);
+    let is_noted = || {
+        let told = consensus.state().read(|state| state.webhook(id).unwrap().told.clone());
+        told.until == 20 && told.open.len() == 2
+    };
+    until("the note of all but one invoice", is_noted).await;
+    first.abort();
+    *receiver.dislikes.lock() = None;
+    let _second = lead(&consensus);
+    until("the rest", || is_all_noted(&consensus, id)).await;
+    assert_eq!(orders(&receiver)[&disliked], ["OPEN", "CANCELED"]);
+    let others = receiver.got.lock().iter().filter(|(hash, _)| *hash != disliked).count();
+    assert_eq!(others, 18, "each once");
+}
+
+#[tokio::test]
+async fn a_paused_or_dead_receiver_costs_the_others_nothing_and_misses_nothing() {
+    let (consensus, (address, receiver)) = (cluster(), receiver(0).await);
+    // Bound and never served: it takes connections and says nothing.
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let dead = register(&consensus, silent.local_addr().unwrap());
+    let id = register(&consensus, address);
+    let set = |active| {
+        let (url, description) = (format!("http://{address}/"), String::new());
+        consensus.commit(Command::PutWebhook { id: Some(id), url, description, active }, None);
+    };
+    set(false);
+    let _leader = lead(&consensus);
+    add_and_cancel(&consensus, 0..30);
+    let until_silent_is_asked = timeout(SOON, silent.accept()).await;
+    assert!(until_silent_is_asked.is_ok() && receiver.got.lock().is_empty());
+    set(true);
+    until("what was missed", || is_all_noted(&consensus, id)).await;
+    assert_eq!(orders(&receiver).len(), 30);
+    assert!(!is_all_noted(&consensus, dead));
+}

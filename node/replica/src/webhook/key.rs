@@ -1,0 +1,64 @@
+//! What a delivery is signed with: the symmetric scheme of Standard Webhooks 1.0 (standardwebhooks.com), for which there are
+//! libraries in most languages.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hmac::{Hmac, Mac as _};
+use muxd_lightning::keys::ClusterKeys;
+use sha2::Sha256;
+use std::fmt;
+use zeroize::Zeroizing;
+
+/// The key of one webhook. Never printed but by [`SigningKey::to_text`].
+#[derive(Clone)]
+pub struct SigningKey(Zeroizing<Vec<u8>>);
+
+impl SigningKey {
+    /// Around the bytes that receiver and sender share.
+    #[must_use]
+    pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
+        Self(Zeroizing::new(bytes.into()))
+    }
+
+    /// That of a webhook. The same seed gives the same for ever.
+    #[must_use]
+    pub fn of(keys: &ClusterKeys, webhook: u64) -> Self {
+        Self::new(keys.webhook_key(webhook).as_slice())
+    }
+
+    /// As receivers' libraries want it: `whsec_` and Base64.
+    #[must_use]
+    pub fn to_text(&self) -> Zeroizing<String> {
+        Zeroizing::new(format!("whsec_{}", STANDARD.encode(self.0.as_slice())))
+    }
+
+    /// The header `webhook-signature` of a message. `time_s`: of the attempt, in seconds since the Unix epoch.
+    #[must_use]
+    pub fn sign(&self, id: &str, time_s: u64, body: &[u8]) -> String {
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
+        mac.update(format!("{id}.{time_s}.").as_bytes());
+        mac.update(body);
+        format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
+    }
+}
+
+impl fmt::Debug for SigningKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SigningKey(…)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_published_example_has_the_published_signature() {
+        let text = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+        let key = SigningKey::new(STANDARD.decode(text).unwrap());
+        let signature = key.sign("msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
+        assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+        assert_eq!(*key.to_text(), format!("whsec_{text}"));
+        assert_eq!(format!("{key:?}"), "SigningKey(…)");
+    }
+}
