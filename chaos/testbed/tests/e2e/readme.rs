@@ -18,23 +18,23 @@ const PAGES: [(&str, &[&str]); 5] = [
             "1. Start each LND",
             "2. Bake a macaroon",
             "3. Start a proxy next to each LND",
-            "4. Make the cluster's files",
-            "5. Name your LND nodes",
+            "4. Create the cluster's files",
+            "5. Configure your LND nodes",
             "6. Start the replicas",
             "7. Receive a payment",
         ],
     ),
-    ("configuration.md", &["Check it", "Settings of the cluster"]),
+    ("configuration.md", &["Validate the configuration", "Cluster settings"]),
     (
         "operations.md",
         &[
-            "Look at the cluster",
-            "Grow",
-            "Shrink",
-            "Say who is wanted",
+            "Check the status",
+            "Add a replica",
+            "Remove a replica",
+            "Declare the desired members",
             "Replace a replica",
             "Move a replica",
-            "Drain and roll",
+            "Graceful shutdown and rolling restart",
             "Upgrade",
             "Add a front node",
             "Restart an LND",
@@ -112,8 +112,8 @@ async fn before(machine: &mut Machine, section: &str) {
 /// What must have come of it.
 async fn after(machine: &mut Machine, block: &Block) -> Result<(), String> {
     match (block.section.as_str(), &block.what) {
-        ("Shrink", _) => machine.ended_well(4).await?,
-        ("Drain and roll", What::Console(commands))
+        ("Remove a replica", _) => machine.ended_well(4).await?,
+        ("Graceful shutdown and rolling restart", What::Console(commands))
             if commands.iter().any(|line| line.contains(" drain ")) =>
         {
             machine.ended_well(3).await?;
@@ -133,7 +133,7 @@ async fn after(machine: &mut Machine, block: &Block) -> Result<(), String> {
 async fn a_manual_that_is_not_true_is_found() {
     let mut machine = Machine::new(Path::new(DEMO), &[]).await;
     let block = |line: &str| Block {
-        section: "Grow".into(),
+        section: "Add a replica".into(),
         line: 1,
         place: Place::In("".into()),
         what: What::Console(vec![line.into()]),
