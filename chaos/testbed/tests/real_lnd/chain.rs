@@ -120,6 +120,8 @@ fn launch(
         "--simnet".to_owned(),
         "--nodnsseed".to_owned(),
         "--nostalldetect".to_owned(),
+        // The other btcd requests transactions that LND has just replaced, which counts as misbehavior.
+        "--nobanning".to_owned(),
         "--trickleinterval=50ms".to_owned(),
         "--txindex".to_owned(),
         format!("--configfile={}", at("btcd.conf")),
