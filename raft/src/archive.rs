@@ -1,15 +1,15 @@
-//! The archive: where finished invoices and old events are kept once they have left the state.
+//! The archive, which stores finished invoices, unpaid invoices and old events after they leave the in-memory state.
 //!
-//! The state machine says what goes there ([`crate::machine::archive`]); here it is stored and found again.
-//! Every reader passes the [`ArchiveTip`] of the state it looked at, so that what it sees of the archive is of
-//! the same moment: an archive may hold more than that, after a crash or while it is being fetched.
-
+//! The state machine decides what to archive ([`crate::machine::archive`]), and this module stores and looks up the
+//! records. Every reader passes the [`ArchiveTip`] of the state that it read, so that it gets a consistent view. The
+//! archive may hold records beyond that tip, for example after a crash or while it is being fetched from another
+//! replica.
 //!
-//! * `disk`: on disk, for replicas. `memory`: in memory, for tests.
-//! * `keys`: what records are found by. `reading`: state and archive, merged.
+//! * `disk`: the on-disk archive for replicas. `memory`: the in-memory archive for tests.
+//! * `keys`: the index keys of records. `reading`: queries that combine the state and the archive.
 
+mod bounds;
 mod disk;
-mod ends;
 mod keys;
 mod memory;
 mod reading;
@@ -34,11 +34,11 @@ use std::sync::Arc;
 
 /// Opens a replica's archive.
 pub trait OpenArchive: Send + Sync + 'static {
-    /// Opens the archive in this directory, or makes an empty one. Blocks. An archive that fails while nobody calls
-    /// it trips the latch, which stops the replica.
+    /// Opens the archive in this directory, or creates an empty one. Blocks. If the archive later fails in the
+    /// background, it trips the latch, which stops the replica.
     ///
     /// # Errors
-    /// It belongs to another cluster, or cannot be read.
+    /// Fails if the archive belongs to another cluster or cannot be read.
     fn open(
         &self,
         dir: &Path,
@@ -47,70 +47,71 @@ pub trait OpenArchive: Send + Sync + 'static {
     ) -> Result<Arc<dyn Archive>, ArchiveOpenError>;
 }
 
-/// Stores records and finds them again. Calls block for as long as the disk takes.
+/// Stores and looks up archive records. Calls may block on disk I/O.
 pub trait Archive: ArchiveLookup + Send + Sync + 'static {
-    /// Keeps new records: readable at once, durable after [`Archive::sync`]. A number that is there already is
-    /// skipped if it is the same record.
+    /// Appends records. They are readable immediately and durable after [`Archive::sync`]. A record that is already
+    /// stored under the same number is skipped.
     ///
     /// # Errors
-    /// The archive cannot be written, a number is missing before these, or another record has it. The replica
-    /// must stop.
+    /// Fails if the archive cannot be written, if the records would leave a gap, or if a different record has the same
+    /// number. The replica must stop.
     fn append(&self, records: Vec<NewRecord>) -> Result<(), ArchiveUnreadable>;
 
-    /// Whether there is room for the records of some more entries. What is appended is taken all the same.
+    /// Returns whether the write queue has space for more records. This is only backpressure: `append` also accepts
+    /// records when the queue is full.
     ///
     /// # Errors
-    /// The archive cannot be written. The replica must stop.
+    /// Fails if the archive cannot be written. The replica must stop.
     fn has_room(&self) -> Result<bool, ArchiveUnreadable>;
 
-    /// Waits for room. Blocks for as long as the disk takes: not while the state is locked.
+    /// Blocks until the write queue has space. Do not call this while the state is locked.
     ///
     /// # Errors
-    /// The archive cannot be written. The replica must stop.
+    /// Fails if the archive cannot be written. The replica must stop.
     fn wait_for_room(&self) -> Result<(), ArchiveUnreadable>;
 
-    /// Goes on at a record past the end, since everybody has forgotten those before it; `hash` is the rolling
-    /// hash before it. At or before the end it does nothing.
+    /// Skips ahead to record `number`, because the other replicas have pruned all earlier records. `hash` is the
+    /// rolling hash before that record. Does nothing unless `number` is past the end of the archive.
     ///
     /// # Errors
-    /// The archive cannot be written. The replica must stop.
+    /// Fails if the archive cannot be written. The replica must stop.
     fn start_at(&self, number: u64, hash: [u8; 32]) -> Result<(), ArchiveUnreadable>;
 
     /// Makes every record before `next` durable.
     ///
     /// # Errors
-    /// The archive cannot be written, or does not hold them. The replica must stop.
+    /// Fails if the archive cannot be written or lacks these records. The replica must stop.
     fn sync(&self, next: u64) -> Result<(), ArchiveUnreadable>;
 
-    /// Frees what is before the tip's first record. Only once a durable snapshot says that it is forgotten.
+    /// Deletes the records before the tip's first record. Call this only once a durable snapshot contains that tip.
     ///
     /// # Errors
-    /// The archive cannot be written. The replica must stop.
+    /// Fails if the archive cannot be written. The replica must stop.
     fn forget(&self, tip: &ArchiveTip) -> Result<(), ArchiveUnreadable>;
 
-    /// One past the last record that is here, and the rolling hash after it.
+    /// Returns the number that follows the last stored record, and the rolling hash after that record.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     fn end(&self) -> Result<(u64, [u8; 32]), ArchiveUnreadable>;
 
-    /// The rolling hash before a record that is here, or one past it.
+    /// Returns the rolling hash before record `number`, which may be one past the last stored record.
     ///
     /// # Errors
-    /// The archive cannot be read, or does not hold the record before.
+    /// Fails if the archive cannot be read or lacks the preceding record.
     fn hash_before(&self, number: u64) -> Result<[u8; 32], ArchiveUnreadable>;
 
-    /// Whether this is the archive that goes with a state: it holds the tip's records, to judge by its ends and
-    /// the rolling hash.
+    /// Checks that the archive holds the records of a state's tip, by comparing the record range and the rolling hash.
     ///
     /// # Errors
-    /// It is not, or cannot be read.
+    /// Fails if the archive does not match the tip or cannot be read.
     fn check(&self, tip: &ArchiveTip) -> Result<(), ArchiveUnreadable>;
 
-    /// Archived invoices by one of their numbers, in that order (`newest_first`: the other way), `limit` at most.
+    /// Returns up to `limit` archived invoices whose index of the kind `order` is in `numbers`. They are in ascending
+    /// order, or in descending order if `newest_first` is set.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     fn invoices(
         &self,
         tip: &ArchiveTip,
@@ -120,10 +121,10 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable>;
 
-    /// Archived events after a sequence number, oldest first, `limit` at most.
+    /// Returns up to `limit` archived events after a sequence number, oldest first.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     fn events_after(
         &self,
         tip: &ArchiveTip,
@@ -131,22 +132,23 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<Event>, ArchiveUnreadable>;
 
-    /// Encoded records from a number on, until `bytes_max` is reached but one at least, for another replica.
+    /// Returns encoded records from the range `from..until`, for transfer to another replica. The chunk is limited to
+    /// `bytes_max` bytes, but always has at least one record.
     ///
     /// # Errors
-    /// The archive cannot be read, or does not hold the first.
+    /// Fails if the archive cannot be read or lacks the first record.
     fn chunk(&self, from: u64, until: u64, bytes_max: usize) -> Result<Vec<Vec<u8>>, ArchiveUnreadable>;
 
-    /// The last record of this hash, if that can be told without a disk, as it can of what has just come.
+    /// Returns the latest record of this invoice if it is available without disk I/O, as recently appended records are.
     fn recent_invoice(&self, tip: &ArchiveTip, hash: &PaymentHash) -> Option<ArchivedInvoice>;
 
-    /// Whether all that was there when it was opened has been looked at, and was whole. Until then a damaged archive may say
-    /// that it does not have what it has.
+    /// Returns whether all records that existed at startup have passed the integrity check. Until then, a damaged
+    /// archive may report an existing record as not found.
     fn is_checked(&self) -> bool {
         true
     }
 
-    /// Writes what waits and closes; nothing works afterwards. Blocks. Idempotent.
+    /// Writes the queued records and closes the archive, after which other calls fail. Blocks, and is idempotent.
     fn close(&self) {}
 }
 
@@ -154,7 +156,8 @@ fn missing(number: u64) -> ArchiveUnreadable {
     ArchiveUnreadable(format!("record {number} is missing"))
 }
 
-/// E.g. after a restart, when the state that made the record differed from what the log makes of it now.
+/// Returns the error for a stored record that differs from the one derived from the Raft log. This can happen after a
+/// restart, if the state that produced the record had diverged.
 fn other(number: u64) -> ArchiveUnreadable {
-    ArchiveUnreadable(format!("record {number} is another one than the log says: {JOIN_ANEW}"))
+    ArchiveUnreadable(format!("record {number} differs from the one derived from the Raft log: {JOIN_ANEW}"))
 }

@@ -1,26 +1,27 @@
-//! Backups: the state and the archive of one moment in one file, and new clusters made from them.
+//! Backups: a consistent copy of the state and the archive in one file, and restoring a new cluster from that file.
 //!
-//! `magic | frame…`, each frame `kind u8 | length u32 LE | payload | CRC-32C u32 LE` over what precedes it: a
-//! header, the state (in pieces), the archive's records (in chunks), an end. Without its end a file is not a
-//! backup. Besides the checksums a reader follows the archive's rolling hash from the header's first record to
-//! its last, so what it accepts is what the cluster had.
+//! The file layout is `magic | frame…`. Each frame is `kind u8 | length u32 LE | payload | CRC-32C u32 LE`, with the
+//! checksum covering the rest of the frame. The frames are a header, the state (in pieces), the archive's records (in
+//! chunks), and an end frame, without which the file is invalid. The reader also recomputes the archive's rolling hash
+//! over all records and compares it with the header, so an accepted backup matches the cluster's archive.
 //!
-//! A backup contains what the log contains: payment requests and the preimages of settled hold invoices, but
-//! neither the seed nor macaroons.
+//! Like the Raft log, a backup contains payment requests and the preimages of settled hold invoices, but neither the
+//! seed nor macaroons.
 //!
-//! * `format`: frames and header. `writer`: makes the frames. `reader`: checks and reads them.
-//! * `restore`: makes the data directory of a new cluster's first replica; `place`: so that it appears complete.
+//! * `format`: the frames and the header. `writer`: produces the frames. `reader`: verifies and reads them.
+//! * `restore`: creates the data directory of a new cluster's first replica. `staging`: makes that directory appear
+//!   atomically.
 
 mod format;
-mod place;
 mod reader;
 mod restore;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 pub use format::{BackupHeader, BackupLabel};
-pub(crate) use place::is_unfinished;
 pub use reader::{BackupError, BackupSummary, inspect};
 pub use restore::{Restoration, RestoreError, RestorePlan, restore_new_cluster};
+pub(crate) use staging::is_unfinished;
 pub use writer::BackupFrames;

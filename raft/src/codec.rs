@@ -1,12 +1,12 @@
-//! How entries stand on disk and on the wire, and how this crate's messages map to openraft's types.
+//! The disk and wire encodings of Raft log entries, and the mapping between this crate's messages and openraft's types.
 //!
-//! The formats are this crate's own and versioned; no type of openraft is ever encoded, since their layout
-//! changes between its versions. An entry carries a CRC-32C over all of it, checked at every start, on every
-//! receipt. Entries carry no leader's id: with one leader per term (textbook Raft, `leader_id_std`) the term
-//! names it.
+//! The formats are versioned and specific to this crate. openraft's types are never encoded directly, because their
+//! layout changes between versions. Each entry carries a CRC-32C over its whole content, which is verified at every
+//! start and on every receipt. Entries carry no leader id: there is one leader per term (textbook Raft,
+//! `leader_id_std`), so the term identifies the leader.
 //!
-//! * `command`: a command as openraft carries it: encoded once, decoded when applied.
-//! * `entry`: entries.
+//! * `command`: a command as openraft carries it, encoded once and decoded when it is applied.
+//! * `entry`: Raft log entries.
 //! * `marks`: votes and log ids.
 //! * `wire`: protobuf messages.
 
@@ -17,35 +17,35 @@ pub(crate) mod wire;
 
 pub(crate) use command::LoggedCommand;
 
-/// Bytes that are not what they should be.
+/// The reason why bytes cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Shorter than its own format.
+    /// The data is shorter than its format requires.
     #[error("truncated at {0} bytes")]
     Truncated(usize),
-    /// Changed since it was written.
+    /// The data has changed since it was written.
     #[error("checksum mismatch: written {written:08x}, found {found:08x}")]
     Checksum {
-        /// As written.
+        /// The stored checksum.
         written: u32,
-        /// Over what is there now.
+        /// The checksum computed from the data.
         found: u32,
     },
-    /// Written by a later version of this program, or not by it at all.
+    /// The data was written by a later version of this program, or by another program.
     #[error("unknown format {0}; a later version may have written it")]
     Format(u16),
-    /// Well-formed outside, not inside.
+    /// The framing is valid, but the named content is not.
     #[error("malformed {0}")]
     Malformed(&'static str),
 }
 
-/// Appends the CRC-32C of everything in `bytes`.
+/// Appends the CRC-32C of `bytes` to it.
 pub(crate) fn seal(bytes: &mut Vec<u8>) {
     let crc = crc32c::crc32c(bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The content of sealed bytes.
+/// Verifies the trailing CRC-32C that `seal` added, and returns the bytes before it.
 pub(crate) fn open(bytes: &[u8]) -> Result<&[u8], CodecError> {
     let (content, crc) = bytes.split_last_chunk::<4>().ok_or(CodecError::Truncated(bytes.len()))?;
     let (written, found) = (u32::from_le_bytes(*crc), crc32c::crc32c(content));

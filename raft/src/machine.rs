@@ -1,43 +1,51 @@
-//! The replicated state machine: what the cluster knows and how it decides.
+//! The replicated state machine: the cluster's state and the rules that change it.
 //!
-//! Pure and synchronous: a function of the log alone. No IO, no clock, no randomness, no map whose order
-//! is unstable; time, block heights and the leader's term reach it only through entries. Same log prefix,
-//! same [`State`], same hash on every replica.
+//! The state is a pure, synchronous function of the Raft log. There is no I/O, no clock, no randomness and no map with
+//! an unstable order. Time, block heights and the leader's term arrive only through log entries. The same log prefix
+//! therefore produces the same [`State`] and the same hash on every replica.
 //!
-//! * [`command`]: what can be proposed, and [`Envelope`], how it stands in the log.
-//! * [`reply`]: what applying a command answers.
-//! * [`model`]: the records that make up the state and that readers see.
-//! * [`state`]: the state and its readers; [`apply`]: its only writer.
-//! * [`gate`]: when a complete set may be decided, and what is in the way.
-//! * [`archive`]: the records of what is finished, and what applying asks of the archive.
-//! * [`level`]: feature levels, which let old and new versions share a log.
-//! * [`snapshot`]: the state as bytes.
+//! * [`command`]: the commands that can be proposed, and [`Envelope`], their format in the Raft log.
+//! * [`reply`]: the results of applying a command.
+//! * [`model`]: the records that make up the state.
+//! * [`state`]: the state and its accessors. [`apply`]: the only code path that changes the state.
+//! * [`gate`]: the preconditions for settling a complete HTLC set.
+//! * [`archive`]: the archive's record types, and the lookups that the state machine needs.
+//! * [`level`]: feature levels, which let old and new versions share a Raft log.
+//! * [`snapshot`]: the binary encoding of the state.
 //!
-//! What commands do stands in the file of their topic:
+//! The commands are implemented in one module per topic:
 //!
-//! * `invoices`: made and cancelled; `offer`: an HTLC comes; `sets`: it joins others; `settle`: the decision; `finals`: how
-//!   HTLCs ended; `timers`: what time and height bring about; `events`: what subscribers hear of it.
-//! * `commitments`: the rules for accepted hold invoices; `deadlines`: the height at which an undecided set is failed.
+//! * `invoices`: creation and cancellation. `offer`: validation of intercepted HTLCs. `sets`: HTLC sets. `settle`: the
+//!   settle decision. `finals`: final HTLC resolutions. `timers`: timeouts and block deadlines. `events`: events for
+//!   subscribers.
+//! * `commitments`: the rules for accepted hold invoices. `deadlines`: the height at which an undecided set fails.
 //! * `settle_index`: when LND's API reports an invoice as settled.
-//! * `front_nodes`: added and removed; `links`: who is connected to them; `heights`: which height counts.
-//! * `archiving`, `retention`: what leaves the state, and what is forgotten; `recall`: what an entry needs back; `resting`: open
-//!   invoices that are not in memory.
-//! * `stores`: which data directory is which replica's. `seats`: who comes back with an empty disk. [`restoring`]: after a restoration from a backup.
-//! * `clients`: root keys of macaroons, deleted invoices; `webhooks`: where changes are told, and which (`told`).
+//! * `front_nodes`: adding and removing front nodes. `links`: link owners and sessions. `heights`: which block height
+//!   applies.
+//! * `archiving`, `retention`: archiving and pruning. `archive_reads`: loading the archived records that an entry
+//!   needs. `unpaid`: open invoices that are kept in the archive.
+//! * `stores`: the binding of replicas to data directories. `member_slots`: replacing a replica that lost its disk.
+//!   `desired_members`: the desired members. [`restoring`]: reconciliation after a restore from a backup.
+//! * `clients`: macaroon root keys and deleted invoices. `webhooks`, `delivery_cursor`: webhooks and their delivery
+//!   progress.
 //!
-//! `index` follows from the records, which copies of the state share as `shared` says; `readers` are for everybody outside.
+//! `index` holds indexes derived from the records, `shared` provides copy-on-write records, and `readers` has queries
+//! for other modules.
 //!
-//! Arithmetic is checked or saturating and nothing indexes: outside input never panics a replica.
+//! Arithmetic is checked or saturating, and slices are never indexed, so external input cannot make a replica panic.
 
 #![deny(clippy::arithmetic_side_effects, clippy::indexing_slicing)]
 
 pub mod apply;
 pub mod archive;
+mod archive_reads;
 mod archiving;
 mod clients;
 pub mod command;
 mod commitments;
 mod deadlines;
+mod delivery_cursor;
+mod desired_members;
 mod events;
 mod finals;
 mod front_nodes;
@@ -47,15 +55,13 @@ mod index;
 mod invoices;
 pub mod level;
 mod links;
+mod member_slots;
 pub mod model;
 mod offer;
 mod readers;
-mod recall;
 pub mod reply;
-mod resting;
 pub mod restoring;
 mod retention;
-mod seats;
 mod sets;
 mod settle;
 mod settle_index;
@@ -64,21 +70,24 @@ pub mod snapshot;
 pub mod state;
 mod stores;
 mod timers;
-mod told;
-mod wanted;
+mod unpaid;
 mod webhooks;
 
 pub use apply::FatalApply;
 pub use archive::{ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, NewRecord};
 pub use clients::{DELETED_MAX, ROOT_KEYS_MAX, RootKey};
 pub use command::{Command, Envelope, RequestId};
+pub use delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
+pub use desired_members::{NAME_LENGTH_MAX, NAMES_MAX};
 pub use gate::{GateObstacle, GateReport, ObstacleCause};
 pub use reply::{Alarm, Applied, Rejection, Reply};
 pub use snapshot::SnapshotError;
 pub use state::{LogPosition, State};
-pub use told::{OPEN_EVENTS_MAX, Told};
-pub use wanted::{NAME_LENGTH_MAX, NAMES_MAX};
 pub use webhooks::{
     DEAD_LETTERS_KEPT, DEAD_LETTERS_PER_ENTRY_MAX, DeadLetter, WEBHOOK_TEXT_BYTES_MAX, WEBHOOK_URL_BYTES_MAX,
     WEBHOOKS_MAX, Webhook,
 };
+
+/// The former name of [`DeliveryCursor`].
+#[deprecated(since = "0.7.0", note = "renamed to `DeliveryCursor`")]
+pub type Told = DeliveryCursor;

@@ -1,20 +1,22 @@
-//! The archive on disk.
+//! The on-disk archive.
 //!
-//! One file, in redb: a copy-on-write B-tree. The log's engine would not do: with a million records sled keeps
-//! all keys in memory (gigabytes) and reads them when it is opened; redb stays within its cache and opens a file
-//! of any size in milliseconds, after a crash, too.
+//! The archive is a single redb file, which is a copy-on-write B-tree. sled, which stores the Raft log, is unsuitable
+//! here: it reads all keys at startup and keeps them in memory, which takes gigabytes for a million records. redb stays
+//! within its cache and opens a file of any size in milliseconds, even after a crash.
 //!
-//! `append` only queues: it is called while the state is locked, and never waits; who appends waits for room
-//! before it takes that lock. A thread of its own writes what waits, many
-//! records at a time; most writes are not synced. After a crash the file is as of the last sync, which a
-//! snapshot waits for before it takes its name, and the log brings what came after. Readers look at what waits
-//! first, then at the file. Records are checked (CRC) whenever they are read; opening checks the last one only, and a
-//! thread then all of them, with what leads to them.
+//! `append` is called while the state is locked, so it only queues records and never waits. The caller waits for queue
+//! space before it takes that lock. A dedicated thread writes the queued records in batches, mostly without syncing.
+//! After a crash, the file is in the state of the last sync, and replaying the Raft log recreates the later records. A
+//! snapshot waits for a sync before it gets its final file name.
 //!
-//! Deleting does not make the file smaller: what is freed is used again.
+//! Readers check the queue first, then the file. Every read verifies the record's CRC. Opening the archive verifies
+//! only the last record, and a background thread then verifies all records and their index entries.
 //!
-//! * `backend`: the file; `store`: the tables; `record`: a record's bytes. `error`: what is wrong with them.
-//! * `queue`: what waits; `writer`: the thread. `check`: the other one. `filter`: what is certainly not there.
+//! Deleting records does not shrink the file, but the freed space is reused.
+//!
+//! * `backend`: file access. `store`: the tables. `record`: the record encoding. `error`: storage errors.
+//! * `queue`: the write queue. `writer`: the writer thread. `check`: the integrity check. `filter`: in-memory filters
+//!   that avoid reads for absent keys.
 
 pub(super) mod backend;
 mod check;
@@ -25,7 +27,7 @@ mod record;
 mod store;
 mod writer;
 
-use super::ends::Ends;
+use super::bounds::ArchiveBounds;
 use super::records::{events_in, invoice_in};
 use super::{Archive, InvoiceOrder, OpenArchive, missing, other};
 use crate::latch::Latch;
@@ -48,13 +50,13 @@ use std::time::Instant;
 use store::{Lookup, Store, digest_of};
 use writer::Shared;
 
-/// Why an archive cannot be opened.
+/// The reason why an archive cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveOpenError {
-    /// It belongs to another cluster.
+    /// The archive belongs to another cluster.
     #[error("{0}")]
     Foreign(String),
-    /// It cannot be read.
+    /// The archive cannot be read.
     #[error("{0}")]
     Unusable(String),
 }
@@ -74,28 +76,28 @@ impl OpenArchive for DiskArchives {
     }
 }
 
-/// See the module.
+/// An archive stored in a redb file, together with its background threads.
 #[derive(Debug)]
 pub(crate) struct DiskArchive {
     shared: Arc<Shared>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// Where a record that is listed comes from.
-enum Source {
+/// The location of a listed record: the write queue or the file.
+enum RecordSource {
     Waiting(Arc<NewRecord>),
     File(u64),
 }
 
 impl DiskArchive {
-    /// Opens the archive in this directory, or makes an empty one. Blocks. I/O errors from now on trip the latch.
+    /// Opens the archive in this directory, or creates an empty one. Blocks. Later I/O errors trip the latch.
     ///
     /// # Errors
-    /// It belongs to another cluster, or cannot be read.
+    /// Fails if the archive belongs to another cluster or cannot be read.
     pub(crate) fn open(dir: &Path, cluster_id: &[u8; 32], latch: Latch) -> Result<Self, ArchiveOpenError> {
         let failed = |error: StoreError| match error {
             StoreError::Foreign => {
-                ArchiveOpenError::Foreign(format!("the archive {} {error}", dir.display()))
+                ArchiveOpenError::Foreign(format!("the archive {} cannot be used: {error}", dir.display()))
             }
             error => ArchiveOpenError::Unusable(format!(
                 "the archive {} cannot be used: {error}: {}",
@@ -130,7 +132,7 @@ impl DiskArchive {
         Ok(queue)
     }
 
-    /// Reads the file. An error there is the end.
+    /// Runs `read` on the file. Any error stops the replica.
     fn read<T>(
         &self,
         read: impl FnOnce(&store::Reader) -> Result<T, StoreError>,
@@ -138,7 +140,7 @@ impl DiskArchive {
         self.shared.with_store(|store| read(&store.read()?))
     }
 
-    /// The latest record of the tip that has this key, waiting or in the file.
+    /// Returns the latest matching record within the tip's range, from the write queue or the file.
     fn find<'key>(
         &self,
         tip: &ArchiveTip,
@@ -168,7 +170,7 @@ impl DiskArchive {
         })
     }
 
-    /// The rolling hash after a record, if it is here.
+    /// Returns the rolling hash after a record, if the record is stored.
     fn hash_after(&self, queue: &Queue, number: u64) -> Result<Option<[u8; 32]>, StoreError> {
         match queue.waiting.get(number) {
             Some(record) => Ok(Some(record.hash_after)),
@@ -183,11 +185,11 @@ impl Drop for DiskArchive {
     }
 }
 
-fn ends_of(store: &Store) -> Result<(Ends, u64), StoreError> {
+fn ends_of(store: &Store) -> Result<(ArchiveBounds, u64), StoreError> {
     let reader = store.read()?;
     let (base, end) = (reader.base()?, reader.end_before(u64::MAX)?);
     let before_base = reader.end_before(base.0)?;
-    Ok((Ends::new(end, base, before_base), reader.first()?.unwrap_or(base.0)))
+    Ok((ArchiveBounds::new(end, base, before_base), reader.first()?.unwrap_or(base.0)))
 }
 
 fn into_invoice(record: ArchiveRecord) -> Option<ArchivedInvoice> {
@@ -288,7 +290,7 @@ impl Archive for DiskArchive {
         self.shared.work.notify_one();
         while !queue.is_synced(changes) {
             self.shared.done.wait(&mut queue);
-            // What was asked for before it was closed is still written.
+            // A sync requested before the archive was closed still completes, so only a failure ends the wait early.
             if let Some(reason) = &queue.failed {
                 return Err(ArchiveUnreadable(reason.clone()));
             }
@@ -341,19 +343,19 @@ impl Archive for DiskArchive {
             let queue = self.queue()?;
             let inside = |(_, record): &(u64, &Arc<NewRecord>)| tip.contains(record.number);
             let found = queue.waiting.numbered(order, &numbers).filter(inside);
-            let found = found.map(|(value, record)| (value, Source::Waiting(Arc::clone(record))));
+            let found = found.map(|(value, record)| (value, RecordSource::Waiting(Arc::clone(record))));
             // Whoever applies waits for the queue: no more of it than the page can hold.
             if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() }
         };
         self.read(|reader| {
             let passes = |number| tip.contains(number);
             let filed = reader.numbered(order, &numbers, newest_first, (limit, &passes))?;
-            let mut found: BTreeMap<u64, Source> =
-                filed.into_iter().map(|(value, number)| (value, Source::File(number))).collect();
+            let mut found: BTreeMap<u64, RecordSource> =
+                filed.into_iter().map(|(value, number)| (value, RecordSource::File(number))).collect();
             found.extend(waiting);
-            let load = |source: Source| match source {
-                Source::Waiting(record) => Ok(invoice_in(&record.record)),
-                Source::File(number) => Ok(into_invoice(reader.indexed(number)?.record)),
+            let load = |source: RecordSource| match source {
+                RecordSource::Waiting(record) => Ok(invoice_in(&record.record)),
+                RecordSource::File(number) => Ok(into_invoice(reader.indexed(number)?.record)),
             };
             let found = found.into_values();
             if newest_first {
@@ -425,7 +427,7 @@ impl Archive for DiskArchive {
         self.shared.done.notify_all();
         for thread in std::mem::take(&mut *self.threads.lock()) {
             if thread.join().is_err() {
-                tracing::error!("a thread of the archive ended by a panic");
+                tracing::error!("an archive background thread panicked");
             }
         }
     }

@@ -2,40 +2,42 @@ use crate::machine::archive::ArchiveRecord;
 use crate::machine::model::InvoiceState;
 use crate::types::{CircuitKey, PaymentHash};
 
-/// By which of its numbers an invoice is listed.
+/// The index by which invoices are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum InvoiceOrder {
-    /// add_index.
+    /// By `add_index`.
     Added,
-    /// decision_index.
+    /// By `decision_index`.
     Decided,
-    /// settle_index.
+    /// By `settle_index`.
     Settled,
-    /// add_index, of those that went to rest when they were open. Some of these are finished by now and have another record.
+    /// By `add_index`, for the records of invoices that were archived unpaid. Some of these invoices have since
+    /// finished and also have a later record.
     Resting,
 }
 
-/// What a record is found by.
+/// The index keys of an archive record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordKeys {
-    /// The invoice.
+    /// The invoice's payment hash.
     pub hash: Option<PaymentHash>,
-    /// The HTLCs of its winning set.
+    /// The HTLCs of the set that paid the invoice.
     pub htlcs: Vec<CircuitKey>,
-    /// The invoice's numbers; never 0.
+    /// The invoice's add, decision and settle indexes. Unassigned (zero) indexes are omitted.
     pub numbers: Vec<(InvoiceOrder, u64)>,
     /// Sequence number of the first event.
     pub first_event: Option<u64>,
 }
 
 impl RecordKeys {
-    /// Of this record.
+    /// Returns the index keys of a record.
     #[must_use]
     pub fn of(record: &ArchiveRecord) -> Self {
         match record {
             ArchiveRecord::Invoice(archived) => {
                 let invoice = &archived.invoice;
-                // In an order of their own: whoever looks at the state of a while ago does not see the later record.
+                // Unpaid records have their own index, because a reader with an older tip must still find them after
+                // the final record is added.
                 let rests = invoice.state == InvoiceState::Open;
                 let added = if rests { InvoiceOrder::Resting } else { InvoiceOrder::Added };
                 let numbers = [

@@ -1,4 +1,4 @@
-use super::ends::Ends;
+use super::bounds::ArchiveBounds;
 use super::records::{RecordMap, events_in, invoice_in};
 use super::{Archive, ArchiveOpenError, InvoiceOrder, OpenArchive, missing, other};
 use crate::latch::Latch;
@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-/// An archive in memory, for tests and simulations. It knows what a disk would have after a power cut.
+/// An in-memory archive for tests and simulations. It can simulate a power cut.
 #[derive(Debug, Default)]
 pub struct MemoryArchive {
     inner: RwLock<Inner>,
@@ -21,16 +21,16 @@ pub struct MemoryArchive {
 #[derive(Debug, Default)]
 struct Inner {
     records: RecordMap,
-    ends: Ends,
-    /// The ends as of the last sync.
-    synced: Ends,
-    /// Records that were forgotten since.
+    ends: ArchiveBounds,
+    /// The bounds at the last sync.
+    synced: ArchiveBounds,
+    /// The records pruned since the last sync.
     forgotten: Vec<Arc<NewRecord>>,
 }
 
 impl MemoryArchive {
-    /// The machine loses power: what was appended, skipped or forgotten since the last sync was not. To be opened
-    /// again.
+    /// Simulates a power cut by undoing all appends, skips and pruning since the last sync. The archive can then be
+    /// opened again.
     pub fn power_cut(&self) {
         let mut inner = self.inner.write();
         let Inner { records, synced, forgotten, .. } = std::mem::take(&mut *inner);
@@ -43,7 +43,7 @@ impl MemoryArchive {
     }
 }
 
-/// Opened again and again, as a replica does that is restarted: each time with all that was appended before.
+/// Every call opens the same archive with its records intact, as after a replica restart.
 impl OpenArchive for Arc<MemoryArchive> {
     fn open(
         &self,

@@ -1,4 +1,4 @@
-//! Reading across memory and archive: what a reader of the state sees does not depend on where a record is.
+//! Queries that combine the in-memory state and the archive, so that results do not depend on where a record is stored.
 
 use super::InvoiceOrder;
 use crate::consensus::StateCell;
@@ -7,16 +7,16 @@ use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
 use crate::machine::model::{Event, Htlc, Invoice, InvoiceState};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, PaymentHash};
 
-/// An invoice with what is known of the HTLCs of its set.
+/// An invoice together with the HTLCs of its set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundInvoice {
     /// The invoice.
     pub invoice: Invoice,
-    /// The HTLCs of its set, by key.
+    /// The HTLCs of the invoice's set, sorted by circuit key.
     pub htlcs: Vec<Htlc>,
-    /// See [`State::settle_deadline_height`]; only of a set that is accepted and not decided.
+    /// The block deadline of an accepted, undecided set: see [`State::settle_deadline_height`].
     pub settle_deadline_height: Option<BlockHeight>,
-    /// When that height is probably reached, see [`State::settle_deadline_ms`].
+    /// The estimated log time of the block deadline: see [`State::settle_deadline_ms`].
     pub settle_deadline_ms: Option<LogTimeMs>,
 }
 
@@ -41,26 +41,26 @@ impl FoundInvoice {
     }
 }
 
-/// Which invoices to list.
+/// The range and order of an invoice listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvoicePage {
-    /// By which number.
+    /// The index by which to select and sort invoices.
     pub order: InvoiceOrder,
-    /// From this number on, inclusive.
+    /// The lowest index value to include.
     pub first: u64,
-    /// To this number, inclusive.
+    /// The highest index value to include.
     pub last: u64,
-    /// Descending.
+    /// Whether to list in descending order.
     pub newest_first: bool,
-    /// At most so many.
+    /// The maximum number of invoices.
     pub limit: usize,
 }
 
 impl StateCell {
-    /// An invoice, wherever it is, unless an application deleted it. Blocks for as long as the archive's disk takes.
+    /// Returns an invoice from memory or the archive, unless an application deleted it. May block on disk I/O.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     pub fn find_invoice(&self, hash: &PaymentHash) -> Result<Option<FoundInvoice>, ArchiveUnreadable> {
         let (found, tip, is_deleted) = self.read(|state| {
             let found = state.invoice(hash).map(|invoice| FoundInvoice::in_memory(state, invoice));
@@ -76,7 +76,7 @@ impl StateCell {
         Ok(archived.map(FoundInvoice::archived))
     }
 
-    /// An invoice that is in memory, unless an application deleted it. Never waits for a disk.
+    /// Returns an invoice if it is in memory and no application deleted it. Never blocks on disk I/O.
     pub fn invoice_in_memory(&self, hash: &PaymentHash) -> Option<FoundInvoice> {
         self.read(|state| {
             let invoice = state.invoice(hash).filter(|_| !state.is_deleted(hash))?;
@@ -84,16 +84,16 @@ impl StateCell {
         })
     }
 
-    /// An invoice that is in memory or was archived a moment ago. Never waits for a disk.
+    /// Returns an invoice if it is in memory or was archived very recently. Never blocks on disk I/O.
     pub fn recent_invoice(&self, hash: &PaymentHash) -> Option<Invoice> {
         let (found, tip) = self.read(|state| (state.invoice(hash).cloned(), *state.archive_tip()));
         found.or_else(|| Some(self.archive().recent_invoice(&tip, hash)?.invoice))
     }
 
-    /// An HTLC, wherever it is. Blocks for as long as the archive's disk takes.
+    /// Returns an HTLC from memory or the archive. May block on disk I/O.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     pub fn find_htlc(&self, key: &CircuitKey) -> Result<Option<Htlc>, ArchiveUnreadable> {
         let (found, tip) = self.read(|state| (state.htlc(key).cloned(), *state.archive_tip()));
         if found.is_some() {
@@ -103,11 +103,11 @@ impl StateCell {
         Ok(archived.and_then(|archived| archived.htlcs.into_iter().find(|htlc| htlc.key == *key)))
     }
 
-    /// Invoices in the order of one of their numbers, in memory and archived ones alike, but for those that applications deleted.
-    /// None: there are no more; there may be more though these are fewer than the limit. Blocks.
+    /// Lists invoices from memory and the archive in index order, omitting deleted ones. Only an empty result means
+    /// that there are no more: a page may be shorter than the limit. May block on disk I/O.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     pub fn list_invoices(&self, mut page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
         loop {
             let mut found = self.list_all(page)?;
@@ -138,7 +138,8 @@ impl StateCell {
         if page.order == InvoiceOrder::Added {
             extend(InvoiceOrder::Resting)?;
         }
-        // Stable, and what rested is last: where an invoice is found twice, the first is how it is now.
+        // The sort is stable and the unpaid records were added last, so deduplication keeps an invoice's current
+        // version.
         found.sort_by_key(|found| number_of(&found.invoice, page.order));
         found.dedup_by_key(|found| number_of(&found.invoice, page.order));
         if page.newest_first {
@@ -148,10 +149,10 @@ impl StateCell {
         Ok(found)
     }
 
-    /// Events after a sequence number, oldest first, in memory and archived ones alike. Blocks.
+    /// Lists the events after a sequence number from memory and the archive, oldest first. May block on disk I/O.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     pub fn list_events(&self, sequence: u64, limit: usize) -> Result<Vec<Event>, ArchiveUnreadable> {
         let (found, first, tip): (Vec<Event>, u64, ArchiveTip) = self.read(|state| {
             let events = state.events_after(sequence).take(limit).cloned().collect();
@@ -175,7 +176,8 @@ fn number_of(invoice: &Invoice, order: InvoiceOrder) -> u64 {
     }
 }
 
-/// The state is locked meanwhile: this costs what the page holds, wherever it is.
+/// Returns the in-memory invoices of a page. This runs under the state lock, so its cost depends on the page size, not
+/// on the page's position.
 fn in_memory(state: &State, page: InvoicePage) -> Vec<FoundInvoice> {
     let numbers = page.first..=page.last;
     match page.order {

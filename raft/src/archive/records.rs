@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
-/// Records in memory, with everything they are found by.
+/// An in-memory map of archive records with all their indexes.
 #[derive(Debug, Default)]
 pub(super) struct RecordMap {
     records: BTreeMap<u64, Arc<NewRecord>>,
@@ -21,7 +21,7 @@ impl RecordMap {
         self.records.get(&number)
     }
 
-    /// The least number.
+    /// Returns the lowest record number.
     pub(super) fn first(&self) -> Option<u64> {
         self.records.first_key_value().map(|(number, _)| *number)
     }
@@ -41,7 +41,7 @@ impl RecordMap {
         self.records.insert(number, record);
     }
 
-    /// Takes a record out. A later one may be found by the same keys, and stays.
+    /// Removes a record. Index entries that point to a later record with the same keys are kept.
     pub(super) fn remove(&mut self, number: u64) {
         let Some(record) = self.records.remove(&number) else { return };
         let keys = RecordKeys::of(&record.record);
@@ -59,7 +59,7 @@ impl RecordMap {
         }
     }
 
-    /// Takes out what is before a number.
+    /// Removes all records before `first`.
     pub(super) fn remove_before(&mut self, first: u64) {
         let numbers: Vec<u64> = self.records.range(..first).map(|(number, _)| *number).collect();
         for number in numbers {
@@ -67,7 +67,7 @@ impl RecordMap {
         }
     }
 
-    /// The last one that the tip contains.
+    /// Returns the latest record with this payment hash within the tip's range.
     pub(super) fn of_hash(&self, tip: &ArchiveTip, hash: &PaymentHash) -> Option<&Arc<NewRecord>> {
         if tip.first >= tip.next {
             return None;
@@ -80,7 +80,7 @@ impl RecordMap {
         self.by_htlc.get(key).and_then(|number| self.records.get(number))
     }
 
-    /// Invoices by one of their numbers, ascending.
+    /// Returns the invoice records whose index value is in the range, in ascending order.
     pub(super) fn numbered(
         &self,
         order: InvoiceOrder,
@@ -96,8 +96,8 @@ impl RecordMap {
             .filter_map(|((_, key), number)| self.records.get(number).map(|record| (*key, record)))
     }
 
-    /// Records of events, by their first sequence number, from the one that may hold the event after
-    /// `sequence` on.
+    /// Returns event records with their first sequence numbers, starting with the record that may hold the event after
+    /// `sequence`.
     pub(super) fn events_after(&self, sequence: u64) -> impl Iterator<Item = (u64, &Arc<NewRecord>)> {
         let first = self.by_event.range(..=sequence.saturating_add(1)).next_back();
         let first = first.map_or(0, |(first, _)| *first);
@@ -113,7 +113,7 @@ fn remove_if<K: Ord>(map: &mut BTreeMap<K, u64>, key: &K, number: u64) {
     }
 }
 
-/// The invoice in a record, if it is one.
+/// Returns the invoice in a record, or `None` for an event record.
 pub(super) fn invoice_in(record: &ArchiveRecord) -> Option<ArchivedInvoice> {
     match record {
         ArchiveRecord::Invoice(archived) => Some(ArchivedInvoice::clone(archived)),
@@ -121,7 +121,7 @@ pub(super) fn invoice_in(record: &ArchiveRecord) -> Option<ArchivedInvoice> {
     }
 }
 
-/// The events after a sequence number in a record.
+/// Returns the record's events that come after `sequence`.
 pub(super) fn events_in(record: &ArchiveRecord, sequence: u64) -> impl Iterator<Item = Event> {
     let events = match record {
         ArchiveRecord::Events(events) => events.as_slice(),

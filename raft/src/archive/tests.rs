@@ -1,7 +1,7 @@
-//! What an archive must do, on disk and in memory, and what a disk does to it.
+//! Tests of the contract that both archives share, and of crashes and corruption on disk.
 
 mod contract;
 mod disk;
 mod engine;
-mod maker;
+mod generator;
 mod memory;

@@ -10,51 +10,51 @@ pub(super) const STATE: u8 = 2;
 pub(super) const RECORDS: u8 = 3;
 pub(super) const END: u8 = 4;
 
-/// Kind and length.
+/// The size of a frame's kind and length fields, in bytes.
 pub(super) const FRAME_HEAD_BYTES: usize = 5;
 
-/// More in one frame is no frame of ours.
+/// The maximum payload size in bytes. A larger frame is invalid.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
-/// What the cluster is called, by whoever makes the backup. The restoring replica must be of the same seed.
+/// The identity of the cluster that a backup was taken from. A restoring replica must have the same seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupLabel {
     /// The cluster's name.
     pub cluster_name: String,
-    /// bitcoin, testnet, signet, regtest.
+    /// The Bitcoin network: bitcoin, testnet, signet or regtest.
     pub network: String,
-    /// The virtual node's key, in hex: tells the seed.
+    /// The virtual node's public key in hex, which identifies the seed.
     pub node_pubkey: String,
-    /// Version of the program.
+    /// The version of the program that wrote the backup.
     pub version: String,
 }
 
-/// What a backup is of.
+/// The metadata at the start of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster_id: [u8; 32],
-    /// For people, and to check before restoring.
+    /// The cluster's identity, for display and for validation before a restore.
     pub label: BackupLabel,
-    /// Who made it.
+    /// The replica that took the backup.
     pub replica: ReplicaId,
-    /// By that replica's wall clock.
+    /// The time of the backup by that replica's wall clock, in milliseconds since the Unix epoch.
     pub taken_at_ms: u64,
-    /// The last entry in it.
+    /// The position of the last Raft log entry that the backup includes.
     pub at: LogPosition,
-    /// Log time of that entry.
+    /// Log time of the last included entry.
     pub log_time_ms: LogTimeMs,
     /// The cluster's feature level.
     pub feature_level: u16,
     /// The state's rolling hash.
     pub state_hash: [u8; 32],
-    /// The archive's records in it.
+    /// The range of archive records in the backup.
     pub archive: ArchiveTip,
 }
 
-/// Follows the last records.
+/// The final frame of a backup, with totals for verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct End {
+pub(super) struct EndFrame {
     pub(super) state_bytes: u64,
     pub(super) records: u64,
     pub(super) hash: [u8; 32],
@@ -62,12 +62,12 @@ pub(super) struct End {
 
 /// A chunk of records.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Records {
+pub(super) struct RecordsFrame {
     pub(super) first: u64,
     pub(super) records: Vec<Vec<u8>>,
 }
 
-/// A frame as bytes.
+/// Encodes a frame.
 pub(super) fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("payloads are cut far below 4 GiB");
     let mut bytes = Vec::with_capacity(payload.len().saturating_add(FRAME_HEAD_BYTES).saturating_add(4));

@@ -1,5 +1,6 @@
 use super::format::{
-    BackupHeader, END, End, FRAME_HEAD_BYTES, HEADER, MAGIC, PAYLOAD_BYTES_MAX, RECORDS, Records, STATE,
+    BackupHeader, END, EndFrame, FRAME_HEAD_BYTES, HEADER, MAGIC, PAYLOAD_BYTES_MAX, RECORDS, RecordsFrame,
+    STATE,
 };
 use crate::machine::archive::{ArchiveRecord, NewRecord, roll};
 use crate::machine::{SnapshotError, State};
@@ -8,49 +9,49 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// Why a file cannot be used as a backup.
+/// The reason why a file cannot be used as a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The file cannot be read.
     #[error("backup {path}: {source}")]
     Io {
-        /// The file.
+        /// The path of the backup file.
         path: PathBuf,
-        /// Why not.
+        /// The I/O error.
         source: io::Error,
     },
-    /// It is none, or not all of it.
-    #[error("{path} is not a whole backup: {reason}")]
+    /// The file is not a backup, or it is incomplete or corrupted.
+    #[error("{path} is not a complete, valid backup: {reason}")]
     Damaged {
-        /// The file.
+        /// The path of the backup file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the defect.
         reason: String,
     },
-    /// Its state is of a newer version, or not what it should be.
+    /// The state in the backup is from a newer version or cannot be decoded.
     #[error("backup {path}: {source}")]
     State {
-        /// The file.
+        /// The path of the backup file.
         path: PathBuf,
-        /// Why not.
+        /// The decoding error.
         source: SnapshotError,
     },
 }
 
-/// What a backup contains. Everything was checked.
+/// The contents of a fully verified backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSummary {
-    /// What it is of.
+    /// The backup's metadata.
     pub header: BackupHeader,
-    /// The state in it.
+    /// The state in the backup.
     pub state: State,
-    /// Records of the archive in it.
+    /// The number of archive records in the backup.
     pub records: u64,
-    /// The file's length.
+    /// The file size in bytes.
     pub bytes: u64,
 }
 
-/// Checks a backup in full. Blocks.
+/// Reads and verifies a whole backup. Blocks.
 ///
 /// # Errors
 /// See [`BackupError`].
@@ -58,7 +59,7 @@ pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
     read(path, |_| Ok(()))
 }
 
-/// Checks a backup in full and hands its records on, in order. Blocks.
+/// Reads and verifies a whole backup, and passes its archive records to `take` in order. Blocks.
 pub(super) fn read(
     path: &Path,
     take: impl FnMut(Vec<NewRecord>) -> Result<(), String>,
@@ -84,27 +85,27 @@ impl Reader<'_> {
         let mut magic = [0; MAGIC.len()];
         self.fill(&mut magic)?;
         if &magic != MAGIC {
-            return Err(self.damaged("it does not begin like one"));
+            return Err(self.damaged("the file does not start with the backup signature"));
         }
         let header: BackupHeader = match self.frame()? {
             (HEADER, payload) => self.decode(&payload)?,
-            _ => return Err(self.damaged("there is no header")),
+            _ => return Err(self.damaged("the header is missing")),
         };
         let mut state = Vec::new();
         let (mut next, mut hash) = (header.archive.first, header.archive.first_hash);
-        let end: End = loop {
+        let end: EndFrame = loop {
             match self.frame()? {
                 (STATE, piece) => state.extend(piece),
                 (RECORDS, payload) => {
-                    let chunk: Records = self.decode(&payload)?;
+                    let chunk: RecordsFrame = self.decode(&payload)?;
                     if chunk.first != next {
-                        return Err(self.damaged("records are missing"));
+                        return Err(self.damaged("archive records are missing"));
                     }
                     let records = self.records(chunk, &mut next, &mut hash)?;
                     take(records).map_err(|why| self.damaged(&why))?;
                 }
                 (END, payload) => break self.decode(&payload)?,
-                (kind, _) => return Err(self.damaged(&format!("a piece of unknown kind {kind}"))),
+                (kind, _) => return Err(self.damaged(&format!("unknown frame kind {kind}"))),
             }
         };
         let records = next.saturating_sub(header.archive.first);
@@ -112,26 +113,26 @@ impl Reader<'_> {
             && end.records == records
             && (next, hash) == (header.archive.next, header.archive.hash);
         if !whole || u64::try_from(state.len()).ok() != Some(end.state_bytes) {
-            return Err(self.damaged("its records or its state are not all there"));
+            return Err(self.damaged("the archive records or the state are incomplete"));
         }
         let mut rest = [0; 1];
         match self.file.read(&mut rest) {
             Ok(0) => {}
-            Ok(_) => return Err(self.damaged("something follows its end")),
+            Ok(_) => return Err(self.damaged("unexpected data follows the end of the backup")),
             Err(source) => return Err(self.failed(source)),
         }
         let state = State::decode_snapshot(&state)
             .map_err(|source| BackupError::State { path: self.path.to_path_buf(), source })?;
         if state.applied() != header.at || state.archive_tip() != &header.archive {
-            return Err(self.damaged("its state is not the one that its header names"));
+            return Err(self.damaged("the state does not match the header"));
         }
         Ok(BackupSummary { header, state, records, bytes })
     }
 
-    /// Follows the rolling hash.
+    /// Decodes a chunk of records and advances the rolling hash.
     fn records(
         &self,
-        chunk: Records,
+        chunk: RecordsFrame,
         next: &mut u64,
         hash: &mut [u8; 32],
     ) -> Result<Vec<NewRecord>, BackupError> {
@@ -151,7 +152,7 @@ impl Reader<'_> {
         let [kind, length @ ..] = head;
         let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
         if length > PAYLOAD_BYTES_MAX {
-            return Err(self.damaged("a piece is too long"));
+            return Err(self.damaged("a frame exceeds the maximum length"));
         }
         let mut payload = vec![0; length];
         self.fill(&mut payload)?;
@@ -167,7 +168,9 @@ impl Reader<'_> {
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
         match self.file.read_exact(bytes) {
             Ok(()) => Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(self.damaged("it is cut off")),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(self.damaged("the file is truncated"))
+            }
             Err(source) => Err(self.failed(source)),
         }
     }
@@ -175,7 +178,9 @@ impl Reader<'_> {
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, BackupError> {
         match postcard::take_from_bytes(bytes) {
             Ok((decoded, [])) => Ok(decoded),
-            Ok(_) | Err(_) => Err(self.damaged("a piece does not decode; a newer version may have made it")),
+            Ok(_) | Err(_) => {
+                Err(self.damaged("a frame cannot be decoded; a newer version may have written it"))
+            }
         }
     }
 

@@ -1,5 +1,5 @@
-use super::place::Place;
 use super::reader::{self, BackupError, BackupSummary};
+use super::staging::StagingDirectory;
 use crate::archive::{Archive as _, DiskArchive};
 use crate::codec::marks;
 use crate::latch::Latch;
@@ -16,66 +16,67 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What to make of a backup.
+/// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct RestorePlan {
-    /// The backup.
+    /// The path of the backup file.
     pub backup: PathBuf,
-    /// Must not exist, or be empty. It may be a mounted volume.
+    /// The data directory to create. It must be absent or empty, and may be a mounted volume.
     pub data_dir: PathBuf,
-    /// The new cluster. Must not be the backup's: members of that one may still run somewhere.
+    /// The id of the new cluster. It must differ from the backup's, because members of the old cluster may still be
+    /// running.
     pub cluster_id: [u8; 32],
-    /// The new cluster's only member, at first.
+    /// The id of the new cluster's only initial member.
     pub replica: ReplicaId,
-    /// Where it will be reached by others.
+    /// The address at which other replicas will reach the initial member.
     pub address: String,
-    /// Cancels open invoices: what was paid after the backup must not be paid again.
+    /// Whether to cancel open invoices, so that an invoice paid after the backup cannot be paid again.
     pub void_open: bool,
 }
 
-/// What was restored.
+/// The result of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restoration {
-    /// The backup, as it is.
+    /// The contents of the backup, before the restore changed them.
     pub backup: BackupSummary,
-    /// HTLCs that the new cluster will ask LND about before it decides anything.
+    /// The number of HTLCs that the new cluster must check with LND before it decides them.
     pub in_doubt: u64,
-    /// Invoices that can be paid.
+    /// The number of invoices that are still payable.
     pub open: u64,
-    /// Those that were, and were cancelled.
+    /// The number of open invoices that the restore canceled.
     pub voided: u64,
 }
 
-/// Why nothing was restored.
+/// The reason why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The backup cannot be used.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// The plan does not make sense.
+    /// The restore parameters are invalid.
     #[error("{0}")]
     Refused(String),
-    /// The disk failed.
+    /// A storage operation failed.
     #[error("{0}")]
     Storage(String),
 }
 
-/// Makes the data directory of the first replica of a new cluster from a backup. The directory appears when it
-/// is complete. Blocks.
+/// Creates the data directory of a new cluster's first replica from a backup. The directory appears only once it is
+/// complete. Blocks.
 ///
 /// # Errors
-/// See [`RestoreError`]. Nothing was changed.
+/// See [`RestoreError`]. A failed restore changes nothing.
 pub fn restore_new_cluster(plan: &RestorePlan) -> Result<Restoration, RestoreError> {
-    // All of it, before anything is written.
+    // Verify the whole backup before writing anything.
     let backup = reader::inspect(&plan.backup)?;
     if backup.header.cluster_id == plan.cluster_id {
         return Err(RestoreError::Refused(format!(
-            "the new cluster must have another name than {:?}, that of the backup: replicas of the old cluster \
-             must never be taken for members of the new one",
+            "the new cluster must not be named {:?} like the backed-up cluster: choose another name, \
+             because old replicas must never be mistaken for members of the new cluster",
             backup.header.label.cluster_name
         )));
     }
-    let place = Place::prepare(&plan.data_dir)?;
+    let place = StagingDirectory::prepare(&plan.data_dir)?;
     let mut state = backup.state.clone();
     state.begin_anew();
     let voided = match fill(plan, place.path(), &mut state) {
@@ -91,7 +92,7 @@ pub fn restore_new_cluster(plan: &RestorePlan) -> Result<Restoration, RestoreErr
     Ok(Restoration { backup, in_doubt, open, voided })
 }
 
-/// Returns how many invoices were cancelled.
+/// Writes the archive, snapshot and Raft log into `dir`. Returns the number of canceled invoices.
 fn fill(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, RestoreError> {
     let failed = |error: &dyn std::fmt::Display| RestoreError::Storage(error.to_string());
     let directory = DataDirectory::open(dir).map_err(|error| failed(&error))?;
@@ -113,7 +114,7 @@ fn fill(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, Restor
     let (mut engine, _) =
         SledEngine::opener().open(&directory.log(), identity).map_err(|error| failed(&error))?;
     let mark = marks::encode_log_id(Some(last));
-    // Its next term must come after that of its last entry.
+    // Store a vote, so that the replica's next term is higher than that of its last entry.
     let vote = marks::encode_vote(&vote(at.term, plan.replica, false));
     let changes = [
         Change::Mark(Mark::Vote, vote),
@@ -124,7 +125,8 @@ fn fill(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, Restor
     Ok(voided)
 }
 
-/// With what follows from cancelling open invoices, if that is wanted.
+/// Writes the backup's records to a new archive, and cancels open invoices if requested. Returns the number of canceled
+/// invoices.
 fn fill_archive(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, RestoreError> {
     let failed = |error: &dyn std::fmt::Display| RestoreError::Storage(error.to_string());
     let archive = DiskArchive::open(dir, &plan.cluster_id, Latch::new()).map_err(|error| failed(&error))?;

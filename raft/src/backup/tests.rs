@@ -20,12 +20,12 @@ fn hash(number: u16) -> PaymentHash {
     PaymentHash(bytes)
 }
 
-/// Invoices, every other one cancelled. All are in the archive.
+/// Returns a cluster with this many archived invoices, every second one canceled.
 fn log(invoices: u16) -> LocalConsensus {
     log_of(invoices, 100)
 }
 
-/// With payment requests of this length.
+/// Builds the same cluster as `log`, with payment requests of `text` bytes.
 fn log_of(invoices: u16, text: usize) -> LocalConsensus {
     let log = LocalConsensus::new(1, TIME);
     log.commit(Command::raise_feature_level(), None);
@@ -77,7 +77,7 @@ fn a_backup_holds_state_and_archive_of_one_moment() {
     })
     .unwrap();
     assert_eq!(summary.state, log.state().read(Clone::clone));
-    // Of the rest of each, of the end of half of them, and of events.
+    // One open record per invoice, one final record per canceled invoice, and the event records.
     assert_eq!(summary.records, 4_000 + 2_000 + (6_000 - 4_096) / 256);
     assert_eq!(u64::try_from(records.len()).unwrap(), summary.records);
     for (number, record) in (0..).zip(&records) {
@@ -136,7 +136,7 @@ fn a_backup_without_one_of_its_pieces_is_none() {
     }
 }
 
-/// The same state around another archive with the same records.
+/// Copies the state and its archive records into a new cell that uses `archive`.
 fn beside(log: &LocalConsensus, archive: Arc<dyn Archive>) -> StateCell {
     let state = log.state().read(State::clone);
     let record = |number| {
@@ -148,7 +148,7 @@ fn beside(log: &LocalConsensus, archive: Arc<dyn Archive>) -> StateCell {
     StateCell::new(state, archive)
 }
 
-/// As a snapshot does after which the records before `first` are forgotten.
+/// Prunes the records before `first`, as happens after a snapshot, and waits until they are deleted.
 fn forget_before(archive: &dyn Archive, tip: &ArchiveTip, first: u64) {
     let tip = ArchiveTip { first, first_hash: archive.hash_before(first).unwrap(), ..*tip };
     archive.forget(&tip).unwrap();
@@ -159,7 +159,7 @@ fn forget_before(archive: &dyn Archive, tip: &ArchiveTip, first: u64) {
     }
 }
 
-/// A backup of which so many pieces were made when retention deletes half of the archive: whether it became whole.
+/// Prunes half of the archive after `pieces` frames of a backup were produced. Returns whether the backup completed.
 fn half_of_it_is_deleted_after(pieces: usize, cell: &StateCell, dir: &Path) -> bool {
     let before = cell.read(State::clone);
     let tip = *before.archive_tip();
@@ -190,7 +190,7 @@ fn half_of_it_is_deleted_after(pieces: usize, cell: &StateCell, dir: &Path) -> b
     }
 }
 
-/// How backups ended that were at every possible piece when retention deleted what they had to read.
+/// Runs one backup for every frame at which pruning can occur. Returns whether each backup completed.
 fn deleted_at_every_piece(
     log: &LocalConsensus,
     open: impl Fn(&Path) -> Result<Arc<dyn Archive>, ArchiveOpenError>,
@@ -215,7 +215,8 @@ fn a_backup_from_which_retention_deletes_ends_with_an_error_or_is_whole() {
         Ok(Arc::new(DiskArchive::open(dir, &[9; 32], Latch::new())?) as Arc<dyn Archive>)
     });
     println!("whole: {in_memory:?}");
-    // Magic, header, a small state; then 12 MB of records, of which the first half is deleted; an end.
+    // The frames are the magic, the header, a small state, 12 MB of records (the first half is pruned) and the end
+    // frame.
     assert!(in_memory.len() > 3 + 10);
     assert!(in_memory.iter().filter(|whole| **whole).count() >= 2);
     assert!(in_memory.iter().filter(|whole| !**whole).count() >= 6);

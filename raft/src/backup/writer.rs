@@ -1,4 +1,6 @@
-use super::format::{BackupHeader, BackupLabel, END, End, HEADER, MAGIC, RECORDS, Records, STATE, frame};
+use super::format::{
+    BackupHeader, BackupLabel, END, EndFrame, HEADER, MAGIC, RECORDS, RecordsFrame, STATE, frame,
+};
 use crate::archive::Archive;
 use crate::consensus::StateCell;
 use crate::machine::State;
@@ -10,8 +12,8 @@ use std::sync::Arc;
 const STATE_PIECE_BYTES: usize = 1 << 20;
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Makes a backup, a piece at a time, while the replica goes on: the state is of the moment of the first, the
-/// archive only grows. Reading it blocks for as long as the archive's disk takes.
+/// An iterator over the frames of a backup, produced while the replica keeps running. The state is captured when the
+/// iterator is created, and later archive records are ignored. Iterating may block on disk I/O.
 #[derive(Debug)]
 pub struct BackupFrames {
     archive: Arc<dyn Archive>,
@@ -23,7 +25,7 @@ pub struct BackupFrames {
 }
 
 impl BackupFrames {
-    /// Of the applied state.
+    /// Starts a backup of the applied state.
     #[must_use]
     pub fn of(
         cell: &StateCell,
@@ -32,7 +34,7 @@ impl BackupFrames {
         replica: ReplicaId,
         now_ms: u64,
     ) -> Self {
-        // Copied, so that apply does not wait for the encoding.
+        // Copy the state, so that `apply` does not have to wait for the encoding.
         let state = cell.read(State::for_backup);
         let header = BackupHeader {
             cluster_id,
@@ -55,7 +57,7 @@ impl BackupFrames {
         Self { archive: Arc::clone(cell.archive()), header, waiting, next_record, state_bytes, ended: false }
     }
 
-    /// What the backup is of.
+    /// Returns the backup's metadata.
     #[must_use]
     pub fn header(&self) -> &BackupHeader {
         &self.header
@@ -65,7 +67,8 @@ impl BackupFrames {
         let records = self.archive.chunk(self.next_record, self.header.archive.next, CHUNK_BYTES)?;
         let first = self.next_record;
         self.next_record = first.saturating_add(u64::try_from(records.len()).unwrap_or(u64::MAX));
-        let bytes = postcard::to_stdvec(&Records { first, records }).expect("the records are plain data");
+        let bytes =
+            postcard::to_stdvec(&RecordsFrame { first, records }).expect("the records are plain data");
         Ok(frame(RECORDS, &bytes))
     }
 
@@ -73,7 +76,7 @@ impl BackupFrames {
         self.ended = true;
         let tip = &self.header.archive;
         let records = tip.next.saturating_sub(tip.first);
-        let end = End { state_bytes: self.state_bytes, records, hash: tip.hash };
+        let end = EndFrame { state_bytes: self.state_bytes, records, hash: tip.hash };
         frame(END, &postcard::to_stdvec(&end).expect("the end is plain data"))
     }
 }
@@ -81,7 +84,8 @@ impl BackupFrames {
 impl Iterator for BackupFrames {
     type Item = Result<Vec<u8>, ArchiveUnreadable>;
 
-    /// The next piece of the file. An error ends it: retention may have forgotten what is to be read next.
+    /// Returns the next frame. An error ends the iteration, for example when the next records have been pruned in the
+    /// meantime.
     fn next(&mut self) -> Option<Self::Item> {
         if let Some(bytes) = self.waiting.pop_front() {
             return Some(Ok(bytes));

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
 
-/// A command as consensus carries it: opaque bytes, decoded only when it is applied. A replica that does not
-/// know a command thus stores and forwards it all the same, and stops when it would have to apply it.
+/// A command as Raft carries it: opaque bytes that are decoded only when the command is applied. A replica can
+/// therefore store and forward an unknown command, and stops only when it would have to apply it.
 #[derive(Clone)]
 pub(crate) struct LoggedCommand {
     bytes: Bytes,
@@ -14,26 +14,26 @@ pub(crate) struct LoggedCommand {
 }
 
 impl LoggedCommand {
-    /// Encodes a command, for its proposer.
+    /// Encodes a command that is about to be proposed.
     pub(crate) fn new(envelope: Envelope) -> Result<Self, CodecError> {
         let bytes = postcard::to_stdvec(&envelope).map_err(|_| CodecError::Malformed("command"))?;
         Ok(Self { bytes: bytes.into(), decoded: Some(Arc::new(envelope)) })
     }
 
-    /// A command as it was encoded elsewhere.
+    /// Wraps a command that is already encoded.
     pub(crate) fn from_bytes(bytes: Bytes) -> Self {
         Self { bytes, decoded: None }
     }
 
-    /// The encoded command.
+    /// Returns the encoded command.
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The command itself.
+    /// Decodes the command.
     ///
     /// # Errors
-    /// A format this program does not know, or bytes that are no command.
+    /// Fails if the format is newer than this version supports or the bytes are not a valid command.
     pub(crate) fn decode(&self) -> Result<Arc<Envelope>, CodecError> {
         if let Some(envelope) = &self.decoded {
             return Ok(Arc::clone(envelope));
@@ -57,7 +57,7 @@ impl PartialEq for LoggedCommand {
 }
 
 impl fmt::Debug for LoggedCommand {
-    /// Only the size: commands may carry secrets.
+    /// Prints only the size, because commands may contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "command of {} bytes", self.bytes.len())
     }

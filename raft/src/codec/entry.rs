@@ -5,9 +5,9 @@ use openraft::{BasicNode, EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The version of the layout below.
+/// The version of the entry layout.
 const VERSION: u8 = 1;
-/// version, kind, term, index.
+/// The header size in bytes: version, kind, term and index.
 const HEADER_BYTES: usize = 1 + 1 + 8 + 8;
 const CRC_BYTES: usize = 4;
 
@@ -15,12 +15,12 @@ const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Members as they stand in entries and snapshots.
+/// The cluster membership as stored in entries and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredMembers {
-    /// One set of voters, or two while a change is under way.
+    /// One set of voters, or two during a membership change (joint consensus).
     voters: Vec<BTreeSet<u64>>,
-    /// Everybody, learners included: id → address.
+    /// The addresses of all members, including learners, by id.
     nodes: BTreeMap<u64, String>,
 }
 
@@ -46,7 +46,8 @@ impl TryFrom<StoredMembers> for Membership<u64, BasicNode> {
     }
 }
 
-/// `version u8 | kind u8 | term u64 | index u64 | payload | CRC-32C u32`, integers little-endian.
+/// Encodes an entry as `version u8 | kind u8 | term u64 | index u64 | payload | CRC-32C u32`, with little-endian
+/// integers.
 pub(crate) fn encode(entry: &Entry) -> Result<Bytes, CodecError> {
     let (kind, payload) = match &entry.payload {
         EntryPayload::Blank => (BLANK, Bytes::new()),
@@ -66,7 +67,7 @@ pub(crate) fn encode(entry: &Entry) -> Result<Bytes, CodecError> {
     Ok(bytes.into())
 }
 
-/// Checks and decodes an entry; a command inside stays encoded.
+/// Verifies and decodes an entry. A command in the entry stays encoded.
 pub(crate) fn decode(bytes: &Bytes) -> Result<Entry, CodecError> {
     let content = open(bytes)?;
     let truncated = CodecError::Truncated(bytes.len());

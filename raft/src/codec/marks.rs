@@ -2,7 +2,7 @@ use super::{CodecError, open, seal};
 use crate::raft_types::{LogId, Vote, log_id, vote};
 use crate::types::LogIndex;
 
-/// `term u64 | index u64 | CRC-32C u32`, or the CRC of nothing for no entry.
+/// Encodes a log id as `term u64 | index u64 | CRC-32C u32`. `None` is encoded as just the CRC of an empty payload.
 pub(crate) fn encode_log_id(id: Option<LogId>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(20);
     if let Some(id) = id {
@@ -13,7 +13,7 @@ pub(crate) fn encode_log_id(id: Option<LogId>) -> Vec<u8> {
     bytes
 }
 
-/// See [`encode_log_id`].
+/// Decodes a log id written by [`encode_log_id`].
 pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<Option<LogId>, CodecError> {
     let content = open(bytes)?;
     if content.is_empty() {
@@ -24,7 +24,7 @@ pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<Option<LogId>, CodecError> {
     Ok(Some(log_id(u64::from_le_bytes(*term), u64::from_le_bytes(index))))
 }
 
-/// `term u64 | replica u64 | committed u8 | CRC-32C u32`.
+/// Encodes a vote as `term u64 | replica u64 | committed u8 | CRC-32C u32`.
 pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(21);
     bytes.extend_from_slice(&vote.leader_id.term.to_le_bytes());
@@ -34,7 +34,7 @@ pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
     bytes
 }
 
-/// See [`encode_vote`].
+/// Decodes a vote written by [`encode_vote`].
 pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, CodecError> {
     let content = open(bytes)?;
     let truncated = CodecError::Truncated(bytes.len());
@@ -48,14 +48,14 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, CodecError> {
     Ok(vote(u64::from_le_bytes(*term), u64::from_le_bytes(*replica), committed))
 }
 
-/// `index u64 | CRC-32C u32`, or the CRC of nothing for none.
+/// Encodes a log index as `index u64 | CRC-32C u32`. `None` is encoded as just the CRC of an empty payload.
 pub(crate) fn encode_index(index: Option<LogIndex>) -> Vec<u8> {
     let mut bytes = index.map_or_else(Vec::new, |index| index.to_le_bytes().to_vec());
     seal(&mut bytes);
     bytes
 }
 
-/// See [`encode_index`].
+/// Decodes a log index written by [`encode_index`].
 pub(crate) fn decode_index(bytes: &[u8]) -> Result<Option<LogIndex>, CodecError> {
     match open(bytes)? {
         [] => Ok(None),

@@ -1,4 +1,4 @@
-//! openraft's messages as protobuf and back. What comes from the wire is checked here and nowhere else.
+//! Conversions between openraft's messages and protobuf. Messages from the network are validated only here.
 
 use super::{CodecError, entry};
 use crate::raft_types::{LogId, TypeConfig, Vote, log_id, vote};
@@ -40,7 +40,8 @@ pub(crate) fn append_to_pb(
     })
 }
 
-/// Entries must follow each other and the one before them, whoever sent them.
+/// Decodes an append request, and checks that its entries are consecutive and follow `prev_log_id`, regardless of the
+/// sender.
 pub(crate) fn append_from_pb(
     message: pb::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {
@@ -83,7 +84,8 @@ pub(crate) fn appended_from_pb(message: pb::AppendResponse) -> Result<StreamAppe
     })
 }
 
-/// The answer to a single append, for its request's last entry and the one before its first.
+/// Converts the response to a single append request into a stream result. `last` is the request's last entry, and
+/// `prev` is the entry before its first.
 pub(crate) fn unary_result(
     response: AppendEntriesResponse<TypeConfig>,
     prev: Option<LogId>,

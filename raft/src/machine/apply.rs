@@ -1,14 +1,19 @@
-//! `apply`: the only writer of the state.
+//! `apply`: the only code path that changes the state.
 //!
-//! The order within an entry is part of what replicas must agree on: time passes first (heights go stale,
-//! deadlines, timers and expiries fall due), then the command acts, then whatever it made due, then gates
-//! that it may have opened, then forgetting; last the entry goes into the rolling hash.
+//! All replicas must process an entry in the same order:
+//!
+//! 1. Advance the time: heights become stale, and deadlines, timers and expiries fire.
+//! 2. Execute the command.
+//! 3. Fire the deadlines, timers and expiries that the command made due.
+//! 4. Decide the sets whose settlement preconditions the command may have satisfied.
+//! 5. Prune old records.
+//! 6. Add the entry to the rolling hash.
 
 use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
+use super::archive_reads::LoadedRecords;
 use super::command::{COMMAND_FORMAT, Command, Envelope, FINALS_PER_ENTRY_MAX, OFFERS_PER_ENTRY_MAX};
 use super::level;
 use super::model::{Event, GAP_GRACE_MS, GAP_MS, Settings};
-use super::recall::Recalled;
 use super::reply::{Alarm, Applied, Rejection, Reply};
 use super::state::{LogPosition, State};
 use crate::mutant::{Mutant, planted};
@@ -16,58 +21,58 @@ use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
-/// Why a replica must stop: going on would make it differ from the others, or from what it acknowledged.
-/// Nothing was changed.
+/// An error that stops the replica, because continuing would make it diverge from the other replicas or from what it
+/// acknowledged. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FatalApply {
-    /// A newer version wrote the entry.
+    /// A newer version of `muxd` wrote the entry.
     #[error(
-        "log entry of feature level {found}; muxd {} knows up to {COMMAND_FORMAT}: upgrade this replica",
+        "log entry of feature level {found}; muxd {} supports up to {COMMAND_FORMAT}: upgrade this replica",
         env!("CARGO_PKG_VERSION")
     )]
     UnknownFormat {
-        /// The entry's.
+        /// The feature level of the entry.
         found: u16,
     },
-    /// The cluster has moved on to a feature level of a newer version.
+    /// The cluster was raised to a feature level that this version does not support.
     #[error(
-        "the cluster is at feature level {level}, which needs muxd {version} or later; this is {}, which knows \
+        "the cluster is at feature level {level}, which needs muxd {version} or later; this is {}, which supports \
          up to {COMMAND_FORMAT}: upgrade this replica",
         env!("CARGO_PKG_VERSION")
     )]
     NeedsVersion {
-        /// The cluster's level.
+        /// The cluster's feature level.
         level: u16,
-        /// The first version that knows it.
+        /// The first version of `muxd` that supports the level.
         version: String,
     },
-    /// The entry does not come after the one applied last.
-    #[error("log entry {found:?} cannot follow {applied:?}")]
+    /// The entry does not come after the last applied entry.
+    #[error("Raft log entry {found:?} is out of order: it cannot follow {applied:?}")]
     OutOfOrder {
         /// The entry's position.
         found: LogPosition,
-        /// The last applied.
+        /// The position of the last applied entry.
         applied: LogPosition,
     },
-    /// The archive does not say what the entry must know.
+    /// An archived record that the entry needs could not be read.
     #[error(transparent)]
     Archive(#[from] ArchiveUnreadable),
 }
 
-/// What applying one entry gathers on its way.
+/// The side effects collected while one entry is applied.
 #[derive(Debug, Default)]
-pub(super) struct Step {
+pub(super) struct ApplyEffects {
     pub(super) nodes: BTreeSet<NodePubkey>,
     pub(super) events: bool,
-    /// For the chain hash: the archive may take them out of the state in the same entry.
+    /// The events of this entry, copied for the rolling hash because the same entry may archive them.
     pub(super) emitted: Vec<Event>,
     pub(super) alarms: Vec<Alarm>,
     pub(super) archived: Vec<NewRecord>,
-    /// Invoices that go to rest.
+    /// The invoices that this entry added, which move to the archive while they are unpaid.
     pub(super) added: Vec<PaymentHash>,
 }
 
-/// Whose gates an entry may have opened, beyond those its command already tried.
+/// The HTLC sets whose settlement preconditions must be checked again after a command.
 enum GateScope {
     None,
     Node(NodePubkey),
@@ -75,12 +80,12 @@ enum GateScope {
 }
 
 impl State {
-    /// Applies one entry. `None` stands for an entry without a command (a new leader's first, a membership
-    /// change): it moves the position and the term all the same. `archive` must hold every record that this
-    /// state says is archived; what it holds beyond is not looked at.
+    /// Applies one Raft log entry. `None` is an entry without a command (a new leader's first entry, or a membership
+    /// change), which still advances the position and the term. `archive` must hold every record that this state has
+    /// archived. Later records are ignored.
     ///
     /// # Errors
-    /// [`FatalApply`]: the replica must stop.
+    /// Returns [`FatalApply`] if the replica must stop.
     pub fn apply(
         &mut self,
         at: LogPosition,
@@ -88,20 +93,21 @@ impl State {
         archive: &dyn ArchiveLookup,
     ) -> Result<Applied, FatalApply> {
         self.check_applicable(at, entry)?;
-        self.recalled = entry.map_or(Ok(Recalled::default()), |envelope| self.recall(envelope, archive))?;
+        self.recalled =
+            entry.map_or(Ok(LoadedRecords::default()), |envelope| self.recall(envelope, archive))?;
         if let Some(envelope) = entry {
             let overdue = self.overdue(envelope, archive)?;
             self.forget_archived(&envelope.command, archive)?;
             self.wake_named(envelope);
             overdue.into_iter().for_each(|invoice| self.wake(invoice));
         }
-        let mut step = Step::default();
+        let mut step = ApplyEffects::default();
         if at.term != self.core.applied.term {
             step.nodes.extend(self.core.front_nodes.keys());
         }
         self.core.applied = at;
         let reply = entry.map(|envelope| self.apply_envelope(&mut step, envelope));
-        self.recalled = Recalled::default();
+        self.recalled = LoadedRecords::default();
         if self.feature_level() >= level::ARCHIVE {
             self.archive_finished(&mut step);
         }
@@ -110,7 +116,7 @@ impl State {
         }
         self.extend_chain_hash(reply.as_ref(), &step.emitted);
         let nodes = step.nodes.into_iter().collect();
-        let Step { events, emitted: changes, alarms, archived, .. } = step;
+        let ApplyEffects { events, emitted: changes, alarms, archived, .. } = step;
         Ok(Applied { reply, nodes, events, changes, alarms, archived })
     }
 
@@ -126,7 +132,7 @@ impl State {
             return Err(FatalApply::NeedsVersion { level: *level, version: version.clone() });
         }
         let applied = self.core.applied;
-        // The default position stands for "nothing applied"; a log may begin at index 0.
+        // The default position means that nothing has been applied. A Raft log may start at index 0.
         let follows = applied == LogPosition::default() || at.index > applied.index;
         if !follows || at.term < applied.term {
             return Err(FatalApply::OutOfOrder { found: at, applied });
@@ -134,7 +140,7 @@ impl State {
         Ok(())
     }
 
-    fn apply_envelope(&mut self, step: &mut Step, envelope: &Envelope) -> Reply {
+    fn apply_envelope(&mut self, step: &mut ApplyEffects, envelope: &Envelope) -> Reply {
         self.advance_time(envelope.time_ms);
         self.run_due(step);
         let known = envelope.request_id.filter(|_| !planted(Mutant::ForgetDedupe));
@@ -155,7 +161,8 @@ impl State {
         reply
     }
 
-    /// Log time never runs back. A long gap means that nobody could act: timers get some grace.
+    /// Advances log time, which never goes backwards. A long gap means that the cluster was unavailable, so timers get
+    /// a grace period.
     fn advance_time(&mut self, time_ms: LogTimeMs) {
         let former = self.core.time_ms;
         self.core.time_ms = former.max(time_ms);
@@ -164,7 +171,7 @@ impl State {
         }
     }
 
-    fn execute(&mut self, step: &mut Step, command: &Command) -> Reply {
+    fn execute(&mut self, step: &mut ApplyEffects, command: &Command) -> Reply {
         match command {
             Command::Tick => Reply::Done,
             Command::Configure(settings) => self.configure(settings),
@@ -228,14 +235,15 @@ impl State {
         }
     }
 
-    fn try_gates(&mut self, step: &mut Step, command: &Command) {
+    fn try_gates(&mut self, step: &mut ApplyEffects, command: &Command) {
         let scope = match command {
             Command::Tick | Command::Configure(_) => GateScope::All,
             Command::LinkUp { node, .. }
             | Command::ClaimLink { node, .. }
             | Command::LinkReport { node, .. }
             | Command::HtlcFinals { node, .. } => GateScope::Node(*node),
-            // Offers and settles try their own gates: their replies tell the result.
+            // Offers and settles check the settlement preconditions themselves, because their replies report the
+            // result.
             Command::OfferHtlcs { .. }
             | Command::SettleInvoice { .. }
             | Command::PutFrontNode { .. }
@@ -277,13 +285,13 @@ impl State {
         }
         self.pin_deadlines();
         settings.clone_into(&mut self.core.settings);
-        // Timers, deadlines and pending sets follow from the settings.
+        // Timers, deadlines and pending sets are derived from the settings.
         self.rebuild_index();
         Reply::Done
     }
 
-    /// `SHA-256(previous ‖ term ‖ index ‖ reply ‖ events)`, from level 2 on with the archive's hash: two replicas that ever answered or did anything
-    /// differently never agree on it again.
+    /// Sets the rolling hash to `SHA-256(previous ‖ term ‖ index ‖ reply ‖ events)`. From feature level 2 on, the
+    /// archive's hash is included too. Once two replicas differ in any of these inputs, their hashes never match again.
     fn extend_chain_hash(&mut self, reply: Option<&Reply>, events: &[Event]) {
         let mut hasher = Sha256::new_with_prefix(self.core.chain_hash);
         hasher.update(self.core.applied.term.to_be_bytes());
@@ -293,13 +301,13 @@ impl State {
             hasher.update(postcard::to_stdvec(event).expect("events are plain data"));
         }
         if self.feature_level() >= level::ARCHIVE {
-            hasher.update(self.more.archive.hash);
+            hasher.update(self.extended.archive.hash);
         }
         self.core.chain_hash = hasher.finalize().into();
     }
 }
 
-/// Why these settings would make every payment fail.
+/// Returns an error message if these settings would make every payment fail.
 fn unusable(settings: &Settings) -> Option<&'static str> {
     if settings.parts_per_set_max == 0 {
         return Some("parts_per_set_max must be at least 1");

@@ -1,8 +1,8 @@
-//! What leaves memory: finished invoices with their HTLCs, open ones that nobody has tried to pay, and old events.
+//! The records that move from memory to disk: finished invoices with their HTLCs, unpaid invoices, and old events.
 //!
-//! The archive is a sequence of records, numbered from 0, that follows from the log alone: the state says how
-//! many there are and their rolling hash ([`ArchiveTip`]), [`super::State::apply`] hands out new ones, and
-//! whoever applies keeps them. Records never change. With a retention they are forgotten from the front.
+//! The archive is a sequence of immutable records, numbered from 0 and derived only from the Raft log. The state holds
+//! their count and rolling hash ([`ArchiveTip`]). [`super::State::apply`] returns new records, and its caller stores
+//! them. If a retention period is set, the oldest records are pruned.
 
 use super::model::{Event, Htlc, Invoice};
 use crate::types::{CircuitKey, PaymentHash};
@@ -10,39 +10,39 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::fmt;
 
-/// How much is archived.
+/// The range of records in the archive, with the rolling hash at each end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveTip {
-    /// The first record that is not forgotten.
+    /// The number of the first record that has not been pruned.
     pub first: u64,
-    /// The rolling hash before it.
+    /// The rolling hash before the first record.
     pub first_hash: [u8; 32],
-    /// One past the last record.
+    /// The number that the next record will get.
     pub next: u64,
     /// The rolling hash after the last record.
     pub hash: [u8; 32],
 }
 
 impl ArchiveTip {
-    /// Whether a record belongs to the archive.
+    /// Returns whether the record with this number is within the range.
     #[must_use]
     pub fn contains(&self, number: u64) -> bool {
         (self.first..self.next).contains(&number)
     }
 }
 
-/// A record. Appended variants only, like the log's commands.
+/// An archive record. This is a stored format: only append new variants.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveRecord {
-    /// A finished invoice with the HTLCs of its winning set, if it had one; or, from level 5 on, an open one that rests: what
-    /// became of it stands in a later record, or in the state.
+    /// A finished invoice with the HTLCs of its settled set, if any. From feature level 5 on, also an unpaid open
+    /// invoice, which a later record or the in-memory state may supersede.
     Invoice(Box<ArchivedInvoice>),
-    /// Events in sequence, without a gap to the ones before.
+    /// Consecutive events that continue the previous event record without a gap.
     Events(Vec<Event>),
 }
 
 impl fmt::Debug for ArchiveRecord {
-    /// Without what the invoice says: payment requests contain secrets.
+    /// Omits the invoice's contents, because payment requests contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Invoice(archived) => f.debug_tuple("Invoice").field(&archived.invoice.hash).finish(),
@@ -51,25 +51,25 @@ impl fmt::Debug for ArchiveRecord {
     }
 }
 
-/// An invoice that left the state.
+/// An invoice that was moved to the archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedInvoice {
-    /// SETTLED, PARTIAL, CANCELED or EXPIRED; OPEN while it rests.
+    /// The invoice: SETTLED, PARTIAL, CANCELED or EXPIRED, or OPEN if it was archived unpaid.
     pub invoice: Invoice,
-    /// The parts of its winning set, by key.
+    /// The HTLCs of the set that paid the invoice, sorted by circuit key.
     pub htlcs: Vec<Htlc>,
 }
 
-/// A record as it leaves the state, encoded.
+/// A record that an entry has just archived, with its encoding.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NewRecord {
-    /// Its place.
+    /// The record's sequence number in the archive.
     pub number: u64,
-    /// [`ArchiveRecord`] in postcard.
+    /// The postcard encoding of the [`ArchiveRecord`].
     pub bytes: Vec<u8>,
-    /// The rolling hash after it.
+    /// The rolling hash after this record.
     pub hash_after: [u8; 32],
-    /// The record itself.
+    /// The decoded record.
     pub record: ArchiveRecord,
 }
 
@@ -79,7 +79,7 @@ impl fmt::Debug for NewRecord {
     }
 }
 
-/// The rolling hash after a record: `SHA-256(previous ‖ record)`.
+/// Returns the rolling hash after a record: `SHA-256(previous ‖ record)`.
 #[must_use]
 pub fn roll(previous: &[u8; 32], bytes: &[u8]) -> [u8; 32] {
     let mut hasher = Sha256::new_with_prefix(previous);
@@ -87,41 +87,41 @@ pub fn roll(previous: &[u8; 32], bytes: &[u8]) -> [u8; 32] {
     hasher.finalize().into()
 }
 
-/// The archive cannot be read, or does not hold what the state says it holds. The replica must stop.
+/// The archive cannot be read, or lacks a record that the state refers to. The replica must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("archive: {0}")]
 pub struct ArchiveUnreadable(pub String);
 
-/// What applying an entry asks of the archive. `tip` bounds what counts: an archive may hold records beyond it.
+/// The archive lookups needed to apply an entry. Records outside `tip` may exist and must be ignored.
 pub trait ArchiveLookup: fmt::Debug {
-    /// The last record of this hash. An open one rests, unless it is in memory.
+    /// Returns the latest record of the invoice with this hash. An open invoice in memory supersedes its record.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     fn invoice(
         &self,
         tip: &ArchiveTip,
         hash: &PaymentHash,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable>;
 
-    /// The finished invoice that this HTLC paid.
+    /// Returns the finished invoice that this HTLC paid.
     ///
     /// # Errors
-    /// The archive cannot be read.
+    /// Fails if the archive cannot be read.
     fn invoice_of(
         &self,
         tip: &ArchiveTip,
         key: &CircuitKey,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable>;
 
-    /// A record that the tip contains, with the rolling hash after it.
+    /// Returns a record within the tip's range, and the rolling hash after it.
     ///
     /// # Errors
-    /// The archive cannot be read, or does not hold it.
+    /// Fails if the archive cannot be read or lacks the record.
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable>;
 }
 
-/// An archive that holds nothing, for states that never archived anything.
+/// An archive without records, for states that have never archived anything.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EmptyArchive;
 
@@ -143,6 +143,6 @@ impl ArchiveLookup for EmptyArchive {
     }
 
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
-        Err(ArchiveUnreadable(format!("record {number} is not there")))
+        Err(ArchiveUnreadable(format!("record {number} is missing")))
     }
 }

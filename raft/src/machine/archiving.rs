@@ -1,12 +1,13 @@
-//! What moves to the archive, and when it is forgotten there.
+//! The rules for moving records to the archive and for pruning them.
 //!
-//! * A finished invoice with the HTLCs of its set, in the entry that finishes it (more than
-//!   [`INVOICES_PER_ENTRY_MAX`] at once: in the entries after).
-//! * The oldest [`EVENTS_PER_RECORD`] events, whenever more than [`EVENTS_IN_MEMORY`] and those are in memory.
-//! * With a retention: from the front, what ended long enough ago, whose invoice is past its expiry and whose
-//!   HTLCs are past theirs. Until then a replay must find its verdict.
+//! * A finished invoice and the HTLCs of its set are archived by the entry that finishes the invoice. If more than
+//!   [`INVOICES_PER_ENTRY_MAX`] finish at once, later entries archive the rest.
+//! * The oldest [`EVENTS_PER_RECORD`] events are archived whenever at least [`EVENTS_IN_MEMORY`] would remain in
+//!   memory.
+//! * If a retention period is set, records are pruned oldest first, once the period has passed and both the invoice and
+//!   its HTLCs have expired. Until then, a replayed HTLC must find its recorded decision.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedInvoice, NewRecord, roll};
 use super::command::Command;
 use super::index::TOMBSTONE_SLACK_MS;
@@ -15,30 +16,30 @@ use super::reply::{Rejection, Reply};
 use super::state::State;
 use crate::types::LogTimeMs;
 
-/// The most invoices that one entry moves: bounds its cost.
+/// The maximum number of invoices that one entry archives, which bounds the cost of an entry.
 pub(super) const INVOICES_PER_ENTRY_MAX: usize = 128;
 
-/// Events that stay in memory for subscribers that are nearly up to date.
+/// The number of events kept in memory for subscribers that are nearly up to date.
 pub(super) const EVENTS_IN_MEMORY: usize = 4_096;
 
-/// Events in one record.
+/// The number of events in one archive record.
 pub(super) const EVENTS_PER_RECORD: usize = 256;
 
-/// The most records that one tick forgets.
+/// The maximum number of records that one tick prunes.
 const FORGOTTEN_PER_TICK_MAX: usize = 256;
 
-/// The least retention: an hour.
+/// The minimum retention period: one hour.
 const KEEP_FINISHED_MIN_MS: LogTimeMs = 3_600_000;
 
 impl State {
-    /// Moves what is finished out of memory.
-    pub(super) fn archive_finished(&mut self, step: &mut Step) {
+    /// Moves finished invoices and old events from memory to the archive.
+    pub(super) fn archive_finished(&mut self, step: &mut ApplyEffects) {
         let finished: Vec<_> = self.index.finished.iter().take(INVOICES_PER_ENTRY_MAX).copied().collect();
         for hash in finished {
             let Some(invoice) = self.take_invoice(&hash) else { continue };
             let keys = invoice.set.iter().flat_map(|set| &set.parts);
             let htlcs = keys.filter_map(|key| self.take_htlc(key)).collect();
-            let count = self.more.archived_counts.entry(invoice.state).or_default();
+            let count = self.extended.archived_counts.entry(invoice.state).or_default();
             *count = count.saturating_add(1);
             self.push_record(step, ArchiveRecord::Invoice(Box::new(ArchivedInvoice { invoice, htlcs })));
         }
@@ -48,9 +49,9 @@ impl State {
         }
     }
 
-    pub(super) fn push_record(&mut self, step: &mut Step, record: ArchiveRecord) {
+    pub(super) fn push_record(&mut self, step: &mut ApplyEffects, record: ArchiveRecord) {
         let bytes = postcard::to_stdvec(&record).expect("the records are plain data");
-        let tip = &mut self.more.archive;
+        let tip = &mut self.extended.archive;
         let number = tip.next;
         tip.hash = roll(&tip.hash, &bytes);
         tip.next = number.saturating_add(1);
@@ -62,18 +63,18 @@ impl State {
             let why = "finished invoices must be kept for an hour at least";
             return Reply::Rejected(Rejection::Invalid(why.into()));
         }
-        self.more.keep_finished_ms = keep_finished_ms;
+        self.extended.keep_finished_ms = keep_finished_ms;
         Reply::Done
     }
 
-    /// Before a tick: how far the front of the archive moves by its retention.
+    /// Prunes the oldest archive records whose retention period has passed. Runs before a tick is applied.
     pub(super) fn forget_archived(
         &mut self,
         command: &Command,
         archive: &dyn ArchiveLookup,
     ) -> Result<(), ArchiveUnreadable> {
-        let (Command::Tick, Some(keep_ms)) = (command, self.more.keep_finished_ms) else { return Ok(()) };
-        let mut tip = self.more.archive;
+        let (Command::Tick, Some(keep_ms)) = (command, self.extended.keep_finished_ms) else { return Ok(()) };
+        let mut tip = self.extended.archive;
         let (mut forgotten, mut records) = (Vec::new(), Vec::new());
         while tip.first < tip.next && forgotten.len() < FORGOTTEN_PER_TICK_MAX {
             let (record, hash_after) = archive.record(tip.first)?;
@@ -84,8 +85,8 @@ impl State {
             forgotten.push(state_of(&record));
             records.push(record);
         }
-        self.more.archive = tip;
-        // An invoice that can be paid for longer than the archive keeps anything is in memory for the rest of its time.
+        self.extended.archive = tip;
+        // If the record of an invoice that is still payable is pruned, keep the invoice in memory from now on.
         records.iter().for_each(|record| self.wake_recorded(record));
         for record in &records {
             if let ArchiveRecord::Invoice(archived) = record
@@ -95,10 +96,10 @@ impl State {
             }
         }
         for state in forgotten.into_iter().flatten() {
-            if let Some(count) = self.more.archived_counts.get_mut(&state) {
+            if let Some(count) = self.extended.archived_counts.get_mut(&state) {
                 *count = count.saturating_sub(1);
                 if *count == 0 {
-                    self.more.archived_counts.remove(&state);
+                    self.extended.archived_counts.remove(&state);
                 }
             }
         }
@@ -115,7 +116,7 @@ impl State {
             ArchiveRecord::Invoice(archived) => {
                 let invoice = &archived.invoice;
                 let payable_ms = invoice.terms.expires_at_ms.saturating_add(TOMBSTONE_SLACK_MS);
-                // A node that was removed reports no height any more, and offers nothing.
+                // A removed front node no longer reports heights or replays HTLCs.
                 let past_expiry = archived.htlcs.iter().all(|htlc| {
                     self.front_node(&htlc.key.node).is_none()
                         || self.lowest_fresh_height().is_some_and(|height| height > htlc.incoming_expiry)
@@ -126,7 +127,7 @@ impl State {
     }
 }
 
-/// As which it is counted.
+/// Returns the invoice state under which `archived_counts` counts this record, if any.
 fn state_of(record: &ArchiveRecord) -> Option<InvoiceState> {
     match record {
         ArchiveRecord::Invoice(archived) if archived.invoice.state == InvoiceState::Open => None,

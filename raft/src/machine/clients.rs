@@ -1,5 +1,5 @@
-//! What applications leave in the log beside invoices: which root keys their macaroons have, and which invoices they deleted.
-//! From level 6 on.
+//! Application state other than invoices: macaroon root keys and the list of deleted invoices. Requires feature level
+//! 6.
 
 use super::model::{Invoice, InvoiceState};
 use super::reply::{Rejection, Reply};
@@ -9,47 +9,49 @@ use crate::types::PaymentHash;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most root key ids: nobody bakes with a new one every day, and a list that grows costs every replica memory.
+/// The maximum number of root key ids. Normal use needs far fewer, and the list takes memory on every replica.
 pub const ROOT_KEYS_MAX: usize = 10_000;
 
-/// The most deleted invoices whose records are still kept. More are forgotten by the retention, not one by one.
+/// The maximum number of deleted invoices whose records are still stored. Use the retention period to remove invoices
+/// in bulk.
 pub const DELETED_MAX: usize = 100_000;
 
-/// A root key of macaroons, by its id. The key itself follows from the cluster's seed.
+/// The status of a macaroon root key. The key itself is derived from the cluster's seed and the key id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootKey {
-    /// For good: its macaroons open nothing any more.
+    /// Whether the key is permanently revoked, which invalidates its macaroons.
     pub revoked: bool,
 }
 
-/// See the module.
+/// The macaroon root keys, deleted invoices and webhooks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Clients {
+pub(super) struct ClientState {
     pub(super) root_keys: BTreeMap<u64, RootKey>,
     pub(super) deleted: BTreeSet<PaymentHash>,
     pub(super) webhooks: Webhooks,
 }
 
-impl Clients {
+impl ClientState {
     pub(super) fn is_empty(&self) -> bool {
         self.root_keys.is_empty() && self.deleted.is_empty() && self.webhooks.is_empty()
     }
 }
 
 impl State {
-    /// Root keys that macaroons were baked with, or that were revoked, by their ids.
+    /// Returns the root keys that were used to bake macaroons or were revoked, by id.
     #[must_use]
     pub fn root_keys(&self) -> &BTreeMap<u64, RootKey> {
         &self.clients.root_keys
     }
 
-    /// Whether an application deleted this invoice: nobody is told of it any more. Its hash stays used.
+    /// Returns whether an application deleted this invoice. A deleted invoice is hidden from clients, and its hash
+    /// cannot be reused.
     #[must_use]
     pub fn is_deleted(&self, hash: &PaymentHash) -> bool {
         self.clients.deleted.contains(hash)
     }
 
-    /// A revoked one stays revoked.
+    /// Registers or revokes a root key. A revocation cannot be undone.
     pub(super) fn set_root_key(&mut self, id: u64, revoked: bool) -> Reply {
         let keys = &mut self.clients.root_keys;
         if !keys.contains_key(&id) && keys.len() >= ROOT_KEYS_MAX {
@@ -63,7 +65,7 @@ impl State {
         Reply::Done
     }
 
-    /// Hides an invoice that ended unpaid. Its record goes with the retention.
+    /// Hides a canceled or expired invoice. Its record remains until the retention period has passed.
     pub(super) fn delete_invoice(&mut self, hash: PaymentHash) -> Reply {
         let Some(state) = self.known_invoice(&hash).map(|Invoice { state, .. }| *state) else {
             return Reply::Rejected(Rejection::UnknownInvoice(hash));
@@ -80,7 +82,7 @@ impl State {
         Reply::Done
     }
 
-    /// Its last record was forgotten.
+    /// Drops the deletion marker of an invoice whose last archive record was pruned.
     pub(super) fn forget_deleted(&mut self, hash: &PaymentHash) {
         self.clients.deleted.remove(hash);
     }

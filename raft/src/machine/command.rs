@@ -1,12 +1,11 @@
-//! Commands: everything that can change the state.
+//! The commands that change the state.
 //!
-//! The enums here are the log's format. They are encoded by position (postcard): variants and fields are
-//! only ever appended as *new* variants, never changed. A replica that meets a variant it does not know
-//! stops rather than diverge.
+//! These enums are the format of the Raft log. Postcard encodes them by position, so never change an existing variant
+//! or field: append a new variant instead. A replica that reads an unknown variant stops, so that it cannot diverge.
 
+use super::delivery_cursor::DeliveryCursor;
 use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
 use super::state::LogPosition;
-use super::told::Told;
 use super::webhooks::DeadLetter;
 use crate::types::{
     BlockHeight, CircuitKey, LogTimeMs, Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, ReplicaId,
@@ -16,274 +15,281 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The highest feature level that this version knows, see [`super::level`]. An entry with a greater one stops
-/// the replica.
+/// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
+/// replica.
 pub const COMMAND_FORMAT: u16 = 7;
 
-/// A command as it stands in the log.
+/// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     /// The feature level that the command belongs to, see [`Command::level`].
     pub format: u16,
-    /// The leader's log clock when it proposed the entry; apply clamps it so that time never runs back.
+    /// The leader's log time when it proposed the entry. `apply` clamps it so that time never goes backwards.
     pub time_ms: LogTimeMs,
-    /// Deduplicates a client's retries: a second entry with the same id changes nothing and gets the
-    /// first one's reply.
+    /// The id that deduplicates a client's retries. A second entry with the same id changes nothing and gets the first
+    /// entry's reply.
     pub request_id: Option<RequestId>,
-    /// What to do.
+    /// The command to execute.
     pub command: Command,
 }
 
-/// Names one client request over all its retries. Random, or derived from a client's idempotency key.
+/// Identifies one client request across its retries. The id is random, or derived from the client's idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub [u8; 16]);
 
-/// Everything that can change the state.
+/// An operation on the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Time passes. Proposed by the leader once a second.
+    /// Advances log time. The leader proposes a tick once per second.
     Tick,
     /// Replaces the cluster's settings.
     Configure(Settings),
-    /// Adds a front node, or gives a known one a new policy (under a new virtual scid; the former one keeps
-    /// being honoured) or alias.
+    /// Adds a front node, or changes its alias or policy. A new policy needs a new virtual scid, and the previous scid
+    /// remains valid.
     PutFrontNode {
         /// The LND node's identity key.
         node: NodePubkey,
-        /// For people and metric labels.
+        /// A name for display and for metric labels.
         alias: String,
-        /// Virtual scid and what the hop over it costs.
+        /// The virtual scid and the fees of the hop.
         policy: FrontNodePolicy,
     },
-    /// The leader decides which replica connects to a front node. Safety never depends on it.
+    /// Records which replica the leader chose to connect to a front node. Safety never depends on this assignment.
     AssignLink {
         /// The front node.
         node: NodePubkey,
-        /// Who shall hold its stream; `None`: nobody.
+        /// The replica that should hold the interceptor stream, or `None` to unassign the link.
         replica: Option<ReplicaId>,
     },
-    /// The assigned owner opened the interceptor stream. Answered with a new session number.
+    /// Reports that the assigned owner opened the interceptor stream. The reply is a new session number.
     LinkUp {
         /// The front node.
         node: NodePubkey,
-        /// The owner.
+        /// The link owner.
         replica: ReplicaId,
-        /// Names this very stream, so that a repeated proposal gets the same session.
+        /// A unique id of the stream, so that a repeated proposal gets the same session.
         stream: RequestId,
     },
-    /// The owner's stream survived a change of leader (or the owner is merely heard from): confirms the
-    /// session in the entry's term and reports what it sees. Proposed once a second per link, and at once
-    /// after a leader change or a new block.
+    /// The link owner's heartbeat: confirms the session in the entry's term and reports the front node's status.
+    /// Proposed once per second for each link, and immediately after a leader change or a new block.
     LinkReport {
         /// The front node.
         node: NodePubkey,
-        /// The session that is reported on.
+        /// The session to confirm.
         session: SessionId,
         /// The node's chain tip.
         tip: Option<ChainTip>,
-        /// Channels with held HTLCs that are not active at the moment.
+        /// The channels that have held HTLCs and are currently inactive.
         inactive_channels: Vec<u64>,
     },
-    /// The stream of this session ended.
+    /// Reports that the interceptor stream of a session has closed.
     LinkDown {
         /// The front node.
         node: NodePubkey,
         /// The session that ended.
         session: SessionId,
     },
-    /// HTLCs that LND offered and the stateless checks passed.
+    /// Submits intercepted HTLCs that passed the stateless checks.
     OfferHtlcs {
         /// The front node.
         node: NodePubkey,
-        /// The session in which LND offered them.
+        /// The session in which LND delivered the HTLCs.
         session: SessionId,
-        /// At most [`OFFERS_PER_ENTRY_MAX`].
+        /// The HTLCs, at most [`OFFERS_PER_ENTRY_MAX`].
         offers: Vec<HtlcOffer>,
     },
-    /// LND says how HTLCs ended.
+    /// Records final HTLC resolutions reported by LND.
     HtlcFinals {
         /// The front node.
         node: NodePubkey,
-        /// At most [`FINALS_PER_ENTRY_MAX`].
+        /// The resolutions, at most [`FINALS_PER_ENTRY_MAX`].
         finals: Vec<HtlcFinal>,
     },
-    /// An operator's word on an HTLC whose end LND can no longer tell. Audited by the event it leaves.
+    /// Records an operator's resolution of an HTLC whose outcome LND can no longer report. The emitted event is the
+    /// audit trail.
     ResolveHtlc {
         /// The HTLC.
         key: CircuitKey,
-        /// Whether its money arrived.
+        /// Whether the funds were received.
         settled: bool,
     },
     /// Stores an invoice.
     AddInvoice(Box<NewInvoice>),
-    /// Settle what is accepted for this hash.
+    /// Settles the accepted HTLC set of an invoice.
     SettleInvoice {
-        /// The invoice.
+        /// The invoice's payment hash.
         hash: PaymentHash,
-        /// Only this set.
+        /// If present, the only set that may be settled.
         set_id: Option<SetId>,
-        /// For an invoice made for a caller's hash: must match the hash, taken only while ACCEPTED.
+        /// The preimage of a hold invoice. It must match the hash, and is only stored while the invoice is ACCEPTED.
         preimage: Option<Preimage>,
-        /// With the gate closed: `true` keeps the intent, so that the set settles when the gate opens.
+        /// Whether to remember the request if the settlement preconditions are not met, and to settle as soon as they
+        /// are.
         keep_intent: bool,
     },
-    /// Cancels an invoice, or only the set that is accepted or being collected for it.
+    /// Cancels an invoice, or only its accepted or incomplete HTLC set.
     CancelInvoice {
-        /// The invoice.
+        /// The invoice's payment hash.
         hash: PaymentHash,
         /// What to cancel.
         scope: CancelScope,
     },
-    /// Every member knows this feature level: from here on its commands may be proposed and its rules apply.
-    /// Level 2.
+    /// Activates a feature level that every member supports, enabling its commands and rules. Requires feature level 2.
     RaiseFeatureLevel {
-        /// Never lowers it.
+        /// The new feature level. A level below the current one is rejected.
         level: u16,
-        /// The first version of `muxd` that knows the level, for the message of one that does not.
+        /// The first version of `muxd` that supports the level. Older versions print it in their error message.
         version: String,
     },
-    /// How long finished invoices are kept. Level 2.
+    /// Sets how long finished invoices are kept. Requires feature level 2.
     SetRetention {
-        /// Counted from their end; `None`: for ever.
+        /// The retention period, counted from the invoice's final state. `None` keeps invoices forever.
         keep_finished_ms: Option<LogTimeMs>,
     },
-    /// After a restoration: an operator does not wait for LND's word on what is still in doubt. Level 2.
+    /// Stops waiting for LND to confirm the HTLCs that are still in doubt after a restore. Requested by an operator.
+    /// Requires feature level 2.
     AcceptRestoration,
-    /// From here on this replica is the one with this store, and no other. Proposed by the leader. Level 2.
+    /// Permanently binds a replica id to a data directory. Proposed by the leader. Requires feature level 2.
     EnrolStore {
-        /// Its id.
+        /// The replica's id.
         replica: ReplicaId,
-        /// Names its data directory.
+        /// The id of the replica's data directory.
         store: StoreId,
     },
-    /// Committed entries that replicas have confirmed to have: where their logs end at least, should one come
-    /// back with an older disk. Proposed by the leader every few seconds. Level 2.
+    /// Records the committed entries that replicas have acknowledged, to detect a replica that restarts with an older
+    /// disk. Proposed by the leader every few seconds. Requires feature level 2.
     NoteLogs {
-        /// By replica, without those that confirmed nothing new.
+        /// The acknowledged position of each replica. Replicas without progress are omitted.
         ends: Vec<(ReplicaId, LogPosition)>,
     },
-    /// Adds a front node, or changes how a known one is reached, its alias or its policy (see
-    /// [`Command::PutFrontNode`]). One that was removed comes back. Level 2.
+    /// Adds a front node, or changes its connection settings, alias or policy (see [`Command::PutFrontNode`]). Also
+    /// reactivates a removed node. Requires feature level 2.
     PutFrontNodeAccess {
         /// The LND node's identity key.
         node: NodePubkey,
-        /// For people and metric labels.
+        /// A name for display and for metric labels.
         alias: String,
-        /// Virtual scid and what the hop over it costs.
+        /// The virtual scid and the fees of the hop.
         policy: FrontNodePolicy,
-        /// Where and how; at most [`ACCESS_BYTES_MAX`] in all.
+        /// The connection settings, at most [`ACCESS_BYTES_MAX`] bytes in total.
         access: FrontNodeAccess,
     },
-    /// Lets new invoices name a front node, or not. Level 2.
+    /// Includes a front node in the route hints of new invoices, or excludes it. Requires feature level 2.
     SetFrontNodeDisabled {
         /// The front node.
         node: NodePubkey,
-        /// No new invoice names it; its link goes on.
+        /// Whether new invoices omit the node. Its link stays up in either case.
         disabled: bool,
     },
-    /// Ends a front node's link for good. Level 2.
+    /// Removes a front node and closes its link. Requires feature level 2.
     RemoveFrontNode {
         /// The front node.
         node: NodePubkey,
-        /// Even if the end of some of its HTLCs is not known.
+        /// Whether to remove the node even if it has unresolved HTLCs.
         force: bool,
     },
-    /// This replica is about to be removed: its id never comes back. Level 2.
+    /// Marks a replica that is about to be removed, so that its id is never reused. Requires feature level 2.
     RetireReplica {
-        /// Its id.
+        /// The replica's id.
         replica: ReplicaId,
     },
-    /// This replica holds the front node's stream without having been assigned to it, because the owner is gone: it is
-    /// the owner now. Answered with a new session number, like [`Command::LinkUp`]. Level 4.
+    /// Makes a replica the link owner after it took over the interceptor stream of a failed owner without an
+    /// assignment. The reply is a new session number, as for [`Command::LinkUp`]. Requires feature level 4.
     ClaimLink {
         /// The front node.
         node: NodePubkey,
-        /// Who holds its stream.
+        /// The replica that holds the stream.
         replica: ReplicaId,
-        /// Names this very stream, so that a repeated proposal gets the same session.
+        /// A unique id of the stream, so that a repeated proposal gets the same session.
         stream: RequestId,
-        /// The last session that the claimant knows of, 0 for none. If there was another since, the claim fails: a late
-        /// one takes nothing back.
+        /// The last session that the claiming replica has seen, or 0. The claim fails if a newer session exists, so a
+        /// delayed claim cannot displace the current owner.
         replaces: SessionId,
     },
-    /// A replica with an empty disk takes the place of one that is gone with its disk, whose id never comes back. Proposed by
-    /// the leader. Level 4.
+    /// Gives the member slot of a replica that lost its disk to a new replica with an empty disk, and retires the old
+    /// id. Proposed by the leader. Requires feature level 4.
     TakeSeat {
-        /// The id of the first replica that had this place.
+        /// The member slot, identified by the id of the first replica that held it.
         seat: ReplicaId,
-        /// The store that is gone, `None` if the log never knew it; if another one has the place meanwhile, nothing changes.
+        /// The lost data directory, or `None` if it was never enrolled. If another data directory has taken the slot in
+        /// the meantime, nothing changes.
         former: Option<StoreId>,
-        /// The new replica's id, never used before.
+        /// The new replica's id, which must never have been used.
         replica: ReplicaId,
-        /// Its store.
+        /// The new replica's data directory.
         store: StoreId,
     },
-    /// These replicas are wanted, and no others: who is not there yet joins by itself. Level 4.
+    /// Replaces the list of desired members. Listed replicas that are not yet members join automatically. Requires
+    /// feature level 4.
     WantReplicas {
-        /// By the id with which the replica of a name begins; at most [`NAMES_MAX`](super::NAMES_MAX).
+        /// The replica names by member slot (the first id used under each name), at most
+        /// [`NAMES_MAX`](super::NAMES_MAX).
         names: BTreeMap<ReplicaId, String>,
     },
-    /// Stores an invoice of kind [`Hold`](super::model::InvoiceKind::Hold) whose preimage the cluster has from the beginning: it is
-    /// settled like one with a preimage of its own. Sealed with the cluster's seed, which this cannot see. Level 6.
+    /// Stores an invoice of kind [`Hold`](super::model::InvoiceKind::Hold) together with a caller-supplied preimage, so
+    /// that it settles like a regular invoice. The preimage is encrypted with the cluster's seed, which the state
+    /// machine does not have. Requires feature level 6.
     AddInvoiceWithPreimage(Box<NewInvoice>, Preimage),
-    /// Hides an invoice that ended unpaid. Level 6.
+    /// Hides a canceled or expired invoice. Requires feature level 6.
     DeleteInvoice {
-        /// The invoice.
+        /// The invoice's payment hash.
         hash: PaymentHash,
     },
-    /// Macaroons are baked with this root key, or open nothing any more. Level 6.
+    /// Registers or revokes a macaroon root key. Requires feature level 6.
     SetRootKey {
-        /// Its id.
+        /// The root key's id.
         id: u64,
-        /// For good.
+        /// Whether to revoke the key permanently.
         revoked: bool,
     },
-    /// Adds a webhook, or changes one. Answered with its id. Level 6.
+    /// Adds or updates a webhook. The reply is the webhook's id. Requires feature level 6.
     PutWebhook {
-        /// `None`: a new one.
+        /// The webhook to update, or `None` to add one.
         id: Option<u64>,
-        /// At most [`WEBHOOK_URL_BYTES_MAX`](super::WEBHOOK_URL_BYTES_MAX).
+        /// The receiver's URL, at most [`WEBHOOK_URL_BYTES_MAX`](super::WEBHOOK_URL_BYTES_MAX) bytes.
         url: String,
-        /// For people; at most [`WEBHOOK_TEXT_BYTES_MAX`](super::WEBHOOK_TEXT_BYTES_MAX).
+        /// A description for display, at most [`WEBHOOK_TEXT_BYTES_MAX`](super::WEBHOOK_TEXT_BYTES_MAX) bytes.
         description: String,
         /// See [`Webhook::active`](super::Webhook::active).
         active: bool,
     },
-    /// Tells a webhook nothing any more. Level 6.
+    /// Removes a webhook and stops its deliveries. Requires feature level 6.
     RemoveWebhook {
-        /// Its id.
+        /// The webhook's id.
         id: u64,
     },
-    /// What a webhook has been told. Proposed by the leader. Level 6.
+    /// Records a webhook's delivery progress. Proposed by the leader. Requires feature level 6.
     NoteDeliveries {
-        /// Its id.
+        /// The webhook's id.
         id: u64,
-        /// What is done with.
-        told: Told,
-        /// What of it was given up; at most [`DEAD_LETTERS_PER_ENTRY_MAX`](super::DEAD_LETTERS_PER_ENTRY_MAX).
+        /// The events that need no further delivery attempts.
+        told: DeliveryCursor,
+        /// The events that were dead-lettered, at most
+        /// [`DEAD_LETTERS_PER_ENTRY_MAX`](super::DEAD_LETTERS_PER_ENTRY_MAX).
         dead: Vec<DeadLetter>,
     },
-    /// A dead letter was delivered after all. Level 6.
+    /// Removes a dead letter after it was successfully redelivered. Requires feature level 6.
     RemoveDeadLetter {
         /// The webhook's id.
         id: u64,
-        /// The event's number.
+        /// The event's sequence number.
         sequence: u64,
     },
-    /// Chooses when LND's API reports an invoice as SETTLED. Level 7.
+    /// Chooses when LND's API reports an invoice as SETTLED. Requires feature level 7.
     SetSettledAtDecision {
-        /// At the settle decision; otherwise at the final resolution.
+        /// `true` to report it at the settle decision, `false` to report it at the final resolution.
         enabled: bool,
     },
 }
 
-/// The most bytes of [`Command::PutFrontNodeAccess::access`]: keeps an entry below the store's 7 KB.
+/// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB
+/// limit.
 pub const ACCESS_BYTES_MAX: usize = 6_000;
 
-/// The most offers that a batch carries: keeps an entry below the store's 7 KB.
+/// The maximum number of intercepted HTLCs in one entry. Keeps an entry below the log store's 7 KB limit.
 pub const OFFERS_PER_ENTRY_MAX: usize = 16;
 
-/// The most finals that a batch carries.
+/// The maximum number of final resolutions in one entry.
 pub const FINALS_PER_ENTRY_MAX: usize = 64;
 
 /// What [`Command::CancelInvoice`] cancels.
@@ -291,14 +297,14 @@ pub const FINALS_PER_ENTRY_MAX: usize = 64;
 pub enum CancelScope {
     /// The invoice itself, with any undecided set.
     Invoice,
-    /// The undecided set of this id (`None`: whichever it is); the invoice stays payable.
+    /// The undecided set with this id, or any undecided set if `None`. The invoice stays payable.
     Set(Option<SetId>),
-    /// A stateless invoice that nobody has paid yet: leaves a tombstone until its expiry. If an HTLC has
-    /// created it meanwhile, as [`CancelScope::Invoice`].
+    /// A stateless invoice that has received no HTLC yet. A tombstone blocks payments until the invoice expires. If an
+    /// HTLC has created the invoice in the meantime, this acts like [`CancelScope::Invoice`].
     Unseen {
-        /// From its payment secret.
+        /// The terms decoded from the invoice's payment secret.
         terms: InvoiceTerms,
-        /// Its payment secret.
+        /// The invoice's payment secret.
         secret: PaymentSecret,
     },
 }
@@ -306,86 +312,89 @@ pub enum CancelScope {
 /// A front node's chain tip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainTip {
-    /// Its height.
+    /// The block height.
     pub height: BlockHeight,
-    /// Its block hash.
+    /// The block hash.
     pub hash: [u8; 32],
     /// LND's `synced_to_chain`.
     pub synced: bool,
 }
 
-/// An HTLC of ours as LND offered it, peeled and checked by its proposer.
+/// An intercepted HTLC for the virtual node. The proposing replica has decrypted its onion and validated it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HtlcOffer {
     /// Incoming channel at the front node.
     pub chan_id: u64,
     /// Index of the HTLC in that channel.
     pub htlc_id: u64,
-    /// The hash it pays.
+    /// The payment hash.
     pub hash: PaymentHash,
-    /// From the onion; opened and found genuine by the proposer.
+    /// The payment secret from the onion, decrypted and authenticated by the proposing replica.
     pub secret: PaymentSecret,
-    /// What the secret says the invoice is.
+    /// The invoice terms decoded from the payment secret.
     pub terms: InvoiceTerms,
-    /// From the onion.
+    /// The total amount of the payment, from the onion.
     pub total_msat: Msat,
-    /// What counts.
+    /// The amount that counts towards the invoice.
     pub outgoing_amount_msat: Msat,
-    /// What the HTLC carries; the proposer checked it against the outgoing amount and the hop's fee.
+    /// The amount of the incoming HTLC. The proposing replica checked that it covers the outgoing amount and the hop's
+    /// fee.
     pub incoming_amount_msat: Msat,
-    /// What the payer's onion left for the last hop.
+    /// The CLTV expiry that the payer's onion specifies for the last hop.
     pub outgoing_expiry: BlockHeight,
-    /// When the HTLC really ends.
+    /// The CLTV expiry of the incoming HTLC.
     pub incoming_expiry: BlockHeight,
     /// LND's own deadline: `incoming_expiry - 19`, or at least `incoming_expiry` for an HTLC on chain.
     pub auto_fail_height: u32,
-    /// `auto_fail_height >= incoming_expiry`.
+    /// Whether the HTLC is on chain, that is `auto_fail_height >= incoming_expiry`.
     pub on_chain: bool,
 }
 
-/// How an HTLC ended, by LND's word.
+/// The final resolution of an HTLC, as reported by LND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HtlcFinal {
     /// Incoming channel.
     pub chan_id: u64,
-    /// Index in that channel.
+    /// Index of the HTLC in that channel.
     pub htlc_id: u64,
-    /// What LND says.
+    /// The outcome that LND reported.
     pub outcome: FinalOutcome,
 }
 
-/// LND's word on the end of an HTLC.
+/// The outcome that LND reports for an HTLC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FinalOutcome {
-    /// `final_htlc_event` or `LookupHtlcResolution`: final and settled. The money is ours.
+    /// The HTLC is final and settled, according to `final_htlc_event` or `LookupHtlcResolution`. The funds were
+    /// received.
     Settled,
-    /// Final and not settled.
+    /// The HTLC is final and was not settled.
     Failed,
-    /// LND failed it (auto-fail, peer flap) without our answer; not final yet, but gone for us.
+    /// LND failed the HTLC on its own (auto-fail or peer flap). The failure is not final yet, but the cluster can no
+    /// longer resolve the HTLC.
     FailedByLnd,
-    /// It was resolved and no record of how can be had.
+    /// The HTLC was resolved, but LND has no record of the outcome.
     Unconfirmed,
 }
 
 /// An invoice to store.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewInvoice {
-    /// The hash.
+    /// The payment hash.
     pub hash: PaymentHash,
-    /// Its payment secret.
+    /// The payment secret.
     pub secret: PaymentSecret,
-    /// What the secret says.
+    /// The invoice terms encoded in the payment secret.
     pub terms: InvoiceTerms,
-    /// The BOLT 11 text.
+    /// The BOLT 11 payment request.
     pub payment_request: String,
-    /// Plain description, or empty.
+    /// The description text, which may be empty.
     pub description: String,
-    /// Or its hash.
+    /// The description hash, used instead of a description text.
     pub description_hash: Option<[u8; 32]>,
 }
 
 impl fmt::Debug for NewInvoice {
-    /// Without the payment request, which contains the payment secret.
+    /// Omits the payment request, which contains the payment secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = f.debug_struct("NewInvoice");
         text.field("hash", &self.hash).field("terms", &self.terms).finish_non_exhaustive()

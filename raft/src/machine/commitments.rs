@@ -1,13 +1,13 @@
-//! An accepted hold invoice is a commitment. Feature level 7.
+//! The rules for accepted hold invoices, which are treated as commitments from feature level 7 on.
 //!
 //! The application may have paid out when it saw ACCEPTED, and the payer may know the preimage. Failing the set is
 //! therefore not the safe choice that it is for other invoices:
 //!
 //! * Only a cancel or the block deadline fails the set (`sets`).
-//! * A correct preimage is decided at once, whatever the state of links and channels (`gate`).
-//! * A part stays in the set when it goes on chain, and also when it is lost (`finals`).
+//! * A correct preimage settles the set immediately, whatever the state of links and channels (`gate`).
+//! * An HTLC stays in the set when it goes on chain, and also when it is lost (`finals`).
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::level;
 use super::model::{FinalState, Invoice, InvoiceState};
 use super::restoring::DifferenceKind;
@@ -16,16 +16,16 @@ use super::state::State;
 use crate::types::{CircuitKey, PaymentHash};
 
 impl State {
-    /// Whether this is an accepted hold invoice that only its application or its block deadline can end. An invoice whose
-    /// preimage was given at creation never is.
+    /// Returns whether this is an accepted hold invoice that only its application or its block deadline can resolve.
+    /// Always false for an invoice whose preimage was given at creation.
     #[must_use]
     pub fn is_committed(&self, hash: &PaymentHash) -> bool {
         self.invoice(hash).is_some_and(|invoice| self.is_commitment(invoice))
     }
 
-    /// Cancels the hold invoice of this part if it was accepted in a restored backup and LND has failed every part since. The
-    /// lost cluster canceled it, and a settle must not succeed now.
-    pub(super) fn repeat_lost_cancel(&mut self, step: &mut Step, key: CircuitKey) {
+    /// Cancels this HTLC's hold invoice if it was accepted in a restored backup and LND has failed all its HTLCs since.
+    /// In that case the original cluster canceled the invoice, and a settle must not succeed now.
+    pub(super) fn repeat_lost_cancel(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
         let (Some(restored), Some(htlc)) = (self.restored(), self.htlc(&key)) else { return };
         let hash = htlc.hash;
         let failed_since = restored

@@ -1,7 +1,8 @@
 //! Block deadlines of undecided HTLCs.
 //!
-//! A deadline follows from the HTLC's expiry and the `margin_blocks` setting. An application may rely on the deadline of
-//! an accepted set, so from feature level 7 on a larger margin does not apply to sets that were already accepted.
+//! A deadline is derived from the HTLC's expiry and the `margin_blocks` setting. An application may rely on the
+//! deadline of an accepted set, so from feature level 7 on a larger margin does not apply to sets that were already
+//! accepted.
 
 use super::level;
 use super::model::{Htlc, Settings};
@@ -11,7 +12,7 @@ use crate::types::{BlockHeight, CircuitKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The deadlines that the parts of accepted sets had when the settings last changed.
+/// The deadlines that the HTLCs of accepted sets had when the settings last changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PinnedDeadlines(BTreeMap<CircuitKey, BlockHeight>);
 
@@ -20,7 +21,7 @@ impl PinnedDeadlines {
         self.0.is_empty()
     }
 
-    /// The deadline of an HTLC. A smaller margin still postpones a pinned deadline.
+    /// Returns the deadline of an HTLC. A smaller margin still postpones a pinned deadline.
     pub(super) fn of(&self, htlc: &Htlc, settings: &Settings) -> BlockHeight {
         let pinned = self.0.get(&htlc.key).copied().unwrap_or(0);
         htlc.settle_deadline(settings.margin_blocks).max(pinned)
@@ -32,7 +33,7 @@ impl PinnedDeadlines {
 }
 
 impl State {
-    /// The height at which the set of this HTLC is failed if it is still undecided.
+    /// Returns the height at which this HTLC's set fails if it is still undecided.
     #[must_use]
     pub fn htlc_deadline(&self, htlc: &Htlc) -> BlockHeight {
         self.deadlines.of(htlc, &self.core.settings)

@@ -1,10 +1,10 @@
-//! How HTLCs ended, by LND's or an operator's word, and what that makes of their invoices.
+//! Final HTLC resolutions, reported by LND or an operator, and their effect on invoices.
 //!
-//! A decided HTLC waits for its end and keeps its SETTLE whatever comes; an undecided one that LND let go
-//! of leaves its set, unless that is the set of an accepted hold invoice.
-//! SETTLED needs every part settled; a decided part that is lost makes it PARTIAL.
+//! An HTLC with a settle decision keeps that decision whatever its resolution. An undecided HTLC that LND no longer
+//! holds leaves its set, unless the set belongs to an accepted hold invoice. An invoice becomes SETTLED when all HTLCs
+//! of its set are settled, and PARTIAL if any of them is lost.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::command::{FinalOutcome, HtlcFinal};
 use super::model::{EventKind, FinalState, Htlc, InvoiceState, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use super::reply::{Alarm, Rejection, Reply};
@@ -13,7 +13,12 @@ use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, Msat, NodePubkey, PaymentHash};
 
 impl State {
-    pub(super) fn htlc_finals(&mut self, step: &mut Step, node: NodePubkey, finals: &[HtlcFinal]) -> Reply {
+    pub(super) fn htlc_finals(
+        &mut self,
+        step: &mut ApplyEffects,
+        node: NodePubkey,
+        finals: &[HtlcFinal],
+    ) -> Reply {
         if !self.core.front_nodes.contains_key(&node) {
             return Reply::Rejected(Rejection::UnknownFrontNode(node));
         }
@@ -33,12 +38,12 @@ impl State {
         Reply::UnknownHtlcs(unknown)
     }
 
-    fn final_of_decided(&mut self, step: &mut Step, key: CircuitKey, outcome: FinalOutcome) {
+    fn final_of_decided(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
         let state = match outcome {
             FinalOutcome::Settled => FinalState::Settled,
             FinalOutcome::Failed => FinalState::Failed,
             FinalOutcome::Unconfirmed => FinalState::Unconfirmed,
-            // Off the chain it is gone; from the chain LND may offer it again, and gets its SETTLE.
+            // The off-chain HTLC is gone, but LND may replay it from the chain, and the link then settles it.
             FinalOutcome::FailedByLnd => {
                 self.change_htlc(&key, |htlc| htlc.gone = true);
                 return;
@@ -47,14 +52,14 @@ impl State {
         self.finish_htlc(step, key, state);
     }
 
-    /// Whether this undecided HTLC stays in its set however it is resolved.
+    /// Returns whether this undecided HTLC stays in its set however it is resolved.
     fn stays_in_set(&self, key: &CircuitKey) -> bool {
         self.htlc(key).is_some_and(|htlc| self.is_committed(&htlc.hash))
             && !planted(Mutant::HoldDropsLostPart)
     }
 
-    /// A part of an accepted hold invoice is accounted for like a decided one: the application counts on its amount.
-    fn final_of_committed(&mut self, step: &mut Step, key: CircuitKey, outcome: FinalOutcome) {
+    /// Handles an HTLC of an accepted hold invoice like a decided HTLC, because the application relies on its amount.
+    fn final_of_committed(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
         let is_news = self.htlc(&key).is_some_and(|htlc| !htlc.final_state.is_final());
         if is_news && outcome == FinalOutcome::Settled {
             step.alarms.push(Alarm::SettledWithoutDecision(key));
@@ -63,8 +68,8 @@ impl State {
         self.repeat_lost_cancel(step, key);
     }
 
-    /// Its end stands; LND may say the same again.
-    fn final_of_archived(&self, step: &mut Step, key: CircuitKey, outcome: FinalOutcome) {
+    /// Raises an alarm if LND contradicts the resolution of an archived HTLC. The archived resolution never changes.
+    fn final_of_archived(&self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
         let Some(htlc) = self.known_htlc(&key) else { return };
         let contradicts = match outcome {
             FinalOutcome::Settled => !is_settled(htlc.final_state),
@@ -76,7 +81,7 @@ impl State {
         }
     }
 
-    fn final_of_failed(&mut self, step: &mut Step, key: CircuitKey, outcome: FinalOutcome) {
+    fn final_of_failed(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
         match outcome {
             FinalOutcome::Settled => self.settled_without_decision(step, key),
             FinalOutcome::Failed => {
@@ -98,7 +103,7 @@ impl State {
         }
     }
 
-    fn final_of_undecided(&mut self, step: &mut Step, key: CircuitKey, outcome: FinalOutcome) {
+    fn final_of_undecided(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
         let state = match outcome {
             FinalOutcome::Settled | FinalOutcome::FailedByLnd => FinalState::Open,
             FinalOutcome::Failed => FinalState::Failed,
@@ -114,8 +119,9 @@ impl State {
         }
     }
 
-    /// Must not happen, but LND claims every HTLC on chain whose preimage it knows, whatever we answered.
-    fn settled_without_decision(&mut self, step: &mut Step, key: CircuitKey) {
+    /// Records that LND settled an HTLC without a settle decision. This should not happen, but LND claims every
+    /// on-chain HTLC whose preimage it knows, regardless of the interceptor's response.
+    fn settled_without_decision(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
         let news = self.change_htlc(&key, |htlc| {
             let news = !is_settled(htlc.final_state);
             htlc.final_state = FinalState::Settled;
@@ -128,8 +134,9 @@ impl State {
         }
     }
 
-    /// A decided HTLC ended, or its end became unknowable. The first end that is certain stands.
-    fn finish_htlc(&mut self, step: &mut Step, key: CircuitKey, state: FinalState) {
+    /// Records that a decided HTLC is final or that its outcome cannot be determined. The first final outcome is never
+    /// overwritten.
+    fn finish_htlc(&mut self, step: &mut ApplyEffects, key: CircuitKey, state: FinalState) {
         let change = self.change_htlc(&key, |htlc| {
             let former = htlc.final_state;
             if former == state || former.is_final() {
@@ -146,7 +153,7 @@ impl State {
                 self.emit(step, hash, EventKind::HtlcFinal { key, state });
                 if is_settled(state) {
                     self.change_invoice(&hash, |invoice| {
-                        // Cannot overflow: at most the set's sum.
+                        // Cannot overflow: the result is at most the set's sum.
                         let received = invoice.received_msat.0.saturating_add(amount_msat.0);
                         invoice.received_msat = Msat(received);
                     });
@@ -160,8 +167,8 @@ impl State {
         }
     }
 
-    /// Every part of a decided set is final: SETTLED, or PARTIAL if one is lost.
-    pub(super) fn finish_invoice(&mut self, step: &mut Step, hash: PaymentHash) {
+    /// Marks the invoice SETTLED once all HTLCs of its decided set are final, or PARTIAL if any of them is lost.
+    pub(super) fn finish_invoice(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
         let Some(invoice) = self.invoice(&hash) else { return };
         let Some(set) = invoice.set.as_ref().filter(|_| invoice.state == InvoiceState::Settling) else {
             return;
@@ -188,8 +195,8 @@ impl State {
         self.emit(step, hash, kind);
     }
 
-    /// An operator's word, where LND has none to give.
-    pub(super) fn resolve_htlc(&mut self, step: &mut Step, key: CircuitKey, settled: bool) -> Reply {
+    /// Applies an operator's resolution to an HTLC whose outcome LND cannot report.
+    pub(super) fn resolve_htlc(&mut self, step: &mut ApplyEffects, key: CircuitKey, settled: bool) -> Reply {
         let rejected = |why: &str| Reply::Rejected(Rejection::Htlc(key, why.to_owned()));
         let state = if settled { FinalState::OperatorSettled } else { FinalState::OperatorLost };
         let Some(htlc) = self.known_htlc(&key) else { return rejected("is not known") };
@@ -217,7 +224,7 @@ impl State {
         Reply::Done
     }
 
-    /// LND cannot be expected to tell its end any more.
+    /// Returns whether LND can no longer be expected to report this HTLC's outcome.
     fn needs_operator(&self, htlc: &Htlc) -> bool {
         let last = htlc.incoming_expiry.saturating_add(UNCONFIRMED_AFTER_BLOCKS);
         let over = self.certain_height(&htlc.key.node).is_some_and(|height| height > last);
@@ -225,7 +232,7 @@ impl State {
     }
 
     /// Marks HTLCs as UNCONFIRMED because LND can no longer report their resolution.
-    pub(super) fn mark_unconfirmed(&mut self, step: &mut Step, keys: Vec<CircuitKey>) {
+    pub(super) fn mark_unconfirmed(&mut self, step: &mut ApplyEffects, keys: Vec<CircuitKey>) {
         for key in keys {
             self.finish_htlc(step, key, FinalState::Unconfirmed);
         }

@@ -1,11 +1,11 @@
-//! Front nodes that are added, disabled and removed while the cluster runs. Level 2.
+//! Adding, disabling and removing front nodes at run time. Requires feature level 2.
 //!
-//! A disabled one keeps its link: what it holds and what invoices promise is still received. One that is removed keeps
-//! its record, so that its virtual scids are never used again, its HTLCs find an end by the others' height, and its
-//! sessions are counted on if it comes back. From level 3 on undecided sets with a part there are failed; decided ones
-//! wait for an operator's word.
+//! A disabled node keeps its link, so its held HTLCs and payments to existing invoices still complete. A removed node
+//! keeps its record, so that its virtual scids are never reused, its HTLCs expire by the other nodes' heights, and its
+//! session numbers continue if it is added again. From feature level 3 on, removing a node fails the undecided sets
+//! that have an HTLC there. Decided sets wait for an operator to resolve them.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::command::ACCESS_BYTES_MAX;
 use super::level;
 use super::links::{invalid, unknown};
@@ -16,21 +16,21 @@ use super::state::State;
 use crate::types::{CircuitKey, NodePubkey, PaymentHash};
 
 impl State {
-    /// What the cluster does with a front node.
+    /// Returns whether a front node is active, disabled or removed.
     #[must_use]
     pub fn front_node_mode(&self, node: &NodePubkey) -> FrontNodeMode {
-        self.more.front_nodes.get(node).map_or(FrontNodeMode::Active, |extra| extra.mode)
+        self.extended.front_nodes.get(node).map_or(FrontNodeMode::Active, |extra| extra.mode)
     }
 
-    /// How a front node is reached, if the log says so and the node was not removed.
+    /// Returns a front node's connection settings, if they are in the replicated state and the node was not removed.
     #[must_use]
     pub fn front_node_access(&self, node: &NodePubkey) -> Option<&FrontNodeAccess> {
-        self.more.front_nodes.get(node).and_then(|extra| extra.access.as_ref())
+        self.extended.front_nodes.get(node).and_then(|extra| extra.access.as_ref())
     }
 
     pub(super) fn put_front_node_access(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         node: NodePubkey,
         (alias, policy): (&str, FrontNodePolicy),
         access: &FrontNodeAccess,
@@ -43,7 +43,7 @@ impl State {
         }
         let reply = self.register_front_node(step, node, alias, policy);
         if reply == Reply::Done {
-            let extra = self.more.front_nodes.entry(node).or_default();
+            let extra = self.extended.front_nodes.entry(node).or_default();
             extra.access = Some(access.clone());
             if extra.mode == FrontNodeMode::Removed {
                 extra.mode = FrontNodeMode::Active;
@@ -54,7 +54,7 @@ impl State {
 
     pub(super) fn set_front_node_disabled(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         node: NodePubkey,
         disabled: bool,
     ) -> Reply {
@@ -62,12 +62,17 @@ impl State {
             return unknown(node);
         }
         let mode = if disabled { FrontNodeMode::Disabled } else { FrontNodeMode::Active };
-        self.more.front_nodes.entry(node).or_default().mode = mode;
+        self.extended.front_nodes.entry(node).or_default().mode = mode;
         step.nodes.insert(node);
         Reply::Done
     }
 
-    pub(super) fn remove_front_node(&mut self, step: &mut Step, node: NodePubkey, force: bool) -> Reply {
+    pub(super) fn remove_front_node(
+        &mut self,
+        step: &mut ApplyEffects,
+        node: NodePubkey,
+        force: bool,
+    ) -> Reply {
         if self.front_node(&node).is_none() {
             return unknown(node);
         }
@@ -81,11 +86,11 @@ impl State {
         let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
         front.session = None;
         front.assigned = None;
-        // Nobody confirms it any more, so it must not count among the heights.
+        // A removed node's tip is no longer updated, so exclude it from the height calculations.
         if let Some(tip) = &mut front.tip {
             tip.synced = false;
         }
-        self.more.front_nodes.insert(node, FrontNodeExtra { mode: FrontNodeMode::Removed, access: None });
+        self.extended.front_nodes.insert(node, FrontNodeExtra { mode: FrontNodeMode::Removed, access: None });
         step.nodes.insert(node);
         if self.feature_level() >= level::REMOVAL_FAILS_SETS {
             self.fail_sets_at_removed(step);
@@ -93,11 +98,11 @@ impl State {
         Reply::Done
     }
 
-    /// Fails the undecided sets with a part at a front node that was removed: that part is not offered again, so their
-    /// gates stay closed. In the entry that removes the node, so that no other part joins in between. A set in doubt
-    /// after a restoration stays until LND has said how its other parts ended. An accepted hold invoice keeps its set,
-    /// and the unreachable parts become UNCONFIRMED.
-    pub(super) fn fail_sets_at_removed(&mut self, step: &mut Step) {
+    /// Fails the undecided sets that have an HTLC at a removed front node. That HTLC is never replayed, so these sets
+    /// can never meet the settlement preconditions. Runs in the entry that removes the node, so that no other HTLC can
+    /// join first. A set that is in doubt after a restore is kept until LND has reported the outcome of its other
+    /// HTLCs. An accepted hold invoice keeps its set, and the unreachable HTLCs become UNCONFIRMED.
+    pub(super) fn fail_sets_at_removed(&mut self, step: &mut ApplyEffects) {
         for hash in self.index.sets.clone() {
             let unreachable = self.parts_at_removed(&hash);
             if self.is_committed(&hash) {

@@ -1,74 +1,76 @@
-//! The gate: when the decision to settle a complete set may be taken.
+//! The settlement preconditions (the "gate") that a complete HTLC set must meet before the settle decision.
 //!
-//! Before the decision nothing was revealed and everything can still be failed safely; after it every part
-//! must be settled. So each part must be known to be there, reachable, and to have blocks enough, by word
-//! that is recent in log time and given in the present leader's term.
+//! Before the decision, the preimage is secret and all HTLCs can be failed safely. After it, every HTLC must be
+//! settled. Each HTLC must therefore be held by LND, be reachable, and have enough blocks left, according to a recent
+//! report from the current Raft term.
 //!
-//! None of this applies to an accepted hold invoice: see `commitments`.
+//! These preconditions do not apply to accepted hold invoices: see `commitments`.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::model::{Htlc, Invoice, InvoiceState};
 use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, NodePubkey, PaymentHash, SetId};
 use std::collections::BTreeSet;
 
-/// Why a set cannot be decided at the moment, for operators.
+/// A report for operators on why an HTLC set cannot be settled yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GateReport {
     /// The accepted set.
     pub set_id: Option<SetId>,
-    /// Nothing, if the gate is open.
+    /// The unmet settlement preconditions. Empty if the set can be settled.
     pub obstacles: Vec<GateObstacle>,
 }
 
-/// One thing in the way.
+/// An unmet settlement precondition of one HTLC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GateObstacle {
-    /// The part.
+    /// The HTLC.
     pub key: CircuitKey,
-    /// What is wrong with it.
+    /// The reason why the HTLC cannot be settled.
     pub cause: ObstacleCause,
 }
 
-/// What is wrong with a part.
+/// The reason why an HTLC blocks the settlement of its set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ObstacleCause {
-    /// LND reported it gone, it went on chain, or it has a verdict already.
+    /// LND no longer holds the HTLC, or it went on chain, or it already has a settle or fail decision.
     #[error("the HTLC is no longer held")]
     NotHeld,
-    /// The cluster was restored from a backup, and LND has not said yet how some HTLCs ended (from level 4 on: of this set).
-    #[error("HTLCs are in doubt after a restoration")]
+    /// The cluster was restored from a backup, and LND has not yet reported the outcome of some HTLCs. From feature
+    /// level 4 on, only HTLCs of the same set count.
+    #[error("waiting for LND to confirm HTLCs that are in doubt after a restore")]
     Reconciling,
-    /// Its front node's stream is down.
+    /// The front node's interceptor stream is down.
     #[error("the link is down")]
     LinkDown,
-    /// LND has not offered it again on the present stream.
-    #[error("not offered again on the present stream")]
+    /// LND has not replayed the HTLC on the current stream.
+    #[error("LND has not replayed the HTLC on the current stream")]
     NotReoffered,
-    /// The owner has not confirmed the stream since the leader changed.
-    #[error("the link is not confirmed in this term")]
+    /// The link owner has not confirmed the stream since the leader changed.
+    #[error("the link is not confirmed in the current Raft term")]
     Unconfirmed,
-    /// The owner was not heard from for too long.
-    #[error("no news from the link's owner")]
+    /// The link owner's last report is too old.
+    #[error("no recent report from the link owner")]
     NoNews,
-    /// Its front node's height was not confirmed lately, or the node is not synced. From level 4 on: nor is anybody else's
-    /// known, and the node is far behind or never told any.
-    #[error("the front node's height is not known")]
+    /// The front node's height is stale, or the node is not synced. From feature level 4 on, this applies only if no
+    /// other node has a usable height and this node is unsynced or has never reported one.
+    #[error("the front node's block height is unknown")]
     HeightUnknown,
-    /// Its front node's height differs from the others'. From level 4 on theirs counts instead.
-    #[error("the front node's height is implausible")]
+    /// The front node's height deviates from that of the other nodes. From feature level 4 on, their height is used
+    /// instead.
+    #[error("the front node's block height deviates from that of the other front nodes")]
     HeightImplausible,
-    /// Too few blocks left.
-    #[error("too few blocks left")]
+    /// The HTLC has reached its block deadline.
+    #[error("too few blocks left before the HTLC expires")]
     Deadline,
-    /// Its channel is not active (sets of more than one part).
+    /// The HTLC's channel is inactive. Only checked for sets with more than one HTLC.
     #[error("the channel is not active")]
     ChannelInactive,
 }
 
 impl State {
-    /// What is in the way of deciding the accepted set of this invoice. `None`: there is no accepted set.
+    /// Returns the unmet settlement preconditions of this invoice's accepted set, or `None` if it has no accepted set.
     #[must_use]
     pub fn gate_report(&self, hash: &PaymentHash) -> Option<GateReport> {
         let invoice = self.invoice(hash).filter(|invoice| is_accepted(invoice))?;
@@ -76,7 +78,7 @@ impl State {
         Some(GateReport { set_id, obstacles: self.obstacles(invoice).collect() })
     }
 
-    /// Whether the accepted set of this invoice may be decided now.
+    /// Returns whether this invoice's accepted set meets all settlement preconditions.
     pub(super) fn is_gate_open(&self, invoice: &Invoice) -> bool {
         let complete = invoice.set.as_ref().is_some_and(|set| {
             let known = set.parts.iter().filter_map(|key| self.core.htlcs.get(key));
@@ -99,7 +101,7 @@ impl State {
         })
     }
 
-    /// The first thing wrong with a part.
+    /// Returns the first settlement precondition that this HTLC does not meet.
     fn obstacle(&self, htlc: &Htlc, multi_part: bool) -> Option<ObstacleCause> {
         let Some(front) = self.core.front_nodes.get(&htlc.key.node) else {
             return Some(ObstacleCause::LinkDown);
@@ -128,8 +130,9 @@ impl State {
         }
     }
 
-    /// Decides every set that waits for its gate and finds it open: those with a part at this node, or all.
-    pub(super) fn decide_pending(&mut self, step: &mut Step, node: Option<NodePubkey>) {
+    /// Settles every pending set that now meets the settlement preconditions. If `node` is given, checks only the sets
+    /// with an HTLC at that node.
+    pub(super) fn decide_pending(&mut self, step: &mut ApplyEffects, node: Option<NodePubkey>) {
         let hashes: BTreeSet<PaymentHash> = match node {
             Some(node) => {
                 let range = (node, PaymentHash([0; 32]))..=(node, PaymentHash([0xff; 32]));

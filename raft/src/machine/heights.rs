@@ -1,25 +1,26 @@
-//! Which height HTLCs are judged by.
+//! Selects the block height that HTLCs are checked against.
 //!
-//! * A tip is *fresh* while it was confirmed within [`HEIGHT_FRESH_MS`] of log time and is synced.
-//! * The median is taken over the fresh nodes; those further than [`HEIGHT_DEVIATION_MAX`] from it are
-//!   flagged and the median is taken again without them. With an even number it is the upper middle one:
-//!   too high a height fails payments, too low a one loses money.
-//! * Two fresh nodes that disagree leave no majority: the higher counts for both and neither is flagged.
-//!   Payments through the lower one may then be refused, which is safe; flagging one of the two would be a
-//!   guess, and if the guess were wrong, would leave the cluster with the wrong height alone.
-//! * Forgetting goes by the lowest of the heights instead, so that one absurd tip forgets nothing.
+//! * A tip is *fresh* if the node is synced and reported it within the last [`HEIGHT_FRESH_MS`] of log time.
+//! * The median is computed over the fresh nodes. Nodes further than [`HEIGHT_DEVIATION_MAX`] from it are flagged, and
+//!   the median is computed again without them. With an even number of nodes the upper middle value is used: a height
+//!   that is too high fails payments, but one that is too low loses money.
+//! * If only two fresh nodes disagree, there is no majority: the higher height applies to both and neither is flagged.
+//!   Payments through the lower node may then be rejected, which is safe. Flagging either node would be a guess, and a
+//!   wrong guess would leave the cluster with only the wrong height.
+//! * Pruning uses the lowest height instead, so that one absurdly high tip cannot prune anything.
 //!
-//! From level 4 on, what is not known is waited for:
+//! From feature level 4 on, the cluster waits when a height is unknown:
 //!
-//! * HTLCs are refused, and sets fail, only by a height that was certainly *reached*: the lowest that is fresh and
-//!   plausible, or, with none, the node's own last one. Blocks do not vanish, so an old tip is a lower bound.
-//! * Sets with a part at a node fail by that node's own last height, too, if it is plausible: its LND fails the part by it, in
-//!   words for which payers bar the node.
-//! * Decisions, and only they, go by the height that there *may be* by now: an old tip counts with the blocks that may have
-//!   been found since, unless others know as much. A node that is far behind, or that two others refute, is judged by them
-//!   alone.
-//! * A height that others have refuted stays refuted until its node tells a plausible one, also when it or one of them falls
-//!   silent. Only when nobody else is left to be believed its node is.
+//! * HTLCs are rejected and sets fail only at a height that the chain has certainly *reached*: the lowest fresh and
+//!   plausible height or, if there is none, the node's own last height. The chain only grows, so an old tip is a lower
+//!   bound.
+//! * A set with an HTLC at a node also fails at that node's own last height, if it is plausible. Otherwise LND would
+//!   fail the HTLC at that height, with an error for which payers penalize the node.
+//! * Only settle decisions use the height that the chain *may have reached*: an old tip plus the blocks that may have
+//!   been mined since, unless other nodes report at least that tip's height. If a node is unsynced, or two other nodes
+//!   contradict it, only the other nodes' heights are used.
+//! * A flagged node stays flagged until it reports a plausible height, even if it or one of the other nodes stops
+//!   reporting. It is trusted again earlier only if no other trusted node is left.
 
 use super::gate::ObstacleCause;
 use super::level;
@@ -30,30 +31,32 @@ use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, LogTimeMs, NodePubkey};
 
-/// The least number of fresh nodes that can outvote one of them.
+/// The minimum number of fresh nodes needed to outvote and flag one of them.
 const NODES_TO_FLAG_MIN: usize = 3;
 
-/// So many that are fresh and plausible refute a greater height that was told before.
+/// The number of fresh, plausible nodes needed to overrule a higher height that was reported earlier.
 const WITNESSES_MIN: usize = 2;
 
 impl State {
-    /// The height that HTLCs of this node are judged by: the greater of its own last one, unless others refute it (from
-    /// level 4 on), and the median of the nodes whose height is fresh and plausible. `None`: none is known.
+    /// Returns the height that this node's HTLCs are checked against, or `None` if no height is known. This is the
+    /// greater of the node's last height and the median of the fresh, plausible heights. From feature level 4 on, a
+    /// flagged node's own height is ignored.
     #[must_use]
     pub fn height_for(&self, node: &NodePubkey) -> Option<BlockHeight> {
         let front = self.core.front_nodes.get(node)?;
         own_height(front, self.feature_level()).max(self.index.median)
     }
 
-    /// The node's own tip was confirmed lately: the precondition of every decision to settle.
+    /// Returns whether the node is synced and reported its tip recently.
     pub(super) fn has_fresh_height(&self, front: &FrontNode) -> bool {
         is_fresh(front, self.core.time_ms)
     }
 
-    /// The height to accept a new HTLC by. `None`: there is none, and none of this node's HTLCs can be judged.
+    /// Returns the height against which a new HTLC is validated, or `None` if this node's HTLCs cannot be validated
+    /// yet.
     pub(super) fn accept_height(&self, front: &FrontNode) -> Option<BlockHeight> {
         if self.feature_level() < level::HEIGHTS {
-            // Somebody must have confirmed one lately, and the node's own must be plausible.
+            // Some node must have reported a height recently, and this node's height must be plausible.
             let known = self.has_fresh_height(front) || self.index.median.is_some();
             return self.height_for(&front.node).filter(|_| known && !front.height_flagged);
         }
@@ -61,7 +64,7 @@ impl State {
         self.index.lowest.or(own)
     }
 
-    /// The height at which undecided sets with a part at this node have missed their deadline.
+    /// Returns the height that is compared with the deadlines of undecided sets with an HTLC at this node.
     pub(super) fn deadline_height(&self, node: &NodePubkey) -> Option<BlockHeight> {
         if self.feature_level() < level::HEIGHTS {
             return self.height_for(node);
@@ -74,7 +77,8 @@ impl State {
         own.max(self.index.lowest)
     }
 
-    /// What is wrong with deciding now on an HTLC of this node that must be decided below a height.
+    /// Returns why the block height prevents settling an HTLC at this node that must be decided below `deadline`, if it
+    /// does.
     pub(super) fn height_obstacle(&self, front: &FrontNode, deadline: BlockHeight) -> Option<ObstacleCause> {
         let height = if self.feature_level() >= level::HEIGHTS {
             self.possible_height(front)
@@ -91,19 +95,19 @@ impl State {
         }
     }
 
-    /// The highest that the chain may be by now, as far as can be told. `None`: it cannot.
+    /// Estimates an upper bound for the current chain height. Returns `None` if there is no basis for an estimate.
     pub(super) fn possible_height(&self, front: &FrontNode) -> Option<BlockHeight> {
         if self.has_fresh_height(front) && !front.height_flagged {
             return self.height_for(&front.node);
         }
         let own = front.tip.filter(|tip| tip.synced);
         let Some(median) = self.index.median else {
-            // What anybody has seen was reached, however long ago.
+            // The chain has reached any height that a synced node reported, however old the report is.
             let seen = self.front_nodes().filter_map(|front| front.tip.filter(|tip| tip.synced));
             let reached = seen.map(|tip| tip.height).max();
             return own.map(|tip| self.with_unseen_blocks(tip)).max(reached.filter(|_| own.is_some()));
         };
-        // A single node that knows less may be the one whose chain backend stands still.
+        // One node with a lower height is not enough to overrule a tip: its chain backend may be stalled.
         let is_outvoted = |tip: &Tip| {
             self.index.plausible >= WITNESSES_MIN && tip.height > median.saturating_add(HEIGHT_DEVIATION_MAX)
         };
@@ -118,10 +122,11 @@ impl State {
         tip.height.saturating_add(if planted(Mutant::OldTipIsPresent) { 0 } else { unseen })
     }
 
-    /// A height that was reached whoever is wrong: the lowest of the node's own and all fresh ones.
+    /// Returns a height that the chain has reached even if some nodes are wrong: the minimum of this node's height and
+    /// all fresh heights.
     pub(super) fn certain_height(&self, node: &NodePubkey) -> Option<BlockHeight> {
         let front = self.core.front_nodes.get(node)?;
-        // One that was removed reports none any more: the others' must do.
+        // A removed node no longer reports a height, so only the other nodes' heights are used.
         let own = match self.front_node_mode(node) {
             FrontNodeMode::Removed => None,
             FrontNodeMode::Active | FrontNodeMode::Disabled => Some(front.tip?.height),
@@ -130,19 +135,19 @@ impl State {
         fresh.filter_map(|front| front.tip).map(|tip| tip.height).chain(own).min()
     }
 
-    /// The lowest height that was confirmed lately, by any node.
+    /// Returns the lowest height that any node reported recently.
     pub(super) fn lowest_fresh_height(&self) -> Option<BlockHeight> {
         let fresh = self.core.front_nodes.values().filter(|front| self.has_fresh_height(front));
         fresh.filter_map(|front| front.tip).map(|tip| tip.height).min()
     }
 
-    /// Brings the median and the flags up to the present tips and time.
+    /// Recomputes the median height and the deviation flags from the current tips and log time.
     pub(super) fn refresh_heights(&mut self) {
         let time_ms = self.core.time_ms;
         let stays = self.feature_level() >= level::HEIGHTS;
         let fresh = |front: &FrontNode| front.tip.filter(|_| is_fresh(front, time_ms)).map(|tip| tip.height);
         let all: Vec<_> = self.core.front_nodes.values().filter_map(fresh).collect();
-        // Too few to refute anybody may still uphold what more of them have said.
+        // Even when too few nodes are fresh to flag a node, they can keep an existing flag in place.
         let upheld = self.core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
         let judges = match all.len() {
             NODES_TO_FLAG_MIN.. => upper_median(all.clone()),
@@ -168,13 +173,13 @@ impl State {
     }
 }
 
-/// What the node told last, unless others have refuted it.
+/// Returns the node's last reported height. From feature level 4 on, returns `None` if the node is flagged.
 fn own_height(front: &FrontNode, feature_level: u16) -> Option<BlockHeight> {
     let is_refuted = front.height_flagged && feature_level >= level::HEIGHTS;
     front.tip.filter(|_| !is_refuted).map(|tip| tip.height)
 }
 
-/// Its tip was confirmed lately and is synced.
+/// Returns whether the node is synced and reported its tip recently.
 fn is_fresh(front: &FrontNode, time_ms: LogTimeMs) -> bool {
     front.tip.is_some_and(|tip| tip.synced && time_ms.saturating_sub(tip.confirmed_at_ms) <= HEIGHT_FRESH_MS)
 }

@@ -1,9 +1,9 @@
-//! What follows from the records and is kept along with them, so that the cost of an entry follows what is
-//! due and not the size of the state.
+//! Indexes derived from the records. They make the cost of an entry depend on the work that is due, not on the size of
+//! the state.
 //!
-//! Every change of a record goes through `change_invoice`, `change_htlc` and their like: they take the
-//! record's entries out, change it, and put its entries back in. Rebuilding is the same `add` over all
-//! records, so that kept and rebuilt indexes cannot differ as long as nothing else writes.
+//! Every change to a record goes through `change_invoice`, `change_htlc` or a similar function, which removes the
+//! record's index entries, changes the record, and adds the entries again. A rebuild calls the same `add_*` functions
+//! for all records, so maintained and rebuilt indexes are identical as long as no other code writes records.
 
 use super::command::RequestId;
 use super::deadlines::PinnedDeadlines;
@@ -11,61 +11,61 @@ use super::model::{
     FAIL_KEPT_BLOCKS, FinalState, Htlc, Invoice, InvoiceState, Settings, UNCONFIRMED_AFTER_BLOCKS, Verdict,
 };
 use super::shared::Shared;
-use super::state::{Core, State};
+use super::state::{CoreState, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a tombstone outlives its invoice's expiry.
+/// How long a tombstone is kept after its invoice expires.
 pub(super) const TOMBSTONE_SLACK_MS: LogTimeMs = 3_600_000;
 
-/// See the module.
+/// The indexes over invoices, HTLCs, requests and heights. Not stored in snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
     pub(super) by_add_index: BTreeMap<u64, PaymentHash>,
     pub(super) by_decision_index: BTreeMap<u64, PaymentHash>,
     pub(super) by_settle_index: BTreeMap<u64, PaymentHash>,
-    /// Finished invoices with a number, for the archive to take.
+    /// Finished invoices (excluding tombstones) that are waiting to be archived.
     pub(super) finished: BTreeSet<PaymentHash>,
-    /// Invoices of each state; no zeros.
+    /// The number of invoices in each state. Zero counts are omitted.
     pub(super) counts: BTreeMap<InvoiceState, u64>,
-    /// Expiry of OPEN invoices.
+    /// OPEN invoices by expiry time.
     pub(super) expiries: BTreeSet<(LogTimeMs, PaymentHash)>,
-    /// When tombstones go.
+    /// Tombstones by the time at which they are pruned.
     pub(super) tombstones: BTreeSet<(LogTimeMs, PaymentHash)>,
     /// Invoices with an undecided set.
     pub(super) sets: BTreeSet<PaymentHash>,
-    /// mpp or accept timer of undecided sets.
+    /// Undecided sets by the time at which their MPP timeout or accept timeout fires.
     pub(super) set_timers: BTreeSet<(LogTimeMs, PaymentHash)>,
-    /// Accepted sets that settle as soon as their gate opens, by the nodes of their parts.
+    /// Accepted sets that settle as soon as they meet the settlement preconditions, by the front nodes of their HTLCs.
     pub(super) pending: BTreeSet<(NodePubkey, PaymentHash)>,
-    /// HTLCs not final.
+    /// HTLCs without a final resolution.
     pub(super) unresolved: BTreeSet<CircuitKey>,
-    /// Undecided HTLCs of each (node, channel); no zeros.
+    /// The number of undecided HTLCs per (node, channel). Zero counts are omitted.
     pub(super) held: BTreeMap<(NodePubkey, u64), u32>,
-    /// First height at which an undecided HTLC must be failed.
+    /// Undecided HTLCs by the first height at which they must be failed.
     pub(super) deadlines: BTreeSet<(NodePubkey, BlockHeight, CircuitKey)>,
-    /// Height above which a decided HTLC that is not final is UNCONFIRMED.
+    /// HTLCs with a settle decision but no final resolution, by the height above which they become UNCONFIRMED.
     pub(super) unconfirmed_after: BTreeSet<(NodePubkey, BlockHeight, CircuitKey)>,
-    /// Height above which a FAIL verdict may be forgotten.
+    /// HTLCs with a fail decision, by the height above which they may be pruned.
     pub(super) failed_until: BTreeSet<(NodePubkey, BlockHeight, CircuitKey)>,
-    /// Failed and final HTLCs by the session that offered them last.
+    /// Failed, final HTLCs by the session in which LND last delivered them.
     pub(super) ended: BTreeSet<(NodePubkey, SessionId, CircuitKey)>,
-    /// Settled by LND without our decision.
+    /// HTLCs that LND settled without a settle decision.
     pub(super) unexpected: BTreeSet<CircuitKey>,
-    /// Requests by age.
+    /// Deduplicated client requests, oldest first.
     pub(super) requests: BTreeSet<(LogTimeMs, RequestId)>,
-    /// Median height of the nodes that are fresh and plausible.
+    /// The median height of the fresh, plausible front nodes.
     pub(super) median: Option<BlockHeight>,
-    /// The lowest of these.
+    /// The lowest height of the fresh, plausible front nodes.
     pub(super) lowest: Option<BlockHeight>,
-    /// How many these are.
+    /// The number of fresh, plausible front nodes.
     pub(super) plausible: usize,
 }
 
 impl Index {
-    /// Rebuilds everything from the records, except for the heights (see `State::refresh_heights`).
-    pub(super) fn of(core: &Core, deadlines: &PinnedDeadlines) -> Self {
+    /// Builds all indexes from the records, except for the heights (see `State::refresh_heights`).
+    pub(super) fn of(core: &CoreState, deadlines: &PinnedDeadlines) -> Self {
         let mut index = Self::default();
         for invoice in core.invoices.values() {
             index.add_invoice(invoice, &core.settings);
@@ -110,7 +110,8 @@ impl Index {
         }
     }
 
-    /// The inverse of `add_invoice`, but for the numbers, which are given for ever.
+    /// Reverses `add_invoice`, but keeps the add, decision and settle index entries, because those numbers never
+    /// change.
     fn remove_invoice(&mut self, invoice: &Invoice, settings: &Settings) {
         let hash = invoice.hash;
         if let Some(count) = self.counts.get_mut(&invoice.state) {
@@ -190,7 +191,7 @@ impl Index {
 }
 
 impl State {
-    /// Changes an invoice and its index entries. `None`: there is no such invoice.
+    /// Changes an invoice and updates its index entries. Returns `None` if the invoice is not in memory.
     pub(super) fn change_invoice<T>(
         &mut self,
         hash: &PaymentHash,
@@ -203,13 +204,13 @@ impl State {
         Some(result)
     }
 
-    /// A new invoice.
+    /// Inserts an invoice and its index entries.
     pub(super) fn insert_invoice(&mut self, invoice: Invoice) {
         self.index.add_invoice(&invoice, &self.core.settings);
         self.core.invoices.insert(invoice.hash, Shared::new(invoice));
     }
 
-    /// An invoice leaves memory, with its numbers.
+    /// Removes an invoice and all its index entries from memory, and returns it.
     pub(super) fn take_invoice(&mut self, hash: &PaymentHash) -> Option<Invoice> {
         let invoice = self.core.invoices.remove(hash)?.into_inner();
         self.index.remove_invoice(&invoice, &self.core.settings);
@@ -219,21 +220,21 @@ impl State {
         Some(invoice)
     }
 
-    /// An HTLC leaves memory.
+    /// Removes an HTLC and its index entries from memory, and returns it.
     pub(super) fn take_htlc(&mut self, key: &CircuitKey) -> Option<Htlc> {
         let htlc = self.core.htlcs.remove(key)?;
         self.index.remove_htlc(&htlc, self.deadlines.of(&htlc, &self.core.settings));
         Some(htlc)
     }
 
-    /// Forgets a tombstone.
+    /// Removes a tombstone and its index entries.
     pub(super) fn remove_tombstone(&mut self, hash: &PaymentHash) {
         if let Some(invoice) = self.core.invoices.remove(hash) {
             self.index.remove_invoice(&invoice, &self.core.settings);
         }
     }
 
-    /// Changes an HTLC and its index entries. `None`: there is no such HTLC.
+    /// Changes an HTLC and updates its index entries. Returns `None` if the HTLC is not in memory.
     pub(super) fn change_htlc<T>(
         &mut self,
         key: &CircuitKey,
@@ -249,13 +250,13 @@ impl State {
         Some(result)
     }
 
-    /// A new HTLC.
+    /// Inserts an HTLC and its index entries.
     pub(super) fn insert_htlc(&mut self, htlc: Htlc) {
         self.index.add_htlc(&htlc, self.deadlines.of(&htlc, &self.core.settings));
         self.core.htlcs.insert(htlc.key, htlc);
     }
 
-    /// Forgets an HTLC.
+    /// Removes an HTLC and its index entries.
     pub(super) fn remove_htlc(&mut self, key: &CircuitKey) {
         if let Some(htlc) = self.core.htlcs.remove(key) {
             self.index.remove_htlc(&htlc, self.deadlines.of(&htlc, &self.core.settings));
@@ -263,7 +264,7 @@ impl State {
     }
 }
 
-/// Nothing can change it any more. Tombstones are no invoices.
+/// Returns whether the invoice is in a terminal state. Tombstones do not count.
 fn is_finished(invoice: &Invoice) -> bool {
     let ended = match invoice.state {
         InvoiceState::Settled | InvoiceState::Partial | InvoiceState::Canceled | InvoiceState::Expired => {
@@ -274,7 +275,7 @@ fn is_finished(invoice: &Invoice) -> bool {
     ended && invoice.add_index != 0
 }
 
-/// LND settled it and the cluster did not say so.
+/// Returns whether the HTLC was settled without a settle decision.
 fn is_unexpected(htlc: &Htlc) -> bool {
     let settled = matches!(htlc.final_state, FinalState::Settled | FinalState::OperatorSettled);
     settled && htlc.verdict != Some(Verdict::Settle)
@@ -296,8 +297,8 @@ fn has_undecided_set(invoice: &Invoice) -> bool {
     invoice.set.is_some() && !invoice.state.is_decided()
 }
 
-/// When the set under way fails unless something happens first: an incomplete one by the mpp timeout, an
-/// accepted one by the accept timeout, but for hold invoices, which wait until their block deadline.
+/// Returns when the invoice's undecided set times out: the MPP timeout if it is incomplete, or the accept timeout if it
+/// is accepted. An accepted hold invoice has no timer and waits until its block deadline.
 fn set_timer_ms(invoice: &Invoice, settings: &Settings) -> Option<LogTimeMs> {
     let set = invoice.set.as_ref()?;
     match invoice.state {
@@ -312,14 +313,14 @@ fn set_timer_ms(invoice: &Invoice, settings: &Settings) -> Option<LogTimeMs> {
     }
 }
 
-/// An accepted set that is to be settled as soon as its gate opens.
+/// Returns whether the invoice has an accepted set that should settle as soon as it meets the settlement preconditions.
 pub(super) fn wants_decision(invoice: &Invoice, settings: &Settings) -> bool {
     let automatic = settings.auto_settle && !invoice.needs_preimage();
     let asked = |set: &super::model::HtlcSet| set.settle_intent || automatic;
     invoice.state == InvoiceState::Accepted && invoice.set.as_ref().is_some_and(asked)
 }
 
-/// The nodes of the set's parts, in order; neighbours may repeat.
+/// Returns the front node of each HTLC in the set, sorted and with duplicates.
 fn part_nodes(invoice: &Invoice) -> impl Iterator<Item = NodePubkey> {
     invoice.set.iter().flat_map(|set| &set.parts).map(|key| key.node)
 }

@@ -1,9 +1,9 @@
-//! Invoices come into being and are cancelled.
+//! Invoice creation and cancellation.
 //!
-//! A hash is used once. A stateless invoice is created by its first HTLC; cancelled before, it leaves a
-//! *tombstone*: a CANCELED record without a number, so that no later HTLC can pay it.
+//! A payment hash can be used only once. A stateless invoice is created by its first HTLC. Canceling it before then
+//! leaves a *tombstone*, a CANCELED record without an `add_index`, so that no later HTLC can pay it.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::command::{CancelScope, HtlcOffer, NewInvoice};
 use super::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
 use super::reply::{Rejection, Reply};
@@ -13,10 +13,10 @@ use crate::mutant::{Mutant, planted};
 use crate::types::{Msat, PaymentHash, PaymentSecret, Preimage, SetId};
 
 impl State {
-    /// `preimage`: the caller's, for the cluster to settle with.
+    /// Stores a new invoice. `preimage` is a caller-supplied preimage with which the cluster settles the invoice.
     pub(super) fn add_invoice(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         new: &NewInvoice,
         preimage: Option<&Preimage>,
     ) -> Reply {
@@ -43,13 +43,13 @@ impl State {
         Reply::InvoiceAdded { add_index: self.number_and_insert(step, invoice) }
     }
 
-    /// The stateless invoice that this HTLC is the first to pay.
-    pub(super) fn create_from_offer(&mut self, step: &mut Step, offer: &HtlcOffer) {
+    /// Creates the record of a stateless invoice from its first HTLC.
+    pub(super) fn create_from_offer(&mut self, step: &mut ApplyEffects, offer: &HtlcOffer) {
         let invoice = self.blank_invoice(offer.hash, offer.secret.clone(), offer.terms);
         self.number_and_insert(step, invoice);
     }
 
-    fn number_and_insert(&mut self, step: &mut Step, mut invoice: Invoice) -> u64 {
+    fn number_and_insert(&mut self, step: &mut ApplyEffects, mut invoice: Invoice) -> u64 {
         let (hash, add_index) = (invoice.hash, self.core.last_add_index.saturating_add(1));
         self.core.last_add_index = add_index;
         invoice.add_index = add_index;
@@ -82,7 +82,7 @@ impl State {
 
     pub(super) fn cancel_invoice(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         hash: PaymentHash,
         scope: &CancelScope,
     ) -> Reply {
@@ -92,7 +92,9 @@ impl State {
             );
         }
         match (scope, self.known_invoice(&hash)) {
-            (CancelScope::Unseen { terms, secret }, None) => self.bury(step, hash, *terms, secret),
+            (CancelScope::Unseen { terms, secret }, None) => {
+                self.insert_tombstone(step, hash, *terms, secret)
+            }
             (_, None) => Reply::Rejected(Rejection::UnknownInvoice(hash)),
             (CancelScope::Set(set_id), Some(invoice)) => {
                 if let Some(rejection) = set_refusal(invoice, *set_id) {
@@ -119,7 +121,7 @@ impl State {
         }
     }
 
-    fn cancel_undecided(&mut self, step: &mut Step, hash: PaymentHash) {
+    fn cancel_undecided(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
         let time_ms = self.core.time_ms;
         if self.invoice(&hash).is_some_and(|invoice| invoice.set.is_some()) {
             return self.fail_set(step, hash, SetFailure::Canceled);
@@ -131,10 +133,10 @@ impl State {
         self.emit(step, hash, EventKind::Canceled);
     }
 
-    /// Leaves a tombstone for a stateless invoice that nobody has paid.
-    fn bury(
+    /// Stores a tombstone for a stateless invoice that has received no HTLC.
+    fn insert_tombstone(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         hash: PaymentHash,
         terms: InvoiceTerms,
         secret: &PaymentSecret,
@@ -154,7 +156,7 @@ impl State {
     }
 }
 
-/// Why the set of an invoice cannot be cancelled. A set that is still collected has no id.
+/// Returns why the invoice's set cannot be canceled, if there is a reason. An incomplete set has no id.
 fn set_refusal(invoice: &Invoice, set_id: Option<SetId>) -> Option<Rejection> {
     let unknown = Rejection::UnknownSet(invoice.hash);
     match (&invoice.set, invoice.state) {

@@ -1,64 +1,65 @@
-//! Feature levels: how versions that know different commands and rules share one log.
+//! Feature levels, which let versions with different commands and rules share one Raft log.
 //!
-//! The log says which level the cluster is at. A command belongs to the level that introduced it and is only
-//! proposed once the cluster is there; a rule that changes what an entry does asks for the level first. The
-//! leader raises the level when every member knows it, and it never goes back: whoever does not know it stops.
+//! The cluster's level is part of the replicated state. A command is only proposed once the cluster has reached the
+//! level that introduced it, and a rule that changes the effect of an entry checks the level first. The leader raises
+//! the level when every member supports it. The level never decreases, and a replica that does not support it stops.
 //!
-//! | level | since | what |
+//! | level | since | changes |
 //! |---|---|---|
-//! | 1 | 0.1.0 | the beginning |
-//! | 2 | 0.2.0 | the archive of finished invoices and events, and everything that [`super::Command::level`] says |
-//! | 3 | 0.3.0 | removing a front node fails the undecided sets with a part there; [`super::model::EventKind::Voided`] |
-//! | 4 | 0.4.0 | whoever holds a stream may claim its link; a front node whose height is not known is waited for, not refused; replicas with names come back with empty disks, and join when they are wanted |
-//! | 5 | 0.5.0 | open invoices that nobody has tried to pay rest in the archive |
-//! | 6 | 0.6.0 | invoices with a caller's preimage, deleted ones, root keys of macaroons, webhooks; a hold invoice that nobody decides in time is cancelled |
+//! | 1 | 0.1.0 | the initial commands and rules |
+//! | 2 | 0.2.0 | the archive of finished invoices and events, and the commands listed in [`super::Command::level`] |
+//! | 3 | 0.3.0 | removing a front node fails the undecided sets with an HTLC there; [`super::model::EventKind::Voided`] |
+//! | 4 | 0.4.0 | a replica that holds a stream may claim its link; HTLCs wait for an unknown height instead of failing; named replicas can rejoin with an empty disk; desired members join automatically |
+//! | 5 | 0.5.0 | open invoices without a payment attempt are kept in the archive |
+//! | 6 | 0.6.0 | caller-supplied preimages, invoice deletion, macaroon root keys, webhooks; a hold invoice is canceled at its block deadline |
 //! | 7 | 0.7.0 | an accepted hold invoice is a commitment; an accepted set keeps its block deadline; `settle_index` can be assigned at the decision |
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
 use super::reply::{Rejection, Reply};
 use super::state::State;
 
-/// The level of a cluster that never raised it.
+/// The initial feature level of a cluster.
 pub const FIRST: u16 = 1;
 
-/// From this level on finished invoices and old events move to the archive.
+/// The feature level from which finished invoices and old events move to the archive.
 pub const ARCHIVE: u16 = 2;
 
-/// From this level on the log knows which data directory is which replica's.
+/// The feature level from which each replica id is bound to a data directory.
 pub const STORES: u16 = 2;
 
-/// From this level on a set is not left waiting for a front node that was removed.
+/// The feature level from which removing a front node fails the undecided sets with an HTLC there.
 pub const REMOVAL_FAILS_SETS: u16 = 3;
 
-/// From this level on events may say that a restoration cancelled an invoice.
+/// The feature level from which an event can report that a restore canceled an invoice.
 pub const VOIDED: u16 = 3;
 
-/// From this level on a replica may take the stream of an owner that is gone, and claim the link afterwards.
+/// The feature level from which a replica may take over a failed owner's stream and claim the link afterwards.
 pub const CLAIMS: u16 = 4;
 
-/// From this level on a front node whose height is old or not known is waited for, and judged by the others if they know.
+/// The feature level from which HTLCs at a front node with a stale or unknown height use the other nodes' heights, or
+/// wait.
 pub const HEIGHTS: u16 = 4;
 
-/// From this level on an HTLC in doubt after a restoration holds up its own set only.
+/// The feature level from which an HTLC that is in doubt after a restore blocks only its own set.
 pub const DOUBT_OF_SETS: u16 = 4;
 
-/// From this level on another replica can take the seat of one that lost its disk.
+/// The feature level from which a new replica can take the member slot of a replica that lost its disk.
 pub const SEATS: u16 = 4;
 
-/// From this level on the log has the names of the replicas that are wanted.
+/// The feature level from which the state lists the desired members.
 pub const WANTED: u16 = 4;
 
-/// From this level on open invoices are in the archive until somebody tries to pay them.
+/// The feature level from which open invoices are kept in the archive until their first payment attempt.
 pub const RESTING: u16 = 5;
 
-/// From this level on the log has what applications leave there: see `clients`.
+/// The feature level from which the state holds macaroon root keys, deleted invoices and webhooks: see `clients`.
 pub const CLIENTS: u16 = 6;
 
-/// From this level on only a cancel or the block deadline ends an accepted hold invoice: see `commitments`.
+/// The feature level from which only a cancel or the block deadline fails an accepted hold invoice: see `commitments`.
 pub const COMMITMENTS: u16 = 7;
 
-/// The first version that knows a level, for the message of one that does not.
+/// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
     match level {
@@ -74,7 +75,7 @@ pub fn version_of(level: u16) -> &'static str {
 }
 
 impl Command {
-    /// The feature level that introduced this command.
+    /// Returns the feature level that introduced this command.
     #[must_use]
     pub fn level(&self) -> u16 {
         match self {
@@ -114,7 +115,8 @@ impl Command {
         }
     }
 
-    /// The level that the cluster must be at for this command to be proposed. Raising it is what comes before.
+    /// Returns the feature level that the cluster needs before this command can be proposed. The command that raises
+    /// the level is allowed at any level.
     #[must_use]
     pub fn needs_level(&self) -> u16 {
         match self {
@@ -123,13 +125,13 @@ impl Command {
         }
     }
 
-    /// Raises the cluster to the highest level that this version knows.
+    /// Returns the command that raises the cluster to the highest feature level that this version supports.
     #[must_use]
     pub fn raise_feature_level() -> Self {
         Self::raise_feature_level_to(COMMAND_FORMAT)
     }
 
-    /// Raises the cluster to a level, which every member must know.
+    /// Returns the command that raises the cluster to `level`. Every member must support that level.
     #[must_use]
     pub fn raise_feature_level_to(level: u16) -> Self {
         Self::RaiseFeatureLevel { level, version: version_of(level).into() }
@@ -137,14 +139,14 @@ impl Command {
 }
 
 impl State {
-    pub(super) fn raise_feature_level(&mut self, step: &mut Step, level: u16) -> Reply {
+    pub(super) fn raise_feature_level(&mut self, step: &mut ApplyEffects, level: u16) -> Reply {
         let now = self.feature_level();
         if level < now {
             return Reply::Rejected(Rejection::Invalid(format!("the cluster is at feature level {now}")));
         }
-        self.more.level = level;
+        self.extended.level = level;
         if now < REMOVAL_FAILS_SETS && level >= REMOVAL_FAILS_SETS {
-            // What removals at former levels left behind.
+            // Fail the sets that were left waiting for front nodes removed at an earlier feature level.
             self.fail_sets_at_removed(step);
         }
         if now < DOUBT_OF_SETS && level >= DOUBT_OF_SETS && self.is_reconciling() {
@@ -154,7 +156,7 @@ impl State {
             self.begin_sweep();
         }
         if now < COMMITMENTS && level >= COMMITMENTS {
-            // Hold invoices whose preimage was waiting for a link or a channel.
+            // Settle the hold invoices that already have a preimage and were waiting for a link or a channel.
             self.decide_pending(step, None);
         }
         Reply::Done

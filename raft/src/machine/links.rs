@@ -1,11 +1,10 @@
-//! Front nodes, who connects to them, and the sessions of their streams.
+//! Front nodes, their link owners, and the sessions of their interceptor streams.
 //!
-//! A session number stands for one uninterrupted stream: HTLCs are live only in the session that offered
-//! them, so whatever LND did to them while nobody listened cannot be missed. A new leader's term makes all
-//! sessions unconfirmed without touching them: `confirmed_term` is compared with the term of the last
-//! entry.
+//! A session number identifies one uninterrupted stream. An HTLC is live only in the session in which LND delivered it,
+//! so the cluster cannot miss anything that LND did to it while no replica was connected. A new Raft term makes all
+//! sessions unconfirmed without modifying them, because `confirmed_term` is compared with the term of the last entry.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::command::{ChainTip, RequestId};
 use super::model::{FrontNode, FrontNodeMode, FrontNodePolicy, SESSION_FRESH_MS, Session, Tip};
 use super::reply::{Rejection, Reply};
@@ -13,14 +12,14 @@ use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{NodePubkey, ReplicaId, SessionId};
 
-/// Streams remembered for each front node, to know late repeats of their `up`.
+/// The number of stream ids remembered per front node, to detect delayed duplicates of `LinkUp`.
 const FORMER_STREAMS_MAX: usize = 16;
 
 impl State {
-    /// By the leader's configuration, which does not bring back what an operator removed.
+    /// Adds or updates a front node from the leader's configuration. Rejects a node that an operator removed.
     pub(super) fn put_front_node(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         node: NodePubkey,
         alias: &str,
         policy: FrontNodePolicy,
@@ -33,7 +32,7 @@ impl State {
 
     pub(super) fn register_front_node(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         node: NodePubkey,
         alias: &str,
         policy: FrontNodePolicy,
@@ -63,7 +62,7 @@ impl State {
 
     pub(super) fn assign_link(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         node: NodePubkey,
         replica: Option<ReplicaId>,
     ) -> Reply {
@@ -80,7 +79,7 @@ impl State {
 
     pub(super) fn link_up(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         node: NodePubkey,
         replica: ReplicaId,
         stream: RequestId,
@@ -101,8 +100,8 @@ impl State {
             return Reply::Session(session.id);
         }
         let former = self.core.former_streams.entry(node).or_default();
-        // A late repeat of an `up` must not end the session that followed. Should that one be the ghost,
-        // it is not heard from and the repeat succeeds soon.
+        // A delayed duplicate of `LinkUp` must not replace a newer, live session. If the newer session is in fact dead,
+        // its reports stop and a retry soon succeeds.
         if live && former.contains(&stream) {
             return Reply::Rejected(Rejection::StaleSession);
         }
@@ -123,11 +122,11 @@ impl State {
         Reply::Session(front.last_session)
     }
 
-    /// Holding a stream is all that a claimant has to show: LND gives it to one client only. The session that it knows
-    /// says whether somebody had the stream after it looked.
+    /// Makes the claiming replica the link owner. Holding the stream is sufficient proof, because LND allows only one
+    /// interceptor. `replaces` detects whether another session started after the replica read the state.
     pub(super) fn claim_link(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         (node, replica): (NodePubkey, ReplicaId),
         stream: RequestId,
         replaces: SessionId,
@@ -150,7 +149,7 @@ impl State {
 
     pub(super) fn link_report(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         node: NodePubkey,
         report: (SessionId, Option<ChainTip>, &[u64]),
     ) -> Reply {
@@ -172,7 +171,7 @@ impl State {
         Reply::Done
     }
 
-    pub(super) fn link_down(&mut self, step: &mut Step, node: NodePubkey, id: SessionId) -> Reply {
+    pub(super) fn link_down(&mut self, step: &mut ApplyEffects, node: NodePubkey, id: SessionId) -> Reply {
         let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
         if front.session.as_ref().is_some_and(|session| session.id == id) {
             front.session = None;
@@ -181,7 +180,7 @@ impl State {
         Reply::Done
     }
 
-    /// The node has a session that its owner confirmed in this term and was heard from lately.
+    /// Returns whether the node has a session that its owner confirmed recently and in the current term.
     pub(super) fn is_session_live(&self, front: &FrontNode) -> bool {
         front.session.as_ref().is_some_and(|session| {
             let heard = self.core.time_ms.saturating_sub(session.heard_at_ms) <= SESSION_FRESH_MS;

@@ -1,4 +1,4 @@
-//! The records that make up the state. Readers (links, API) see these; only `apply` changes them.
+//! The records that make up the state. Links and the API read them, and only `apply` changes them.
 
 mod event;
 mod front_node;
@@ -17,100 +17,102 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Blocks before `incoming_expiry` from which LND fails a re-offered HTLC by itself
-/// (`lncfg.DefaultCltvInterceptDelta`): the effective end of the time to settle.
+/// The number of blocks before `incoming_expiry` from which LND fails a replayed HTLC on its own
+/// (`lncfg.DefaultCltvInterceptDelta`). This is the effective deadline for settling.
 pub const LND_INTERCEPT_DELTA: BlockHeight = 22;
 
-/// A height that was confirmed longer ago than this counts for nothing.
+/// The age in milliseconds after which a reported block height is stale.
 pub const HEIGHT_FRESH_MS: LogTimeMs = 60_000;
 
-/// Since an old tip at least this many blocks may have been found ...
+/// The minimum number of blocks assumed to have been mined since a stale tip was reported.
 pub const UNSEEN_BLOCKS_MIN: BlockHeight = 6;
 
-/// ... and one for each of these: twice as many as are found on average.
+/// The block interval in milliseconds assumed for a stale tip: half the average interval.
 pub const UNSEEN_BLOCK_MS: LogTimeMs = 300_000;
 
-/// An owner not heard from for this long does not count as live.
+/// The time in milliseconds without a report from the link owner after which a session is no longer live.
 pub const SESSION_FRESH_MS: LogTimeMs = 3_000;
 
-/// So long after its last report a front node without a live session still counts as one whose link is being taken over:
-/// a replica that was killed is missed after some tenths of a second, and LND's height is reported every 5 s.
+/// How long after its last report a front node without a live session is assumed to be in a link takeover, in
+/// milliseconds. A killed replica is detected within a second, and LND's height is reported every 5 s.
 pub const INTERRUPTION_MS: LogTimeMs = 10_000;
 
-/// A front node further than this from the median is flagged.
+/// The maximum distance in blocks from the median height before a front node is flagged.
 pub const HEIGHT_DEVIATION_MAX: BlockHeight = 6;
 
-/// A gap in log time longer than this (no quorum, no leader) gives timers [`GAP_GRACE_MS`].
+/// The gap in log time (no quorum or no leader), in milliseconds, above which timers get a grace period of
+/// [`GAP_GRACE_MS`].
 pub const GAP_MS: LogTimeMs = 5_000;
 
-/// See [`GAP_MS`].
+/// The grace period for timers after a gap longer than [`GAP_MS`], in milliseconds.
 pub const GAP_GRACE_MS: LogTimeMs = 10_000;
 
-/// Blocks after its expiry from which an HTLC without a record of its end is UNCONFIRMED.
+/// The number of blocks after its expiry at which an HTLC without a known resolution becomes UNCONFIRMED.
 pub const UNCONFIRMED_AFTER_BLOCKS: BlockHeight = 144;
 
-/// Blocks after its expiry until which a FAIL verdict is kept at least.
+/// The number of blocks after an HTLC's expiry for which its fail decision is kept.
 pub const FAIL_KEPT_BLOCKS: BlockHeight = 6;
 
-/// Blocks that `incoming_expiry` must exceed `height + 22 + margin` by for an HTLC to be accepted.
+/// The number of blocks by which `incoming_expiry` must exceed `height + 22 + margin` for an HTLC to be accepted.
 pub const ACCEPT_SLACK_BLOCKS: BlockHeight = 6;
 
-/// Blocks by which an outgoing expiry may fall short of `height + min_final_cltv` (blocks found on the way).
+/// The number of blocks by which an outgoing expiry may fall short of `height + min_final_cltv`. Allows for blocks
+/// mined while the payment was in flight.
 pub const MIN_FINAL_SLACK_BLOCKS: BlockHeight = 3;
 
 /// The kind of an invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InvoiceKind {
-    /// In the log before it is handed out.
+    /// An invoice that is committed to the Raft log before it is returned to the client.
     Stored,
-    /// Unknown to the log until its first HTLC.
+    /// An invoice that is not stored until its first HTLC arrives.
     Stateless,
-    /// Stored, for a hash whose preimage the caller keeps.
+    /// A stored invoice for a hash whose preimage comes from the caller.
     Hold,
 }
 
-/// What an invoice's payment secret says about it, so that any replica can judge an HTLC without state.
+/// The invoice terms encoded in the payment secret, so that any replica can validate an HTLC without state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InvoiceTerms {
-    /// How it came to be.
+    /// The kind of invoice.
     pub kind: InvoiceKind,
-    /// Zero: the payer chooses.
+    /// The invoice amount. Zero lets the payer choose the amount.
     pub amount_msat: Msat,
-    /// Whole seconds, in milliseconds.
+    /// The expiry time in milliseconds, always a whole number of seconds.
     pub expires_at_ms: LogTimeMs,
     /// BOLT 11 `min_final_cltv_expiry_delta`.
     pub min_final_cltv: u16,
-    /// Generation of the keys that made the secret.
+    /// The generation of the keys that created the payment secret.
     pub key_epoch: u8,
 }
 
-/// The hop from a front node to the virtual node as invoices announce it.
+/// The routing policy of the hop from a front node to the virtual node, as announced in route hints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrontNodePolicy {
-    /// Virtual short channel id; names this policy for ever.
+    /// The virtual short channel id, which permanently identifies this policy.
     pub scid: u64,
-    /// Fee of the hop.
+    /// The base fee of the hop, in millisatoshi.
     pub fee_base_msat: u32,
-    /// Fee of the hop, millionths.
+    /// The proportional fee of the hop, in parts per million.
     pub fee_ppm: u32,
-    /// Blocks between incoming and outgoing expiry.
+    /// The number of blocks between the incoming and the outgoing expiry.
     pub cltv_delta: u16,
 }
 
-/// What operators may set, for the whole cluster.
+/// The cluster-wide settings that operators can change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Settle a complete set at once; otherwise an application does.
+    /// Whether a complete set settles automatically. If false, an application must request the settlement.
     pub auto_settle: bool,
-    /// Blocks kept in hand before LND's own deadline.
+    /// The safety margin before LND's own deadline, in blocks.
     pub margin_blocks: BlockHeight,
-    /// How long an incomplete set may wait.
+    /// How long an incomplete set may wait for its remaining HTLCs.
     pub mpp_timeout_ms: LogTimeMs,
-    /// How long an accepted set may wait for the application (hold invoices: until their block deadline).
+    /// How long an accepted set may wait for the application. Hold invoices wait until their block deadline instead.
     pub accept_timeout_ms: LogTimeMs,
-    /// HTLCs in one set.
+    /// The maximum number of HTLCs in one set.
     pub parts_per_set_max: u32,
-    /// Undecided HTLCs of one channel.
+    /// The maximum number of undecided HTLCs on one channel.
     pub held_per_channel_max: u32,
 }
 
@@ -127,27 +129,27 @@ impl Default for Settings {
     }
 }
 
-/// Where an invoice stands.
+/// The lifecycle state of an invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum InvoiceState {
-    /// Payable. A set may be collecting.
+    /// The invoice is payable. It may have an incomplete HTLC set.
     Open,
-    /// A complete set is held; nothing is decided.
+    /// A complete HTLC set is held, with no settle or fail decision yet.
     Accepted,
-    /// Decided: every HTLC of the set must be settled.
+    /// The settle decision is recorded, and every HTLC of the set must be settled.
     Settling,
-    /// LND confirmed every HTLC of the set final and settled.
+    /// LND confirmed that every HTLC of the set is final and settled.
     Settled,
-    /// Decided, every HTLC is final, and some money did not arrive.
+    /// The settle decision is recorded and every HTLC is final, but some of the funds were not received.
     Partial,
-    /// Never payable again.
+    /// The invoice was canceled and can no longer be paid.
     Canceled,
-    /// Never payable again.
+    /// The invoice expired and can no longer be paid.
     Expired,
 }
 
 impl InvoiceState {
-    /// The decision to settle was taken: the preimage may be revealed.
+    /// Returns whether the settle decision has been recorded, so that the preimage may be revealed.
     #[must_use]
     pub fn is_decided(self) -> bool {
         match self {
@@ -160,45 +162,47 @@ impl InvoiceState {
 /// An invoice.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invoice {
-    /// Its name.
+    /// The payment hash, which identifies the invoice.
     pub hash: PaymentHash,
-    /// Its payment secret; with the cluster's seed it gives the preimage of its own invoices.
+    /// The payment secret. Unless the caller supplied the hash, the preimage is derived from this secret and the
+    /// cluster's seed.
     pub secret: PaymentSecret,
-    /// What the secret says.
+    /// The invoice terms encoded in the payment secret.
     pub terms: InvoiceTerms,
-    /// Where it stands.
+    /// The lifecycle state.
     pub state: InvoiceState,
-    /// BOLT 11 text; empty for a stateless one (nobody told the cluster).
+    /// The BOLT 11 payment request. Empty for a stateless invoice, whose request is never stored.
     pub payment_request: String,
-    /// Plain description, or empty.
+    /// The description text, which may be empty.
     pub description: String,
-    /// Hash of a description.
+    /// The description hash, used instead of a description text.
     pub description_hash: Option<[u8; 32]>,
-    /// Gap-free number of its creation (stateless: of its first HTLC).
+    /// The gap-free sequence number assigned at creation, or at the first HTLC of a stateless invoice.
     pub add_index: u64,
-    /// Gap-free number of its settle decision; 0 before.
+    /// The gap-free sequence number of the settle decision, or 0 if there is none yet.
     pub decision_index: u64,
-    /// Gap-free number of its SETTLED or PARTIAL (of its decision with [`super::State::settled_at_decision`]); 0 before.
+    /// The gap-free sequence number assigned when the invoice becomes SETTLED or PARTIAL, or 0 until then. With
+    /// [`super::State::settled_at_decision`], it is assigned at the settle decision.
     pub settle_index: u64,
     /// Log time of creation.
     pub created_at_ms: LogTimeMs,
-    /// Log time of the decision; 0 before.
+    /// Log time of the settle decision, or 0 if there is none yet.
     pub decided_at_ms: LogTimeMs,
-    /// Log time of the end (SETTLED, PARTIAL, CANCELED, EXPIRED); 0 before.
+    /// Log time at which the invoice became SETTLED, PARTIAL, CANCELED or EXPIRED, or 0 until then.
     pub finalized_at_ms: LogTimeMs,
-    /// Counts sets: the attempt under way, or the last one.
+    /// The number of the current or most recent payment attempt (HTLC set).
     pub attempt: u32,
-    /// The set being collected, accepted or decided.
+    /// The current HTLC set: incomplete, accepted or decided.
     pub set: Option<HtlcSet>,
-    /// Sum that LND confirmed settled.
+    /// The total amount that LND confirmed as settled.
     pub received_msat: Msat,
-    /// Application's preimage of a [`InvoiceKind::Hold`] invoice; kept from the settle on, or from the beginning if it came with the
-    /// invoice. Then it is sealed: the cluster's seed opens it.
+    /// The application's preimage for a [`InvoiceKind::Hold`] invoice, stored at the settle decision. A preimage
+    /// supplied at creation is stored from the start, encrypted with the cluster's seed.
     pub preimage: Option<Preimage>,
 }
 
 impl Invoice {
-    /// Whether only its application can settle it.
+    /// Returns whether this is a hold invoice that can only be settled with a preimage from its application.
     #[must_use]
     pub fn needs_preimage(&self) -> bool {
         self.terms.kind == InvoiceKind::Hold && self.preimage.is_none()
@@ -206,7 +210,7 @@ impl Invoice {
 }
 
 impl fmt::Debug for Invoice {
-    /// Without the payment request, which contains the payment secret.
+    /// Omits the payment request, which contains the payment secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Invoice")
             .field("hash", &self.hash)
@@ -222,119 +226,119 @@ impl fmt::Debug for Invoice {
     }
 }
 
-/// One attempt to pay an invoice: (hash, attempt).
+/// The HTLCs of one attempt to pay an invoice, identified by the payment hash and the attempt number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HtlcSet {
-    /// Which attempt.
+    /// The attempt number.
     pub attempt: u32,
-    /// What every part says the whole is.
+    /// The total payment amount, which every HTLC of the set declares in its onion.
     pub total_msat: Msat,
-    /// Sum of the parts' outgoing amounts.
+    /// The sum of the HTLCs' outgoing amounts.
     pub sum_msat: Msat,
-    /// Its HTLCs.
+    /// The HTLCs in the set.
     pub parts: BTreeSet<CircuitKey>,
-    /// Log time of the first part.
+    /// Log time at which the first HTLC arrived.
     pub started_at_ms: LogTimeMs,
-    /// Log time at which it became complete; 0 before.
+    /// Log time at which the set became complete, or 0 until then.
     pub accepted_at_ms: LogTimeMs,
-    /// An application asked to settle while the gate was closed.
+    /// Whether an application requested the settlement while the settlement preconditions were not met.
     pub settle_intent: bool,
-    /// SHA-256 over the sorted keys; set once complete.
+    /// The SHA-256 hash of the sorted circuit keys. Present once the set is complete.
     pub id: Option<SetId>,
 }
 
-/// The recorded answer to an HTLC. Never changes once it is there.
+/// The settle or fail decision for an HTLC. A recorded decision never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// SETTLE with the invoice's preimage.
+    /// Settle the HTLC with the invoice's preimage.
     Settle,
-    /// FAIL; how it sounds follows from the reason alone.
+    /// Fail the HTLC. The reason alone determines the failure message that the payer receives.
     Fail(FailReason),
 }
 
-/// Why an HTLC is failed. Determines the failure that the payer sees, at every replica alike.
+/// The reason for failing an HTLC. Every replica derives the same failure message for the payer from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailReason {
-    /// `incorrect_or_unknown_payment_details` with the accept height: unknown, expired, paid or cancelled
-    /// invoice, wrong amount or total, wrong secret, too few blocks.
+    /// `incorrect_or_unknown_payment_details` with the accept height. Used for an unknown, expired, paid or canceled
+    /// invoice, a wrong amount, total or secret, and an expiry that is too soon.
     IncorrectDetails {
-        /// For the failure's `height` field.
+        /// The value of the failure message's `height` field.
         height: BlockHeight,
-        /// For operators and tests; payers cannot tell these apart.
+        /// The specific cause, for operators and tests. Payers cannot distinguish the causes.
         cause: DetailsCause,
     },
     /// `mpp_timeout`: the set stayed incomplete for too long.
     MppTimeout,
-    /// `temporary_channel_failure`, spoken by the front node, so that the payer tries another hint.
+    /// `temporary_channel_failure`, attributed to the front node so that the payer tries another route hint.
     Temporary {
-        /// For operators and tests.
+        /// The specific cause, for operators and tests.
         cause: TemporaryCause,
     },
 }
 
-/// What was wrong, for operators; the payer hears one voice.
+/// The specific cause of an `incorrect_or_unknown_payment_details` failure. Only operators see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DetailsCause {
-    /// Stored invoice that the log does not know (never added, or long gone).
+    /// The payment secret refers to a stored invoice that was never added or has been pruned.
     UnknownInvoice,
-    /// Its secret is not the invoice's.
+    /// The HTLC's payment secret does not match the invoice.
     WrongSecret,
     /// The invoice expired.
     Expired,
-    /// It was cancelled, or its set was.
+    /// The invoice or its HTLC set was canceled.
     Canceled,
-    /// It is paid, or another set is being settled.
+    /// The invoice is already paid, or another set is being settled.
     AlreadyPaid,
-    /// total_msat below the amount, above twice the amount, zero, or not that of the set.
+    /// `total_msat` is zero, below the invoice amount, above twice that amount, or different from the set's total.
     WrongTotal,
-    /// The set would exceed twice the amount, or has too many parts.
+    /// The set would exceed twice the invoice amount or the maximum number of HTLCs.
     TooMuch,
-    /// Too few blocks left.
+    /// The HTLC expires too soon.
     TooSoon,
-    /// The set had no settle decision before its first deadline.
+    /// The set had no settle decision before the earliest block deadline of its HTLCs.
     Deadline,
     /// The application did not settle in time.
     AcceptTimeout,
     /// Another HTLC of the set went on chain.
     SetOnChain,
-    /// Seen first on chain, or after it had gone on chain undecided.
+    /// The HTLC was already on chain when first seen, or went on chain while undecided.
     OnChain,
 }
 
-/// What was in the way, for operators.
+/// The specific cause of a `temporary_channel_failure`. Only operators see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TemporaryCause {
     /// Too many undecided HTLCs on the channel.
     ChannelFull,
-    /// No height is known to judge the expiry by, or the node's is implausible.
+    /// No block height is known to check the expiry against, or the front node's height is implausible.
     NoHeight,
-    /// LND failed it without our answer.
+    /// LND failed the HTLC on its own.
     FailedByLnd,
-    /// The set was complete, but could not be settled safely in time (a link down, a height unknown).
+    /// The set was complete but did not meet the settlement preconditions in time, for example because a link was down.
     GateClosed,
-    /// The front node that held a part of the set was removed. Level 3.
+    /// The front node that held an HTLC of the set was removed. Used from feature level 3 on.
     FrontNodeRemoved,
 }
 
-/// How far the end of an HTLC is known.
+/// The final resolution of an HTLC, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FinalState {
-    /// Not final.
+    /// The HTLC has no final resolution yet.
     Open,
-    /// LND: final, settled.
+    /// LND reported the HTLC as final and settled.
     Settled,
-    /// LND: final, not settled.
+    /// LND reported the HTLC as final and not settled.
     Failed,
-    /// Resolved, but no record of how; needs an operator.
+    /// The HTLC was resolved, but there is no record of the outcome. An operator must resolve it.
     Unconfirmed,
-    /// An operator says it was settled.
+    /// An operator declared the HTLC settled.
     OperatorSettled,
-    /// An operator says it is lost.
+    /// An operator declared the HTLC lost.
     OperatorLost,
 }
 
 impl FinalState {
-    /// LND or an operator said how it ended.
+    /// Returns whether LND or an operator has reported the outcome.
     #[must_use]
     pub fn is_final(self) -> bool {
         match self {
@@ -344,35 +348,35 @@ impl FinalState {
     }
 }
 
-/// An HTLC that the cluster has an opinion on.
+/// An HTLC that the cluster holds or has decided to settle or fail.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Htlc {
-    /// Its name.
+    /// The circuit key, which identifies the HTLC.
     pub key: CircuitKey,
-    /// The invoice it pays or tried to pay.
+    /// The payment hash of the invoice that the HTLC pays or tried to pay.
     pub hash: PaymentHash,
-    /// Session in which it was last offered.
+    /// The session in which LND last delivered the HTLC.
     pub session: SessionId,
-    /// What counts.
+    /// The amount that counts towards the invoice.
     pub outgoing_amount_msat: Msat,
-    /// What it carries.
+    /// The amount of the incoming HTLC.
     pub incoming_amount_msat: Msat,
-    /// When it ends.
+    /// The CLTV expiry of the incoming HTLC.
     pub incoming_expiry: BlockHeight,
-    /// LND reported it gone: no answer can reach it.
+    /// Whether LND reported that it no longer holds the HTLC, so that a settle or fail cannot reach it.
     pub gone: bool,
-    /// It was offered from the chain.
+    /// Whether LND delivered the HTLC as an on-chain HTLC.
     pub on_chain: bool,
-    /// The answer, once there is one.
+    /// The settle or fail decision, once it is made.
     pub verdict: Option<Verdict>,
-    /// How it ended.
+    /// The final resolution.
     pub final_state: FinalState,
-    /// Entry that recorded the verdict; 0 before.
+    /// The index of the Raft log entry that recorded the decision, or 0 if there is none yet.
     pub decided_at_index: LogIndex,
 }
 
 impl Htlc {
-    /// The last height at which a decision to settle is still safe, exclusive.
+    /// Returns the first height at which a settle decision is no longer safe.
     #[must_use]
     pub fn settle_deadline(&self, margin_blocks: BlockHeight) -> BlockHeight {
         if planted(Mutant::DeadlineAtExpiry) {

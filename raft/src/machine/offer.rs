@@ -1,9 +1,9 @@
-//! `OfferHtlcs`: an HTLC gets its recorded verdict, joins a set, or is failed.
+//! `OfferHtlcs`: each intercepted HTLC gets its recorded decision, joins a set, or is failed.
 //!
-//! The recorded verdict comes before everything else: no session, policy or setting applies to a key that
-//! has one. A key is counted once, however often LND offers it.
+//! A recorded settle or fail decision takes precedence over any session, policy or setting. Each circuit key is counted
+//! once, however often LND replays the HTLC.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::command::HtlcOffer;
 use super::level;
 use super::model::{
@@ -16,19 +16,19 @@ use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, SessionId};
 
-/// Why an HTLC does not join.
-enum Refusal {
-    /// The reason follows once the height is known.
+/// The reason why an HTLC does not join a set.
+enum OfferRejection {
+    /// Fail with `incorrect_or_unknown_payment_details`. The caller adds the height.
     Details(DetailsCause),
     Temporary(TemporaryCause),
-    /// Nobody can tell yet: it is offered again later.
+    /// No block height is known yet, so the link must propose the HTLC again later.
     NotYet,
 }
 
 impl State {
     pub(super) fn offer_htlcs(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         node: NodePubkey,
         session: SessionId,
         offers: &[HtlcOffer],
@@ -57,10 +57,11 @@ impl State {
         Reply::Offers(offers.iter().map(reply).collect())
     }
 
-    /// A key that is known: whatever the offer says, the record stands. It is live in this session: LND also offers what
-    /// ended long ago, but links tell only what its channel lists. So what was told gone is there after all (LND was
-    /// restarted before its own failure took effect), unless its end is final.
-    fn offer_again(&mut self, step: &mut Step, key: CircuitKey, session: SessionId, on_chain: bool) {
+    /// Handles a replay of a known HTLC: keeps the recorded details and marks the HTLC live in this session. LND also
+    /// replays HTLCs that were resolved long ago, but links only propose those that the channel still lists. An HTLC
+    /// that was reported gone is therefore held again (LND restarted before its own failure took effect), unless its
+    /// resolution is final.
+    fn offer_again(&mut self, step: &mut ApplyEffects, key: CircuitKey, session: SessionId, on_chain: bool) {
         let undecided = self.change_htlc(&key, |htlc| {
             htlc.session = session;
             htlc.on_chain |= on_chain;
@@ -78,7 +79,7 @@ impl State {
         step.nodes.insert(key.node);
     }
 
-    fn offer_new(&mut self, step: &mut Step, key: CircuitKey, session: SessionId, offer: &HtlcOffer) {
+    fn offer_new(&mut self, step: &mut ApplyEffects, key: CircuitKey, session: SessionId, offer: &HtlcOffer) {
         let mut htlc = Htlc {
             key,
             hash: offer.hash,
@@ -100,34 +101,39 @@ impl State {
         };
         let height = self.height_for(&key.node).unwrap_or(0);
         htlc.verdict = Some(Verdict::Fail(match refusal {
-            Refusal::Details(cause) => FailReason::IncorrectDetails { height, cause },
-            Refusal::Temporary(cause) => FailReason::Temporary { cause },
-            Refusal::NotYet => return,
+            OfferRejection::Details(cause) => FailReason::IncorrectDetails { height, cause },
+            OfferRejection::Temporary(cause) => FailReason::Temporary { cause },
+            OfferRejection::NotYet => return,
         }));
         htlc.decided_at_index = self.core.applied.index;
         self.insert_htlc(htlc);
         step.nodes.insert(key.node);
     }
 
-    /// Whether a new HTLC may join. Creates the stateless invoice that it is the first to pay.
-    fn check_new(&mut self, step: &mut Step, key: CircuitKey, offer: &HtlcOffer) -> Result<(), Refusal> {
+    /// Checks whether a new HTLC may join a set. For the first HTLC of a stateless invoice, also creates the invoice.
+    fn check_new(
+        &mut self,
+        step: &mut ApplyEffects,
+        key: CircuitKey,
+        offer: &HtlcOffer,
+    ) -> Result<(), OfferRejection> {
         if is_on_chain(offer) {
-            return Err(Refusal::Details(DetailsCause::OnChain));
+            return Err(OfferRejection::Details(DetailsCause::OnChain));
         }
-        // A part that came after a backup: it may have to be settled, however little time is left.
+        // An HTLC that arrived after the restored backup was taken may have to be settled, however close its expiry is.
         let in_doubt = self.is_set_in_doubt(&offer.hash);
         if !in_doubt {
             let front = self.core.front_nodes.get(&key.node);
             let height = front.and_then(|front: &FrontNode| self.accept_height(front));
             let height = height.ok_or_else(|| self.without_height())?;
             if !has_enough_blocks(offer, height, self.core.settings.margin_blocks) {
-                return Err(Refusal::Details(DetailsCause::TooSoon));
+                return Err(OfferRejection::Details(DetailsCause::TooSoon));
             }
         }
         if self.known_invoice(&offer.hash).is_none() {
             self.create_stateless(step, offer)?;
         }
-        let unknown = Refusal::Details(DetailsCause::UnknownInvoice);
+        let unknown = OfferRejection::Details(DetailsCause::UnknownInvoice);
         let invoice = self.known_invoice(&offer.hash).ok_or(unknown)?;
         check_secret(invoice, offer)?;
         if !in_doubt || invoice.state != InvoiceState::Open {
@@ -136,22 +142,25 @@ impl State {
         self.check_amounts(invoice, offer)?;
         let held = self.index.held.get(&(key.node, key.chan_id)).copied().unwrap_or(0);
         if held >= self.core.settings.held_per_channel_max {
-            return Err(Refusal::Temporary(TemporaryCause::ChannelFull));
+            return Err(OfferRejection::Temporary(TemporaryCause::ChannelFull));
         }
         Ok(())
     }
 
-    /// A payer who is refused leaves out the front node for minutes: better to wait for a height.
-    fn without_height(&self) -> Refusal {
+    /// Chooses the response when no height is known. Waiting is better than failing, because a payer avoids the front
+    /// node for minutes after a failure.
+    fn without_height(&self) -> OfferRejection {
         let waits = self.feature_level() >= level::HEIGHTS && !planted(Mutant::RefusesWithoutHeight);
-        if waits { Refusal::NotYet } else { Refusal::Temporary(TemporaryCause::NoHeight) }
+        if waits { OfferRejection::NotYet } else { OfferRejection::Temporary(TemporaryCause::NoHeight) }
     }
 
-    fn create_stateless(&mut self, step: &mut Step, offer: &HtlcOffer) -> Result<(), Refusal> {
+    fn create_stateless(&mut self, step: &mut ApplyEffects, offer: &HtlcOffer) -> Result<(), OfferRejection> {
         match offer.terms.kind {
-            InvoiceKind::Stored | InvoiceKind::Hold => Err(Refusal::Details(DetailsCause::UnknownInvoice)),
+            InvoiceKind::Stored | InvoiceKind::Hold => {
+                Err(OfferRejection::Details(DetailsCause::UnknownInvoice))
+            }
             InvoiceKind::Stateless if self.core.time_ms >= offer.terms.expires_at_ms => {
-                Err(Refusal::Details(DetailsCause::Expired))
+                Err(OfferRejection::Details(DetailsCause::Expired))
             }
             InvoiceKind::Stateless => {
                 self.create_from_offer(step, offer);
@@ -160,22 +169,23 @@ impl State {
         }
     }
 
-    fn check_state(&self, invoice: &Invoice) -> Result<(), Refusal> {
+    fn check_state(&self, invoice: &Invoice) -> Result<(), OfferRejection> {
         match invoice.state {
             InvoiceState::Open if self.core.time_ms < invoice.terms.expires_at_ms => Ok(()),
-            InvoiceState::Open | InvoiceState::Expired => Err(Refusal::Details(DetailsCause::Expired)),
-            InvoiceState::Canceled => Err(Refusal::Details(DetailsCause::Canceled)),
+            InvoiceState::Open | InvoiceState::Expired => Err(OfferRejection::Details(DetailsCause::Expired)),
+            InvoiceState::Canceled => Err(OfferRejection::Details(DetailsCause::Canceled)),
             InvoiceState::Accepted
             | InvoiceState::Settling
             | InvoiceState::Settled
-            | InvoiceState::Partial => Err(Refusal::Details(DetailsCause::AlreadyPaid)),
+            | InvoiceState::Partial => Err(OfferRejection::Details(DetailsCause::AlreadyPaid)),
         }
     }
 
-    /// base ≤ total ≤ 2 × base, the same total in every part, and a sum of at most 2 × base.
-    fn check_amounts(&self, invoice: &Invoice, offer: &HtlcOffer) -> Result<(), Refusal> {
-        let wrong_total = || Refusal::Details(DetailsCause::WrongTotal);
-        let too_much = || Refusal::Details(DetailsCause::TooMuch);
+    /// Checks that base ≤ total ≤ 2 × base, that all HTLCs declare the same total, and that their sum is at most 2 ×
+    /// base. The base is the invoice amount, or the total if the payer chooses the amount.
+    fn check_amounts(&self, invoice: &Invoice, offer: &HtlcOffer) -> Result<(), OfferRejection> {
+        let wrong_total = || OfferRejection::Details(DetailsCause::WrongTotal);
+        let too_much = || OfferRejection::Details(DetailsCause::TooMuch);
         let total_msat = offer.total_msat;
         let backed = offer.incoming_amount_msat >= offer.outgoing_amount_msat;
         if offer.outgoing_amount_msat == Msat::ZERO || total_msat == Msat::ZERO || !backed {
@@ -183,7 +193,7 @@ impl State {
         }
         let chosen_by_payer = invoice.terms.amount_msat == Msat::ZERO;
         let base_msat = if chosen_by_payer { total_msat } else { invoice.terms.amount_msat };
-        // Twice an amount that does not fit is above every sum that does.
+        // If doubling overflows, no representable sum can exceed the limit.
         let most_msat = base_msat.checked_mul(2).unwrap_or(Msat(u64::MAX));
         if total_msat < base_msat || total_msat > most_msat {
             return Err(wrong_total());
@@ -203,12 +213,13 @@ impl State {
     }
 }
 
-/// LND offers it from the chain, where only SETTLE works.
+/// Returns whether the HTLC is on chain, where it can only be settled, not failed.
 fn is_on_chain(offer: &HtlcOffer) -> bool {
     offer.on_chain || offer.auto_fail_height >= offer.incoming_expiry
 }
 
-/// Time enough to complete the set, decide, and have the settle final before LND's own deadline.
+/// Returns whether enough blocks remain to complete the set, decide, and finalize the settlement before LND's own
+/// deadline.
 fn has_enough_blocks(offer: &HtlcOffer, height: BlockHeight, margin_blocks: BlockHeight) -> bool {
     let incoming_min = height
         .saturating_add(LND_INTERCEPT_DELTA)
@@ -221,8 +232,9 @@ fn has_enough_blocks(offer: &HtlcOffer, height: BlockHeight, margin_blocks: Bloc
     offer.incoming_expiry >= incoming_min && offer.outgoing_expiry >= outgoing_min
 }
 
-/// The secret must be the invoice's; what a stateless one says about its invoice is all there is.
-fn check_secret(invoice: &Invoice, offer: &HtlcOffer) -> Result<(), Refusal> {
+/// Checks that the payment secret matches the invoice. For a stateless invoice the terms must match too, because the
+/// secret is their only source.
+fn check_secret(invoice: &Invoice, offer: &HtlcOffer) -> Result<(), OfferRejection> {
     let same_terms = match invoice.terms.kind {
         InvoiceKind::Stateless => invoice.terms == offer.terms,
         InvoiceKind::Stored | InvoiceKind::Hold => true,
@@ -230,6 +242,6 @@ fn check_secret(invoice: &Invoice, offer: &HtlcOffer) -> Result<(), Refusal> {
     if invoice.secret == offer.secret && same_terms {
         Ok(())
     } else {
-        Err(Refusal::Details(DetailsCause::WrongSecret))
+        Err(OfferRejection::Details(DetailsCause::WrongSecret))
     }
 }

@@ -1,4 +1,4 @@
-//! Readers for links, APIs, metrics and operators, beyond looking records up.
+//! Queries on the state for links, APIs, metrics and operators. Simple record lookups are in `state`.
 
 use super::level;
 use super::model::{FrontNode, FrontNodeMode, Htlc, INTERRUPTION_MS, Invoice, InvoiceState};
@@ -7,49 +7,50 @@ use super::timers::{highest_key, lowest_key};
 use crate::types::{BlockHeight, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::BTreeMap;
 
-/// From one block to the next, on average.
+/// The average block interval in milliseconds.
 const BLOCK_MS: LogTimeMs = 600_000;
 
 impl State {
-    /// Undecided HTLCs that a front node holds.
+    /// Returns the number of undecided HTLCs that a front node holds.
     #[must_use]
     pub fn held_count(&self, node: &NodePubkey) -> u64 {
         let channels = self.index.held.range((*node, 0)..=(*node, u64::MAX));
         channels.fold(0, |sum, (_, held)| sum.saturating_add(u64::from(*held)))
     }
 
-    /// Undecided HTLCs that a front node holds on one incoming channel.
+    /// Returns the number of undecided HTLCs that a front node holds on one incoming channel.
     #[must_use]
     pub fn held_on_channel(&self, node: &NodePubkey, chan_id: u64) -> u32 {
         self.index.held.get(&(*node, chan_id)).copied().unwrap_or(0)
     }
 
-    /// HTLCs of a front node whose end is not known yet, whatever their verdict: what must be looked up.
+    /// Returns a front node's HTLCs that have no final resolution yet, decided or not. The link must look them up in
+    /// LND.
     pub fn unresolved_htlcs(&self, node: &NodePubkey) -> impl Iterator<Item = &Htlc> {
         let keys = self.index.unresolved.range(lowest_key(*node)..=highest_key(*node));
         keys.filter_map(|key| self.core.htlcs.get(key))
     }
 
-    /// HTLCs that LND settled although the cluster never decided so. Each is an incident.
+    /// Returns the HTLCs that LND settled without a settle decision. Each one is an incident.
     pub fn unexpected_settles(&self) -> impl Iterator<Item = &Htlc> {
         self.index.unexpected.iter().filter_map(|key| self.core.htlcs.get(key))
     }
 
-    /// Invoices with an undecided set, collecting or accepted.
+    /// Returns the invoices with an undecided set, whether incomplete or accepted.
     pub fn undecided_sets(&self) -> impl Iterator<Item = &Invoice> {
         self.index.sets.iter().filter_map(|hash| self.invoice(hash))
     }
 
-    /// Invoices whose set is accepted and not decided.
+    /// Returns the invoices whose set is accepted and undecided.
     pub fn accepted_sets(&self) -> impl Iterator<Item = &Invoice> {
         self.undecided_sets().filter(|invoice| invoice.state == InvoiceState::Accepted)
     }
 
-    /// How many invoices are in each state, archived and resting ones included; states without any are missing.
+    /// Returns the number of invoices in each state, including archived invoices. Zero counts are omitted.
     #[must_use]
     pub fn invoice_counts(&self) -> BTreeMap<InvoiceState, u64> {
         let mut counts = self.index.counts.clone();
-        for (state, archived) in &self.more.archived_counts {
+        for (state, archived) in &self.extended.archived_counts {
             let count = counts.entry(*state).or_default();
             *count = count.saturating_add(*archived);
         }
@@ -61,13 +62,13 @@ impl State {
         counts
     }
 
-    /// Front nodes that new invoices may name: neither disabled nor removed.
+    /// Returns the front nodes that are neither disabled nor removed.
     pub fn active_front_nodes(&self) -> impl Iterator<Item = &FrontNode> {
         self.front_nodes().filter(|front| self.front_node_mode(&front.node) == FrontNodeMode::Active)
     }
 
-    /// Front nodes to announce in new invoices: active, live session, plausible height by which can be decided (before level
-    /// 4 a fresh one).
+    /// Returns the front nodes to announce in new invoices: those that are active and have a live session and a
+    /// plausible height that allows settling. Below feature level 4, the height must be fresh.
     pub fn healthy_front_nodes(&self) -> impl Iterator<Item = &FrontNode> {
         let has_height = |front: &FrontNode| {
             self.has_fresh_height(front)
@@ -77,8 +78,8 @@ impl State {
             .filter(move |front| self.is_session_live(front) && has_height(front) && !front.height_flagged)
     }
 
-    /// Active front nodes whose link went down a moment ago, and that were well until then. Nearly always another replica
-    /// takes them over before an invoice of this moment is paid.
+    /// Returns the active front nodes that were healthy until their link went down moments ago. Another replica almost
+    /// always takes over the link before a new invoice is paid.
     pub fn interrupted_front_nodes(&self) -> impl Iterator<Item = &FrontNode> {
         let was_well = |front: &FrontNode| {
             front.tip.is_some_and(|tip| {
@@ -89,24 +90,25 @@ impl State {
             .filter(move |front| !self.is_session_live(front) && was_well(front) && !front.height_flagged)
     }
 
-    /// Whether a height is known by which a new HTLC of this front node can be judged. If not it is to be held: an offer would
-    /// be answered as stale, or refused before level 4.
+    /// Returns whether a block height is available to validate a new HTLC at this front node. If not, the link must
+    /// hold the HTLC: proposing it would return `Stale`, or fail it below feature level 4.
     ///
-    /// While parts that came after a backup may follow, they are taken without one.
+    /// After a restore, this is true without a height for as long as HTLCs that are newer than the backup may still
+    /// arrive.
     #[must_use]
     pub fn can_judge(&self, node: &NodePubkey) -> bool {
         self.may_parts_follow()
             || self.front_node(node).is_some_and(|front| self.accept_height(front).is_some())
     }
 
-    /// Whether a front node's session is confirmed in this term and its owner was heard from lately.
+    /// Returns whether the link owner confirmed the front node's session recently and in the current term.
     #[must_use]
     pub fn is_link_live(&self, node: &NodePubkey) -> bool {
         self.front_node(node).is_some_and(|front| self.is_session_live(front))
     }
 
-    /// The height at which the undecided set of an invoice is failed, and from which it cannot be decided:
-    /// the first of its parts' deadlines. `None`: it has no undecided set.
+    /// Returns the height at which the invoice's undecided set fails and can no longer be settled: the earliest
+    /// deadline of its HTLCs. Returns `None` if the invoice has no undecided set.
     #[must_use]
     pub fn settle_deadline_height(&self, hash: &PaymentHash) -> Option<BlockHeight> {
         let invoice = self.invoice(hash).filter(|invoice| !invoice.state.is_decided())?;
@@ -114,8 +116,8 @@ impl State {
         parts.filter_map(|key| self.core.htlcs.get(key)).map(|htlc| self.htlc_deadline(htlc)).min()
     }
 
-    /// When the height of [`Self::settle_deadline_height`] is probably reached: log time, at ten minutes for each block that is
-    /// still to be found. `None`: it has no undecided set, or no height is known.
+    /// Estimates the log time at which [`Self::settle_deadline_height`] is reached, assuming ten minutes per block.
+    /// Returns `None` if the invoice has no undecided set or no height is known.
     #[must_use]
     pub fn settle_deadline_ms(&self, hash: &PaymentHash) -> Option<LogTimeMs> {
         let deadline = self.settle_deadline_height(hash)?;
@@ -125,13 +127,13 @@ impl State {
         Some(self.core.time_ms.saturating_add(left_ms))
     }
 
-    /// The greatest `add_index` and `settle_index` given so far.
+    /// Returns the highest `add_index` and `settle_index` assigned so far.
     #[must_use]
     pub fn last_indexes(&self) -> (u64, u64) {
         (self.core.last_add_index, self.core.last_settle_index)
     }
 
-    /// Until when accept and mpp timers wait after a gap in log time.
+    /// Returns the log time until which accept and MPP timeouts are suspended after a gap in log time.
     #[must_use]
     pub fn grace_until_ms(&self) -> LogTimeMs {
         self.core.grace_until_ms

@@ -1,127 +1,129 @@
-//! What applying an entry answers.
+//! The results of applying a Raft log entry.
 
 use super::archive::NewRecord;
 use super::model::{Event, InvoiceState, Verdict};
 use crate::types::{CircuitKey, NodePubkey, PaymentHash, SessionId};
 use serde::{Deserialize, Serialize};
 
-/// The answer to a command. Deterministic, like everything else here.
+/// The result of a command, which is identical on every replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Done; nothing to say.
+    /// The command succeeded and returns no data.
     Done,
     /// The session that [`super::Command::LinkUp`] opened.
     Session(SessionId),
-    /// To [`super::Command::OfferHtlcs`]: one for each offer, in order.
+    /// The reply to [`super::Command::OfferHtlcs`]: one result per HTLC, in order.
     Offers(Vec<OfferReply>),
-    /// To [`super::Command::AddInvoice`].
+    /// The reply to [`super::Command::AddInvoice`].
     InvoiceAdded {
-        /// Its number.
+        /// The sequence number assigned to the invoice.
         add_index: u64,
     },
-    /// To [`super::Command::SettleInvoice`].
+    /// The reply to [`super::Command::SettleInvoice`].
     Settle(SettleReply),
-    /// To [`super::Command::HtlcFinals`]: the `(chan_id, htlc_id)` that the state does not know.
+    /// The reply to [`super::Command::HtlcFinals`]: the `(chan_id, htlc_id)` of each HTLC that the state does not
+    /// contain.
     UnknownHtlcs(Vec<(u64, u64)>),
-    /// Nothing was changed.
+    /// The command was rejected and changed nothing.
     Rejected(Rejection),
-    /// To [`super::Command::PutWebhook`]. Level 6.
+    /// The reply to [`super::Command::PutWebhook`]. Used from feature level 6 on.
     Webhook {
-        /// Its id.
+        /// The webhook's id.
         id: u64,
     },
 }
 
-/// To one offer.
+/// The result for one intercepted HTLC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OfferReply {
-    /// Recorded; the verdict comes later.
+    /// The HTLC was recorded and will be decided later.
     Held,
-    /// The recorded verdict, old or new.
+    /// The settle or fail decision, whether new or recorded earlier.
     Decided(Verdict),
-    /// Nothing changed; offer it again. It was not the current session, or, from level 4 on, no height is known to judge it
-    /// by (see [`super::State::can_judge`]).
+    /// Nothing changed, and the link must propose the HTLC again. Either the session is not the current one or, from
+    /// feature level 4 on, no height is known to validate the HTLC (see [`super::State::can_judge`]).
     Stale,
 }
 
-/// To a settle.
+/// The result of a settle request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettleReply {
-    /// Decided (now or before).
+    /// The settle decision is recorded, by this command or an earlier one.
     Decided {
-        /// Its number.
+        /// The sequence number of the decision.
         decision_index: u64,
     },
-    /// The gate is closed; the intent was kept (or not, as asked). Not decided.
+    /// The settlement preconditions are not met, so nothing was decided. The request is remembered if `keep_intent` was
+    /// set.
     GateClosed,
 }
 
-/// Why a command changed nothing. The caller must act.
+/// The reason why a command changed nothing. The caller must handle it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
-    /// A hash can be used once.
+    /// The payment hash has already been used.
     #[error("an invoice with payment hash {0} already exists")]
     InvoiceExists(PaymentHash),
     /// No such invoice.
     #[error("no invoice with payment hash {0}")]
     UnknownInvoice(PaymentHash),
-    /// No such set is accepted or decided.
-    #[error("no such set for payment hash {0}")]
+    /// The invoice has no matching HTLC set.
+    #[error("no such HTLC set for payment hash {0}")]
     UnknownSet(PaymentHash),
-    /// The invoice's state does not allow it.
+    /// The invoice's state does not allow the command.
     #[error("the invoice is {0:?}")]
     WrongState(InvoiceState),
-    /// The preimage does not match, or is missing, or was not asked for.
+    /// The preimage is wrong, missing or not expected for this kind of invoice.
     #[error("{0}")]
     WrongPreimage(String),
     /// No such front node.
-    #[error("no front node {0}")]
+    #[error("unknown front node {0}")]
     UnknownFrontNode(NodePubkey),
     /// The proposer is not the front node's assigned owner.
     #[error("replica is not assigned to this front node")]
     NotAssigned,
-    /// No such HTLC, or it is not one that needs an operator.
+    /// The HTLC is unknown, or an operator may not resolve it.
     #[error("HTLC {0} {1}")]
     Htlc(CircuitKey, String),
     /// The session is not the current one.
     #[error("stale session")]
     StaleSession,
-    /// The command's content is not acceptable.
+    /// The command's arguments are invalid.
     #[error("{0}")]
     Invalid(String),
-    /// No such webhook. Level 6.
+    /// No such webhook. Used from feature level 6 on.
     #[error("no webhook {0}")]
     UnknownWebhook(u64),
 }
 
-/// What applying one entry gives: the reply, and who might want to look. The wake-ups are hints only;
-/// whoever acts on the state reads the state.
+/// The outcome of applying one entry: the reply, and hints about which tasks to wake. A woken task must read the state
+/// instead of relying on the hints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// `None` for entries without a command.
+    /// The reply, or `None` for an entry without a command.
     pub reply: Option<Reply>,
-    /// Front nodes with HTLCs whose verdict was recorded, or whose link changed.
+    /// The front nodes that have a newly decided HTLC or a changed link.
     pub nodes: Vec<NodePubkey>,
     /// Whether events were appended.
     pub events: bool,
-    /// The events, for the operator's log.
+    /// The appended events, for the log output.
     pub changes: Vec<Event>,
-    /// What an operator must hear of. Every replica applying the entry sees the same.
+    /// The alarms to report to operators. Every replica that applies the entry raises the same alarms.
     pub alarms: Vec<Alarm>,
-    /// What left the state. The archive must hold it before anybody can read the new state.
+    /// The records that left memory. They must be added to the archive before the new state becomes visible to readers.
     pub archived: Vec<NewRecord>,
 }
 
-/// Something that must not go unnoticed.
+/// An incident that needs an operator's attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alarm {
-    /// LND says it settled an HTLC that the cluster never decided to settle. Kept for ever, see
+    /// LND reported that it settled an HTLC without a settle decision. The HTLC is kept forever: see
     /// [`super::State::unexpected_settles`].
     SettledWithoutDecision(CircuitKey),
-    /// An HTLC of a decided set, or of an accepted hold invoice, is final and its money did not arrive.
+    /// An HTLC of a decided set or of an accepted hold invoice is final, and its funds were not received.
     DecidedPartLost(CircuitKey),
-    /// Nobody can tell how a decided HTLC ended; an operator must.
+    /// The outcome of a decided HTLC cannot be determined. An operator must resolve it.
     Unconfirmed(CircuitKey),
-    /// A final outcome contradicts the one that is recorded, which stands.
+    /// A reported outcome contradicts the recorded final resolution, which is kept.
     ContradictingFinal(CircuitKey),
 }

@@ -1,19 +1,22 @@
-//! A state that was restored from a backup, and what it must find out before it decides anything.
+//! Reconciliation with LND after the state was restored from a backup.
 //!
-//! A backup is older than what the cluster did last: verdicts may have been given that it does not know. So a
-//! restored state asks first. Every HTLC whose end the backup does not know is *in doubt* until LND says how it
-//! ended, or offers it again on a new stream. LND also offers what ended long ago, but links tell only what its channel
-//! still lists: no answer has ended it. While a part of a set is in doubt (before level 4: anything), it is not
-//! decided, and no timer, block deadline or close of a channel fails it: LND gives an HTLC back by itself before its time
-//! is over. LND may list an HTLC and never offer it again; that holds up its own set only, and until its expiry at most.
-//! An HTLC that LND settled although the backup knows no decision proves the decision: the rest of its set is settled,
-//! too, and parts that came after the backup with it. From level 4 on also if it was offered again before: LND had passed the
-//! preimage on, and its peer had not signed yet.
+//! The original cluster may have made settle or fail decisions after the backup was taken, so a restored cluster checks
+//! with LND first. Every HTLC without a final resolution in the backup is *in doubt* until LND reports its outcome or
+//! replays it on a new stream. LND also replays HTLCs that were resolved long ago, but links only propose those that
+//! the channel still lists, so a proposed replay shows that the HTLC is unresolved.
 //!
-//! What came after the backup in full (invoices, HTLCs, events) is not known and cannot be asked for: LND finds
-//! the ends of HTLCs by their keys only.
+//! While an HTLC of a set is in doubt (below feature level 4: while any HTLC is), the set is not decided, and no
+//! timeout, block deadline or channel close fails it. LND fails an HTLC back on its own before it expires. LND may also
+//! list an HTLC and never replay it. That blocks only the HTLC's own set, and at most until its expiry.
+//!
+//! If LND settled an HTLC that is undecided in the backup, the original cluster must have decided to settle. The rest
+//! of the set is then settled too, including HTLCs that arrived after the backup. From feature level 4 on, this also
+//! applies if LND replayed the HTLC first: LND had sent the preimage, but its peer had not signed yet.
+//!
+//! Invoices, HTLCs and events that were created entirely after the backup cannot be recovered, because LND can only
+//! look up resolutions by circuit key.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
 use super::command::{FinalOutcome, HtlcOffer};
 use super::level;
@@ -21,80 +24,81 @@ use super::model::{EventKind, FinalState, GAP_GRACE_MS, Htlc, Invoice, InvoiceSt
 use super::reply::{Rejection, Reply};
 use super::sets::SetFailure;
 use super::state::{LogPosition, State};
-use super::stores::Stores;
+use super::stores::ReplicaStores;
 use crate::types::{CircuitKey, LogTimeMs, Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
-/// What a restored cluster knows of its restoration.
+/// The progress and findings of the reconciliation after a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
     /// The last entry in the backup.
     pub at: LogPosition,
     /// Log time of the backup.
     pub time_ms: LogTimeMs,
-    /// HTLCs in doubt at the restoration.
+    /// The number of HTLCs that were in doubt at the time of the restore.
     pub asked: u64,
     /// HTLCs still in doubt.
     pub in_doubt: BTreeSet<CircuitKey>,
-    /// Where LND's word differs from the backup.
+    /// The differences between LND's reports and the backup.
     pub differences: Vec<Difference>,
-    /// HTLCs that were in doubt when an operator put an end to it.
+    /// The HTLCs that were still in doubt when an operator stopped the wait.
     pub given_up: BTreeSet<CircuitKey>,
-    /// Invoices whose decision is known only from LND.
+    /// The invoices whose settle decision was inferred from LND's reports.
     pub proved: BTreeSet<PaymentHash>,
-    /// Front nodes that have had no session since the restoration: parts that came after the backup may be there.
+    /// The front nodes that have had no session since the restore. They may hold HTLCs that arrived after the backup.
     pub unheard: BTreeSet<NodePubkey>,
-    /// Nothing was in doubt any more, or an operator did not wait.
+    /// Whether no HTLC is in doubt anymore, or an operator stopped the wait.
     pub ended: bool,
-    /// Log time before which the last front node that was heard from may still offer what it holds.
+    /// The log time until which the most recently connected front node may still replay its HTLCs.
     pub closes_at_ms: LogTimeMs,
-    /// After that: every front node was heard from, and had its time.
+    /// Whether the reconciliation is complete: every front node has connected and `closes_at_ms` has passed.
     pub closed: bool,
 }
 
-/// Where LND's word differs from the backup.
+/// An HTLC whose outcome in LND differs from its state in the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
     /// The HTLC.
     pub key: CircuitKey,
-    /// What it paid or tried to pay.
+    /// The payment hash of the invoice that the HTLC paid or tried to pay.
     pub hash: PaymentHash,
-    /// What differs.
+    /// The kind of difference.
     pub kind: DifferenceKind,
 }
 
-/// See [`Difference`].
+/// The way in which an HTLC's outcome in LND differs from the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DifferenceKind {
-    /// Undecided in the backup, settled at LND: the decision came after the backup. It is recorded again.
+    /// Undecided in the backup, but settled in LND. The settle decision was made after the backup and is recorded
+    /// again.
     SettledSince,
-    /// Undecided in the backup, failed at LND.
+    /// Undecided in the backup, but failed in LND.
     FailedSince,
-    /// Decided to settle in the backup, failed at LND: its money did not arrive.
+    /// Decided to settle in the backup, but failed in LND. The funds were not received.
     LostSince,
-    /// Failed in the backup, settled at LND.
+    /// Failed in the backup, but settled in LND.
     SettledAgainstVerdict,
 }
 
 impl State {
-    /// How the restoration stands, if this cluster was restored from a backup.
+    /// Returns the status of the restore, if this cluster was restored from a backup.
     #[must_use]
     pub fn restored(&self) -> Option<&Restored> {
-        self.more.restored.as_ref()
+        self.extended.restored.as_ref()
     }
 
-    /// Whether HTLCs are still in doubt after a restoration.
+    /// Returns whether HTLCs are still in doubt after a restore.
     #[must_use]
     pub fn is_reconciling(&self) -> bool {
-        self.more.restored.as_ref().is_some_and(|restored| !restored.in_doubt.is_empty())
+        self.extended.restored.as_ref().is_some_and(|restored| !restored.in_doubt.is_empty())
     }
 
-    /// HTLCs that went on chain and were refused after the restoration, and whose end LND has not told. Had the lost
-    /// cluster decided to settle one, nobody would know it here.
+    /// Returns the on-chain HTLCs that were rejected after the restore and have no final resolution yet. The original
+    /// cluster may have decided to settle them, which this cluster cannot know.
     pub fn refused_on_chain_since_restoration(&self) -> impl Iterator<Item = &Htlc> {
-        let restored_at = self.more.restored.as_ref().map(|restored| restored.at.index);
+        let restored_at = self.extended.restored.as_ref().map(|restored| restored.at.index);
         let unresolved = restored_at.map(|at| self.index.unresolved.iter().map(move |key| (at, key)));
         unresolved.into_iter().flatten().filter_map(|(at, key)| {
             let refused = |htlc: &&Htlc| {
@@ -104,45 +108,46 @@ impl State {
         })
     }
 
-    /// Makes the state of a backup the first one of a new cluster: nobody holds a link, no member is known, and
-    /// every HTLC that is not final is in doubt.
+    /// Turns a backup's state into the initial state of a new cluster: clears the link owners and members, and marks
+    /// every HTLC without a final resolution as in doubt.
     pub fn begin_anew(&mut self) {
         for front in self.core.front_nodes.values_mut() {
             front.assigned = None;
             front.session = None;
         }
-        self.more.level = self.more.level.max(level::ARCHIVE);
-        self.more.stores = Stores::default();
+        self.extended.level = self.extended.level.max(level::ARCHIVE);
+        self.extended.stores = ReplicaStores::default();
         (self.seats, self.wanted) = Default::default();
         let unresolved = self.index.unresolved.iter().copied();
         let in_doubt: BTreeSet<_> = unresolved.filter(|key| self.may_hear_of(key)).collect();
         let unheard = self.front_nodes().map(|front| front.node).collect();
         let asked = u64::try_from(in_doubt.len()).unwrap_or(u64::MAX);
         let (at, time_ms) = (self.core.applied, self.core.time_ms);
-        self.more.restored = Some(Restored { at, time_ms, asked, in_doubt, unheard, ..Restored::default() });
-        // Never taken for the state of the cluster that made the backup.
+        self.extended.restored =
+            Some(Restored { at, time_ms, asked, in_doubt, unheard, ..Restored::default() });
+        // Change the hash so that this state is never mistaken for that of the original cluster.
         let mut hasher = Sha256::new_with_prefix(b"restored");
         hasher.update(self.core.chain_hash);
         self.core.chain_hash = hasher.finalize().into();
         self.rebuild_index();
     }
 
-    /// Cancels what is open and has no HTLCs, each with an event that says why: some of it may have been paid after the
-    /// backup, and would be paid twice. Part of making the first state of a new cluster, after [`Self::begin_anew`].
-    /// Returns how many. What rests is left to [`Self::void_resting`].
+    /// Cancels the in-memory open invoices that have no HTLCs, emits a `Voided` event for each, and returns their
+    /// number. They may have been paid after the backup and could otherwise be paid twice. Call this after
+    /// [`Self::begin_anew`], and use [`Self::void_resting`] for archived unpaid invoices.
     pub fn void_open(&mut self) -> u64 {
         let unpaid = self.core.invoices.values();
         let unpaid = unpaid.filter(|invoice| invoice.state == InvoiceState::Open && invoice.set.is_none());
         let open: Vec<_> = unpaid.map(|invoice| invoice.hash).collect();
-        self.void(&mut Step::default(), &open);
+        self.void(&mut ApplyEffects::default(), &open);
         u64::try_from(open.len()).unwrap_or(u64::MAX)
     }
 
-    /// The same for invoices that rest, some at a time, which need no more memory than these. Returns what must be appended to the
-    /// archive before the next; nothing: none is left.
+    /// Cancels one batch of archived unpaid invoices, like [`Self::void_open`]. Batching bounds the memory use. Returns
+    /// the records to append to the archive before the next call, or an empty list when no invoices are left.
     ///
     /// # Errors
-    /// The archive does not hold them.
+    /// Fails if the invoices cannot be read from the archive.
     pub fn void_resting(&mut self, archive: &dyn ArchiveLookup) -> Result<Vec<NewRecord>, ArchiveUnreadable> {
         let resting = self.first_resting(LogTimeMs::MAX, archive)?;
         if resting.is_empty() {
@@ -150,18 +155,18 @@ impl State {
         }
         let hashes: Vec<_> = resting.iter().map(|invoice| invoice.hash).collect();
         resting.into_iter().for_each(|invoice| self.wake(invoice));
-        let mut step = Step::default();
+        let mut step = ApplyEffects::default();
         self.void(&mut step, &hashes);
         self.archive_finished(&mut step);
         Ok(step.archived)
     }
 
-    fn void(&mut self, step: &mut Step, open: &[PaymentHash]) {
+    fn void(&mut self, step: &mut ApplyEffects, open: &[PaymentHash]) {
         if open.is_empty() {
             return;
         }
-        // Who does not know the event could not read the state.
-        self.more.level = self.more.level.max(level::VOIDED);
+        // Raise the feature level, because older versions cannot decode the `Voided` event.
+        self.extended.level = self.extended.level.max(level::VOIDED);
         let time_ms = self.core.time_ms;
         for hash in open {
             self.change_invoice(hash, |invoice| {
@@ -175,10 +180,16 @@ impl State {
         self.core.chain_hash = hasher.finalize().into();
     }
 
-    /// LND's word on an HTLC in doubt, before it is acted on. Records the decision that it proves.
-    pub(super) fn compare_with_backup(&mut self, step: &mut Step, key: CircuitKey, outcome: FinalOutcome) {
-        let Some(restored) = &self.more.restored else { return };
-        // What an operator gave up is still a proof when it comes.
+    /// Compares LND's outcome for an HTLC in doubt with the backup, before the outcome is applied. Records the settle
+    /// decision if the outcome implies one.
+    pub(super) fn compare_with_backup(
+        &mut self,
+        step: &mut ApplyEffects,
+        key: CircuitKey,
+        outcome: FinalOutcome,
+    ) {
+        let Some(restored) = &self.extended.restored else { return };
+        // A late outcome still counts as evidence after an operator stopped waiting for it.
         let asked = restored.in_doubt.contains(&key) || restored.given_up.contains(&key);
         let Some(htlc) = self.core.htlcs.get(&key) else { return };
         let hash = htlc.hash;
@@ -196,7 +207,7 @@ impl State {
             (Some(Verdict::Fail(_)), FinalOutcome::Settled) => DifferenceKind::SettledAgainstVerdict,
             _ => return,
         };
-        if let Some(restored) = &mut self.more.restored {
+        if let Some(restored) = &mut self.extended.restored {
             restored.differences.push(Difference { key, hash, kind });
         }
         if kind == DifferenceKind::SettledSince {
@@ -204,14 +215,15 @@ impl State {
         }
     }
 
-    /// Whether the set under way is from before a moment.
+    /// Returns whether the invoice's current set started at or before `time_ms`.
     fn began_before(&self, hash: &PaymentHash, time_ms: LogTimeMs) -> bool {
         let set = self.invoice(hash).and_then(|invoice| invoice.set.as_ref());
         set.is_some_and(|set| set.started_at_ms <= time_ms)
     }
 
-    /// LND has the preimage of this invoice: whatever else of its set is held must be settled.
-    fn decide_by_proof(&mut self, step: &mut Step, hash: PaymentHash) {
+    /// Records a settle decision because LND already has the invoice's preimage. All other held HTLCs of the set must
+    /// be settled too.
+    fn decide_by_proof(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
         let time_ms = self.core.time_ms;
         let undecided = self.change_invoice(&hash, |invoice| {
             let open = matches!(invoice.state, InvoiceState::Open | InvoiceState::Accepted);
@@ -223,16 +235,17 @@ impl State {
             true
         });
         if undecided == Some(true) {
-            if let Some(restored) = &mut self.more.restored {
+            if let Some(restored) = &mut self.extended.restored {
                 restored.proved.insert(hash);
             }
             self.decide(step, hash);
         }
     }
 
-    /// Whether the decision on this invoice is known from LND only, and parts of its set came after the backup.
+    /// Returns whether the invoice's settle decision was inferred from LND and its set still lacks HTLCs that arrived
+    /// after the backup.
     pub(super) fn lacks_proved_parts(&self, hash: &PaymentHash) -> bool {
-        let proved = self.more.restored.as_ref().is_some_and(|restored| restored.proved.contains(hash));
+        let proved = self.extended.restored.as_ref().is_some_and(|restored| restored.proved.contains(hash));
         let lacks = |invoice: &Invoice| {
             let set = invoice.set.as_ref().filter(|_| invoice.state == InvoiceState::Settling);
             set.is_some_and(|set| set.sum_msat < set.total_msat)
@@ -240,9 +253,14 @@ impl State {
         proved && self.invoice(hash).is_some_and(lacks)
     }
 
-    /// An HTLC that the backup does not know is a missing part of a set whose decision is proved: the preimage is
-    /// out, so it is settled with the rest. Says whether it was taken.
-    pub(super) fn join_proved_set(&mut self, step: &mut Step, mut htlc: Htlc, offer: &HtlcOffer) -> bool {
+    /// Adds an HTLC that is not in the backup to a set whose settle decision was inferred from LND. The preimage is
+    /// already revealed, so the HTLC is settled with the rest. Returns whether the HTLC joined the set.
+    pub(super) fn join_proved_set(
+        &mut self,
+        step: &mut ApplyEffects,
+        mut htlc: Htlc,
+        offer: &HtlcOffer,
+    ) -> bool {
         let hash = offer.hash;
         let is_part = |invoice: &Invoice| {
             let total = invoice.set.as_ref().map(|set| set.total_msat);
@@ -266,15 +284,15 @@ impl State {
         true
     }
 
-    /// Whether a part of this invoice's set is in doubt: whatever else is known, it must not be failed.
+    /// Returns whether an HTLC of this invoice's set is in doubt, in which case the set must not be failed.
     pub(super) fn is_set_in_doubt(&self, hash: &PaymentHash) -> bool {
-        let Some(restored) = &self.more.restored else { return false };
+        let Some(restored) = &self.extended.restored else { return false };
         let invoice = self.invoice(hash).filter(|_| !restored.in_doubt.is_empty());
         let parts = invoice.and_then(|invoice| invoice.set.as_ref()).map(|set| &set.parts);
         parts.is_some_and(|parts| !parts.is_disjoint(&restored.in_doubt))
     }
 
-    /// Whether the set of this invoice must wait until LND has said how HTLCs ended.
+    /// Returns whether this invoice's set must wait until LND has reported the outcome of HTLCs in doubt.
     pub(super) fn awaits_ends(&self, hash: &PaymentHash) -> bool {
         if self.feature_level() >= level::DOUBT_OF_SETS {
             self.is_set_in_doubt(hash)
@@ -283,10 +301,11 @@ impl State {
         }
     }
 
-    /// Whether the set of this invoice may lack parts that came after the backup, and its time does not run yet: the lost
-    /// cluster may have decided it, and told its application. Before level 4 only while anything was in doubt.
+    /// Returns whether the set's timers are suspended because it may lack HTLCs that arrived after the backup. The
+    /// original cluster may have settled the set and notified the application. Below feature level 4, timers are only
+    /// suspended while an HTLC is in doubt.
     pub(super) fn awaits_parts(&self, hash: &PaymentHash) -> bool {
-        let Some(restored) = self.more.restored.as_ref().filter(|restored| !restored.closed) else {
+        let Some(restored) = self.extended.restored.as_ref().filter(|restored| !restored.closed) else {
             return false;
         };
         let all_offered = restored.unheard.is_empty() && self.core.time_ms >= restored.closes_at_ms;
@@ -295,19 +314,19 @@ impl State {
             && self.began_before(hash, restored.time_ms)
     }
 
-    /// Whether parts that came after the backup may still be offered.
+    /// Returns whether LND may still replay HTLCs that arrived after the backup.
     pub(super) fn may_parts_follow(&self) -> bool {
-        self.more.restored.as_ref().is_some_and(|restored| !restored.closed)
+        self.extended.restored.as_ref().is_some_and(|restored| !restored.closed)
     }
 
-    /// Nothing is in doubt any more, or nobody waits for it: sets may be decided and fail.
-    fn end_reconciliation(&mut self, step: &mut Step) {
+    /// Resumes all undecided sets once no HTLC is in doubt or an operator has stopped the wait.
+    fn end_reconciliation(&mut self, step: &mut ApplyEffects) {
         let undecided: Vec<_> = self.index.sets.iter().copied().collect();
         self.go_on_with(step, undecided);
     }
 
-    /// These sets may be decided and fail, as far as LND's word was waited for. What would have failed them meanwhile does.
-    fn go_on_with(&mut self, step: &mut Step, undecided: Vec<PaymentHash>) {
+    /// Resumes sets that were waiting for LND's reports, and applies the failures that were deferred in the meantime.
+    fn go_on_with(&mut self, step: &mut ApplyEffects, undecided: Vec<PaymentHash>) {
         self.core.grace_until_ms = self.core.time_ms.saturating_add(GAP_GRACE_MS);
         for hash in undecided {
             let parts = self.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
@@ -327,10 +346,11 @@ impl State {
         self.decide_pending(step, None);
     }
 
-    /// Once every front node has been heard from, sets that still lack parts have lost them.
-    fn close_restoration(&mut self, step: &mut Step) {
+    /// Completes the reconciliation once every front node has connected. HTLCs that are still missing from a set count
+    /// as lost.
+    fn close_restoration(&mut self, step: &mut ApplyEffects) {
         let time_ms = self.core.time_ms;
-        let Some(restored) = &mut self.more.restored else { return };
+        let Some(restored) = &mut self.extended.restored else { return };
         let waits = !restored.ended || !restored.unheard.is_empty() || time_ms < restored.closes_at_ms;
         if restored.closed || waits {
             return;
@@ -341,11 +361,11 @@ impl State {
         }
     }
 
-    /// At the end of an entry: which HTLCs are no longer in doubt, and what follows when none is.
-    pub(super) fn settle_doubts(&mut self, step: &mut Step) {
-        let Some(mut restored) = self.more.restored.take() else { return };
+    /// Updates which HTLCs are still in doubt at the end of an entry, and resumes the sets that no longer have to wait.
+    pub(super) fn settle_doubts(&mut self, step: &mut ApplyEffects) {
+        let Some(mut restored) = self.extended.restored.take() else { return };
         if restored.closed {
-            self.more.restored = Some(restored);
+            self.extended.restored = Some(restored);
             return;
         }
         let doubts = restored.in_doubt.len();
@@ -358,7 +378,7 @@ impl State {
         if ends || restored.unheard.len() < silent {
             restored.closes_at_ms = self.core.time_ms.saturating_add(GAP_GRACE_MS);
         }
-        self.more.restored = Some(restored);
+        self.extended.restored = Some(restored);
         if ends {
             self.end_reconciliation(step);
         } else if fewer && self.feature_level() >= level::DOUBT_OF_SETS {
@@ -367,14 +387,15 @@ impl State {
         self.close_restoration(step);
     }
 
-    /// Some HTLCs are in doubt, and sets without any of them do not wait for them.
-    pub(super) fn go_on_where_certain(&mut self, step: &mut Step) {
+    /// Resumes the sets that have no HTLC in doubt, while other HTLCs are still in doubt.
+    pub(super) fn go_on_where_certain(&mut self, step: &mut ApplyEffects) {
         let undecided = self.index.sets.iter().copied();
         let certain = undecided.filter(|hash| !self.is_set_in_doubt(hash)).collect();
         self.go_on_with(step, certain);
     }
 
-    /// LND can still tell: the node was not removed, and a decided HTLC is not one whose end is unknowable.
+    /// Returns whether LND can still report this HTLC's outcome: its node was not removed, and it is not UNCONFIRMED
+    /// after a settle decision.
     fn may_hear_of(&self, key: &CircuitKey) -> bool {
         let unknowable = |htlc: &Htlc| {
             htlc.final_state == FinalState::Unconfirmed && htlc.verdict == Some(Verdict::Settle)
@@ -382,7 +403,7 @@ impl State {
         self.front_node(&key.node).is_some() && !self.core.htlcs.get(key).is_none_or(unknowable)
     }
 
-    /// Not final, and not offered again since the restoration (which ended all sessions).
+    /// Returns whether the HTLC is not final and has not been replayed since the restore, which closed all sessions.
     fn is_in_doubt(&self, key: &CircuitKey) -> bool {
         let Some(htlc) = self.core.htlcs.get(key) else { return false };
         let session = self.core.front_nodes.get(&key.node).and_then(|front| front.session.as_ref());
@@ -391,10 +412,10 @@ impl State {
         self.may_hear_of(key) && !htlc.final_state.is_final() && !held && !gone_undecided
     }
 
-    /// An operator does not wait for LND's word any longer.
-    pub(super) fn accept_restoration(&mut self, step: &mut Step) -> Reply {
+    /// Stops waiting for LND's reports, at an operator's request.
+    pub(super) fn accept_restoration(&mut self, step: &mut ApplyEffects) -> Reply {
         let waits = |restored: &&mut Restored| !restored.in_doubt.is_empty() || !restored.unheard.is_empty();
-        let Some(restored) = self.more.restored.as_mut().filter(waits) else {
+        let Some(restored) = self.extended.restored.as_mut().filter(waits) else {
             return Reply::Rejected(Rejection::Invalid(
                 "no HTLC is in doubt, and every node was heard from".into(),
             ));

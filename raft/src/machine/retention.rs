@@ -1,15 +1,16 @@
-//! What is forgotten, and when.
+//! The rules for pruning records from memory.
 //!
-//! * A FAIL verdict: once it is final *and* its session is over, so that a delayed repeat of its offer is
-//!   stale and cannot make a dead HTLC join a set; or once the chain is past its expiry by
-//!   [`FAIL_KEPT_BLOCKS`](super::model::FAIL_KEPT_BLOCKS), when any repeat comes too late to join. What LND itself offers
-//!   again in a later session although it ended is not told by the links: its channel does not list it.
-//! * A SETTLE verdict: never; the archive takes it with its finished invoice, see `archiving`. What LND settled
-//!   without one: never.
-//! * A tombstone: an hour after its invoice's expiry, from which on the expiry alone refuses HTLCs.
-//! * A client's request: after a day, the oldest first when there are too many.
+//! * A fail decision is pruned once the HTLC is final *and* its session has closed. A delayed duplicate proposal is
+//!   then stale and cannot add the dead HTLC to a set. It is also pruned
+//!   [`FAIL_KEPT_BLOCKS`](super::model::FAIL_KEPT_BLOCKS) after the HTLC's expiry, when any duplicate is too late to
+//!   join. If LND replays a resolved HTLC in a later session, the link does not propose it, because the channel no
+//!   longer lists it.
+//! * A settle decision is never pruned here. It moves to the archive with its finished invoice: see `archiving`. An
+//!   HTLC that LND settled without a decision is kept forever.
+//! * A tombstone is pruned one hour after its invoice expires. From then on, the expiry alone rejects HTLCs.
+//! * A client request is pruned after one day. If there are too many, the oldest are pruned earlier.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::command::RequestId;
 use super::reply::Reply;
 use super::state::State;
@@ -20,19 +21,20 @@ use std::collections::BTreeSet;
 /// How long a request's reply is kept.
 const REQUEST_KEPT_MS: LogTimeMs = 86_400_000;
 
-/// The most requests kept.
+/// The maximum number of requests kept for deduplication.
 const REQUESTS_KEPT_MAX: usize = 65_536;
 
 impl State {
-    /// Remembers what a request was answered.
+    /// Stores the reply to a request, to deduplicate retries.
     pub(super) fn keep_request(&mut self, id: RequestId, reply: Reply) {
         let time_ms = self.core.time_ms;
         self.core.requests.insert(id, (time_ms, reply));
         self.index.requests.insert((time_ms, id));
     }
 
-    /// Forgets what is no longer needed and marks what nobody can know any more.
-    pub(super) fn forget(&mut self, step: &mut Step) {
+    /// Prunes records that are no longer needed, and marks HTLCs whose outcome can no longer be determined as
+    /// UNCONFIRMED.
+    pub(super) fn forget(&mut self, step: &mut ApplyEffects) {
         self.forget_requests();
         self.forget_tombstones();
         let nodes: Vec<_> = self.core.front_nodes.keys().copied().collect();
@@ -40,7 +42,12 @@ impl State {
             self.forget_ended(node);
             if let Some(height) = self.certain_height(&node) {
                 for key in below(&self.index.failed_until, node, height) {
-                    if self.more.restored.as_ref().is_some_and(|restored| restored.in_doubt.contains(&key)) {
+                    if self
+                        .extended
+                        .restored
+                        .as_ref()
+                        .is_some_and(|restored| restored.in_doubt.contains(&key))
+                    {
                         continue;
                     }
                     self.remove_htlc(&key);
@@ -71,7 +78,7 @@ impl State {
         }
     }
 
-    /// Failed and final HTLCs of sessions that are over.
+    /// Prunes the failed, final HTLCs of closed sessions.
     fn forget_ended(&mut self, node: NodePubkey) {
         let session = self.core.front_nodes.get(&node).and_then(|front| front.session.as_ref());
         let end: SessionId = session.map_or(SessionId::MAX, |session| session.id);
@@ -83,7 +90,7 @@ impl State {
     }
 }
 
-/// The HTLCs of a node whose height in this index is below the given one.
+/// Returns the node's HTLCs whose height in `index` is below `height`.
 fn below(
     index: &BTreeSet<(NodePubkey, BlockHeight, CircuitKey)>,
     node: NodePubkey,

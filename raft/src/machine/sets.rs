@@ -1,9 +1,9 @@
-//! HTLC sets until they are decided: a part joins, the set is complete, the set fails, a part is lost.
+//! Undecided HTLC sets: adding an HTLC, completing the set, failing it, and dropping a lost HTLC.
 //!
-//! A set is one attempt to pay an invoice. Failing it answers every part at once and makes the invoice
-//! payable again, unless it expired or was cancelled.
+//! A set is one attempt to pay an invoice. Failing a set fails all its HTLCs at once and makes the invoice payable
+//! again, unless the invoice expired or was canceled.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::level;
 use super::model::{
     DetailsCause, EventKind, FailReason, Htlc, HtlcSet, Invoice, InvoiceState, TemporaryCause, Verdict,
@@ -14,20 +14,20 @@ use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, PaymentHash, SetId
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
-/// Why a whole set fails.
+/// The reason why a whole set fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SetFailure {
     MppTimeout,
     Details(DetailsCause),
     Temporary(TemporaryCause),
-    /// This part was offered again from the chain.
+    /// LND replayed this HTLC as an on-chain HTLC.
     OnChain(CircuitKey),
-    /// The invoice itself is cancelled.
+    /// The invoice itself is canceled.
     Canceled,
 }
 
 impl SetFailure {
-    /// Whether it fails an accepted hold invoice too.
+    /// Returns whether this failure also applies to an accepted hold invoice.
     fn ends_commitment(self) -> bool {
         match self {
             Self::Canceled | Self::Details(DetailsCause::Canceled | DetailsCause::Deadline) => true,
@@ -36,7 +36,7 @@ impl SetFailure {
         }
     }
 
-    /// What one part is told.
+    /// Returns the failure reason for one HTLC of the set.
     fn reason(self, key: &CircuitKey, height: BlockHeight) -> FailReason {
         let details = |cause| FailReason::IncorrectDetails { height, cause };
         match self {
@@ -49,7 +49,7 @@ impl SetFailure {
         }
     }
 
-    /// What the set as a whole is said to have failed of.
+    /// Returns the failure reason for the set's `SetFailed` event.
     fn set_reason(self, height: BlockHeight) -> FailReason {
         match self {
             Self::OnChain(_) => FailReason::IncorrectDetails { height, cause: DetailsCause::SetOnChain },
@@ -58,13 +58,12 @@ impl SetFailure {
     }
 }
 
-/// No HTLC's name.
+/// A placeholder circuit key that matches no HTLC.
 const NO_KEY: CircuitKey = CircuitKey { node: NodePubkey([0; 33]), chan_id: 0, htlc_id: 0 };
 
 impl State {
-    /// Adds a part that passed every check to the set under way, or begins one, and completes it if that
-    /// was the last part.
-    pub(super) fn join_set(&mut self, step: &mut Step, htlc: Htlc, total_msat: Msat) {
+    /// Adds a validated HTLC to the invoice's set, creating the set if needed. Accepts the set if it is now complete.
+    pub(super) fn join_set(&mut self, step: &mut ApplyEffects, htlc: Htlc, total_msat: Msat) {
         let (key, hash, amount_msat) = (htlc.key, htlc.hash, htlc.outgoing_amount_msat);
         let time_ms = self.core.time_ms;
         self.insert_htlc(htlc);
@@ -83,7 +82,7 @@ impl State {
                 }
             });
             if set.parts.insert(key) {
-                // Cannot overflow: the sum was checked against twice the amount.
+                // Cannot overflow: the sum was checked against twice the invoice amount.
                 set.sum_msat = Msat(set.sum_msat.0.saturating_add(amount_msat.0));
             }
         });
@@ -91,8 +90,8 @@ impl State {
         self.accept_if_complete(step, hash);
     }
 
-    /// An OPEN invoice whose set has reached its total becomes ACCEPTED.
-    fn accept_if_complete(&mut self, step: &mut Step, hash: PaymentHash) {
+    /// Marks an OPEN invoice as ACCEPTED if its set has reached the total amount.
+    fn accept_if_complete(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
         let time_ms = self.core.time_ms;
         let accepted = self.change_invoice(&hash, |invoice| {
             let set = invoice.set.as_mut().filter(|_| invoice.state == InvoiceState::Open)?;
@@ -111,10 +110,10 @@ impl State {
         }
     }
 
-    /// Fails the undecided set of an invoice; without one, nothing happens. The invoice is OPEN again, or
-    /// EXPIRED if its time is over, or CANCELED if that is the reason. An accepted hold invoice survives every failure
-    /// except a cancel and its block deadline.
-    pub(super) fn fail_set(&mut self, step: &mut Step, hash: PaymentHash, failure: SetFailure) {
+    /// Fails the invoice's undecided set, if it has one. The invoice becomes OPEN again, EXPIRED if it is past its
+    /// expiry, or CANCELED if the failure is a cancel. Only a cancel or the block deadline fails an accepted hold
+    /// invoice.
+    pub(super) fn fail_set(&mut self, step: &mut ApplyEffects, hash: PaymentHash, failure: SetFailure) {
         if self.is_committed(&hash) && !failure.ends_commitment() {
             return;
         }
@@ -147,8 +146,8 @@ impl State {
         }
     }
 
-    /// A hold invoice whose application has not decided when blocks run short: as at LND it is over, since the application has to
-    /// hear of an end. From level 6 on.
+    /// Returns whether the failure cancels a hold invoice that reached its block deadline undecided. As in LND, the
+    /// invoice is canceled so that the application sees a terminal state. Applies from feature level 6 on.
     fn ends_hold(&self, hash: &PaymentHash, failure: SetFailure) -> bool {
         failure == SetFailure::Details(DetailsCause::Deadline)
             && self.feature_level() >= level::CLIENTS
@@ -157,8 +156,8 @@ impl State {
                 .is_some_and(|invoice| invoice.state == InvoiceState::Accepted && invoice.needs_preimage())
     }
 
-    /// Takes a part out of its undecided set, because LND let go of it: the set waits for another one.
-    pub(super) fn drop_part(&mut self, step: &mut Step, key: CircuitKey) {
+    /// Removes an HTLC that LND no longer holds from its undecided set. The set then waits for a replacement.
+    pub(super) fn drop_part(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
         let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
         let (hash, amount_msat) = (htlc.hash, htlc.outgoing_amount_msat);
         let reason = FailReason::Temporary { cause: TemporaryCause::FailedByLnd };
@@ -172,7 +171,7 @@ impl State {
             if set.parts.remove(&key) {
                 set.sum_msat = set.sum_msat.checked_sub(amount_msat).unwrap_or(Msat::ZERO);
             }
-            // What an application asked to settle is not what is left of it.
+            // The application's settle request applied to the complete set, not to the remaining HTLCs.
             (set.id, set.accepted_at_ms, set.settle_intent) = (None, 0, false);
             let empty = set.parts.is_empty();
             if empty {
@@ -191,8 +190,8 @@ impl State {
         }
     }
 
-    /// Records a FAIL for an HTLC that has no verdict yet.
-    fn record_fail(&mut self, step: &mut Step, key: &CircuitKey, reason: FailReason) {
+    /// Records a fail decision for an HTLC that is still undecided.
+    fn record_fail(&mut self, step: &mut ApplyEffects, key: &CircuitKey, reason: FailReason) {
         let index = self.core.applied.index;
         self.change_htlc(key, |htlc| {
             if htlc.verdict.is_none() || planted(Mutant::CancelAfterDecision) {
@@ -204,13 +203,14 @@ impl State {
     }
 }
 
-/// Takes the set off an invoice that is not decided; it is OPEN for the moment.
+/// Removes and returns the set of an undecided invoice, and resets the invoice to OPEN.
 fn take_undecided_set(invoice: &mut Invoice) -> Option<HtlcSet> {
     match invoice.state {
         InvoiceState::Settling if planted(Mutant::CancelAfterDecision) => invoice.set.take(),
         InvoiceState::Open | InvoiceState::Accepted => {
             let set = invoice.set.take()?;
-            // A part that LND claimed without a decision is an unexpected settle from now on, not a payment of this invoice.
+            // An HTLC that LND claimed without a decision now counts as an unexpected settle, not as a payment of this
+            // invoice.
             invoice.received_msat = Msat::ZERO;
             invoice.state = InvoiceState::Open;
             Some(set)
@@ -223,7 +223,7 @@ fn take_undecided_set(invoice: &mut Invoice) -> Option<HtlcSet> {
     }
 }
 
-/// `SHA-256` over the sorted `(node ‖ chan_id ‖ htlc_id)`, integers big-endian: lnmux's set id.
+/// Computes the set id as lnmux does: `SHA-256` over the sorted `(node ‖ chan_id ‖ htlc_id)`, with big-endian integers.
 pub(super) fn set_id(parts: &BTreeSet<CircuitKey>) -> SetId {
     let mut hasher = Sha256::new();
     for key in parts {

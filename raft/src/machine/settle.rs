@@ -1,6 +1,6 @@
-//! The decision to settle: by itself when a gate opens, or because an application asks.
+//! The settle decision, made automatically when the settlement preconditions are met or at an application's request.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::model::{EventKind, Invoice, InvoiceKind, InvoiceState, Verdict};
 use super::reply::{Rejection, Reply, SettleReply};
 use super::state::State;
@@ -8,8 +8,9 @@ use crate::mutant::{Mutant, planted};
 use crate::types::{PaymentHash, Preimage, SetId};
 
 impl State {
-    /// Takes the decision: every part gets SETTLE at once. The caller found the gate open.
-    pub(super) fn decide(&mut self, step: &mut Step, hash: PaymentHash) -> u64 {
+    /// Records the settle decision for all HTLCs of the set at once. The caller has checked the settlement
+    /// preconditions.
+    pub(super) fn decide(&mut self, step: &mut ApplyEffects, hash: PaymentHash) -> u64 {
         let decision_index = self.core.last_decision_index.saturating_add(1);
         self.core.last_decision_index = decision_index;
         let (time_ms, log_index) = (self.core.time_ms, self.core.applied.index);
@@ -39,13 +40,14 @@ impl State {
         if let Some(set_id) = set.id {
             self.emit(step, hash, EventKind::Settling { set_id, amount_msat: set.sum_msat });
         }
-        // Every part of an accepted hold invoice may be final already.
+        // All HTLCs of an accepted hold invoice may already be final.
         self.finish_invoice(step, hash);
         decision_index
     }
 
-    /// A decision that only LND told of (see `restoring`) came without the preimage of a hold invoice.
-    fn learn_preimage(&mut self, step: &mut Step, hash: PaymentHash, preimage: Option<&Preimage>) {
+    /// Stores a hold invoice's preimage if it is missing because the settle decision was inferred from LND (see
+    /// `restoring`).
+    fn learn_preimage(&mut self, step: &mut ApplyEffects, hash: PaymentHash, preimage: Option<&Preimage>) {
         let parts = self.change_invoice(&hash, |invoice| {
             let missing = invoice.terms.kind == InvoiceKind::Hold && invoice.preimage.is_none();
             if !missing {
@@ -57,10 +59,11 @@ impl State {
         step.nodes.extend(parts.flatten().unwrap_or_default().iter().map(|key| key.node));
     }
 
-    /// An application's word. `keep_intent`: with the gate closed, settle as soon as it opens.
+    /// Handles an application's settle request. If the settlement preconditions are not met and `keep_intent` is set,
+    /// the set settles as soon as they are.
     pub(super) fn settle_invoice(
         &mut self,
-        step: &mut Step,
+        step: &mut ApplyEffects,
         hash: PaymentHash,
         set_id: Option<SetId>,
         (preimage, keep_intent): (Option<&Preimage>, bool),
@@ -96,7 +99,7 @@ impl State {
     }
 }
 
-/// Why an invoice cannot be settled whatever its gate says.
+/// Returns why the settle request is invalid, regardless of the settlement preconditions.
 fn refusal(invoice: &Invoice, set_id: Option<SetId>, preimage: Option<&Preimage>) -> Option<Rejection> {
     let wrong_preimage = |why: &str| Some(Rejection::WrongPreimage(why.to_owned()));
     match (invoice.terms.kind, preimage) {

@@ -1,7 +1,8 @@
-//! When an invoice gets its `settle_index`, which is when LND's API reports it as SETTLED.
+//! Assigns an invoice's `settle_index`, which determines when LND's API reports the invoice as SETTLED.
 //!
-//! By default that is at its final resolution. From level 7 on, [`super::Command::SetSettledAtDecision`] moves it to the settle
-//! decision. Both modes draw from one sequence and an invoice keeps its index, so a subscriber can resume across a change of mode.
+//! By default the index is assigned at the final resolution. From feature level 7 on,
+//! [`super::Command::SetSettledAtDecision`] moves that to the settle decision. Both modes use one sequence and an
+//! invoice keeps its index, so a subscriber can resume across a change of mode.
 
 use super::model::{Invoice, InvoiceState};
 use super::reply::Reply;
@@ -9,9 +10,9 @@ use super::state::State;
 use crate::types::{LogTimeMs, PaymentHash};
 use serde::{Deserialize, Serialize};
 
-/// One change of the setting. The history tells in which mode an archived invoice got its index.
+/// One change of the settled-at-decision setting. The history shows in which mode an archived invoice got its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ModeChange {
+pub(super) struct SettleModeChange {
     /// The last `settle_index` that was assigned before the change.
     after_index: u64,
     time_ms: LogTimeMs,
@@ -19,26 +20,26 @@ pub(super) struct ModeChange {
 }
 
 impl State {
-    /// Whether LND's API reports invoices as SETTLED from the settle decision on.
+    /// Returns whether LND's API reports invoices as SETTLED from the settle decision on.
     #[must_use]
     pub fn settled_at_decision(&self) -> bool {
         self.settle_modes.last().is_some_and(|mode| mode.at_decision)
     }
 
-    /// The log time at which the invoice got its `settle_index`, if that was before its final resolution.
+    /// Returns the log time at which the invoice got its `settle_index`, if that was before its final resolution.
     #[must_use]
     pub fn settled_early_at_ms(&self, invoice: &Invoice) -> Option<LogTimeMs> {
         let mode = self.settle_modes.iter().rfind(|mode| mode.after_index < invoice.settle_index)?;
         mode.at_decision.then_some(mode.time_ms.max(invoice.decided_at_ms))
     }
 
-    /// Enabling the setting also covers the invoices that are already decided and not yet final.
+    /// Changes the setting. Enabling it also assigns an index to the invoices that are decided but not yet final.
     pub(super) fn set_settled_at_decision(&mut self, at_decision: bool) -> Reply {
         if at_decision == self.settled_at_decision() {
             return Reply::Done;
         }
         let (after_index, time_ms) = (self.core.last_settle_index, self.core.time_ms);
-        self.settle_modes.push(ModeChange { after_index, time_ms, at_decision });
+        self.settle_modes.push(SettleModeChange { after_index, time_ms, at_decision });
         if at_decision {
             let settling = self.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
             let hashes: Vec<_> = settling.map(|invoice| invoice.hash).collect();
@@ -49,7 +50,7 @@ impl State {
         Reply::Done
     }
 
-    /// Gives the invoice the next index, unless it has one.
+    /// Assigns the next `settle_index` to the invoice, unless it already has one.
     pub(super) fn assign_settle_index(&mut self, hash: &PaymentHash) {
         if self.invoice(hash).is_some_and(|invoice| invoice.settle_index == 0) {
             let settle_index = self.core.last_settle_index.saturating_add(1);

@@ -3,8 +3,8 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A record that copies of the state share until one of them changes it: a copy of many costs little time while nobody may
-/// change anything.
+/// A copy-on-write record that clones of the state share. This makes cloning fast, which matters because no entry can
+/// be applied during a clone.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Shared<T>(Arc<T>);
 
@@ -13,7 +13,7 @@ impl<T: Clone> Shared<T> {
         Self(Arc::new(record))
     }
 
-    /// The record, to be changed in this copy alone.
+    /// Returns a mutable reference to the record, copying it first if it is shared.
     pub(super) fn make_mut(&mut self) -> &mut T {
         Arc::make_mut(&mut self.0)
     }
@@ -37,7 +37,7 @@ impl<T: fmt::Debug> fmt::Debug for Shared<T> {
     }
 }
 
-/// As the record itself.
+/// Serializes exactly like the wrapped record.
 impl<T: Serialize> Serialize for Shared<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         T::serialize(self, serializer)

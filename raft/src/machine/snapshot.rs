@@ -1,77 +1,77 @@
-//! The state as bytes.
+//! The binary encoding of the state.
 //!
-//! `format: u16 LE ‖ archived_up_to: u64 LE ‖ archive_hash: 32 ‖ postcard of the records ‖ CRC-32C: u32 LE`,
-//! the checksum over everything before it. Indexes are not stored: reading rebuilds them. Archived records are
-//! not part of it: whoever installs a snapshot fetches those it lacks up to `archived_up_to`.
+//! The layout is `format: u16 LE ‖ archived_up_to: u64 LE ‖ archive_hash: 32 ‖ postcard of the records ‖ CRC-32C: u32
+//! LE`. The checksum covers all preceding bytes. Indexes are not stored and are rebuilt on decoding. Archived records
+//! are not included either: a replica that installs a snapshot fetches those it lacks, up to `archived_up_to`.
 //!
-//! From level 2 on the records begin with the first version of `muxd` that knows the level: one that does not can
-//! say which is needed.
+//! From feature level 2 on, the records start with the first version of `muxd` that supports the level, so that an
+//! older version can report which version is needed.
 //!
-//! The format is the feature level of the state, so that a version that knows only level 1 reads the snapshots
-//! of a cluster that is still at level 1.
+//! `format` is the state's feature level, so a version that supports only level 1 can read the snapshots of a cluster
+//! that is still at level 1.
 
-use super::clients::Clients;
+use super::archive_reads::LoadedRecords;
+use super::clients::ClientState;
 use super::command::COMMAND_FORMAT;
 use super::deadlines::PinnedDeadlines;
+use super::desired_members::DesiredMembers;
 use super::index::Index;
 use super::level;
-use super::recall::Recalled;
-use super::resting::Resting;
-use super::seats::Seats;
-use super::state::{Core, More, State};
-use super::wanted::Wanted;
+use super::member_slots::MemberSlots;
+use super::state::{CoreState, ExtendedState, State};
+use super::unpaid::UnpaidIndex;
 use crate::mutant::{Mutant, planted};
 
-/// Format, archived_up_to, archive_hash.
+/// The header length in bytes: `format`, `archived_up_to` and `archive_hash`.
 const HEADER_LEN: usize = 2 + 8 + 32;
 
-/// A longer one is none.
+/// The maximum length of a valid version string, in bytes.
 const VERSION_LEN_MAX: usize = 32;
 
-/// CRC-32C.
+/// The length of the trailing CRC-32C in bytes.
 const TRAILER_LEN: usize = 4;
 
-/// Why bytes are not a snapshot this version can read.
+/// The reason why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// Cut off.
-    #[error("a snapshot of {0} bytes is cut off")]
+    /// The snapshot is truncated.
+    #[error("the snapshot is truncated: it has only {0} bytes")]
     Truncated(usize),
-    /// Damaged on disk or on the way.
-    #[error("checksum {found:08x}, computed {computed:08x}: the snapshot is damaged")]
+    /// The snapshot was corrupted on disk or in transit.
+    #[error("the snapshot is damaged: stored checksum {found:08x}, computed {computed:08x}")]
     Damaged {
-        /// What the trailer says.
+        /// The checksum stored in the trailer.
         found: u32,
-        /// What the bytes give.
+        /// The checksum computed from the contents.
         computed: u32,
     },
-    /// A newer version wrote it.
+    /// A newer version of `muxd` wrote the snapshot.
     #[error(
-        "the snapshot is of feature level {found}, which needs {needed}; this is muxd {}, which knows up to \
+        "the snapshot is of feature level {found}, which needs {needed}; this is muxd {}, which supports up to \
          {COMMAND_FORMAT}: upgrade this replica",
         env!("CARGO_PKG_VERSION")
     )]
     UnknownFormat {
-        /// Its level.
+        /// The snapshot's feature level.
         found: u16,
-        /// The first version that knows it.
+        /// The first version of `muxd` that supports the level.
         needed: String,
     },
-    /// Intact, but not what its format says.
-    #[error("the snapshot does not decode: {0}")]
+    /// The checksum is valid, but the contents do not match the format.
+    #[error("cannot decode the snapshot: {0}")]
     Malformed(String),
 }
 
 impl State {
-    /// The state as bytes, for [`State::decode_snapshot`].
+    /// Encodes the state in the format that [`State::decode_snapshot`] reads.
     #[must_use]
     pub fn encode_snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_LEN);
         bytes.extend(self.feature_level().to_le_bytes());
-        bytes.extend(self.more.archive.next.to_le_bytes());
-        bytes.extend(self.more.archive.hash);
+        bytes.extend(self.extended.archive.next.to_le_bytes());
+        bytes.extend(self.extended.archive.hash);
         if planted(Mutant::DedupeNotInSnapshot) && !self.core.requests.is_empty() {
-            let core = Core { requests: Default::default(), ..self.core.clone() };
+            let core = CoreState { requests: Default::default(), ..self.core.clone() };
             return Self { core, ..self.clone() }.encode_snapshot();
         }
         let plain = "the records are plain data";
@@ -79,7 +79,7 @@ impl State {
             postcard::to_extend(&self.core, bytes).expect(plain)
         } else {
             let version = level::version_of(self.feature_level());
-            let bytes = postcard::to_extend(&(version, &self.core, &self.more), bytes).expect(plain);
+            let bytes = postcard::to_extend(&(version, &self.core, &self.extended), bytes).expect(plain);
             self.extend_with_later(bytes)
         };
         let checksum = crc32c::crc32c(&bytes);
@@ -88,7 +88,7 @@ impl State {
         bytes
     }
 
-    /// What is there at a later level only follows, as far as there is something.
+    /// Appends the sections that later feature levels added, omitting trailing empty sections.
     fn extend_with_later(&self, bytes: Vec<u8>) -> Vec<u8> {
         let settle_modes = !self.settle_modes.is_empty();
         let deadlines = settle_modes || !self.deadlines.is_empty();
@@ -119,12 +119,12 @@ impl State {
         bytes
     }
 
-    /// As it goes into a snapshot: a copy of what is stored, without what follows from it.
+    /// Returns a copy of the stored parts of the state, without the indexes, for encoding a snapshot.
     #[must_use]
     pub fn for_snapshot(&self) -> Self {
         Self {
             core: self.core.clone(),
-            more: self.more.clone(),
+            extended: self.extended.clone(),
             seats: self.seats.clone(),
             wanted: self.wanted.clone(),
             resting: self.resting.clone(),
@@ -132,12 +132,12 @@ impl State {
             deadlines: self.deadlines.clone(),
             settle_modes: self.settle_modes.clone(),
             index: Index::default(),
-            recalled: Recalled::default(),
+            recalled: LoadedRecords::default(),
         }
     }
 
-    /// As it goes into a backup: without what applications asked for and nothing has decided yet, whose preimages
-    /// nobody may see before. They ask again.
+    /// Returns a copy of the state for a backup. Pending settle requests are left out, because their preimages must not
+    /// be revealed before the decision. Applications repeat these requests.
     #[must_use]
     pub fn for_backup(&self) -> Self {
         let mut state = self.clone();
@@ -155,10 +155,10 @@ impl State {
         state
     }
 
-    /// Reads a state and rebuilds its indexes.
+    /// Decodes a state and rebuilds its indexes.
     ///
     /// # Errors
-    /// [`SnapshotError`].
+    /// Returns [`SnapshotError`] if the snapshot is truncated, damaged, malformed or from a newer version.
     pub fn decode_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let truncated = || SnapshotError::Truncated(bytes.len());
         let (body, trailer) = bytes.split_last_chunk::<TRAILER_LEN>().ok_or_else(truncated)?;
@@ -173,33 +173,33 @@ impl State {
         }
         let (_, records) = body.split_first_chunk::<HEADER_LEN>().ok_or_else(truncated)?;
         let malformed = |error: postcard::Error| SnapshotError::Malformed(error.to_string());
-        let ((core, more), rest) = if format == level::FIRST {
-            let (core, rest) = postcard::take_from_bytes::<Core>(records).map_err(malformed)?;
-            ((core, More::default()), rest)
+        let ((core, extended), rest) = if format == level::FIRST {
+            let (core, rest) = postcard::take_from_bytes::<CoreState>(records).map_err(malformed)?;
+            ((core, ExtendedState::default()), rest)
         } else {
-            let ((_version, core, more), rest) =
-                postcard::take_from_bytes::<(&str, Core, More)>(records).map_err(malformed)?;
-            ((core, more), rest)
+            let ((_version, core, extended), rest) =
+                postcard::take_from_bytes::<(&str, CoreState, ExtendedState)>(records).map_err(malformed)?;
+            ((core, extended), rest)
         };
         let (seats, rest) = if format >= level::SEATS && !rest.is_empty() {
-            postcard::take_from_bytes::<Seats>(rest).map_err(malformed)?
+            postcard::take_from_bytes::<MemberSlots>(rest).map_err(malformed)?
         } else {
-            (Seats::default(), rest)
+            (MemberSlots::default(), rest)
         };
         let (wanted, rest) = if format >= level::WANTED && !rest.is_empty() {
-            postcard::take_from_bytes::<Wanted>(rest).map_err(malformed)?
+            postcard::take_from_bytes::<DesiredMembers>(rest).map_err(malformed)?
         } else {
-            (Wanted::default(), rest)
+            (DesiredMembers::default(), rest)
         };
         let (resting, rest) = if format >= level::RESTING && !rest.is_empty() {
-            postcard::take_from_bytes::<Resting>(rest).map_err(malformed)?
+            postcard::take_from_bytes::<UnpaidIndex>(rest).map_err(malformed)?
         } else {
-            (Resting::default(), rest)
+            (UnpaidIndex::default(), rest)
         };
         let (clients, rest) = if format >= level::CLIENTS && !rest.is_empty() {
-            postcard::take_from_bytes::<Clients>(rest).map_err(malformed)?
+            postcard::take_from_bytes::<ClientState>(rest).map_err(malformed)?
         } else {
-            (Clients::default(), rest)
+            (ClientState::default(), rest)
         };
         let (deadlines, rest) = if format >= level::COMMITMENTS && !rest.is_empty() {
             postcard::take_from_bytes::<PinnedDeadlines>(rest).map_err(malformed)?
@@ -212,23 +212,33 @@ impl State {
             (Vec::new(), rest)
         };
         if !rest.is_empty() {
-            return Err(SnapshotError::Malformed(format!("{} bytes too many", rest.len())));
+            return Err(SnapshotError::Malformed(format!("{} unexpected trailing bytes", rest.len())));
         }
         let (index, recalled) = Default::default();
-        let mut state =
-            Self { core, more, seats, wanted, resting, clients, deadlines, settle_modes, index, recalled };
+        let mut state = Self {
+            core,
+            extended,
+            seats,
+            wanted,
+            resting,
+            clients,
+            deadlines,
+            settle_modes,
+            index,
+            recalled,
+        };
         state.rebuild_index();
         Ok(state)
     }
 
-    /// Rebuilds what follows from the records.
+    /// Rebuilds the indexes and the derived heights from the records.
     pub(super) fn rebuild_index(&mut self) {
         self.index = Index::of(&self.core, &self.deadlines);
         self.refresh_heights();
     }
 }
 
-/// What a snapshot of an unknown level says about itself.
+/// Returns the version of `muxd` that a snapshot with an unsupported feature level requires.
 fn version_needed(body: &[u8]) -> String {
     let records = body.split_first_chunk::<HEADER_LEN>().map(|(_, records)| records);
     let version = records.and_then(|records| postcard::take_from_bytes::<&str>(records).ok());

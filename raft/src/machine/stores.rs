@@ -1,7 +1,8 @@
-//! Which store is which replica's, and what is known to be in it.
+//! The binding of replica ids to data directories ("stores"), and the log position that each store is known to have
+//! reached.
 //!
-//! A replica is its disk: what it acknowledged and whom it voted for is there and nowhere else. So the log binds
-//! each replica id to the store that first spoke under it.
+//! A replica's votes and acknowledged entries exist only on its disk, so each replica id is permanently bound to the
+//! first store that used it.
 
 use super::reply::{Rejection, Reply};
 use super::state::{LogPosition, State};
@@ -9,36 +10,37 @@ use crate::types::{ReplicaId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What the log knows of the replicas' stores. Ids stay for ever: they are never used again.
+/// The store and the acknowledged log position of each replica. Entries are never removed, because ids are never
+/// reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stores {
+pub(super) struct ReplicaStores {
     enrolled: BTreeMap<ReplicaId, StoreId>,
     log_ends: BTreeMap<ReplicaId, LogPosition>,
 }
 
-impl Stores {
-    /// All that were ever bound to a store.
+impl ReplicaStores {
+    /// Returns all replica ids that were ever bound to a store.
     pub(super) fn replicas(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.enrolled.keys().copied()
     }
 }
 
 impl State {
-    /// The store of the replica with this id, once the log has bound them.
+    /// Returns the store that this replica id is bound to, if any.
     #[must_use]
     pub fn store_of(&self, replica: ReplicaId) -> Option<StoreId> {
-        self.more.stores.enrolled.get(&replica).copied()
+        self.extended.stores.enrolled.get(&replica).copied()
     }
 
-    /// A committed entry that this replica is known to have had, not necessarily its last.
+    /// Returns a committed entry that this replica acknowledged. The replica may also have later entries.
     #[must_use]
     pub fn log_end_of(&self, replica: ReplicaId) -> Option<LogPosition> {
-        self.more.stores.log_ends.get(&replica).copied()
+        self.extended.stores.log_ends.get(&replica).copied()
     }
 
-    /// The first one has it.
+    /// Binds a replica id to a store. Rejects the command if the id is already bound to a different store.
     pub(super) fn enrol_store(&mut self, replica: ReplicaId, store: StoreId) -> Reply {
-        let enrolled = *self.more.stores.enrolled.entry(replica).or_insert(store);
+        let enrolled = *self.extended.stores.enrolled.entry(replica).or_insert(store);
         if enrolled == store {
             return Reply::Done;
         }
@@ -49,10 +51,10 @@ impl State {
         )))
     }
 
-    /// Never backwards.
+    /// Records the acknowledged log positions. A position never moves backwards.
     pub(super) fn note_logs(&mut self, ends: &[(ReplicaId, LogPosition)]) -> Reply {
         for (replica, end) in ends {
-            let known = self.more.stores.log_ends.entry(*replica).or_default();
+            let known = self.extended.stores.log_ends.entry(*replica).or_default();
             *known = (*known).max(*end);
         }
         Reply::Done

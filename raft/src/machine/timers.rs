@@ -1,9 +1,9 @@
-//! What falls due as log time and log height advance.
+//! The timeouts, expiries and block deadlines that fire as log time and block heights advance.
 //!
-//! Runs in every entry, by indexes ordered by due time or height. Block deadlines and invoice expiry know
-//! no grace; accept and mpp timers do not fire while one is running.
+//! Every entry checks them, using indexes ordered by due time or height. Accept and MPP timeouts do not fire during a
+//! grace period. Block deadlines and invoice expiry have no grace period.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::model::{DetailsCause, EventKind, InvoiceState, TemporaryCause};
 use super::sets::SetFailure;
 use super::state::State;
@@ -12,15 +12,15 @@ use crate::types::{CircuitKey, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::BTreeSet;
 
 impl State {
-    /// Fails and expires whatever is due at the present time and heights.
-    pub(super) fn run_due(&mut self, step: &mut Step) {
+    /// Fails the sets and expires the invoices that are due at the current log time and heights.
+    pub(super) fn run_due(&mut self, step: &mut ApplyEffects) {
         self.refresh_heights();
         self.run_deadlines(step);
         self.run_set_timers(step);
         self.run_expiries(step);
     }
 
-    fn run_deadlines(&mut self, step: &mut Step) {
+    fn run_deadlines(&mut self, step: &mut ApplyEffects) {
         if planted(Mutant::WaitsPastDeadline) {
             return;
         }
@@ -39,7 +39,7 @@ impl State {
         }
     }
 
-    fn run_set_timers(&mut self, step: &mut Step) {
+    fn run_set_timers(&mut self, step: &mut ApplyEffects) {
         if self.core.time_ms < self.core.grace_until_ms {
             return;
         }
@@ -53,7 +53,7 @@ impl State {
         }
     }
 
-    /// How an undecided set sounds whose time is over.
+    /// Returns the failure reason for an undecided set that timed out.
     fn timeout_failure(&self, hash: &PaymentHash) -> Option<SetFailure> {
         let invoice = self.invoice(hash)?;
         let set = invoice.set.as_ref()?;
@@ -65,7 +65,7 @@ impl State {
         })
     }
 
-    fn run_expiries(&mut self, step: &mut Step) {
+    fn run_expiries(&mut self, step: &mut ApplyEffects) {
         for hash in due(&self.index.expiries, self.core.time_ms) {
             if self.awaits_ends(&hash) || self.awaits_parts(&hash) {
                 continue;
@@ -75,8 +75,8 @@ impl State {
         }
     }
 
-    /// OPEN without a set, past its expiry: EXPIRED.
-    pub(super) fn expire(&mut self, step: &mut Step, hash: PaymentHash) {
+    /// Marks an overdue invoice as EXPIRED if it is OPEN and has no set.
+    pub(super) fn expire(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
         let time_ms = self.core.time_ms;
         let expired = self.change_invoice(&hash, |invoice| {
             let due = invoice.state == InvoiceState::Open && invoice.set.is_none();
@@ -92,17 +92,17 @@ impl State {
     }
 }
 
-/// Everything whose time is not after this.
+/// Returns the items that are due at or before `time_ms`.
 fn due<T: Copy + Ord>(timers: &BTreeSet<(LogTimeMs, T)>, time_ms: LogTimeMs) -> Vec<T> {
     timers.iter().take_while(|(due_ms, _)| *due_ms <= time_ms).map(|(_, what)| *what).collect()
 }
 
-/// The first key of a node, for ranges.
+/// Returns a node's lowest possible circuit key, for range queries.
 pub(super) fn lowest_key(node: NodePubkey) -> CircuitKey {
     CircuitKey { node, chan_id: 0, htlc_id: 0 }
 }
 
-/// The last key of a node, for ranges.
+/// Returns a node's highest possible circuit key, for range queries.
 pub(super) fn highest_key(node: NodePubkey) -> CircuitKey {
     CircuitKey { node, chan_id: u64::MAX, htlc_id: u64::MAX }
 }

@@ -1,57 +1,58 @@
-//! Where changes of invoices are told, and how far. The replica that leads delivers them; the log remembers it for the next.
-//! From level 6 on.
+//! Webhooks and their delivery progress. The leader delivers invoice events and records its progress in the Raft log,
+//! so that the next leader can continue. Requires feature level 6.
 
+use super::delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
 use super::reply::{Rejection, Reply};
 use super::state::State;
-use super::told::{OPEN_EVENTS_MAX, Told};
 use crate::types::{LogTimeMs, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The most webhooks.
+/// The maximum number of webhooks.
 pub const WEBHOOKS_MAX: usize = 32;
-/// The longest URL, in bytes: keeps an entry below the store's 7 KB.
+/// The maximum length of a webhook URL in bytes. Keeps an entry below the log store's 7 KB limit.
 pub const WEBHOOK_URL_BYTES_MAX: usize = 2_000;
-/// The longest description, and the longest error of a dead letter, in bytes.
+/// The maximum length in bytes of a webhook description and of a dead letter's error text.
 pub const WEBHOOK_TEXT_BYTES_MAX: usize = 200;
-/// Dead letters that are kept of each webhook.
+/// The maximum number of dead letters kept per webhook.
 pub const DEAD_LETTERS_KEPT: usize = 100;
-/// The most dead letters that one entry brings.
+/// The maximum number of dead letters in one entry.
 pub const DEAD_LETTERS_PER_ENTRY_MAX: usize = 16;
 
-/// Where changes are told. It has no secret: the key that signs them follows from the cluster's seed and the id.
+/// An HTTP endpoint that receives invoice events. No secret is stored: the signing key is derived from the cluster's
+/// seed and the id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
-    /// Never used again. From 1.
+    /// The webhook's id. Ids start at 1 and are never reused.
     pub id: u64,
-    /// Whoever proposed it has looked whether it may be called.
+    /// The receiver's URL. The proposing replica has checked that it is allowed.
     pub url: String,
-    /// For people.
+    /// A description for display.
     pub description: String,
-    /// One that is not delivers nothing, and misses nothing.
+    /// Whether events are being delivered. An inactive webhook catches up when it is activated again.
     pub active: bool,
-    /// Log time.
+    /// Log time of creation.
     pub created_at_ms: LogTimeMs,
-    /// What need not be sent any more.
-    pub told: Told,
-    /// What could not be delivered, and was not delivered since, the newest last.
+    /// The delivery cursor: the events that need no further delivery attempts.
+    pub told: DeliveryCursor,
+    /// The dead letters that have not been redelivered, newest last.
     pub dead: VecDeque<DeadLetter>,
-    /// Of all time.
+    /// The total number of dead letters since the webhook was created.
     pub dead_total: u64,
 }
 
-/// An event that a webhook's receiver did not take in time.
+/// An event that could not be delivered to a webhook's receiver in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetter {
-    /// Of the event.
+    /// The event's sequence number.
     pub sequence: u64,
-    /// Its invoice.
+    /// The payment hash of the event's invoice.
     pub hash: PaymentHash,
-    /// How often it was tried.
+    /// The number of delivery attempts.
     pub attempts: u32,
-    /// What went wrong last.
+    /// The error of the last attempt.
     pub error: String,
-    /// Log time at which it was given up.
+    /// Log time at which the event was dead-lettered.
     pub time_ms: LogTimeMs,
 }
 
@@ -68,18 +69,18 @@ impl Webhooks {
 }
 
 impl State {
-    /// All of them, by id.
+    /// Returns all webhooks, ordered by id.
     pub fn webhooks(&self) -> impl Iterator<Item = &Webhook> {
         self.clients.webhooks.all.values()
     }
 
-    /// One of them.
+    /// Returns the webhook with this id.
     #[must_use]
     pub fn webhook(&self, id: u64) -> Option<&Webhook> {
         self.clients.webhooks.all.get(&id)
     }
 
-    /// Adds one, which is told of everything from now on, or changes one.
+    /// Adds or updates a webhook. A new webhook receives only events that occur from now on.
     pub(super) fn put_webhook(
         &mut self,
         id: Option<u64>,
@@ -93,7 +94,7 @@ impl State {
         if description.len() > WEBHOOK_TEXT_BYTES_MAX {
             return invalid(format!("a webhook's description has at most {WEBHOOK_TEXT_BYTES_MAX} bytes"));
         }
-        let (created_at_ms, told) = (self.core.time_ms, Told::all_until(self.core.last_event));
+        let (created_at_ms, told) = (self.core.time_ms, DeliveryCursor::all_until(self.core.last_event));
         let webhooks = &mut self.clients.webhooks;
         if let Some(id) = id {
             let Some(webhook) = webhooks.all.get_mut(&id) else {
@@ -130,8 +131,8 @@ impl State {
         }
     }
 
-    /// What is done with since. A former leader's word that comes late takes nothing back.
-    pub(super) fn note_deliveries(&mut self, id: u64, told: &Told, dead: &[DeadLetter]) -> Reply {
+    /// Merges delivery progress into the webhook's cursor. A late update from a former leader cannot undo progress.
+    pub(super) fn note_deliveries(&mut self, id: u64, told: &DeliveryCursor, dead: &[DeadLetter]) -> Reply {
         if dead.len() > DEAD_LETTERS_PER_ENTRY_MAX
             || dead.iter().any(|letter| letter.error.len() > WEBHOOK_TEXT_BYTES_MAX)
         {
@@ -149,7 +150,7 @@ impl State {
         let Some(webhook) = self.clients.webhooks.all.get_mut(&id) else {
             return Reply::Rejected(Rejection::UnknownWebhook(id));
         };
-        // Two leaders in turn may give up the same event, or the later one has delivered it.
+        // Skip complete events: another leader may already have delivered or dead-lettered the same event.
         for letter in dead.iter().filter(|letter| !webhook.told.has(letter.sequence)) {
             webhook.dead.push_back(letter.clone());
             webhook.dead_total = webhook.dead_total.saturating_add(1);
@@ -157,11 +158,12 @@ impl State {
         while webhook.dead.len() > DEAD_LETTERS_KEPT {
             webhook.dead.pop_front();
         }
-        webhook.told.add(&Told { until: told.until.min(last_event), open: told.open.clone() });
+        webhook.told.add(&DeliveryCursor { until: told.until.min(last_event), open: told.open.clone() });
         Reply::Done
     }
 
-    /// The receiver has it after all. Not an error if it is not in the list: it may have made room for newer ones.
+    /// Removes a dead letter that was redelivered. A missing one is not an error, because newer dead letters may have
+    /// evicted it.
     pub(super) fn remove_dead_letter(&mut self, id: u64, sequence: u64) -> Reply {
         let Some(webhook) = self.clients.webhooks.all.get_mut(&id) else {
             return Reply::Rejected(Rejection::UnknownWebhook(id));
@@ -193,20 +195,20 @@ mod tests {
         state
     }
 
-    fn open(until: u64, open: impl IntoIterator<Item = u64>) -> Told {
-        Told { until, open: open.into_iter().collect() }
+    fn open(until: u64, open: impl IntoIterator<Item = u64>) -> DeliveryCursor {
+        DeliveryCursor { until, open: open.into_iter().collect() }
     }
 
     #[test]
     fn a_new_webhook_begins_where_the_events_are_and_goes_only_forward() {
         let mut state = state();
-        assert_eq!(state.webhook(1).unwrap().told, Told::all_until(40));
+        assert_eq!(state.webhook(1).unwrap().told, DeliveryCursor::all_until(40));
         state.note_deliveries(1, &open(50, [44, 47]), &[]);
         state.note_deliveries(1, &open(48, [43, 44]), &[]);
         assert_eq!(state.webhook(1).unwrap().told, open(50, [44]), "47 was delivered by a former leader");
-        state.note_deliveries(1, &Told::all_until(5_000), &[]);
+        state.note_deliveries(1, &DeliveryCursor::all_until(5_000), &[]);
         let told = &state.webhook(1).unwrap().told;
-        assert_eq!(*told, Told::all_until(1_000), "no event that is still to come is delivered");
+        assert_eq!(*told, DeliveryCursor::all_until(1_000), "no event that is still to come is delivered");
     }
 
     #[test]
@@ -217,7 +219,7 @@ mod tests {
         state.note_deliveries(1, &open(46, [42]), &[letter(44), letter(43)]);
         assert_eq!(state.webhook(1).unwrap().dead_total, 3, "43 was delivered before somebody gave it up");
         for sequence in 100..300 {
-            state.note_deliveries(1, &Told::all_until(sequence), &[letter(sequence)]);
+            state.note_deliveries(1, &DeliveryCursor::all_until(sequence), &[letter(sequence)]);
         }
         let webhook = state.webhook(1).unwrap();
         assert_eq!((webhook.dead.len(), webhook.dead_total), (DEAD_LETTERS_KEPT, 203));
@@ -227,11 +229,11 @@ mod tests {
     #[test]
     fn a_dead_letter_that_was_delivered_leaves_the_list_for_good() {
         let mut state = state();
-        state.note_deliveries(1, &Told::all_until(45), &[letter(44), letter(45)]);
+        state.note_deliveries(1, &DeliveryCursor::all_until(45), &[letter(44), letter(45)]);
         assert_eq!(state.remove_dead_letter(1, 44), Reply::Done);
         assert_eq!(state.remove_dead_letter(1, 44), Reply::Done);
-        // The leader did not hear that its note was there, and says it again.
-        state.note_deliveries(1, &Told::all_until(45), &[letter(44), letter(45)]);
+        // The leader did not learn that its update was committed, and proposes it again.
+        state.note_deliveries(1, &DeliveryCursor::all_until(45), &[letter(44), letter(45)]);
         let webhook = state.webhook(1).unwrap();
         assert_eq!((webhook.dead.as_slices().0, webhook.dead_total), (&[letter(45)][..], 2));
         assert_eq!(state.remove_dead_letter(2, 44), Reply::Rejected(Rejection::UnknownWebhook(2)));

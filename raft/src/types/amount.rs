@@ -1,34 +1,33 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// An amount in millisatoshi. Arithmetic is checked; there is no other.
+/// An amount in millisatoshi. It supports only checked arithmetic.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Msat(pub u64);
 
 impl Msat {
-    /// Nothing.
+    /// The amount zero.
     pub const ZERO: Self = Self(0);
 
-    /// The sum, or `None` if it does not fit.
+    /// Returns the sum, or `None` on overflow.
     #[must_use]
     pub fn checked_add(self, other: Self) -> Option<Self> {
         self.0.checked_add(other.0).map(Self)
     }
 
-    /// The difference, or `None` if `other` is greater.
+    /// Returns the difference, or `None` if `other` is greater.
     #[must_use]
     pub fn checked_sub(self, other: Self) -> Option<Self> {
         self.0.checked_sub(other.0).map(Self)
     }
 
-    /// The product, or `None` if it does not fit.
+    /// Returns the product, or `None` on overflow.
     #[must_use]
     pub fn checked_mul(self, factor: u64) -> Option<Self> {
         self.0.checked_mul(factor).map(Self)
     }
 
-    /// `base + self * ppm / 1_000_000`, the fee of a hop for forwarding this amount (BOLT 7), or `None` if
-    /// it does not fit.
+    /// Returns a hop's fee for forwarding this amount, `base + self * ppm / 1_000_000` (BOLT 7), or `None` on overflow.
     #[must_use]
     pub fn hop_fee(self, base: Self, ppm: u32) -> Option<Self> {
         let proportional = u128::from(self.0).checked_mul(u128::from(ppm))?.checked_div(1_000_000)?;

@@ -1,16 +1,16 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, str::FromStr};
 
-/// Text that is not the hexadecimal form of a value of this length.
+/// The error returned when text is not valid hexadecimal of the expected length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected_bytes} bytes in hexadecimal ({} characters)", expected_bytes * 2)]
 pub struct ParseHexError {
     expected_bytes: usize,
 }
 
-/// So many bytes are no value of this length.
+/// The error returned when a byte slice has the wrong length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it has {found} bytes, and {expected} are needed")]
+#[error("invalid length: expected {expected} bytes, got {found}")]
 pub struct WrongLength {
     expected: usize,
     found: usize,
@@ -23,7 +23,7 @@ macro_rules! hex_newtype {
         pub struct $name(pub [u8; $len]);
 
         impl $name {
-            /// The first eight hexadecimal digits, for people.
+            /// Returns the first eight hexadecimal digits, for display.
             #[must_use]
             pub fn short(&self) -> String {
                 let mut text = hex::encode(self.0);
@@ -106,22 +106,22 @@ macro_rules! hex_newtype {
 }
 
 hex_newtype!(
-    /// SHA-256 of a preimage: the name of an invoice.
+    /// The SHA-256 hash of a preimage, which identifies an invoice.
     PaymentHash,
     32
 );
 hex_newtype!(
-    /// The public key of a Lightning node, compressed.
+    /// The compressed public key of a Lightning node.
     NodePubkey,
     33
 );
 hex_newtype!(
-    /// SHA-256 over the sorted circuit keys of a set: the name of one attempt to pay an invoice.
+    /// The SHA-256 hash of an HTLC set's sorted circuit keys, which identifies one attempt to pay an invoice.
     SetId,
     32
 );
 hex_newtype!(
-    /// Names a replica's data directory: random, made with it.
+    /// The id of a replica's data directory, chosen at random when the directory is created.
     StoreId,
     16
 );
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn a_wrong_length_is_told() {
         let error = PaymentHash::try_from(&[0; 31][..]).unwrap_err();
-        assert_eq!(error.to_string(), "it has 31 bytes, and 32 are needed");
+        assert_eq!(error.to_string(), "invalid length: expected 32 bytes, got 31");
     }
 
     #[test]

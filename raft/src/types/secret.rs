@@ -12,7 +12,7 @@ macro_rules! secret_newtype {
         pub struct $name(pub [u8; 32]);
 
         impl PartialEq for $name {
-            /// Constant time.
+            /// Compares in constant time.
             fn eq(&self, other: &Self) -> bool {
                 self.0.ct_eq(&other.0).into()
             }
@@ -33,17 +33,17 @@ macro_rules! secret_newtype {
 }
 
 secret_newtype!(
-    /// What a payer buys. Leaves a replica only after the decision to settle is committed and applied.
+    /// A payment preimage. It leaves a replica only after the settle decision is committed and applied.
     Preimage
 );
 secret_newtype!(
-    /// The payment secret of an invoice (BOLT 4 `payment_data`). For this cluster's own invoices it
-    /// carries the invoice's terms, encrypted, and the preimage follows from it and the cluster's seed.
+    /// The payment secret of an invoice (BOLT 4 `payment_data`). For this cluster's own invoices it contains the
+    /// encrypted invoice terms, and the preimage is derived from it and the cluster's seed.
     PaymentSecret
 );
 
 impl Preimage {
-    /// The hash this preimage pays.
+    /// Returns the payment hash of this preimage.
     #[must_use]
     pub fn payment_hash(&self) -> PaymentHash {
         PaymentHash(Sha256::digest(self.0).into())

@@ -3,11 +3,12 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A file whose new size is durable before anything is written that tells of it.
+/// A storage backend that syncs a file's new size before any data that refers to that size is written.
 ///
-/// redb writes into the header how large the file is, and (before 4.2) takes care of no more than that both are durable once a
-/// commit is: a power cut may leave a header that tells of more than there is, and such a file it does not open. Later versions
-/// do as this does, but an older `muxd` cannot read what they make (the types of tables have other names there).
+/// redb stores the file size in its header. Before version 4.2, it only guarantees that the size and the header are
+/// durable after a commit. A power cut can therefore leave a header that claims more bytes than the file has, and redb
+/// refuses to open such a file. Later redb versions sync the size themselves, but an older `muxd` cannot read their
+/// files, because the table type names differ.
 #[derive(Debug)]
 pub(in crate::archive) struct DurableSize<B>(pub(in crate::archive) B);
 
@@ -39,47 +40,48 @@ impl<B: StorageBackend> StorageBackend for DurableSize<B> {
     }
 }
 
-/// The file of this name, which is made if it is `new`.
+/// Opens the file at `path`, or creates it if `new` is set.
 pub(super) fn open(path: &Path, new: bool) -> Result<FileBackend, DatabaseError> {
     let failed = |error| DatabaseError::Storage(redb::StorageError::Io(error));
     let mut options = File::options();
     let file = options.read(true).write(true).create_new(new).open(path).map_err(failed)?;
-    // The engine would take it for a new one.
+    // redb would treat an empty file as a new database.
     if !new && file.metadata().map_err(failed)?.len() == 0 {
         return Err(failed(io::Error::new(io::ErrorKind::InvalidData, "the file is empty")));
     }
     if !new {
-        // How long a killed process left it only the cache may know. When the engine repairs a file it takes that length for its
-        // header: were it not durable, a power cut then could leave a header that tells of more than there is.
+        // After a process was killed, the file's length may exist only in the page cache. redb writes that length into
+        // the header when it repairs the file, so sync it first. Otherwise a power cut could leave a header that claims
+        // more bytes than the file has.
         file.sync_all().map_err(failed)?;
     }
     FileBackend::new(file)
 }
 
-/// The engine on a file.
+/// Opens a redb database on a file.
 pub(super) fn database(file: impl StorageBackend, cache_bytes: usize) -> Result<Database, DatabaseError> {
     Database::builder().set_cache_size(cache_bytes).create_with_backend(DurableSize(file))
 }
 
-/// Says of an archive, for whoever starts the next time, that it is damaged: what was found once must not be looked for again
-/// while answers are given by it. A panic of the engine says nothing here: it ends the process, and a fault of the program may
-/// be behind it, the same on all replicas, of which then none would start again.
-pub(super) fn condemn(dir: &Path, reason: &str) -> io::Result<()> {
-    let path = note_of(dir);
+/// Writes a marker file that records the archive as damaged, so that the next start does not serve requests from it
+/// until the damage is found again. Not called for a redb panic: the cause may be a bug that affects all replicas, and
+/// a marker would keep all of them from restarting.
+pub(super) fn record_damage(dir: &Path, reason: &str) -> io::Result<()> {
+    let path = damage_marker_path(dir);
     fs::write(&path, reason)?;
     File::open(&path)?.sync_all()?;
     File::open(dir)?.sync_all()
 }
 
-/// What was found, if something was.
-pub(super) fn condemned(dir: &Path) -> io::Result<Option<String>> {
-    match fs::read_to_string(note_of(dir)) {
+/// Returns the reason stored in the damage marker file, if the file exists.
+pub(super) fn recorded_damage(dir: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(damage_marker_path(dir)) {
         Ok(reason) => Ok(Some(reason)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-pub(super) fn note_of(dir: &Path) -> PathBuf {
+pub(super) fn damage_marker_path(dir: &Path) -> PathBuf {
     dir.join("damaged")
 }

@@ -1,8 +1,9 @@
-//! Looks at all that is in the file, so that damage is found before somebody is told that there is nothing.
+//! The background integrity check, which detects damage before a lookup wrongly reports a record as not found.
 //!
-//! A record that is read shows by its checksum whether it is whole. An index that lost an entry shows nothing: what it led to
-//! is "not found". The engine has checksums of its pages, and looks at them only when it repairs a file, all of it, while
-//! nobody may use it. So each record is looked up by everything that leads to it, slowly, after the start and then every day.
+//! A record's checksum reveals damage when the record is read, but a lost index entry only makes a lookup return "not
+//! found". redb verifies its own page checksums only during a repair, which reads the whole file and blocks all other
+//! use. This check therefore looks up every record through each of its indexes. It runs at a throttled pace, after
+//! startup and then once a day.
 
 use super::error::StoreError;
 use super::writer::Shared;
@@ -11,24 +12,24 @@ use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Looked at together.
+/// The number of records checked in one batch.
 const RECORDS: usize = 256;
 
-/// The rest after each look is so many times as long as the look was: others need the disk and the processor.
+/// The pause after each batch, as a multiple of the batch's duration. Leaves disk and CPU time for other work.
 const REST: u32 = 4;
 
-/// From the end of one round to the beginning of the next.
+/// The time between the end of one full check and the start of the next.
 const ROUND_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Shared {
-    /// Whether everything that was in the file when it was opened has been looked at.
+    /// Returns whether all records that were in the file when it was opened have been checked.
     pub(super) fn is_checked(&self) -> bool {
         self.checked.load(Ordering::Acquire)
     }
 
-    /// Goes round until the archive is closed. Damage stops the replica.
+    /// Repeats the check until the archive is closed. Any damage stops the replica.
     pub(super) fn check_for_ever(&self) {
-        self.or_fail("what checks the archive panicked", || self.check_round_by_round());
+        self.or_fail("the archive's integrity check panicked", || self.check_round_by_round());
     }
 
     fn check_round_by_round(&self) {
@@ -39,7 +40,7 @@ impl Shared {
                     self.checked.store(true, Ordering::Release);
                     tracing::info!(records, took = ?started.elapsed(), "checked the archive");
                 }
-                // It was closed, or what was found is told.
+                // The archive was closed, or the error has already been reported.
                 Ok(None) | Err(_) => return,
             }
             if !self.rest(ROUND_EVERY) {
@@ -48,9 +49,9 @@ impl Shared {
         }
     }
 
-    /// How many records are there; none: it is being closed.
+    /// Checks all records and returns their number, or `None` if the archive is closing.
     fn check_all(&self) -> Result<Option<u64>, ArchiveUnreadable> {
-        // What is written meanwhile is for the next round.
+        // Records written during this check are covered by the next one.
         let (end, _) = self.with_store(|store| store.read()?.end_before(u64::MAX))?;
         let (mut next, mut records) = (Some(0), 0_u64);
         while let Some(from) = next {
@@ -64,7 +65,7 @@ impl Shared {
         Ok(Some(records))
     }
 
-    /// Whether to go on after it.
+    /// Pauses for `time`. Returns false if the archive is closing or has failed.
     fn rest(&self, time: Duration) -> bool {
         let until = Instant::now().checked_add(time);
         let mut queue = self.queue.lock();
@@ -76,14 +77,14 @@ impl Shared {
     }
 }
 
-/// What a look came to.
-pub(super) struct Seen {
+/// The result of checking one batch of records.
+pub(super) struct CheckProgress {
     pub(super) records: u64,
-    /// Where to go on, if there may be more.
+    /// The record number at which to continue, if there may be more records.
     pub(super) next: Option<u64>,
 }
 
-/// Of something that must be there.
+/// Returns the error for a record that cannot be found through one of its indexes.
 pub(super) fn lost(number: u64, by: &str) -> StoreError {
-    StoreError::Damaged(format!("record {number} is not found by {by}"))
+    StoreError::Damaged(format!("record {number} cannot be looked up by {by}"))
 }

@@ -2,7 +2,7 @@ use crate::damage::{self, CHECK_DISK, JOIN_ANEW};
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Why the file cannot be used.
+/// The reason why the archive file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StoreError {
     #[error("{0}")]
@@ -11,23 +11,25 @@ pub(super) enum StoreError {
     Io(#[from] std::io::Error),
     #[error("{0}")]
     Damaged(String),
-    #[error("it belongs to another cluster")]
+    #[error("the file belongs to another cluster")]
     Foreign,
-    #[error("it is closed")]
+    #[error("already closed")]
     Closed,
 }
 
 impl StoreError {
-    /// Whether the file is not what was written, and will not be if it is read again.
+    /// Returns whether the file is permanently corrupted, so that reading it again will not help.
     pub(super) fn is_damage(&self) -> bool {
         use redb::Error;
         match self {
             Self::Damaged(_) => true,
             Self::Engine(Error::Io(error)) => {
-                // A page is beyond the end, or the file does not begin as the engine's do: the disk itself has another word.
+                // A page lies beyond the end of the file, or the redb header is invalid. Disk failures have other error
+                // kinds.
                 matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
             }
-            // The tables are there, of these types, since the file has its name.
+            // All tables are created before the file gets its final name, so a missing or changed table means
+            // corruption.
             Self::Engine(error) => matches!(
                 error,
                 Error::Corrupted(_)
@@ -40,13 +42,13 @@ impl StoreError {
         }
     }
 
-    /// What to do about the file.
+    /// Returns advice for the operator on how to recover.
     pub(super) fn advice(&self, file: &Path) -> String {
         if self.is_damage() { damage::damaged(file) } else { uncertain(file) }
     }
 }
 
-/// What to do about a file that may be damaged.
+/// Returns advice for the operator when it is unclear whether the file is damaged.
 pub(super) fn uncertain(file: &Path) -> String {
     format!("{}: {CHECK_DISK}; if this file is damaged, {JOIN_ANEW}", file.display())
 }

@@ -1,27 +1,28 @@
 use super::store::{ChannelKey, HashDigest, RUN_RECORDS};
 use std::collections::{BTreeMap, HashMap};
 
-/// Bits for each hash: about one in 300 absent ones looks present in a run.
+/// The Bloom filter bits per hash. Gives a false positive rate of about 1 in 300 per run.
 const BITS_PER_KEY: u64 = 12;
 
-/// Bits that a hash sets (the optimum for this many bits each).
+/// The number of bits that each hash sets, which is optimal for `BITS_PER_KEY`.
 const PROBES: u64 = 8;
 
-/// What is certainly not in the file, so that a new HTLC or invoice costs no look at it.
+/// In-memory filters that rule out keys absent from the file, so that a new HTLC or invoice needs no disk read.
 ///
-/// LND numbers the HTLCs of a channel in ascending order: what is above the highest archived one is not archived.
-/// Payment hashes have no order; for them there is a Bloom filter for each run of records (Bloom, "Space/time
-/// trade-offs in hash coding with allowable errors", 1970).
+/// LND numbers a channel's HTLCs in ascending order, so an HTLC above the highest archived one cannot be in the
+/// archive. Payment hashes are unordered, so they have one Bloom filter per run of `RUN_RECORDS` consecutive records
+/// (Bloom, "Space/time trade-offs in hash coding with allowable errors", 1970).
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     channels: HashMap<ChannelKey, u64>,
     hashes: HashRuns,
-    /// The hashes that were in the file when it was opened are all known.
+    /// Whether all hashes that were in the file when it was opened have been loaded.
     complete: bool,
 }
 
 impl Filter {
-    /// Of a file whose channels end like this. Its hashes come later: see [`Filter::complete`].
+    /// Creates a filter from the highest archived HTLC id of each channel. Hashes are loaded later: see
+    /// [`Filter::complete`].
     pub(super) fn new(channels: HashMap<ChannelKey, u64>) -> Self {
         Self { channels, ..Self::default() }
     }
@@ -35,18 +36,18 @@ impl Filter {
         *highest = (*highest).max(htlc_id);
     }
 
-    /// The hashes that were in the file when it was opened.
+    /// Adds the hashes that were in the file when it was opened, and enables hash filtering.
     pub(super) fn complete(&mut self, known: HashRuns) {
         self.hashes.merge(known);
         self.complete = true;
     }
 
-    /// What is before this record is not in the file any more.
+    /// Drops the Bloom filters of the runs that lie entirely before record `first`.
     pub(super) fn forget(&mut self, first: u64) {
         self.hashes.runs = self.hashes.runs.split_off(&(first / RUN_RECORDS));
     }
 
-    /// Runs that may have this hash, the latest first; `None` if nobody knows.
+    /// Returns the runs that may contain this hash, newest first, or `None` while the hashes are still being loaded.
     pub(super) fn runs_of(&self, digest: &HashDigest) -> Option<Vec<u64>> {
         self.complete.then(|| self.hashes.runs_of(digest))
     }
@@ -56,15 +57,15 @@ impl Filter {
     }
 }
 
-/// In which runs of records digests may be. Never denies one that is there.
+/// One Bloom filter of hash digests per run of records. There are no false negatives.
 #[derive(Debug, Default)]
 pub(super) struct HashRuns {
-    runs: BTreeMap<u64, Bits>,
+    runs: BTreeMap<u64, BloomFilter>,
 }
 
 impl HashRuns {
     pub(super) fn insert(&mut self, digest: &HashDigest, record: u64) {
-        self.runs.entry(record / RUN_RECORDS).or_insert_with(Bits::new).insert(digest);
+        self.runs.entry(record / RUN_RECORDS).or_insert_with(BloomFilter::new).insert(digest);
     }
 
     fn merge(&mut self, other: Self) {
@@ -81,11 +82,11 @@ impl HashRuns {
     }
 }
 
-/// One run's filter.
+/// The Bloom filter of one run.
 #[derive(Debug)]
-struct Bits(Box<[u64]>);
+struct BloomFilter(Box<[u64]>);
 
-impl Bits {
+impl BloomFilter {
     const COUNT: u64 = RUN_RECORDS * BITS_PER_KEY;
 
     fn new() -> Self {
@@ -110,8 +111,8 @@ impl Bits {
         Self::probes(digest).all(|(word, bit)| self.0.get(word).is_some_and(|set| set & bit != 0))
     }
 
-    /// Which bits: double hashing with the two halves of a digest that is uniform already (Kirsch and Mitzenmacher,
-    /// "Less hashing, same performance", 2006).
+    /// Returns the bit positions for a digest, by double hashing with its two halves, which are already uniform (Kirsch
+    /// and Mitzenmacher, "Less hashing, same performance", 2006).
     fn probes(digest: &HashDigest) -> impl Iterator<Item = (usize, u64)> {
         let digest = u128::from_be_bytes(*digest);
         #[allow(clippy::cast_possible_truncation, reason = "the two halves")]
@@ -137,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_hash_that_is_there_is_never_denied_and_few_others_look_like_one() {
-        // The file's last run goes on while its hashes are being read.
+        // The file's last run keeps growing while its hashes are being loaded.
         let (early, late) = (0..RUN_RECORDS + 500, RUN_RECORDS + 500..2 * RUN_RECORDS + 10);
         let mut known = HashRuns::default();
         early.clone().for_each(|number| known.insert(&digest(number), number));

@@ -1,67 +1,68 @@
 use super::filter::Filter;
 use super::store::{HashDigest, Lookup, channel_of, digest_of};
 use crate::archive::RecordKeys;
-use crate::archive::ends::Ends;
+use crate::archive::bounds::ArchiveBounds;
 use crate::archive::records::RecordMap;
 use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, NewRecord};
 use crate::types::CircuitKey;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Records that may wait to be written; then whoever appends more waits before.
+/// The number of queued records at which callers must wait before they append more.
 const WAITING_MAX: usize = 16_384;
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// Records in one write.
+/// The maximum number of records in one write transaction.
 pub(super) const BATCH_MAX: usize = 8_192;
 
-/// What waits to be written, and how far the file is. Guarded by one lock, which nobody holds while writing.
+/// The records waiting to be written, and the progress of the file. Guarded by one lock, which is never held during a
+/// write.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// What is not in the file yet. Readers look here first.
+    /// The records that are not in the file yet. Readers check these first.
     pub(super) waiting: RecordMap,
     order: VecDeque<Arc<NewRecord>>,
     bytes: usize,
-    pub(super) ends: Ends,
+    pub(super) ends: ArchiveBounds,
     pub(super) filter: Filter,
     base_changed: bool,
-    /// The first record in the file.
+    /// The number of the first record in the file.
     pub(super) first: u64,
     /// Records before this one are to be deleted.
     forget_before: u64,
-    /// Changes so far, and how many of them a power cut would leave.
+    /// The number of changes so far. `durable` counts those that would survive a power cut.
     changes: u64,
     durable: u64,
-    /// Somebody waits for this many changes to be durable.
+    /// The number of changes that a caller of `sync` is waiting to become durable.
     sync_to: u64,
     pub(super) closing: bool,
-    /// Why nothing goes on.
+    /// The error that stopped the archive, if any.
     pub(super) failed: Option<String>,
 }
 
-/// What is written together.
+/// The changes to write in one transaction.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     pub(super) records: Vec<Arc<NewRecord>>,
     pub(super) base: Option<(u64, [u8; 32])>,
-    /// How many changes are durable afterwards.
+    /// The number of changes that are durable after this write, if the write is synced.
     pub(super) durable: Option<u64>,
 }
 
 impl Queue {
-    /// Of a file that ends like this.
-    pub(super) fn new(ends: Ends, first: u64, filter: Filter) -> Self {
+    /// Creates an empty queue for a file with these bounds.
+    pub(super) fn new(ends: ArchiveBounds, first: u64, filter: Filter) -> Self {
         Self { ends, first, filter, ..Self::default() }
     }
 
-    /// How to look a hash up in the file; `None` if it is certainly not there.
+    /// Returns the file lookup for a hash, or `None` if the filter rules the hash out.
     pub(super) fn lookup_hash<'key>(&self, digest: &'key HashDigest) -> Option<Lookup<'key>> {
         let runs = self.filter.runs_of(digest);
         let nowhere = runs.as_ref().is_some_and(Vec::is_empty);
         (!nowhere).then_some(Lookup::Hash(digest, runs))
     }
 
-    /// How to look an HTLC up in the file; `None` if it is certainly not there.
+    /// Returns the file lookup for an HTLC, or `None` if the filter rules the HTLC out.
     pub(super) fn lookup_htlc<'key>(&self, key: &'key CircuitKey) -> Option<Lookup<'key>> {
         self.filter.may_have_htlc(&channel_of(key), key.htlc_id).then_some(Lookup::Htlc(key))
     }
@@ -69,7 +70,7 @@ impl Queue {
     pub(super) fn check(&self) -> Result<(), ArchiveUnreadable> {
         match &self.failed {
             Some(reason) => Err(ArchiveUnreadable(reason.clone())),
-            None if self.closing => Err(ArchiveUnreadable("it is closed".into())),
+            None if self.closing => Err(ArchiveUnreadable("already closed".into())),
             None => Ok(()),
         }
     }
@@ -78,7 +79,7 @@ impl Queue {
         self.order.len() >= WAITING_MAX || self.bytes >= WAITING_BYTES_MAX
     }
 
-    /// Enough for a write.
+    /// Returns whether a full batch is queued.
     pub(super) fn has_batch(&self) -> bool {
         self.order.len() >= BATCH_MAX
     }
@@ -110,11 +111,12 @@ impl Queue {
 
     pub(super) fn forget(&mut self, tip: &ArchiveTip) {
         self.ends.forget(tip);
-        // The last record before stays: it tells the rolling hash.
+        // Keep the record just before the tip, because it stores the rolling hash at that point.
         self.forget_before = self.forget_before.max(tip.first.saturating_sub(1));
     }
 
-    /// Before which record the file has some to delete. What waits is written first.
+    /// Returns the record number before which the file must be pruned, if any. Queued records in that range must be
+    /// written first.
     pub(super) fn to_delete(&self) -> Option<u64> {
         let waits = self.waiting.first().is_some_and(|number| number < self.forget_before);
         (self.first < self.forget_before && !waits).then_some(self.forget_before)
@@ -134,7 +136,7 @@ impl Queue {
         self.durable >= self.changes
     }
 
-    /// Asks for everything so far to be made durable, and says when it is.
+    /// Requests a sync of all changes so far. Returns the change count to pass to `is_synced`.
     pub(super) fn want_sync(&mut self) -> u64 {
         self.sync_to = self.changes;
         self.sync_to
@@ -148,7 +150,7 @@ impl Queue {
         self.durable < self.sync_to
     }
 
-    /// What to write next. The records stay readable until [`Queue::written`].
+    /// Returns the next batch to write. Its records stay readable in the queue until [`Queue::written`] is called.
     pub(super) fn batch(&mut self, durable: bool) -> Batch {
         let records: Vec<_> = self.order.iter().take(BATCH_MAX).cloned().collect();
         let all = records.len() == self.order.len();
@@ -156,7 +158,7 @@ impl Queue {
         Batch { records, base, durable: (durable && all).then_some(self.changes) }
     }
 
-    /// These are in the file, and are looked for there from now on.
+    /// Removes records from the queue after they were written, so that readers use the file from now on.
     pub(super) fn written(&mut self, records: &[Arc<NewRecord>]) {
         for record in records {
             self.order.pop_front();
@@ -165,7 +167,7 @@ impl Queue {
         }
     }
 
-    /// So many changes survive a power cut.
+    /// Records that this many changes are durable.
     pub(super) fn synced(&mut self, changes: u64) {
         self.durable = changes;
     }

@@ -1,8 +1,8 @@
 use super::error::StoreError;
 use crate::machine::archive::ArchiveRecord;
 
-/// `CRC-32C: u32 LE ‖ rolling hash after it: 32 ‖ the record in postcard`; the checksum is over the number (LE)
-/// and what follows it.
+/// A decoded record from the file. The stored layout is `CRC-32C: u32 LE ‖ rolling hash after the record: 32 ‖ postcard
+/// of the record`. The checksum covers the record number (LE), the hash and the record.
 #[derive(Debug)]
 pub(super) struct StoredRecord {
     pub(super) number: u64,
@@ -27,17 +27,17 @@ pub(super) fn hash_after(number: u64, value: &[u8]) -> Result<[u8; 32], StoreErr
     open(number, value).map(|(hash_after, _)| hash_after)
 }
 
-/// The record as it was archived.
+/// Verifies a stored value and returns the record's postcard encoding.
 pub(super) fn bytes_of(number: u64, value: &[u8]) -> Result<&[u8], StoreError> {
     open(number, value).map(|(_, bytes)| bytes)
 }
 
 fn open(number: u64, value: &[u8]) -> Result<([u8; 32], &[u8]), StoreError> {
-    let short = || damaged(number, "it is cut off");
+    let short = || damaged(number, "truncated data");
     let (crc, rest) = value.split_first_chunk::<4>().ok_or_else(short)?;
     let (hash_after, bytes) = rest.split_first_chunk::<32>().ok_or_else(short)?;
     if u32::from_le_bytes(*crc) != checksum(number, [hash_after, bytes]) {
-        return Err(damaged(number, "its checksum is wrong"));
+        return Err(damaged(number, "checksum mismatch"));
     }
     Ok((*hash_after, bytes))
 }

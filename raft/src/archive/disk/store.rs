@@ -2,7 +2,7 @@ mod indexes;
 #[cfg(test)]
 mod tests;
 
-use super::backend::{self, condemned};
+use super::backend::{self, recorded_damage};
 use super::error::StoreError;
 use super::record::{self, StoredRecord};
 use crate::archive::{InvoiceOrder, RecordKeys};
@@ -19,24 +19,24 @@ use std::ops::{Bound, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What the engine keeps in memory of its file, in bytes. The operating system caches the rest.
+/// The size of redb's page cache in bytes. The operating system caches the rest of the file.
 const CACHE_BYTES: usize = 32 << 20;
 
-/// The layout of the tables below.
+/// The format version of the tables.
 const FORMAT: u8 = 1;
 
 pub(super) const FILE: &str = "records.redb";
 const UNFINISHED: &str = "records.tmp";
 
-/// Number → [`StoredRecord`].
+/// The records: record number → [`StoredRecord`].
 const RECORDS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("records");
-/// [`HashKey`].
+/// The payment hash index, a set of [`HashKey`]s.
 const HASHES: TableDefinition<'_, &[u8; HASH_KEY_LEN], ()> = TableDefinition::new("hashes");
-/// [`HtlcKey`].
+/// The HTLC index, a set of [`HtlcKey`]s.
 const HTLCS: TableDefinition<'_, &[u8; HTLC_KEY_LEN], ()> = TableDefinition::new("htlcs");
-/// Which number, and its value → number of the record.
+/// The invoice number index: (tag of the [`InvoiceOrder`], index value) → record number.
 const NUMBERS: TableDefinition<'_, (u8, u64), u64> = TableDefinition::new("numbers");
-/// First sequence number → number of the record.
+/// The event index: sequence number of a record's first event → record number.
 const EVENTS: TableDefinition<'_, u64, u64> = TableDefinition::new("events");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
@@ -44,33 +44,34 @@ const META_FORMAT: &str = "format";
 const META_CLUSTER: &str = "cluster";
 const META_BASE: &str = "base";
 
-/// What a finished invoice is looked up by. Both are short, and end in the number of the record: more than one
-/// may have the same, so whoever looks one up compares what the record says.
+/// A lookup of an archived invoice by payment hash or HTLC. Index keys use shortened digests, which can collide, so the
+/// caller must verify each candidate record.
 pub(super) enum Lookup<'key> {
-    /// In these runs, or in every one.
+    /// A payment hash digest and the runs to search. `None` searches all runs.
     Hash(&'key HashDigest, Option<Vec<u64>>),
     Htlc(&'key CircuitKey),
 }
 
-/// Records whose hashes are together in the tree. Hashes have no order: among all there ever were each would be
-/// alone on its page, and writing it would cost more the longer the history is.
+/// The number of consecutive records (a "run") whose hashes are stored together in the B-tree. Hashes are random, so
+/// without runs each insert would touch a different page, and writes would slow down as the archive grows.
 pub(super) const RUN_RECORDS: u64 = 1 << 17;
 
-/// Run ‖ [`HashDigest`] ‖ number of the record, big-endian.
+/// A key of the payment hash index: run ‖ [`HashDigest`] ‖ record number, big-endian.
 pub(super) type HashKey = [u8; HASH_KEY_LEN];
 const HASH_KEY_LEN: usize = 8 + 16 + 8;
 
-/// [`ChannelKey`] ‖ HTLC ‖ number of the record, big-endian: HTLCs of a channel are neighbours, as they come.
+/// A key of the HTLC index: [`ChannelKey`] ‖ HTLC id ‖ record number, big-endian. A channel's consecutive HTLCs are
+/// adjacent.
 type HtlcKey = [u8; HTLC_KEY_LEN];
 const HTLC_KEY_LEN: usize = 4 + 8 + 8 + 8;
 
-/// Digest of a payment hash, so that nobody can choose it.
+/// A truncated SHA-256 digest of a payment hash. Hashing again keeps callers from choosing the index key.
 pub(super) type HashDigest = [u8; 16];
 
-/// Digests and their records, and the key of the last.
+/// A page of the hash index: digests with their record numbers, and the last key read.
 pub(super) type Digests = (Vec<(HashDigest, u64)>, Option<HashKey>);
 
-/// Digest of a node, and one of its channels.
+/// A channel in the HTLC index: a short digest of the node's key, and the channel id.
 pub(super) type ChannelKey = ([u8; 4], u64);
 
 pub(super) fn digest_of(hash: &PaymentHash) -> HashDigest {
@@ -91,7 +92,7 @@ fn run_key(run: u64, digest: &HashDigest, number: u64) -> HashKey {
     key
 }
 
-/// Digest and number of a key.
+/// Extracts the digest and the record number from a hash index key.
 fn digest_in(key: &HashKey) -> (HashDigest, u64) {
     let (_, rest) = key.split_at(8);
     let (digest, number) = rest.split_at(16);
@@ -109,7 +110,7 @@ fn key_of(htlc: &CircuitKey, number: u64) -> HtlcKey {
     htlc_key(channel_of(htlc), htlc.htlc_id, number)
 }
 
-/// Channel and HTLC of a key.
+/// Extracts the channel and the HTLC id from an HTLC index key.
 fn htlc_of(key: &HtlcKey) -> (ChannelKey, u64) {
     let (node, rest) = key.split_at(4);
     let (chan_id, rest) = rest.split_at(8);
@@ -125,20 +126,20 @@ fn fill(key: &mut [u8], parts: &[&[u8]]) {
     key.iter_mut().zip(parts.iter().copied().flatten()).for_each(|(to, from)| *to = *from);
 }
 
-/// What is changed together.
+/// The changes to commit in one transaction.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     pub(super) records: Vec<Arc<NewRecord>>,
-    /// Where the archive went on after a hole, if that is new.
+    /// The record number and rolling hash at which the archive resumes after a gap, if they have changed.
     pub(super) base: Option<(u64, [u8; 32])>,
-    /// Wait until this and everything before is safe from a power cut.
+    /// Whether to sync, which makes this and all earlier transactions durable.
     pub(super) durable: bool,
 }
 
-/// Opens a file of this name, or makes it, as [`backend::open`] does.
+/// A function that opens or creates the file at a path, like [`backend::open`].
 type OpenFile<'call, Backend> = dyn Fn(&Path, bool) -> Result<Backend, redb::DatabaseError> + 'call;
 
-/// The file with the records. The engine (redb) is known to this module alone.
+/// The archive's redb database, which hides the tables from the rest of the archive.
 pub(super) struct Store {
     database: Database,
     path: Arc<Path>,
@@ -151,20 +152,20 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Opens the file, or makes it. Reads a few pages of it, however large it is.
+    /// Opens or creates the database. Reads only a few pages, regardless of the file's size.
     pub(super) fn open(dir: &Path, cluster_id: &[u8; 32]) -> Result<Self, StoreError> {
         Self::open_with(dir, cluster_id, &backend::open)
     }
 
-    /// With files that are opened like this.
+    /// Opens or creates the database, using `file` to open files.
     fn open_with<Backend: StorageBackend>(
         dir: &Path,
         cluster_id: &[u8; 32],
         file: &OpenFile<'_, Backend>,
     ) -> Result<Self, StoreError> {
-        if let Some(reason) = condemned(dir)? {
-            let note = backend::note_of(dir);
-            let told = format!("it was found damaged before, as {} says: {reason}", note.display());
+        if let Some(reason) = recorded_damage(dir)? {
+            let note = backend::damage_marker_path(dir);
+            let told = format!("damage was detected earlier and recorded in {}: {reason}", note.display());
             return Err(StoreError::Damaged(told));
         }
         let path = dir.join(FILE);
@@ -176,7 +177,9 @@ impl Store {
         let meta = store.database.begin_read()?.open_table(META)?;
         let format = meta.get(META_FORMAT)?.map(|format| format.value().to_vec());
         if format.as_deref() != Some(&[FORMAT]) {
-            return Err(StoreError::Damaged(format!("format {format:?}, this version knows {FORMAT}")));
+            return Err(StoreError::Damaged(format!(
+                "unsupported format {format:?}, this version supports {FORMAT}"
+            )));
         }
         if meta.get(META_CLUSTER)?.is_none_or(|cluster| cluster.value() != cluster_id) {
             return Err(StoreError::Foreign);
@@ -188,7 +191,7 @@ impl Store {
         &self.path
     }
 
-    /// Size of the file in bytes, if the system says it.
+    /// Returns the file size in bytes, or `None` if it cannot be determined.
     pub(super) fn bytes(&self) -> Option<u64> {
         fs::metadata(&self.path).ok().map(|metadata| metadata.len())
     }
@@ -211,7 +214,7 @@ impl Store {
                     tables.events.insert(first, new.number)?;
                 }
             }
-            // In the order of the tree: neighbours go to the same page.
+            // Insert in key order, so that adjacent keys go to the same page.
             hashes.sort_unstable();
             htlcs.sort_unstable();
             for key in &hashes {
@@ -228,7 +231,7 @@ impl Store {
         Ok(transaction.commit()?)
     }
 
-    /// Deletes records before a number, so many at most. Returns the first that is left.
+    /// Deletes up to `most` records before record `before`. Returns the number of the first remaining record.
     pub(super) fn delete(&self, before: u64, most: usize) -> Result<Option<u64>, StoreError> {
         let transaction = self.begin(false)?;
         let first = {
@@ -252,8 +255,8 @@ impl Store {
         Ok(Reader { transaction: self.database.begin_read()? })
     }
 
-    /// A transaction. One that is durable makes all before it durable, and says where free space is, so that
-    /// opening the file after a crash does not have to look for it.
+    /// Begins a write transaction. A durable transaction also makes all earlier ones durable. It saves the allocator
+    /// state too, so that opening the file after a crash needs no scan for free space.
     fn begin(&self, durable: bool) -> Result<WriteTransaction, StoreError> {
         let mut transaction = self.database.begin_write()?;
         if durable {
@@ -265,7 +268,7 @@ impl Store {
     }
 }
 
-/// Makes the file under another name first: one that is there is complete.
+/// Creates the database under a temporary name and renames it, so that a file with the final name is always complete.
 fn create<Backend: StorageBackend>(
     dir: &Path,
     path: &Path,
@@ -305,7 +308,7 @@ fn tag(order: InvoiceOrder) -> u8 {
     }
 }
 
-/// The tables, for writing.
+/// The tables of a write transaction.
 struct Tables<'txn> {
     records: Table<'txn, u64, &'static [u8]>,
     hashes: Table<'txn, &'static HashKey, ()>,
@@ -344,7 +347,7 @@ impl<'txn> Tables<'txn> {
     }
 }
 
-/// The file as it was at one moment.
+/// A read transaction: a consistent view of the file.
 pub(super) struct Reader {
     transaction: ReadTransaction,
 }
@@ -357,17 +360,17 @@ impl Reader {
     pub(super) fn base(&self) -> Result<(u64, [u8; 32]), StoreError> {
         let meta = self.transaction.open_table(META)?;
         let Some(value) = meta.get(META_BASE)? else { return Ok((0, [0; 32])) };
-        let damaged = || StoreError::Damaged("where it begins is not readable".into());
+        let damaged = || StoreError::Damaged("the stored start position is unreadable".into());
         let (number, hash) = value.value().split_first_chunk::<8>().ok_or_else(damaged)?;
         Ok((u64::from_be_bytes(*number), hash.try_into().map_err(|_| damaged())?))
     }
 
-    /// The first record's number.
+    /// Returns the number of the first record.
     pub(super) fn first(&self) -> Result<Option<u64>, StoreError> {
         Ok(self.records()?.first()?.map(|(number, _)| number.value()))
     }
 
-    /// One past the last record before a number, and the rolling hash there.
+    /// Returns the number that follows the last record before `number`, and the rolling hash after that record.
     pub(super) fn end_before(&self, number: u64) -> Result<(u64, [u8; 32]), StoreError> {
         let table = self.records()?;
         let Some(last) = table.range(..number)?.next_back() else { return Ok((0, [0; 32])) };
@@ -381,18 +384,18 @@ impl Reader {
         found.map(|value| StoredRecord::decode(number, value.value())).transpose()
     }
 
-    /// One that an index leads to.
+    /// Returns a record that an index refers to. A missing record means that the file is damaged.
     pub(super) fn indexed(&self, number: u64) -> Result<StoredRecord, StoreError> {
         self.record(number)?.ok_or_else(|| StoreError::Damaged(format!("record {number} is missing")))
     }
 
-    /// The rolling hash after a record, without decoding it.
+    /// Returns the rolling hash after a record, without decoding the record.
     pub(super) fn hash_after(&self, number: u64) -> Result<Option<[u8; 32]>, StoreError> {
         let found = self.records()?.get(number)?;
         found.map(|value| record::hash_after(number, value.value())).transpose()
     }
 
-    /// Numbers of the records that may be meant, the latest first.
+    /// Returns the numbers of the records that may match the lookup, newest first.
     pub(super) fn candidates(&self, lookup: &Lookup<'_>) -> Result<Vec<u64>, StoreError> {
         match lookup {
             Lookup::Hash(digest, runs) => {
@@ -416,7 +419,7 @@ impl Reader {
         }
     }
 
-    /// Every channel, and its highest HTLC. Looks at a few pages for each channel.
+    /// Returns the highest archived HTLC id of each channel. Reads only a few pages per channel.
     pub(super) fn channels(&self) -> Result<HashMap<ChannelKey, u64>, StoreError> {
         let table = self.transaction.open_table(HTLCS)?;
         let mut channels = HashMap::new();
@@ -432,8 +435,7 @@ impl Reader {
         Ok(channels)
     }
 
-    /// Up to so many digests of hashes and their records after a key, and the key to go on after, if there may be
-    /// more.
+    /// Returns up to `most` entries of the hash index after the key `after`, and the key after which to continue.
     pub(super) fn digests(&self, after: Option<&HashKey>, most: usize) -> Result<Digests, StoreError> {
         let table = self.transaction.open_table(HASHES)?;
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -446,7 +448,8 @@ impl Reader {
         Ok((digests, last))
     }
 
-    /// Invoices by one of their numbers (the value, and the record's number) that pass, so many at most.
+    /// Returns up to `limit` pairs of (index value, record number) in the range, skipping the record numbers that
+    /// `passes` rejects.
     pub(super) fn numbered(
         &self,
         order: InvoiceOrder,
@@ -470,7 +473,8 @@ impl Reader {
         Ok(found)
     }
 
-    /// Records of events from the one that may hold the event after `sequence` on, while `more` says so.
+    /// Passes event records to `more` until it returns false, starting with the record that may hold the event after
+    /// `sequence`.
     pub(super) fn events_after(
         &self,
         sequence: u64,
@@ -489,7 +493,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Encoded records from a number on without a hole, until `bytes_max` is reached but one at least.
+    /// Returns consecutive encoded records from the range, up to `bytes_max` bytes. The first record may exceed that
+    /// limit.
     pub(super) fn chunk(&self, from: u64, until: u64, bytes_max: usize) -> Result<Vec<Vec<u8>>, StoreError> {
         if from >= until {
             return Ok(Vec::new());
@@ -513,7 +518,7 @@ impl Reader {
     }
 }
 
-/// The runs that have a hash, the latest first.
+/// Returns all runs that the hash index spans, newest first.
 fn all_runs(hashes: &ReadOnlyTable<&'static HashKey, ()>) -> Result<Vec<u64>, StoreError> {
     let run_of = |key: &HashKey| u64::from_be_bytes(leading(key));
     let (Some((first, _)), Some((last, _))) = (hashes.first()?, hashes.last()?) else {
@@ -522,7 +527,7 @@ fn all_runs(hashes: &ReadOnlyTable<&'static HashKey, ()>) -> Result<Vec<u64>, St
     Ok((run_of(first.value())..=run_of(last.value())).rev().collect())
 }
 
-/// The record numbers at the end of keys, descending.
+/// Extracts the record number from the end of each key, in descending key order.
 fn numbers<const LEN: usize>(keys: redb::Range<'_, &'static [u8; LEN], ()>) -> Result<Vec<u64>, StoreError> {
     let number = |key: &[u8; LEN]| key.last_chunk::<8>().map_or(0, |number| u64::from_be_bytes(*number));
     keys.rev().map(|entry| Ok(number(entry?.0.value()))).collect()

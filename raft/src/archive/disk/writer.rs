@@ -1,4 +1,4 @@
-use super::backend::condemn;
+use super::backend::record_damage;
 use super::error::{StoreError, uncertain};
 use super::filter::HashRuns;
 use super::queue::Queue;
@@ -13,42 +13,41 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-/// How long records wait for others to be written with.
+/// How long queued records wait so that more can be written in the same batch.
 const GATHER: Duration = Duration::from_secs(1);
 
-/// What was written is made safe from a power cut at least so often, so that closing and snapshots find little
-/// to do.
+/// The maximum time between syncs of written data. Regular syncs keep shutdowns and snapshots fast.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Records that leave the queue together.
+/// The number of written records removed from the queue each time the lock is taken.
 const WRITTEN_MAX: usize = 128;
 
-/// Records that are deleted together.
+/// The maximum number of records deleted in one transaction.
 const DELETE_MAX: usize = 512;
 
-/// Hashes that are read together.
+/// The number of hashes read per transaction while the Bloom filters are loaded.
 const LEARN_MAX: usize = 8_192;
 
-/// What the archive's callers and its writing thread share.
+/// The state shared between the archive's callers and its background threads.
 #[derive(Debug)]
 pub(super) struct Shared {
-    /// None once it is closed.
+    /// The database, or `None` once it is closed.
     pub(super) store: RwLock<Option<Store>>,
     pub(super) queue: Mutex<Queue>,
-    /// The writer waits for work.
+    /// Wakes the writer thread when there is work.
     pub(super) work: Condvar,
-    /// Callers wait for room, or until something is durable.
+    /// Wakes the callers that are waiting for queue space or for a sync.
     pub(super) done: Condvar,
-    /// See [`Shared::is_checked`].
+    /// Whether the first integrity check has completed: see [`Shared::is_checked`].
     pub(super) checked: AtomicBool,
     latch: Latch,
     file: Arc<Path>,
 }
 
-/// Begins what the latch says of an error.
+/// The prefix of the latch's stop reason after an archive error.
 const FAILED: &str = "the archive of finished invoices failed";
 
-enum Task {
+enum WriterTask {
     Write(super::queue::Batch),
     Delete { before: u64 },
     Stop,
@@ -67,7 +66,7 @@ impl Shared {
         }
     }
 
-    /// Uses the file. An error there stops the replica. Not for whoever has locked the queue.
+    /// Runs `work` on the database. Any error stops the replica. Do not call this while holding the queue lock.
     pub(super) fn with_store<T>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, StoreError>,
@@ -75,19 +74,19 @@ impl Shared {
         self.look(work).map_err(|error| self.stop(&error))
     }
 
-    /// Uses the file. An error is for [`Shared::stop`].
+    /// Runs `work` on the database. The caller must pass any error to [`Shared::stop`].
     pub(super) fn look<T>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let store = self.store.read();
         let store = store.as_ref().ok_or(StoreError::Closed)?;
-        // The engine panics on some damage.
+        // redb panics on some kinds of corruption.
         let _reading = Reading::begin(store.path());
         work(store)
     }
 
-    /// After an error of the file.
+    /// Stops the replica and the archive after a storage error, and writes the damage marker if the file is corrupted.
     pub(super) fn stop(&self, error: &StoreError) -> ArchiveUnreadable {
         let unreadable = ArchiveUnreadable(error.to_string());
         if matches!(error, StoreError::Closed) {
@@ -95,30 +94,31 @@ impl Shared {
         }
         self.latch.trip(format!("{FAILED}: {error}: {}", error.advice(&self.file)));
         self.fail(&unreadable);
-        // Last, as a disk may take long for it. The process may end before (`muxd` waits for nobody when it cannot go on): then
-        // the damage is found again after the next start, where it was found now.
+        // Write the marker last, because the disk may be slow. `muxd` exits without waiting after a fatal error, so the
+        // marker may never be written. The damage is then detected again after the next start.
         if error.is_damage()
             && let Some(dir) = self.file.parent()
-            && let Err(failed) = condemn(dir, &unreadable.0)
+            && let Err(failed) = record_damage(dir, &unreadable.0)
         {
-            tracing::error!(%failed, "what was found in the archive cannot be written down");
+            tracing::error!(%failed, "could not write the marker file that records the archive as damaged");
         }
         unreadable
     }
 
-    /// Nothing goes on after an error.
+    /// Marks the archive as failed and wakes all waiting threads.
     fn fail(&self, error: &ArchiveUnreadable) {
         self.queue.lock().failed.get_or_insert_with(|| error.0.clone());
         self.work.notify_all();
         self.done.notify_all();
     }
 
-    /// The thread's work. Nobody must wait for ever for one that has panicked.
+    /// Runs the writer thread. A panic fails the archive, so that callers do not wait forever.
     pub(super) fn run_to_the_end(&self) {
         self.or_fail("the archive's writer panicked", || self.run());
     }
 
-    /// The engine may panic on a damaged file. `muxd` ends then, and comes no further than its panic hook.
+    /// Runs `work` and fails the archive if it panics, as redb may do on a damaged file. In `muxd`, the panic hook
+    /// exits the process first.
     pub(super) fn or_fail(&self, reason: &str, work: impl FnOnce()) {
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).is_err() {
             self.latch.trip(format!("{reason}: {}", uncertain(&self.file)));
@@ -126,13 +126,13 @@ impl Shared {
         }
     }
 
-    /// Reads the hashes that the file had when it was opened, a page of them at a time. Until that is done every
-    /// look-up of a hash reads the file.
+    /// Loads the file's existing hashes into the Bloom filters, one page at a time. Until this finishes, every hash
+    /// lookup reads the file.
     pub(super) fn learn_hashes(&self) {
         let (mut known, mut after) = (HashRuns::default(), None);
         loop {
             let page = self.with_store(|store| store.read()?.digests(after.as_ref(), LEARN_MAX));
-            // Who failed or closed it has said so.
+            // The archive was closed, or the error has already been reported.
             let Ok((digests, last)) = page else { return };
             digests.iter().for_each(|(digest, record)| known.insert(digest, *record));
             let mut queue = self.queue.lock();
@@ -144,15 +144,15 @@ impl Shared {
         }
     }
 
-    /// Writes what comes until the archive is closed or fails.
+    /// Writes queued records until the archive is closed or fails.
     fn run(&self) {
         let mut last_sync = Instant::now();
         loop {
             let task = self.next(last_sync);
             let result = match task {
-                Task::Stop => break,
-                Task::Delete { before } => self.delete(before),
-                Task::Write(batch) => {
+                WriterTask::Stop => break,
+                WriterTask::Delete { before } => self.delete(before),
+                WriterTask::Write(batch) => {
                     let durable = batch.durable.is_some();
                     let result = self.write(batch);
                     if durable {
@@ -167,18 +167,18 @@ impl Shared {
             self.export();
             self.done.notify_all();
         }
-        // Closes the file.
+        // Dropping the store closes the file.
         self.store.write().take();
         self.done.notify_all();
     }
 
-    /// Waits for the next thing to do.
-    fn next(&self, last_sync: Instant) -> Task {
+    /// Waits for the writer thread's next task.
+    fn next(&self, last_sync: Instant) -> WriterTask {
         let mut queue = self.queue.lock();
         let mut gathering_since = None;
         loop {
             if queue.failed.is_some() {
-                return Task::Stop;
+                return WriterTask::Stop;
             }
             if !queue.is_empty() && gathering_since.is_none() {
                 gathering_since = Some(Instant::now());
@@ -187,13 +187,13 @@ impl Shared {
             let sync = !queue.is_durable()
                 && (queue.closing || queue.is_sync_wanted() || last_sync.elapsed() >= SYNC_INTERVAL);
             if sync || gathered || queue.has_batch() {
-                return Task::Write(queue.batch(sync));
+                return WriterTask::Write(queue.batch(sync));
             }
             if queue.closing {
-                return Task::Stop;
+                return WriterTask::Stop;
             }
             if let Some(before) = queue.to_delete() {
-                return Task::Delete { before };
+                return WriterTask::Delete { before };
             }
             let gather = gathering_since.map(|since| since + GATHER);
             let sync = (!queue.is_durable()).then(|| last_sync + SYNC_INTERVAL);
@@ -210,7 +210,7 @@ impl Shared {
         fault::point("archive.write");
         self.with_store(|store| store.write(&Changes { records, base, durable }))?;
         fault::point("archive.written");
-        // Whoever applies entries waits for the queue meanwhile.
+        // Hold the lock only briefly, because applying Raft log entries needs it too.
         for records in batch.records.chunks(WRITTEN_MAX) {
             self.queue.lock().written(records);
         }
@@ -251,7 +251,7 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let (store, latch) = (Store::open(dir.path(), &[7; 32]).unwrap(), Latch::new());
         let shared = Shared::new(store, Queue::default(), latch.clone());
-        // Whoever writes into it waits until somebody reads.
+        // A write to a FIFO blocks until a reader opens it.
         let note = dir.path().join("damaged");
         assert!(Command::new("mkfifo").arg(&note).status().unwrap().success());
         std::thread::scope(|scope| {

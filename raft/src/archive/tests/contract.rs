@@ -1,4 +1,4 @@
-use super::maker::{Maker, hash, invoice, key};
+use super::generator::{RecordGenerator, hash, invoice, key};
 use crate::archive::{Archive, DiskArchive, InvoiceOrder, MemoryArchive};
 use crate::latch::Latch;
 use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice};
@@ -7,8 +7,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// What holds for every archive. `settled` waits until a disk archive has written what it holds back, or not: the
-/// answers are the same.
+/// Runs `rule` on the in-memory archive and twice on the disk archive. Its callback syncs the queued records in one of
+/// the disk runs and does nothing otherwise. The results must be the same.
 fn on_both(rule: impl Fn(&dyn Archive, &dyn Fn(u64))) {
     rule(&MemoryArchive::default(), &|_| {});
     for write_out in [false, true] {
@@ -31,7 +31,7 @@ fn numbers_of(found: &[crate::machine::archive::ArchivedInvoice]) -> Vec<u64> {
 #[test]
 fn what_is_appended_is_found_at_once_by_everything_that_names_it() {
     on_both(|archive, settle| {
-        let mut maker = Maker::default();
+        let mut maker = RecordGenerator::default();
         archive.append(maker.make(30)).unwrap();
         settle(30);
         archive.append(maker.make(20)).unwrap();
@@ -65,14 +65,14 @@ fn what_is_appended_is_found_at_once_by_everything_that_names_it() {
 #[test]
 fn the_tip_decides_what_is_seen() {
     on_both(|archive, settle| {
-        let mut maker = Maker::default();
+        let mut maker = RecordGenerator::default();
         archive.append(maker.make(15)).unwrap();
         let mut tip = maker.tip;
         archive.append(maker.make(15)).unwrap();
         settle(30);
         tip.first = 3;
         let seen = archive.invoices(&tip, InvoiceOrder::Added, 0..=99, false, 99).unwrap();
-        // Records 3..15 without the one of events.
+        // Records 3..15, except for the event record.
         assert_eq!(numbers_of(&seen), (4..=14).collect::<Vec<_>>());
         assert_eq!(archive.invoice(&tip, &hash(3)).unwrap(), None, "forgotten");
         assert_eq!(archive.invoice_of(&tip, &key(15)).unwrap(), None, "not archived yet");
@@ -83,7 +83,7 @@ fn the_tip_decides_what_is_seen() {
 #[test]
 fn an_invoice_that_rested_is_as_the_last_record_says_that_the_tip_contains() {
     on_both(|archive, settle| {
-        let mut maker = Maker::default();
+        let mut maker = RecordGenerator::default();
         let ended = invoice(1);
         let mut resting = ended.clone();
         resting.invoice.state = InvoiceState::Open;
@@ -110,7 +110,7 @@ fn an_invoice_that_rested_is_as_the_last_record_says_that_the_tip_contains() {
 #[test]
 fn the_same_record_again_is_skipped_and_anything_else_is_refused() {
     on_both(|archive, settle| {
-        let mut maker = Maker::default();
+        let mut maker = RecordGenerator::default();
         let records = maker.make(20);
         archive.append(records.clone()).unwrap();
         settle(20);
@@ -128,7 +128,7 @@ fn the_same_record_again_is_skipped_and_anything_else_is_refused() {
 #[test]
 fn chunks_give_the_records_on_without_a_hole_and_within_their_size() {
     on_both(|archive, settle| {
-        let mut maker = Maker::default();
+        let mut maker = RecordGenerator::default();
         let records = maker.make(40);
         archive.append(records[..25].to_vec()).unwrap();
         settle(25);
@@ -154,7 +154,7 @@ fn chunks_give_the_records_on_without_a_hole_and_within_their_size() {
 #[test]
 fn an_archive_that_is_not_the_states_is_told() {
     on_both(|archive, settle| {
-        let mut maker = Maker::default();
+        let mut maker = RecordGenerator::default();
         archive.append(maker.make(20)).unwrap();
         let tip = maker.tip;
         archive.append(maker.make(5)).unwrap();
@@ -163,7 +163,7 @@ fn an_archive_that_is_not_the_states_is_told() {
         archive.check(&tip).unwrap();
         archive.check(&maker.tip).unwrap();
         let error = archive.check(&ArchiveTip { hash: [1; 32], ..tip }).unwrap_err();
-        assert!(error.to_string().contains("not those of the state"), "{error}");
+        assert!(error.to_string().contains("do not match the state's rolling hash"), "{error}");
         maker.make(1);
         let error = archive.check(&maker.tip).unwrap_err();
         assert!(error.to_string().contains("ends before record 25"), "{error}");
@@ -174,7 +174,7 @@ fn an_archive_that_is_not_the_states_is_told() {
 #[test]
 fn who_was_away_while_others_forgot_goes_on_after_the_hole_and_may_still_fill_it() {
     on_both(|archive, settle| {
-        let mut maker = Maker::default();
+        let mut maker = RecordGenerator::default();
         archive.append(maker.make(5)).unwrap();
         let away = maker.tip;
         let hole = maker.make(10);
@@ -192,7 +192,7 @@ fn who_was_away_while_others_forgot_goes_on_after_the_hole_and_may_still_fill_it
         assert_eq!(archive.hash_before(5).unwrap(), away.hash);
         assert_eq!(archive.hash_before(15).unwrap(), tip.first_hash);
         assert!(archive.append(vec![hole[3].clone()]).is_err());
-        // The log came after all.
+        // The Raft log supplies the missing records after all.
         archive.append(hole).unwrap();
         archive.check(&maker.tip).unwrap();
         assert_eq!(archive.invoice(&maker.tip, &hash(9)).unwrap(), Some(invoice(9)));
@@ -202,7 +202,7 @@ fn who_was_away_while_others_forgot_goes_on_after_the_hole_and_may_still_fill_it
 #[test]
 fn what_is_forgotten_is_freed_in_the_end_and_what_follows_is_found() {
     on_both(|archive, settle| {
-        let mut maker = Maker::default();
+        let mut maker = RecordGenerator::default();
         archive.append(maker.make(1_500)).unwrap();
         settle(1_500);
         let mut tip = maker.tip;
@@ -210,7 +210,7 @@ fn what_is_forgotten_is_freed_in_the_end_and_what_follows_is_found() {
         archive.forget(&tip).unwrap();
         let deadline = Instant::now() + Duration::from_secs(20);
         while archive.record(1_398).is_ok() {
-            // A record that waits is deleted once it has been written.
+            // A queued record is only deleted after it has been written.
             archive.sync(1_500).unwrap();
             assert!(Instant::now() < deadline);
             sleep(Duration::from_millis(2));

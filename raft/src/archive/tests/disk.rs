@@ -1,4 +1,4 @@
-use super::maker::{Maker, hash, invoice};
+use super::generator::{RecordGenerator, hash, invoice};
 use crate::archive::{Archive as _, ArchiveOpenError, DiskArchive};
 use crate::latch::Latch;
 use crate::machine::archive::{ArchiveLookup as _, ArchiveRecord};
@@ -21,7 +21,7 @@ fn file(dir: &Path) -> PathBuf {
     dir.join("records.redb")
 }
 
-/// As the disk is at this moment, were the process killed.
+/// Copies the archive file as it would be left if the process were killed now.
 fn copied(dir: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     fs::copy(file(dir), file(to)).unwrap();
@@ -32,7 +32,7 @@ fn a_crash_leaves_what_was_synced_and_the_log_brings_the_rest_again() {
     let dir = TempDir::new().unwrap();
     let (live, crashed) = (dir.path().join("live"), dir.path().join("crashed"));
     let archive = open(&live).unwrap();
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     let records = maker.make(900);
     archive.append(records[..600].to_vec()).unwrap();
     archive.sync(500).unwrap();
@@ -51,7 +51,7 @@ fn a_crash_leaves_what_was_synced_and_the_log_brings_the_rest_again() {
 fn closing_keeps_everything_and_nothing_works_afterwards() {
     let dir = TempDir::new().unwrap();
     let archive = open(dir.path()).unwrap();
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     archive.append(maker.make(20_000)).unwrap();
     archive.close();
     archive.close();
@@ -68,7 +68,7 @@ fn closing_keeps_everything_and_nothing_works_afterwards() {
 #[test]
 fn a_hole_and_where_it_ends_survive_a_restart() {
     let dir = TempDir::new().unwrap();
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     let archive = open(dir.path()).unwrap();
     archive.append(maker.make(5)).unwrap();
     let away = maker.tip;
@@ -111,7 +111,7 @@ fn a_file_that_is_no_archive_is_refused_and_the_message_says_what_to_do() {
 fn a_damaged_record_is_noticed_when_it_is_read_and_stops_the_replica() {
     let dir = TempDir::new().unwrap();
     let archive = open(dir.path()).unwrap();
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     archive.append(maker.make(9)).unwrap();
     drop(archive);
     let mut bytes = fs::read(file(dir.path())).unwrap();
@@ -124,7 +124,7 @@ fn a_damaged_record_is_noticed_when_it_is_read_and_stops_the_replica() {
     }
     fs::write(file(dir.path()), bytes).unwrap();
     let latch = Latch::new();
-    // It may be noticed as soon as the file is opened: its last record is looked at.
+    // The damage may already be detected on opening, which verifies the last record.
     let noticed = match DiskArchive::open(dir.path(), &CLUSTER_ID, latch.clone()) {
         Err(error) => error.to_string(),
         Ok(archive) => {
@@ -136,11 +136,11 @@ fn a_damaged_record_is_noticed_when_it_is_read_and_stops_the_replica() {
     assert!(noticed.contains("is damaged"), "{noticed}");
 }
 
-/// What the latch says of a file in which one thing was changed, once it is open.
+/// Applies `change` to an archive file, reopens the archive, and returns the reason with which it trips the latch.
 fn noticed(change: impl FnOnce(&redb::WriteTransaction)) -> String {
     let dir = TempDir::new().unwrap();
     let archive = open(dir.path()).unwrap();
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     archive.append(maker.make(1_000)).unwrap();
     drop(archive);
     let database = redb::Database::open(file(dir.path())).unwrap();
@@ -164,16 +164,16 @@ fn noticed(change: impl FnOnce(&redb::WriteTransaction)) -> String {
     let again = open(dir.path()).unwrap_err().to_string();
     let told = latch.reason().unwrap();
     let what = told.split_once("failed: ").unwrap().1;
-    assert!(again.contains("found damaged before") && again.contains(what), "{again}");
+    assert!(again.contains("damage was detected earlier") && again.contains(what), "{again}");
     let note = dir.path().join("damaged");
-    assert!(again.contains(&format!("as {} says", note.display())), "{again}");
+    assert!(again.contains(&format!("recorded in {}", note.display())), "{again}");
     for text in [&told, &again] {
         assert!(text.contains("starting again will not help") && !text.contains("check the disk"), "{text}");
     }
     told
 }
 
-/// Removes the entry of a table whose key ends like this.
+/// Removes the table entry whose key ends with the record number `end`.
 fn remove<const LEN: usize>(transaction: &redb::WriteTransaction, table: &str, end: u64) {
     use redb::ReadableTable as _;
     let table = redb::TableDefinition::<&[u8; LEN], ()>::new(table);
@@ -187,19 +187,19 @@ fn remove<const LEN: usize>(transaction: &redb::WriteTransaction, table: &str, e
 fn what_no_index_leads_to_any_more_is_noticed_and_stops_the_replica() {
     use redb::TableDefinition;
     let told = noticed(|transaction| remove::<32>(transaction, "hashes", 700));
-    assert!(told.contains("record 700 is not found by its hash"), "{told}");
+    assert!(told.contains("record 700 cannot be looked up by its hash"), "{told}");
     let told = noticed(|transaction| remove::<28>(transaction, "htlcs", 800));
-    assert!(told.contains("record 800 is not found by an HTLC"), "{told}");
+    assert!(told.contains("record 800 cannot be looked up by an HTLC"), "{told}");
     let told = noticed(|transaction| {
         let numbers = TableDefinition::<(u8, u64), u64>::new("numbers");
         transaction.open_table(numbers).unwrap().insert((1, 500), 501).unwrap();
     });
-    assert!(told.contains("is not found by an index"), "{told}");
+    assert!(told.contains("cannot be looked up by an invoice index"), "{told}");
     let told = noticed(|transaction| {
         let events = TableDefinition::<u64, u64>::new("events");
         transaction.open_table(events).unwrap().pop_first().unwrap().unwrap();
     });
-    assert!(told.contains("is not found by its first event"), "{told}");
+    assert!(told.contains("cannot be looked up by its first event"), "{told}");
     let told = noticed(|transaction| {
         let records = TableDefinition::<u64, &[u8]>::new("records");
         transaction.open_table(records).unwrap().remove(600).unwrap().unwrap();
@@ -224,7 +224,7 @@ fn a_table_that_is_gone_or_another_one_is_damage_and_stops_the_replica() {
 fn what_is_whole_passes_the_check_also_while_it_is_written_and_forgotten() {
     let dir = TempDir::new().unwrap();
     let archive = open(dir.path()).unwrap();
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     archive.append(maker.make(5_000)).unwrap();
     drop(archive);
     let latch = Latch::new();
@@ -247,7 +247,7 @@ fn what_is_whole_passes_the_check_also_while_it_is_written_and_forgotten() {
 fn an_index_that_leads_nowhere_is_damage_and_not_the_absence_of_an_invoice() {
     let dir = TempDir::new().unwrap();
     let archive = open(dir.path()).unwrap();
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     let made = maker.make(10);
     let hash = crate::archive::RecordKeys::of(&made[3].record).hash.unwrap();
     archive.append(made).unwrap();
@@ -274,7 +274,7 @@ fn what_a_crash_left_of_a_new_file_is_made_anew() {
 fn more_than_the_queue_holds_waits_for_the_disk_and_readers_see_every_record_meanwhile() {
     let dir = TempDir::new().unwrap();
     let archive = Arc::new(open(dir.path()).unwrap());
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     let records = maker.make(40_000);
     let tip = maker.tip;
     let reader = std::thread::spawn({
@@ -313,7 +313,7 @@ fn a_million_records_stay_on_disk_and_are_there_at_once() {
     let dir = TempDir::new().unwrap();
     let (live, crashed) = (dir.path().join("live"), dir.path().join("crashed"));
     let archive = open(&live).unwrap();
-    let (mut maker, started) = (Maker::default(), Instant::now());
+    let (mut maker, started) = (RecordGenerator::default(), Instant::now());
     let mut longest = Duration::ZERO;
     for _ in 0..RECORDS / 50 {
         let records = maker.make(50);
@@ -357,7 +357,7 @@ fn a_million_records_stay_on_disk_and_are_there_at_once() {
     }
 }
 
-/// Nodes with the same short digest: the first of them that there are.
+/// Returns the first two node keys found whose short digests collide.
 fn colliding_nodes() -> [NodePubkey; 2] {
     let mut seen = HashMap::new();
     for number in 0_u64.. {
@@ -376,7 +376,7 @@ fn htlcs_whose_keys_look_the_same_on_disk_are_told_apart() {
     let dir = TempDir::new().unwrap();
     let archive = open(dir.path()).unwrap();
     let nodes = colliding_nodes();
-    let mut maker = Maker::default();
+    let mut maker = RecordGenerator::default();
     let records = nodes.map(|node| {
         let [mut new] = <[_; 1]>::try_from(maker.make(1)).unwrap();
         let ArchiveRecord::Invoice(archived) = &mut new.record else { panic!("no invoice") };

@@ -1,4 +1,4 @@
-//! What is asked of the engine.
+//! Tests of the crash safety that the archive needs from redb.
 
 use crate::archive::disk::backend::DurableSize;
 use parking_lot::Mutex;
@@ -10,13 +10,13 @@ use tempfile::TempDir;
 
 const TABLE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("table");
 
-/// A file in memory, and what the worst power cuts would have left of it.
+/// An in-memory file that records what worst-case power cuts would leave of it.
 #[derive(Debug, Default)]
 struct File {
     bytes: Vec<u8>,
-    /// As long as it is after a power cut: longer it is once that is synced.
+    /// The file's length after a power cut. Growth only counts once it is synced.
     durable_len: usize,
-    /// After everything that was written got to the disk at once, but for the length.
+    /// The file images after power cuts that keep all writes but lose the unsynced growth.
     left: Vec<Vec<u8>>,
 }
 
@@ -61,12 +61,12 @@ impl StorageBackend for Recorder {
     }
 }
 
-/// See [`DurableSize`].
+/// Tests the guarantee of [`DurableSize`].
 #[test]
 fn a_power_cut_while_the_file_grows_leaves_all_that_was_committed() {
     let recorder = Recorder::default();
     let database = Database::builder().create_with_backend(DurableSize(recorder.clone())).unwrap();
-    // A file has its name only once it is whole.
+    // Ignore power cuts during creation, because the file only gets its final name once it is complete.
     recorder.0.lock().left.clear();
     let mut committed = 0_u64;
     for _ in 0..40 {
@@ -87,7 +87,7 @@ fn a_power_cut_while_the_file_grows_leaves_all_that_was_committed() {
     }
 }
 
-/// How many are in a file with these bytes.
+/// Returns the number of table entries in a database file with these bytes.
 fn found_in(bytes: &[u8]) -> u64 {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("file");

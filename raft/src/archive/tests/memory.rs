@@ -1,4 +1,4 @@
-use super::maker::{Maker, hash, invoice};
+use super::generator::{RecordGenerator, hash, invoice};
 use crate::archive::{Archive as _, MemoryArchive, OpenArchive as _};
 use crate::latch::Latch;
 use crate::machine::ArchiveLookup as _;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 #[test]
 fn a_power_cut_takes_what_came_after_the_last_sync_and_nothing_else() {
-    let (archive, mut maker) = (MemoryArchive::default(), Maker::default());
+    let (archive, mut maker) = (MemoryArchive::default(), RecordGenerator::default());
     archive.append(maker.make(20)).unwrap();
     archive.sync(20).unwrap();
     let synced = maker.tip;
@@ -33,7 +33,7 @@ fn a_power_cut_takes_what_came_after_the_last_sync_and_nothing_else() {
 
 #[test]
 fn a_power_cut_brings_back_the_hole_that_was_filled_since() {
-    let (archive, mut maker) = (MemoryArchive::default(), Maker::default());
+    let (archive, mut maker) = (MemoryArchive::default(), RecordGenerator::default());
     archive.append(maker.make(5)).unwrap();
     let hole = maker.make(10);
     archive.start_at(15, maker.tip.hash).unwrap();
@@ -50,7 +50,7 @@ fn a_power_cut_brings_back_the_hole_that_was_filled_since() {
 
 #[test]
 fn it_is_opened_again_with_what_it_had() {
-    let (archive, mut maker) = (Arc::new(MemoryArchive::default()), Maker::default());
+    let (archive, mut maker) = (Arc::new(MemoryArchive::default()), RecordGenerator::default());
     for count in [3, 4] {
         let opened = archive.open(Path::new("unused"), &[7; 32], Latch::new()).unwrap();
         opened.append(maker.make(count)).unwrap();

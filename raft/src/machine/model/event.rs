@@ -1,80 +1,81 @@
-//! The event sequence that subscribers and webhooks read by number.
+//! The events that subscribers and webhooks read by sequence number.
 //!
-//! Gap-free over every change of an invoice; an event says the state after it.
+//! Every change to an invoice produces an event, numbered without gaps, that carries the invoice's new state.
 
 use super::{FailReason, FinalState, InvoiceState};
 use crate::types::{CircuitKey, LogTimeMs, Msat, PaymentHash, SetId};
 use serde::{Deserialize, Serialize};
 
-/// One change, in the order of the log.
+/// One change to an invoice. Events are in the order of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Gap-free, from 1.
+    /// The gap-free sequence number, starting at 1.
     pub sequence: u64,
-    /// Log time.
+    /// Log time of the change.
     pub time_ms: LogTimeMs,
-    /// The invoice.
+    /// The invoice's payment hash.
     pub hash: PaymentHash,
-    /// Its state after the change.
+    /// The invoice's state after the change.
     pub state: InvoiceState,
-    /// What happened.
+    /// The kind of change.
     pub kind: EventKind,
 }
 
-/// What happened.
+/// The kind of change that an [`Event`] reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
-    /// The invoice exists from now on.
+    /// The invoice was created.
     Added,
-    /// An HTLC joined the set under way.
+    /// An HTLC joined the invoice's current set.
     HtlcJoined {
-        /// Which.
+        /// The HTLC that joined.
         key: CircuitKey,
-        /// What it counts for.
+        /// The amount that the HTLC counts towards the invoice.
         amount_msat: Msat,
     },
     /// The set is complete.
     Accepted {
-        /// Its name.
+        /// The id of the set.
         set_id: SetId,
-        /// Its sum.
+        /// The sum of the set's HTLCs.
         amount_msat: Msat,
     },
-    /// The set was failed; its invoice is open again, cancelled or expired.
+    /// The set was failed. The invoice is open again, canceled or expired.
     SetFailed {
-        /// Why.
+        /// The reason for the failure.
         reason: FailReason,
-        /// Its sum.
+        /// The sum of the set's HTLCs.
         amount_msat: Msat,
     },
-    /// The decision to settle.
+    /// The settle decision was recorded.
     Settling {
-        /// The winning set.
+        /// The id of the set that is being settled.
         set_id: SetId,
-        /// Its sum.
+        /// The sum of the set's HTLCs.
         amount_msat: Msat,
     },
     /// Every HTLC is final and settled.
     Settled {
-        /// What arrived.
+        /// The amount received.
         received_msat: Msat,
     },
-    /// Every HTLC is final, not all settled.
+    /// Every HTLC is final, but not all were settled.
     Partial {
-        /// What arrived.
+        /// The amount received.
         received_msat: Msat,
     },
-    /// Cancelled.
+    /// The invoice was canceled.
     Canceled,
-    /// Expired.
+    /// The invoice expired.
     Expired,
-    /// LND (or an operator) said how an HTLC ended.
+    /// LND or an operator reported the resolution of an HTLC.
     HtlcFinal {
-        /// Which.
+        /// The resolved HTLC.
         key: CircuitKey,
-        /// How.
+        /// The resolution.
         state: FinalState,
     },
-    /// Cancelled by a restoration: whether it was paid after the backup is not known. Level 3.
+    /// A restore canceled the invoice, because it may have been paid after the backup was taken. Used from feature
+    /// level 3 on.
     Voided,
 }

@@ -1,6 +1,7 @@
-//! Front nodes: the LND nodes whose HTLC streams the replicas hold, as the log knows them.
+//! The replicated records of front nodes: the LND nodes whose interceptor streams the replicas hold.
 //!
-//! A node keeps every policy it ever announced, so that an invoice is judged by the one it was issued with.
+//! A front node keeps every policy that it has announced, so that HTLCs are validated against the policy in their
+//! invoice.
 
 use super::FrontNodePolicy;
 use crate::machine::command::RequestId;
@@ -11,107 +12,107 @@ use std::collections::BTreeSet;
 /// A front node and its link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrontNode {
-    /// The LND node.
+    /// The LND node's identity key.
     pub node: NodePubkey,
-    /// For people.
+    /// A name for display.
     pub alias: String,
-    /// What new invoices announce.
+    /// The policy that new invoices announce.
     pub policy: FrontNodePolicy,
-    /// What older invoices announced; honoured all the same.
+    /// The policies that older invoices announced, which remain valid.
     pub former_policies: Vec<FrontNodePolicy>,
-    /// Who shall hold its stream.
+    /// The replica that is assigned to hold the interceptor stream.
     pub assigned: Option<ReplicaId>,
     /// Log time of the last assignment.
     pub assigned_at_ms: LogTimeMs,
-    /// Last session number given.
+    /// The most recently assigned session number.
     pub last_session: SessionId,
-    /// The session, unless the stream is down.
+    /// The current session, or `None` if the stream is down.
     pub session: Option<Session>,
-    /// Last tip reported, and when.
+    /// The last reported chain tip.
     pub tip: Option<Tip>,
-    /// Further than [`super::HEIGHT_DEVIATION_MAX`] from the median.
+    /// Whether the node's height is further than [`super::HEIGHT_DEVIATION_MAX`] from the median.
     pub height_flagged: bool,
 }
 
 impl FrontNode {
-    /// The policy that an HTLC over this virtual scid is judged by.
+    /// Returns the current or former policy that has this virtual scid.
     #[must_use]
     pub fn policy_of(&self, scid: u64) -> Option<&FrontNodePolicy> {
         std::iter::once(&self.policy).chain(&self.former_policies).find(|policy| policy.scid == scid)
     }
 }
 
-/// What the cluster does with a front node. Level 2.
+/// Whether a front node is active, disabled or removed. Used from feature level 2 on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrontNodeMode {
-    /// New invoices name it.
+    /// New invoices include a route hint for the node.
     #[default]
     Active,
-    /// No new invoice names it; its link goes on, so that what is held or promised is still received.
+    /// New invoices omit the node. Its link stays up, so held HTLCs and payments to existing invoices still complete.
     Disabled,
-    /// No link. Its record stays: its virtual scids are never used again, and its sessions are counted on if it
-    /// comes back.
+    /// The node has no link. Its record is kept so that its virtual scids are never reused and its session numbers
+    /// continue if it is added again.
     Removed,
 }
 
-/// How every replica reaches a front node that was added at run time. Level 2.
+/// The connection settings of a front node that was added at run time. Used from feature level 2 on.
 ///
-/// No secret: the macaroon itself never goes into the log, only the name of its file on every replica.
+/// The settings contain no secrets: the Raft log stores only the path of the macaroon file, never the macaroon.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrontNodeAccess {
-    /// Where its gRPC API answers; several with LND's own leader election.
+    /// The node's gRPC endpoints. There are several if the node uses LND's own leader election.
     pub endpoints: Vec<FrontNodeEndpoint>,
-    /// Path of the file with its macaroon, on every replica; if it is relative, to the directory of the replica's
-    /// configuration.
+    /// The path of the macaroon file on every replica. A relative path is resolved against the directory of the
+    /// replica's configuration file.
     pub macaroon: String,
-    /// Where the node runs; empty: nowhere special.
+    /// The zone in which the node runs, or empty if unspecified.
     pub zone: String,
 }
 
-/// One listener of a front node. Level 2.
+/// One gRPC endpoint of a front node. Used from feature level 2 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrontNodeEndpoint {
-    /// `host:port`.
+    /// The address as `host:port`.
     pub address: String,
-    /// Its certificate in PEM; exactly this one is trusted.
+    /// The endpoint's TLS certificate in PEM format. Only this exact certificate is trusted.
     pub tls_cert: String,
 }
 
-/// What the log knows of a front node beyond [`FrontNode`], whose layout is that of level 1. Level 2.
+/// The front node fields added in feature level 2. They are separate because the layout of [`FrontNode`] is frozen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrontNodeExtra {
-    /// What the cluster does with it.
+    /// Whether the node is active, disabled or removed.
     pub mode: FrontNodeMode,
-    /// How it is reached; `None`: only replicas whose configuration names it know.
+    /// The connection settings, or `None` if they exist only in the replicas' configuration files.
     pub access: Option<FrontNodeAccess>,
 }
 
-/// A front node's stream as the log knows it.
+/// The replicated record of one uninterrupted interceptor stream to a front node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Its number.
+    /// The session number.
     pub id: SessionId,
-    /// Who holds the stream.
+    /// The replica that holds the stream.
     pub owner: ReplicaId,
-    /// See [`crate::machine::Command::LinkUp`].
+    /// The unique id of the stream: see [`crate::machine::Command::LinkUp`].
     pub stream: RequestId,
-    /// Term in which the owner last confirmed it.
+    /// The Raft term in which the owner last confirmed the session.
     pub confirmed_term: u64,
-    /// Log time at which the owner was last heard from.
+    /// Log time of the owner's last report.
     pub heard_at_ms: LogTimeMs,
-    /// Channels with held HTLCs that are not active.
+    /// The channels that have held HTLCs and are inactive.
     pub inactive_channels: BTreeSet<u64>,
 }
 
 /// A reported chain tip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tip {
-    /// Height.
+    /// The block height.
     pub height: BlockHeight,
-    /// Block hash.
+    /// The block hash.
     pub hash: [u8; 32],
     /// LND's `synced_to_chain`.
     pub synced: bool,
-    /// Log time of the last report of it.
+    /// Log time at which this tip was last reported.
     pub confirmed_at_ms: LogTimeMs,
 }

@@ -1,6 +1,6 @@
-//! Whether records are found by all that leads to them.
+//! Verifies that each record can be found through all its indexes.
 
-use super::super::check::{Seen, lost};
+use super::super::check::{CheckProgress, lost};
 use super::{
     EVENTS, HASHES, HTLCS, HashKey, HtlcKey, NUMBERS, Reader, StoreError, StoredRecord, digest_of, hash_key,
     key_of, tag,
@@ -10,10 +10,14 @@ use redb::{ReadOnlyTable, ReadTransaction};
 use std::ops::Range;
 
 impl Reader {
-    /// Looks whether records are all there, are whole, and are found by all that they are looked up by; so many at most.
-    pub(in super::super) fn check(&self, wanted: Range<u64>, most: usize) -> Result<Seen, StoreError> {
-        let nothing = Seen { records: 0, next: None };
-        // Before its base there may be holes.
+    /// Checks that up to `most` records in the range exist, are intact, and can be found through all their indexes.
+    pub(in super::super) fn check(
+        &self,
+        wanted: Range<u64>,
+        most: usize,
+    ) -> Result<CheckProgress, StoreError> {
+        let nothing = CheckProgress { records: 0, next: None };
+        // Records before the base may be missing legitimately.
         let ((base, _), Some(first)) = (self.base()?, self.first()?) else { return Ok(nothing) };
         let (records, indexes) = (self.records()?, Indexes::open(&self.transaction)?);
         let mut seen = nothing;
@@ -28,7 +32,7 @@ impl Reader {
                 return Err(StoreError::Damaged(format!("record {} is missing", expected.max(base))));
             }
             indexes.check(&StoredRecord::decode(number, value.value())?)?;
-            // Also found by itself, not only among the others.
+            // Check that a point lookup finds the record too, not only the range scan.
             if records.get(number)?.is_none() {
                 return Err(lost(number, "its number"));
             }
@@ -44,7 +48,7 @@ impl Reader {
     }
 }
 
-/// What leads to records.
+/// The index tables of a read transaction.
 struct Indexes {
     hashes: ReadOnlyTable<&'static HashKey, ()>,
     htlcs: ReadOnlyTable<&'static HtlcKey, ()>,
@@ -62,7 +66,7 @@ impl Indexes {
         })
     }
 
-    /// Whether they lead to this one.
+    /// Checks that every index entry of this record exists.
     fn check(&self, stored: &StoredRecord) -> Result<(), StoreError> {
         let (number, keys) = (stored.number, RecordKeys::of(&stored.record));
         if let Some(hash) = &keys.hash {
@@ -73,7 +77,7 @@ impl Indexes {
         }
         for (order, value) in keys.numbers {
             let found = self.numbers.get((tag(order), value))?.map(|found| found.value());
-            found.filter(|found| *found == number).ok_or_else(|| lost(number, "an index"))?;
+            found.filter(|found| *found == number).ok_or_else(|| lost(number, "an invoice index"))?;
         }
         if let Some(first) = keys.first_event {
             let found = self.events.get(first)?.map(|found| found.value());

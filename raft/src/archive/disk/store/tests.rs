@@ -7,22 +7,22 @@ use tempfile::TempDir;
 
 const CLUSTER_ID: [u8; 32] = [7; 32];
 
-/// What was done to the files that a store opened.
+/// Counters of the operations on the files that a store opened.
 #[derive(Debug, Default)]
-struct Seen {
+struct FileCounters {
     grown: AtomicUsize,
-    /// Writes to a file whose new size a power cut would take.
+    /// The number of writes made while the file's new size was not yet durable.
     too_early: AtomicUsize,
 }
 
 #[derive(Debug)]
-struct Watched {
+struct CountingBackend {
     file: FileBackend,
     has_grown: AtomicBool,
-    seen: Arc<Seen>,
+    seen: Arc<FileCounters>,
 }
 
-impl StorageBackend for Watched {
+impl StorageBackend for CountingBackend {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -56,14 +56,14 @@ impl StorageBackend for Watched {
     }
 }
 
-/// See [`backend::DurableSize`].
+/// Tests the guarantee of [`backend::DurableSize`] on a real store.
 #[test]
 fn whatever_makes_a_file_of_the_archive_grow_its_size_is_durable_before_anything_is_written() {
-    let (dir, seen) = (TempDir::new().unwrap(), Arc::new(Seen::default()));
+    let (dir, seen) = (TempDir::new().unwrap(), Arc::new(FileCounters::default()));
     let open = || {
         Store::open_with(dir.path(), &CLUSTER_ID, &|path, new| {
             let file = backend::open(path, new)?;
-            Ok(Watched { file, has_grown: AtomicBool::new(false), seen: Arc::clone(&seen) })
+            Ok(CountingBackend { file, has_grown: AtomicBool::new(false), seen: Arc::clone(&seen) })
         })
         .unwrap()
     };

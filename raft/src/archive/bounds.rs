@@ -1,22 +1,22 @@
 use super::missing;
 use crate::machine::archive::{ArchiveTip, ArchiveUnreadable};
 
-/// Where an archive begins and ends, and which records it never had.
+/// The bounds of an archive, including the gap of records that it never received.
 ///
-/// Records follow each other without a hole, but for one case: what everybody else has forgotten cannot be
-/// fetched any more, so a replica that was away for long goes on after it. Until a snapshot says that the
-/// records in the hole are forgotten here, too, the log may still bring them.
+/// Records are normally consecutive. The exception is a replica that was down for a long time: it cannot fetch the
+/// records that the other replicas have pruned, so it resumes after them. Until a local snapshot shows that the records
+/// in this gap are pruned, applying the Raft log may still fill it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ends {
+pub(super) struct ArchiveBounds {
     end: (u64, [u8; 32]),
-    /// Where it went on after a hole, and the rolling hash before.
+    /// The record number at which the archive resumed after a gap, and the rolling hash before that record.
     base: (u64, [u8; 32]),
-    /// The first record in the hole, and the rolling hash before. None is missing if it is at `base`.
+    /// The first record in the gap, and the rolling hash before it. There is no gap if this equals `base`.
     hole: (u64, [u8; 32]),
 }
 
-impl Ends {
-    /// Of an archive that was found on disk.
+impl ArchiveBounds {
+    /// Creates the bounds of an archive that was read from disk.
     pub(super) fn new(end: (u64, [u8; 32]), base: (u64, [u8; 32]), hole: (u64, [u8; 32])) -> Self {
         Self { end: if end.0 > base.0 { end } else { base }, base, hole }
     }
@@ -29,7 +29,8 @@ impl Ends {
         self.base
     }
 
-    /// Whether a record that is offered has to be kept; `false`: its number is there already.
+    /// Advances the bounds for an appended record. Returns `true` if the record must be stored, or `false` if its
+    /// number already exists.
     pub(super) fn take(&mut self, number: u64, hash_after: [u8; 32]) -> Result<bool, ArchiveUnreadable> {
         let after = (number.saturating_add(1), hash_after);
         if number == self.end.0 {
@@ -46,36 +47,36 @@ impl Ends {
         Ok(false)
     }
 
-    /// Whether a record was here at some time, and may be forgotten.
+    /// Returns whether the archive ever held this record, even if it has been pruned since.
     pub(super) fn has_had(&self, number: u64) -> bool {
         number < self.end.0 && !(self.hole.0..self.base.0).contains(&number)
     }
 
-    /// Goes on at a number that is past the end.
+    /// Skips ahead to `number` if it is past the end. Returns whether it was.
     pub(super) fn start_at(&mut self, number: u64, hash: [u8; 32]) -> bool {
         let past = number > self.end.0;
         if past {
-            // An open hole stays: the state may still be before it.
+            // Keep an existing gap, because the state may not have passed it yet.
             let hole = if self.hole.0 < self.base.0 { self.hole } else { self.end };
             *self = Self { end: (number, hash), base: (number, hash), hole };
         }
         past
     }
 
-    /// A durable snapshot says what is forgotten: what is missing before that is not missed any more.
+    /// Closes the gap if the tip of a durable snapshot shows that all its records are pruned.
     pub(super) fn forget(&mut self, tip: &ArchiveTip) {
         if tip.first >= self.base.0 {
             self.hole = self.base;
         }
     }
 
-    /// The rolling hash before a number, where no record says it.
+    /// Returns the rolling hash before `number` if it is one of the bounds, where there may be no record to provide it.
     pub(super) fn hash_before(&self, number: u64) -> Option<[u8; 32]> {
         let known = [(0, [0; 32]), self.end, self.base, self.hole];
         known.into_iter().find(|(known, _)| *known == number).map(|(_, hash)| hash)
     }
 
-    /// Whether this is the archive that the tip describes, by its ends.
+    /// Checks that the archive covers the tip's records and has the same rolling hash.
     pub(super) fn check(
         &self,
         tip: &ArchiveTip,
@@ -83,13 +84,15 @@ impl Ends {
     ) -> Result<(), ArchiveUnreadable> {
         if self.end.0 < tip.next {
             let (end, next) = (self.end.0, tip.next);
-            return Err(ArchiveUnreadable(format!("it ends before record {end}, the state before {next}")));
+            return Err(ArchiveUnreadable(format!(
+                "the archive ends before record {end}, but the state needs all records before {next}"
+            )));
         }
         if tip.first < self.base.0 && self.hole.0 < tip.next && self.hole.0 < self.base.0 {
             return Err(missing(self.hole.0.max(tip.first)));
         }
         if hash_before(tip.next)? != tip.hash {
-            let reason = format!("the records before {} are not those of the state", tip.next);
+            let reason = format!("the records before {} do not match the state's rolling hash", tip.next);
             return Err(ArchiveUnreadable(reason));
         }
         Ok(())

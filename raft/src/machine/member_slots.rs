@@ -1,8 +1,8 @@
-//! Replicas that come back with an empty disk.
+//! Member slots ("seats" in identifiers), which let a new replica replace one that lost its disk.
 //!
-//! A replica that has lost its disk never comes back: nobody knows any more what it promised. What comes back is its name, and
-//! with that its *seat*: another replica, with an id that was never used, takes it. The seat is called by the id of the first
-//! replica that had it.
+//! A replica that lost its disk cannot rejoin, because its votes and acknowledgements are lost. Instead, a replica with
+//! the same name and a new id takes over its member slot. A slot is identified by the id of the first replica that held
+//! it.
 
 use super::reply::{Rejection, Reply};
 use super::state::State;
@@ -10,43 +10,43 @@ use crate::types::{ReplicaId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Ids up to here are given out by people, and by names.
-const GIVEN_BY_PEOPLE_MAX: ReplicaId = 1_000;
+/// The highest replica id that operators assign or that is derived from a name. Generated ids start above it.
+const MANUAL_ID_MAX: ReplicaId = 1_000;
 
-/// Who has taken which seat, beyond those who had theirs from the beginning.
+/// The member slots taken by replacement replicas, by replica id. Original holders are not listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Seats {
+pub(super) struct MemberSlots {
     taken: BTreeMap<ReplicaId, ReplicaId>,
 }
 
-impl Seats {
+impl MemberSlots {
     pub(super) fn is_empty(&self) -> bool {
         self.taken.is_empty()
     }
 }
 
 impl State {
-    /// Who took a seat at any time, and which: replica → seat.
+    /// Returns the member slot of every past and present replacement replica, by replica id.
     #[must_use]
     pub fn seats(&self) -> &BTreeMap<ReplicaId, ReplicaId> {
         &self.seats.taken
     }
 
-    /// The seat of a replica.
+    /// Returns a replica's member slot.
     #[must_use]
     pub fn seat_of(&self, replica: ReplicaId) -> ReplicaId {
         self.seats.taken.get(&replica).copied().unwrap_or(replica)
     }
 
-    /// Who has a seat now.
+    /// Returns the replica that currently holds a member slot.
     #[must_use]
     pub fn holder_of(&self, seat: ReplicaId) -> ReplicaId {
-        // Ids only grow.
+        // Ids only increase, so the highest id is the current holder.
         let taken = self.seats.taken.iter().rev().find(|(_, of)| **of == seat);
         taken.map_or(seat, |(replica, _)| *replica)
     }
 
-    /// Those that took a seat and have it still: replica → seat.
+    /// Returns the member slot of every replacement replica that still holds its slot, by replica id.
     #[must_use]
     pub fn successors(&self) -> BTreeMap<ReplicaId, ReplicaId> {
         let taken = self.seats.taken.iter().map(|(replica, seat)| (*replica, *seat));
@@ -56,18 +56,15 @@ impl State {
         taken.filter(has_it).collect()
     }
 
-    /// An id that no replica ever had, as far as the log knows.
+    /// Returns a replica id that has never been used, according to the replicated state.
     #[must_use]
     pub fn unused_replica_id(&self) -> ReplicaId {
-        let used = self.more.stores.replicas().chain(self.more.retired_replicas.iter().copied());
-        used.chain(self.seats.taken.keys().copied())
-            .max()
-            .unwrap_or(0)
-            .max(GIVEN_BY_PEOPLE_MAX)
-            .saturating_add(1)
+        let used = self.extended.stores.replicas().chain(self.extended.retired_replicas.iter().copied());
+        used.chain(self.seats.taken.keys().copied()).max().unwrap_or(0).max(MANUAL_ID_MAX).saturating_add(1)
     }
 
-    /// Only if the former store is still the one in the seat, and if the seat is wanted should its replica have been removed.
+    /// Gives a member slot to a new replica, provided that the `former` data directory still holds it. If the slot's
+    /// replica was removed, the slot must also be a desired member.
     pub(super) fn take_seat(
         &mut self,
         (seat, former): (ReplicaId, Option<StoreId>),
@@ -86,7 +83,7 @@ impl State {
             let text = format!("replica {holder} was removed, and nobody wants another one in its place");
             return Reply::Rejected(Rejection::Invalid(text));
         }
-        self.more.retired_replicas.insert(holder);
+        self.extended.retired_replicas.insert(holder);
         self.seats.taken.insert(replica, seat);
         self.enrol_store(replica, store)
     }
@@ -117,8 +114,8 @@ mod tests {
         assert_eq!(state.take_seat((2, Some(second)), (state.unused_replica_id(), fourth)), Reply::Done);
         assert_eq!((state.holder_of(2), state.seat_of(1_002)), (1_002, 2));
         assert_eq!(state.successors(), BTreeMap::from([(1_002, 2)]));
-        state.more.level = super::super::level::SEATS;
+        state.extended.level = super::super::level::SEATS;
         let decoded = State::decode_snapshot(&state.encode_snapshot()).unwrap();
-        assert_eq!((decoded.seats, decoded.more), (state.seats, state.more));
+        assert_eq!((decoded.seats, decoded.extended), (state.seats, state.extended));
     }
 }

@@ -5,14 +5,14 @@ use crate::machine::model::{
 use crate::types::{CircuitKey, Msat, NodePubkey, PaymentHash, PaymentSecret};
 use std::collections::BTreeSet;
 
-/// Every so many records one is of events.
+/// The interval, in records, at which an event record is generated.
 const EVENTS_EVERY: u64 = 10;
-/// In each of those.
+/// The number of events in each event record.
 pub(super) const EVENTS: u64 = 5;
 
-/// Makes records as a state would, with their hashes.
+/// Generates archive records with their rolling hashes, as the state machine would.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Maker {
+pub(super) struct RecordGenerator {
     pub(super) tip: ArchiveTip,
     invoices: u64,
     events: u64,
@@ -28,7 +28,7 @@ pub(super) fn key(invoice: u64) -> CircuitKey {
     CircuitKey { node: NodePubkey([2; 33]), chan_id: 7, htlc_id: invoice }
 }
 
-impl Maker {
+impl RecordGenerator {
     pub(super) fn make(&mut self, count: u64) -> Vec<NewRecord> {
         (0..count).map(|_| self.next()).collect()
     }
@@ -59,7 +59,7 @@ fn event(sequence: u64) -> Event {
     Event { sequence, time_ms: sequence, hash: hash(sequence), state: InvoiceState::Settled, kind }
 }
 
-/// Paid and settled; its numbers are its own.
+/// Returns a settled invoice whose add, decision and settle indexes are all `number`.
 pub(super) fn invoice(number: u64) -> ArchivedInvoice {
     let part = Htlc {
         key: key(number),

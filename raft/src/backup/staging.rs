@@ -1,9 +1,10 @@
-//! Where a restored data directory is made, so that it appears complete or not at all.
+//! Stages a restored data directory, so that it appears either complete or not at all.
 //!
-//! A directory that is not there yet is made beside its place and renamed. One that is there may be a mounted volume, which can
-//! neither be replaced nor renamed: what it shall hold is made in [`MAKING`] within it, on the same disk. When that is complete
-//! its name becomes [`MOVING`], and what it holds is moved up. As long as one of the two is there, no replica starts on it; and
-//! what lies beside `MAKING` is not of the restoration and never touched.
+//! A directory that does not exist yet is built next to its final path and then renamed. An existing directory may be a
+//! mounted volume, which cannot be replaced or renamed, so its contents are built in the subdirectory [`MAKING`], on
+//! the same disk. When that is complete, it is renamed to [`MOVING`] and its contents are moved up. A replica refuses
+//! to start while either subdirectory exists. Files next to `MAKING` do not belong to the restore and are never
+//! touched.
 
 use super::restore::{RestoreError, storage};
 use std::ffi::OsStr;
@@ -11,32 +12,32 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// In a data directory: what shall be restored into it, not complete yet.
+/// The name of the subdirectory in which the restored files are built.
 const MAKING: &str = ".restoring";
 
-/// The same, complete and on its way up.
+/// The name of the staging subdirectory once it is complete and its files are being moved into the data directory.
 const MOVING: &str = ".restored";
 
-/// `mkfs` leaves it in every new file system.
+/// The directory that `mkfs` creates in a new file system.
 const FOUND: &str = "lost+found";
 
-/// Whether a restoration into this data directory was interrupted.
+/// Returns whether a restore into this data directory was interrupted.
 pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
     [MAKING, MOVING].iter().any(|name| data_dir.join(name).exists())
 }
 
-/// A data directory that is being made.
-pub(super) struct Place {
+/// A data directory that is being built by a restore.
+pub(super) struct StagingDirectory {
     target: PathBuf,
     making: PathBuf,
     within: bool,
 }
 
-impl Place {
-    /// Makes room. What an interrupted restoration left goes.
+impl StagingDirectory {
+    /// Prepares to restore into `target`, and removes the leftovers of an interrupted restore.
     ///
     /// # Errors
-    /// [`RestoreError::Refused`]: the directory holds something else.
+    /// Returns [`RestoreError::Refused`] if the directory contains other files.
     pub(super) fn prepare(target: &Path) -> Result<Self, RestoreError> {
         let within = target.exists();
         let making = if within { target.join(MAKING) } else { beside(target) };
@@ -46,28 +47,28 @@ impl Place {
             if !others.is_empty() && !moving.exists() {
                 let dir = target.display();
                 return Err(RestoreError::Refused(format!(
-                    "data directory {dir} is not empty: restore into a new one"
+                    "data directory {dir} is not empty: restore into a new or empty directory"
                 )));
             }
             for moved in others {
                 remove(&moved)?;
             }
-            // Last: as long as it is there, it is known whose the others are.
+            // Remove `MOVING` last, because it marks the other files as leftovers of a restore.
             remove(&moving)?;
         }
         remove(&making)?;
         Ok(Self { target: target.to_owned(), making, within })
     }
 
-    /// Where to make it.
+    /// Returns the directory in which to build the restored files.
     pub(super) fn path(&self) -> &Path {
         &self.making
     }
 
-    /// Puts what was made where it belongs.
+    /// Moves the restored files to their final location.
     ///
     /// # Errors
-    /// [`RestoreError::Storage`].
+    /// Returns [`RestoreError::Storage`] if a file operation fails.
     pub(super) fn finish(self) -> Result<(), RestoreError> {
         if !self.within {
             fs::rename(&self.making, &self.target).map_err(storage(&self.target))?;
@@ -86,14 +87,14 @@ impl Place {
         sync(&self.target)
     }
 
-    /// Nothing came of it: a copy of all invoices is not left lying about.
+    /// Removes the staging directory after a failed restore, so that no copy of the invoices is left behind.
     pub(super) fn give_up(self) {
-        // Whoever tries again removes it.
+        // If the removal fails, the next restore removes the directory.
         let _ = remove(&self.making);
     }
 }
 
-/// What a directory holds, but for what every file system and an unfinished restoration have in it.
+/// Lists a directory, except for `lost+found` and the staging subdirectories.
 fn entries(dir: &Path) -> Result<Vec<PathBuf>, RestoreError> {
     let read = fs::read_dir(dir).and_then(|entries| {
         entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()
@@ -126,7 +127,7 @@ fn beside(dir: &Path) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn make(place: &Place) {
+    fn make(place: &StagingDirectory) {
         fs::create_dir_all(place.path().join("log")).unwrap();
         fs::write(place.path().join("log/entries"), "x").unwrap();
         fs::write(place.path().join("LOCK"), "").unwrap();
@@ -149,7 +150,7 @@ mod tests {
         fs::create_dir_all(volume.join(FOUND)).unwrap();
         let inode = fs::metadata(&volume).unwrap().ino();
         for target in [&new, &volume] {
-            let place = Place::prepare(target).unwrap();
+            let place = StagingDirectory::prepare(target).unwrap();
             make(&place);
             place.finish().unwrap();
             assert!(target.join("log/entries").exists());
@@ -167,11 +168,14 @@ mod tests {
         fs::create_dir(&data).unwrap();
         for interrupted in [false, true] {
             fs::write(data.join("log"), "precious").unwrap();
-            assert!(matches!(Place::prepare(&data), Err(RestoreError::Refused(_))), "{interrupted}");
+            assert!(
+                matches!(StagingDirectory::prepare(&data), Err(RestoreError::Refused(_))),
+                "{interrupted}"
+            );
             assert_eq!(fs::read_to_string(data.join("log")).unwrap(), "precious");
-            // Somebody puts a data directory where a restoration was interrupted before anything was moved up.
+            // Interrupt a restore before any files are moved up. The next iteration then adds an unrelated file.
             fs::remove_file(data.join("log")).unwrap();
-            make(&Place::prepare(&data).unwrap());
+            make(&StagingDirectory::prepare(&data).unwrap());
             assert!(is_unfinished(&data));
         }
     }
@@ -181,14 +185,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         fs::create_dir(&data).unwrap();
-        let place = Place::prepare(&data).unwrap();
+        let place = StagingDirectory::prepare(&data).unwrap();
         make(&place);
-        // The power fails when half of it has moved.
+        // Simulate a power cut after half of the files were moved.
         fs::rename(place.path(), data.join(MOVING)).unwrap();
         fs::rename(data.join(MOVING).join("LOCK"), data.join("LOCK")).unwrap();
         drop(place);
         assert!(is_unfinished(&data));
-        let place = Place::prepare(&data).unwrap();
+        let place = StagingDirectory::prepare(&data).unwrap();
         assert_eq!(names(&data), Vec::<String>::new());
         make(&place);
         place.give_up();

@@ -1,43 +1,44 @@
-//! What a webhook's receiver has: all events up to some number, but a few.
+//! A webhook's delivery cursor: all events up to a sequence number are complete, except for a listed few.
 //!
-//! Whatever a leader says about it stays true, whoever leads later. So two such words are put together by taking everything that one
-//! of them calls done, in any order and however late they come.
+//! An event that one leader marked complete stays complete under later leaders. Two cursors are therefore merged by
+//! taking the union of their complete events, so the order and delay of updates do not matter.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The most numbers in [`Told::open`]: keeps an entry below the store's 7 KB.
+/// The maximum number of events in [`DeliveryCursor::open`]. Keeps an entry below the log store's 7 KB limit.
 pub const OPEN_EVENTS_MAX: usize = 200;
 
-/// Events that are done: delivered, given up, or of no interest to webhooks.
+/// The set of events that are complete for a webhook: delivered, dead-lettered, or not relevant to webhooks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
-    /// Of later events none is done, as far as this says.
+pub struct DeliveryCursor {
+    /// The highest sequence number that the cursor covers. No later event is marked complete.
     pub until: u64,
-    /// Those up to there that are not done either. At most [`OPEN_EVENTS_MAX`].
+    /// The events up to `until` that are not complete, at most [`OPEN_EVENTS_MAX`].
     pub open: BTreeSet<u64>,
 }
 
-impl Told {
-    /// Everything up to an event.
+impl DeliveryCursor {
+    /// Returns a cursor in which all events up to and including `until` are complete.
     #[must_use]
     pub fn all_until(until: u64) -> Self {
         Self { until, open: BTreeSet::new() }
     }
 
-    /// Whether an event is done.
+    /// Returns whether an event is complete.
     #[must_use]
     pub fn has(&self, sequence: u64) -> bool {
         sequence <= self.until && !self.open.contains(&sequence)
     }
 
-    /// Up to here all are.
+    /// Returns the highest sequence number up to which all events are complete.
     #[must_use]
     pub fn without_gap(&self) -> u64 {
         self.open.first().map_or(self.until, |open| open.saturating_sub(1).min(self.until))
     }
 
-    /// From now on this has what either had. It names no more open events than the one that reaches further.
+    /// Merges `other` into this cursor, so that an event is complete if it was complete in either. The result has no
+    /// more open events than the cursor with the higher `until`.
     pub fn add(&mut self, other: &Self) {
         let until = self.until.max(other.until);
         let named = self.open.union(&other.open).copied();
@@ -51,9 +52,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn told() -> impl Strategy<Value = Told> {
+    fn told() -> impl Strategy<Value = DeliveryCursor> {
         (0..30_u64, prop::collection::btree_set(1..40_u64, 0..8))
-            .prop_map(|(until, open)| Told { until, open })
+            .prop_map(|(until, open)| DeliveryCursor { until, open })
     }
 
     proptest! {

@@ -1,13 +1,15 @@
-//! Open invoices that nobody has tried to pay yet. From level 5 on they *rest* in the archive.
+//! Open invoices without a payment attempt. From feature level 5 on they are kept in the archive ("resting" in
+//! identifiers).
 //!
-//! Most invoices are never paid. So an invoice goes to the archive in the entry that adds it, with its texts and secrets; the
-//! state keeps when it expires and which record it is ([`Resting`]), some 24 bytes. An entry that offers it an HTLC or
-//! cancels it brings it back into memory first, as does the tick that ends it: every rule sees it there, as if it had never
-//! left. It stays in memory then until it has ended, so there is one record at most of its rest, and one of its end.
+//! Most invoices are never paid, so the entry that adds an invoice also archives it, with its texts and secrets. The
+//! state keeps only its expiry, `add_index` and record number ([`UnpaidIndex`]), about 24 bytes. An entry that delivers an
+//! HTLC for the invoice, cancels it or expires it first loads it back into memory, so all rules treat it like any other
+//! invoice. It then stays in memory until it is finished. Each invoice therefore has at most one open record and one
+//! final record.
 //!
-//! What was open when the level rose goes to rest little by little.
+//! Invoices that were already open when the feature level was raised are archived gradually.
 
-use super::apply::Step;
+use super::apply::ApplyEffects;
 use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedInvoice};
 use super::command::{Command, Envelope};
 use super::model::{Invoice, InvoiceState};
@@ -22,48 +24,48 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The most resting invoices that are brought back to end them, by a tick for instance: bounds its cost. The leader makes ticks
-/// until nothing is left to do.
+/// The maximum number of archived unpaid invoices loaded at once to expire or cancel them, which bounds the cost of an
+/// entry. The leader proposes extra ticks until the backlog is cleared.
 const RESTING_AT_ONCE_MAX: usize = 64;
 
-/// The most invoices that one entry looks at after the level rose.
+/// The maximum number of existing invoices that one entry checks for archiving after the feature level was raised.
 const SWEPT_PER_ENTRY_MAX: usize = 64;
 
-/// Entries in one piece of [`Places`].
+/// The number of entries at which a chunk of [`LocationList`] is split.
 const PIECE_LEN_MAX: usize = 512;
 
-/// What the state knows of resting invoices.
+/// The in-memory index of archived unpaid invoices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Resting {
-    places: Places,
-    sweep: Option<Sweep>,
+pub(super) struct UnpaidIndex {
+    places: LocationList,
+    sweep: Option<MigrationProgress>,
 }
 
-/// How far the invoices that were there before the level rose were looked at.
+/// The progress of archiving the open invoices that existed before feature level 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Sweep {
+struct MigrationProgress {
     after: Option<PaymentHash>,
-    /// The last add_index then.
+    /// The last `add_index` at the time the feature level was raised.
     until: u64,
 }
 
-/// Where a resting invoice is. In the order of expiry.
+/// The location of an unpaid invoice in the archive. Sorts by expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct ArchiveLocation {
     expires_at_ms: LogTimeMs,
     add_index: u64,
     record: u64,
 }
 
-/// A sorted list in pieces that copies share, so that a copy of the state costs nothing much and a change copies one piece.
+/// A sorted list of locations in copy-on-write chunks. Cloning the state is cheap, and a change copies only one chunk.
 #[derive(Clone, Default)]
-struct Places {
-    /// Each place is in the last piece whose key is not after its own.
-    pieces: BTreeMap<(LogTimeMs, u64), Arc<Vec<Place>>>,
+struct LocationList {
+    /// The chunks. Each location is in the last chunk whose key is less than or equal to the location's key.
+    pieces: BTreeMap<(LogTimeMs, u64), Arc<Vec<ArchiveLocation>>>,
     len: usize,
 }
 
-impl Resting {
+impl UnpaidIndex {
     pub(super) fn is_empty(&self) -> bool {
         self.places.len == 0 && self.sweep.is_none()
     }
@@ -73,14 +75,14 @@ impl Resting {
     }
 }
 
-impl Place {
+impl ArchiveLocation {
     fn key(&self) -> (LogTimeMs, u64) {
         (self.expires_at_ms, self.add_index)
     }
 }
 
-impl Places {
-    fn insert(&mut self, place: Place) {
+impl LocationList {
+    fn insert(&mut self, place: ArchiveLocation) {
         let key = place.key();
         self.len = self.len.saturating_add(1);
         let Some((_, piece)) = self.pieces.range_mut(..=key).next_back() else {
@@ -93,16 +95,16 @@ impl Places {
             piece.insert(at, place);
             return;
         }
-        // Mostly invoices come in the order of their expiry: what follows a full piece begins the next.
+        // Invoices mostly arrive in order of expiry, so split a full chunk at the new entry instead of in the middle.
         let at = piece.partition_point(|other| other.key() < key);
         let mut rest = piece.split_off(at);
         rest.insert(0, place);
         self.pieces.insert(key, Arc::new(rest));
     }
 
-    fn remove(&mut self, key: (LogTimeMs, u64)) -> Option<Place> {
+    fn remove(&mut self, key: (LogTimeMs, u64)) -> Option<ArchiveLocation> {
         let (first, piece) = self.pieces.range_mut(..=key).next_back()?;
-        let at = piece.binary_search_by_key(&key, Place::key).ok()?;
+        let at = piece.binary_search_by_key(&key, ArchiveLocation::key).ok()?;
         let first = *first;
         let piece = Arc::make_mut(piece);
         let place = piece.remove(at);
@@ -113,31 +115,31 @@ impl Places {
         Some(place)
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Place> {
+    fn iter(&self) -> impl Iterator<Item = &ArchiveLocation> {
         self.pieces.values().flat_map(|piece| piece.iter())
     }
 }
 
-impl PartialEq for Places {
-    /// However they are cut into pieces.
+impl PartialEq for LocationList {
+    /// Compares the entries, ignoring the chunk boundaries.
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
 }
 
-impl Eq for Places {}
+impl Eq for LocationList {}
 
-impl fmt::Debug for Places {
+impl fmt::Debug for LocationList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} places", self.len)
+        write!(f, "{} archive locations", self.len)
     }
 }
 
-/// Each as its difference to the one before, which is small.
-impl Serialize for Places {
+/// Encodes each entry as a delta from the previous one, which keeps the numbers small.
+impl Serialize for LocationList {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut places = serializer.serialize_seq(Some(self.len))?;
-        let mut last = Place { expires_at_ms: 0, add_index: 0, record: 0 };
+        let mut last = ArchiveLocation { expires_at_ms: 0, add_index: 0, record: 0 };
         for place in self.iter() {
             places.serialize_element(&(
                 place.expires_at_ms.wrapping_sub(last.expires_at_ms),
@@ -150,29 +152,29 @@ impl Serialize for Places {
     }
 }
 
-impl<'de> Deserialize<'de> for Places {
+impl<'de> Deserialize<'de> for LocationList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct InOrder;
-        impl<'de> Visitor<'de> for InOrder {
-            type Value = Places;
+        struct DeltaVisitor;
+        impl<'de> Visitor<'de> for DeltaVisitor {
+            type Value = LocationList;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("the places of resting invoices")
+                f.write_str("the locations of archived unpaid invoices")
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut differences: A) -> Result<Places, A::Error> {
-                let mut places = Places::default();
-                let mut last = Place { expires_at_ms: 0, add_index: 0, record: 0 };
+            fn visit_seq<A: SeqAccess<'de>>(self, mut differences: A) -> Result<LocationList, A::Error> {
+                let mut places = LocationList::default();
+                let mut last = ArchiveLocation { expires_at_ms: 0, add_index: 0, record: 0 };
                 while let Some((expires, add_index, record)) =
                     differences.next_element::<(u64, i64, i64)>()?
                 {
-                    let place = Place {
+                    let place = ArchiveLocation {
                         expires_at_ms: last.expires_at_ms.wrapping_add(expires),
                         add_index: last.add_index.wrapping_add_signed(add_index),
                         record: last.record.wrapping_add_signed(record),
                     };
                     if places.len > 0 && place.key() <= last.key() {
-                        return Err(A::Error::custom("resting invoices are not in order"));
+                        return Err(A::Error::custom("archived unpaid invoices are not sorted by expiry"));
                     }
                     places.insert(place);
                     last = place;
@@ -180,30 +182,31 @@ impl<'de> Deserialize<'de> for Places {
                 Ok(places)
             }
         }
-        deserializer.deserialize_seq(InOrder)
+        deserializer.deserialize_seq(DeltaVisitor)
     }
 }
 
 impl State {
-    /// How many open invoices rest in the archive.
+    /// Returns the number of open invoices that are kept in the archive.
     #[must_use]
     pub fn resting_count(&self) -> u64 {
         self.resting.count()
     }
 
-    /// Whether there are more invoices to end, or to send to rest, than one entry does: time for the next.
+    /// Returns whether invoices are still waiting to be expired or archived, so that the leader should propose another
+    /// entry.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         let first = self.resting.places.iter().next();
         self.resting.sweep.is_some() || first.is_some_and(|place| place.expires_at_ms <= self.core.time_ms)
     }
 
-    /// The level has risen: what is open goes to rest, too.
+    /// Starts archiving the existing open invoices after the feature level was raised.
     pub(super) fn begin_sweep(&mut self) {
-        self.resting.sweep = Some(Sweep { after: None, until: self.core.last_add_index });
+        self.resting.sweep = Some(MigrationProgress { after: None, until: self.core.last_add_index });
     }
 
-    /// Before a tick: invoices whose time will be over with it, some of them.
+    /// Loads a batch of the archived unpaid invoices that this entry expires. Returns none unless the entry is a tick.
     pub(super) fn overdue(
         &self,
         entry: &Envelope,
@@ -215,7 +218,7 @@ impl State {
         self.first_resting(self.core.time_ms.max(entry.time_ms), archive)
     }
 
-    /// Invoices that expire up to a moment, the first of them.
+    /// Loads the first batch of archived unpaid invoices that expire at or before `until_ms`.
     pub(super) fn first_resting(
         &self,
         until_ms: LogTimeMs,
@@ -226,13 +229,14 @@ impl State {
             .map(|place| match archive.record(place.record)?.0 {
                 ArchiveRecord::Invoice(archived) => Ok(archived.invoice),
                 ArchiveRecord::Events(_) => {
-                    Err(ArchiveUnreadable(format!("record {} is no invoice", place.record)))
+                    Err(ArchiveUnreadable(format!("record {} is not an invoice record", place.record)))
                 }
             })
             .collect()
     }
 
-    /// Brings back what the entry names and may change, or whose time is over. Else it is enough to look at it.
+    /// Moves the archived unpaid invoices that the entry refers to into memory, if the entry may change them or they
+    /// have expired.
     pub(super) fn wake_named(&mut self, entry: &Envelope) {
         let time_ms = self.core.time_ms.max(entry.time_ms);
         let changes = matches!(entry.command, Command::OfferHtlcs { .. } | Command::CancelInvoice { .. });
@@ -245,14 +249,14 @@ impl State {
         }
     }
 
-    /// Back into memory, if it rests.
+    /// Moves the invoice into memory if it is currently archived as unpaid.
     pub(super) fn wake(&mut self, invoice: Invoice) {
         if self.resting.places.remove((invoice.terms.expires_at_ms, invoice.add_index)).is_some() {
             self.insert_invoice(invoice);
         }
     }
 
-    /// Back into memory, if this record is of an invoice that rests.
+    /// Moves the record's invoice into memory if it is currently archived as unpaid.
     pub(super) fn wake_recorded(&mut self, record: &ArchiveRecord) {
         if let ArchiveRecord::Invoice(archived) = record
             && archived.invoice.state == InvoiceState::Open
@@ -261,32 +265,33 @@ impl State {
         }
     }
 
-    /// Moves what nobody has tried to pay out of memory: what the entry has added, and some of what is from before the level.
-    pub(super) fn rest(&mut self, step: &mut Step) {
+    /// Archives open invoices without HTLCs: those that this entry added, and a batch of those that predate feature
+    /// level 5.
+    pub(super) fn rest(&mut self, step: &mut ApplyEffects) {
         for hash in std::mem::take(&mut step.added) {
             self.rest_one(step, &hash);
         }
-        let Some(Sweep { after, until }) = self.resting.sweep else { return };
+        let Some(MigrationProgress { after, until }) = self.resting.sweep else { return };
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.core.invoices.range((start, Bound::Unbounded)).take(SWEPT_PER_ENTRY_MAX);
         let next: Vec<_> = next.map(|(hash, invoice)| (*hash, invoice.add_index)).collect();
-        // What was added since has rested already, or never will.
+        // Newer invoices were archived when they were added, and are never archived as unpaid a second time.
         for (hash, _) in next.iter().filter(|(_, add_index)| (1..=until).contains(add_index)) {
             self.rest_one(step, hash);
         }
-        self.resting.sweep = next.last().map(|(hash, _)| Sweep { after: Some(*hash), until });
+        self.resting.sweep = next.last().map(|(hash, _)| MigrationProgress { after: Some(*hash), until });
     }
 
-    fn rest_one(&mut self, step: &mut Step, hash: &PaymentHash) {
+    fn rest_one(&mut self, step: &mut ApplyEffects, hash: &PaymentHash) {
         let rests = |invoice: &Invoice| invoice.state == InvoiceState::Open && invoice.set.is_none();
         if !self.invoice(hash).is_some_and(rests) {
             return;
         }
         let Some(invoice) = self.take_invoice(hash) else { return };
-        let place = Place {
+        let place = ArchiveLocation {
             expires_at_ms: invoice.terms.expires_at_ms,
             add_index: invoice.add_index,
-            record: self.more.archive.next,
+            record: self.extended.archive.next,
         };
         self.resting.places.insert(place);
         let archived = ArchivedInvoice { invoice, htlcs: Vec::new() };
@@ -300,13 +305,13 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn place(expires_at_ms: u64, add_index: u64) -> Place {
-        Place { expires_at_ms, add_index, record: add_index.wrapping_mul(3) }
+    fn place(expires_at_ms: u64, add_index: u64) -> ArchiveLocation {
+        ArchiveLocation { expires_at_ms, add_index, record: add_index.wrapping_mul(3) }
     }
 
-    /// Some that come in order, some before the others, some at random; and every third goes.
-    fn many() -> (Places, BTreeSet<Place>) {
-        let (mut places, mut expected) = (Places::default(), BTreeSet::new());
+    /// Inserts locations in ascending, descending and random order, then removes every third one.
+    fn many() -> (LocationList, BTreeSet<ArchiveLocation>) {
+        let (mut places, mut expected) = (LocationList::default(), BTreeSet::new());
         let mut random = 1_u64;
         for add_index in 1..=20_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -338,18 +343,18 @@ mod tests {
     fn what_is_read_is_what_was_written_however_it_was_cut() {
         let (places, expected) = many();
         let bytes = postcard::to_stdvec(&places).unwrap();
-        let read: Places = postcard::from_bytes(&bytes).unwrap();
+        let read: LocationList = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(read, places);
         assert!(read.pieces.len() < places.pieces.len(), "densely");
         assert_eq!(postcard::to_stdvec(&read).unwrap(), bytes);
         let backwards: Vec<(u64, i64, i64)> = vec![(5, 1, 0), (u64::MAX, 1, 0)];
-        assert!(postcard::from_bytes::<Places>(&postcard::to_stdvec(&backwards).unwrap()).is_err());
+        assert!(postcard::from_bytes::<LocationList>(&postcard::to_stdvec(&backwards).unwrap()).is_err());
         assert_eq!(expected.len(), read.len);
     }
 
     #[test]
     fn a_copy_shares_what_has_not_changed_since() {
-        let mut places = Places::default();
+        let mut places = LocationList::default();
         (1..=100_000).for_each(|add_index| places.insert(place(add_index, add_index)));
         let copy = places.clone();
         places.remove((500, 500)).unwrap();

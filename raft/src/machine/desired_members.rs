@@ -1,7 +1,7 @@
-//! Which replicas are wanted.
+//! The desired members of the cluster.
 //!
-//! Somebody names them, and they join by themselves. A name stands for a seat, so one that was taken away may come back: as
-//! another replica, since what its former one was removed with is of no use.
+//! An operator lists replicas by name, and they join automatically. A name identifies a member slot, so a removed name
+//! can be added again. It then joins as a new replica, because the removed replica's data can no longer be used.
 
 use super::reply::{Rejection, Reply};
 use super::state::State;
@@ -9,37 +9,38 @@ use crate::types::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The most names: keeps an entry below the store's 7 KB.
+/// The maximum number of desired members. Keeps an entry below the log store's 7 KB limit.
 pub const NAMES_MAX: usize = 32;
-/// The most characters of a name, as of a DNS label.
+/// The maximum length of a replica name in characters, the same as for a DNS label.
 pub const NAME_LENGTH_MAX: usize = 63;
 
-/// Seat → how people call it. Empty: nobody has said which ones are wanted.
+/// The names of the desired members, by member slot. Empty if the list was never set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct DesiredMembers {
     names: BTreeMap<ReplicaId, String>,
 }
 
-impl Wanted {
+impl DesiredMembers {
     pub(super) fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 }
 
 impl State {
-    /// The seats of all replicas that are wanted, with their names. Empty: nobody has said which.
+    /// Returns the names of the desired members, by member slot. Empty if the list was never set.
     #[must_use]
     pub fn wanted(&self) -> &BTreeMap<ReplicaId, String> {
         &self.wanted.names
     }
 
-    /// Whether a newcomer may have a seat whose former replica was removed.
+    /// Returns whether a new replica may take this member slot: the slot is desired and its previous replica was
+    /// removed.
     #[must_use]
     pub fn is_open(&self, seat: ReplicaId) -> bool {
         self.wanted.names.contains_key(&seat) && self.retired_replicas().contains(&self.holder_of(seat))
     }
 
-    /// All of them, in place of those before.
+    /// Replaces the list of desired members.
     pub(super) fn want_replicas(&mut self, names: &BTreeMap<ReplicaId, String>) -> Reply {
         if names.is_empty() || names.len() > NAMES_MAX {
             return Reply::Rejected(Rejection::Invalid(format!("from 1 to {NAMES_MAX} names are possible")));
@@ -48,9 +49,10 @@ impl State {
         Reply::Done
     }
 
-    /// Its id never comes back. Who removes a replica does not want it either, or it would join again.
+    /// Retires a replica id permanently. Also removes its slot from the desired members, or the replica would join
+    /// again.
     pub(super) fn retire_replica(&mut self, replica: ReplicaId) -> Reply {
-        self.more.retired_replicas.insert(replica);
+        self.extended.retired_replicas.insert(replica);
         let seat = self.seat_of(replica);
         if self.holder_of(seat) == replica {
             self.wanted.names.remove(&seat);
@@ -86,7 +88,7 @@ mod tests {
         assert_eq!(state.take_seat((4, Some(first)), (1_001, second)), Reply::Done);
         assert!(!state.is_open(4));
         assert_eq!(state.successors(), BTreeMap::from([(1_001, 4)]));
-        // The former one is removed once more, which says nothing of the present one.
+        // Retiring the previous holder again does not affect the current holder.
         state.retire_replica(4);
         assert_eq!(state.wanted(), &named(&[1, 2, 3, 4]));
         state.retire_replica(1_001);
@@ -100,7 +102,7 @@ mod tests {
     fn names_are_in_snapshots_whether_or_not_a_seat_was_taken() {
         let mut state = State::default();
         assert!(matches!(state.want_replicas(&BTreeMap::new()), Reply::Rejected(_)));
-        state.more.level = level::WANTED;
+        state.extended.level = level::WANTED;
         for seats in [&[1, 2, 3][..], &[1, 2, 3, 4, 5]] {
             state.want_replicas(&named(seats));
             let decoded = State::decode_snapshot(&state.encode_snapshot()).unwrap();

@@ -1,7 +1,8 @@
-//! What an entry needs from the archive, read before the entry changes anything.
+//! Loads the archived records that an entry needs, before the entry changes any state.
 //!
-//! Finished invoices and their HTLCs never change, so they are only looked at: an entry that names one gets the
-//! answer it would have got while the record was in memory. Open ones come back into memory if it may change them, see `resting`.
+//! Finished invoices and their HTLCs are immutable, so they are only read. An entry that refers to one gets the same
+//! reply as when the record was in memory. An open invoice moves back into memory if the entry may change it: see
+//! `unpaid`.
 
 use super::archive::{ArchiveLookup, ArchiveUnreadable, ArchivedInvoice};
 use super::command::{Command, Envelope};
@@ -12,19 +13,19 @@ use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, NodePubkey, PaymentHash};
 use std::collections::BTreeMap;
 
-/// Archived records that the entry being applied names.
+/// The archived records that the current entry refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Recalled {
+pub(super) struct LoadedRecords {
     invoices: BTreeMap<PaymentHash, Invoice>,
     htlcs: BTreeMap<CircuitKey, Htlc>,
 }
 
-impl Recalled {
+impl LoadedRecords {
     pub(super) fn has_htlc(&self, key: &CircuitKey) -> bool {
         self.htlcs.contains_key(key)
     }
 
-    /// Those that rest.
+    /// Returns the loaded invoices that were archived unpaid and are still open.
     pub(super) fn open(&self) -> Vec<Invoice> {
         let invoices = self.invoices.values();
         invoices.filter(|invoice| invoice.state == InvoiceState::Open).cloned().collect()
@@ -41,23 +42,23 @@ impl Recalled {
 }
 
 impl State {
-    /// An invoice in memory or, if the entry being applied names it, in the archive.
+    /// Returns an invoice from memory, or from the archive if the current entry refers to it.
     pub(super) fn known_invoice(&self, hash: &PaymentHash) -> Option<&Invoice> {
         self.invoice(hash).or_else(|| self.recalled.invoices.get(hash))
     }
 
-    /// An HTLC in memory or, if the entry being applied names it, in the archive.
+    /// Returns an HTLC from memory, or from the archive if the current entry refers to it.
     pub(super) fn known_htlc(&self, key: &CircuitKey) -> Option<&Htlc> {
         self.core.htlcs.get(key).or_else(|| self.recalled.htlcs.get(key))
     }
 
-    /// Looks up everything that the entry names and that is not in memory.
+    /// Loads every record that the entry refers to and that is not in memory.
     pub(super) fn recall(
         &self,
         envelope: &Envelope,
         archive: &dyn ArchiveLookup,
-    ) -> Result<Recalled, ArchiveUnreadable> {
-        let mut recall = Recall { state: self, archive, recalled: Recalled::default() };
+    ) -> Result<LoadedRecords, ArchiveUnreadable> {
+        let mut recall = RecordLoader { state: self, archive, recalled: LoadedRecords::default() };
         if self.feature_level() < level::ARCHIVE {
             return Ok(recall.recalled);
         }
@@ -112,23 +113,24 @@ impl State {
     }
 }
 
-struct Recall<'state> {
+struct RecordLoader<'state> {
     state: &'state State,
     archive: &'state dyn ArchiveLookup,
-    recalled: Recalled,
+    recalled: LoadedRecords,
 }
 
-impl Recall<'_> {
+impl RecordLoader<'_> {
     fn invoice(&mut self, hash: &PaymentHash) -> Result<(), ArchiveUnreadable> {
         if self.state.core.invoices.contains_key(hash) || self.recalled.invoices.contains_key(hash) {
             return Ok(());
         }
-        let archived = self.archive.invoice(&self.state.more.archive, hash)?;
+        let archived = self.archive.invoice(&self.state.extended.archive, hash)?;
         self.recalled.take(archived);
         Ok(())
     }
 
-    /// An HTLC in memory may have tried to pay an invoice that is archived: its events name that one's state.
+    /// Loads an HTLC's invoice. Even an in-memory HTLC may refer to an archived invoice, whose state its events must
+    /// carry.
     fn htlc(&mut self, node: NodePubkey, chan_id: u64, htlc_id: u64) -> Result<(), ArchiveUnreadable> {
         let key = CircuitKey { node, chan_id, htlc_id };
         if let Some(htlc) = self.state.core.htlcs.get(&key) {
@@ -136,7 +138,7 @@ impl Recall<'_> {
             return self.invoice(&hash);
         }
         if !self.recalled.has_htlc(&key) {
-            let archived = self.archive.invoice_of(&self.state.more.archive, &key)?;
+            let archived = self.archive.invoice_of(&self.state.extended.archive, &key)?;
             self.recalled.take(archived);
         }
         Ok(())
