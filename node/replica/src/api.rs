@@ -36,7 +36,7 @@ pub use drain::{DrainOrder, DrainReport};
 pub use error::ApiError;
 pub use events::AFTER_SEQUENCE;
 pub use lnd::LndServices;
-pub(crate) use lnd::{Elsewhere, PACKAGES as LND_PACKAGES, answer_elsewhere, fail_payments};
+pub(crate) use lnd::{answer_elsewhere, fail_payments};
 pub use lnmux::LnmuxService;
 pub use services::{Cluster, Invoices};
 pub use webhooks::Webhooks;

@@ -50,7 +50,6 @@ use prost_reflect::MethodDescriptor;
 use refusal::Refusal;
 use std::sync::Arc;
 use std::time::Duration;
-use table::RULES;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use tonic::Code;
@@ -94,8 +93,7 @@ impl Rest {
     /// A text: the services' descriptions cannot be used.
     pub fn new(routes: Routes, origins: Origins) -> Result<Self, String> {
         let messages = Messages::new(mux_proto::lndapi::DESCRIPTORS)?;
-        let calls: Result<Vec<Call>, String> = RULES
-            .iter()
+        let calls: Result<Vec<Call>, String> = table::rules()
             .map(|rule| {
                 let method =
                     messages.method(rule.call).ok_or_else(|| format!("{} is not described", rule.call))?;

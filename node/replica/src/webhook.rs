@@ -17,7 +17,8 @@ mod message;
 mod sender;
 mod target;
 
-pub use allowed::{Allowed, Network, NoNetwork};
+pub use crate::ip_network::{Network, NoNetwork};
+pub use allowed::Allowed;
 pub(crate) use courier::{Courier, run};
 pub use deliveries::{Deliveries, Failure, GivenUp, Progress, Rules};
 pub use key::SigningKey;

@@ -27,7 +27,7 @@ mod state;
 mod version;
 mod view;
 
-pub(crate) use elsewhere::{Elsewhere, PACKAGES, answer_elsewhere};
+pub(crate) use elsewhere::answer_elsewhere;
 pub(super) use feed::Feed;
 pub(crate) use payments::fail_payments;
 

@@ -1,7 +1,7 @@
 //! The sections and keys themselves, with their defaults. What they mean is in `example.toml`.
 
 use super::names::id_of_key;
-use crate::webhook::Network;
+use crate::ip_network::Network;
 use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_common::input::address::listener_of;
 use muxd_common::input::duration::{milliseconds_of, seconds_of};

@@ -1,5 +1,6 @@
 //! Conditions under which a macaroon holds, in LND's words: `time-before`, `ipaddr`, `iprange`.
 
+use ipnet::IpNet;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use time::OffsetDateTime;
@@ -78,28 +79,16 @@ fn address(only: &str, caller: Option<IpAddr>) -> Result<(), String> {
 
 fn range(network: &str, caller: Option<IpAddr>) -> Result<(), String> {
     let caller = caller.ok_or("unable to get peer info from context")?;
-    let parsed = network.split_once('/').and_then(|(base, bits)| {
-        let (base, bits) = (base.parse::<IpAddr>().ok()?, bits.parse::<u32>().ok()?);
-        let all = if base.is_ipv4() { 32 } else { 128 };
-        (bits <= all).then_some((base, bits))
-    });
-    let (base, bits) = parsed
+    let parsed = network
+        .split_once('/')
+        .and_then(|(base, bits)| IpNet::new(base.parse().ok()?, bits.parse().ok()?).ok());
+    let range = parsed
         .ok_or_else(|| format!("unable to parse macaroon IP range: invalid CIDR address: {network}"))?;
-    if contains(base, bits, caller.to_canonical()) {
+    if range.contains(&caller.to_canonical()) {
         Ok(())
     } else {
         Err("macaroon locked to different IP range".into())
     }
-}
-
-/// Whether the first `bits` are the same, in addresses of the same kind.
-fn contains(base: IpAddr, bits: u32, address: IpAddr) -> bool {
-    let differing = match (base, address) {
-        (IpAddr::V4(base), IpAddr::V4(address)) => u128::from(base.to_bits() ^ address.to_bits()) << 96,
-        (IpAddr::V6(base), IpAddr::V6(address)) => base.to_bits() ^ address.to_bits(),
-        _ => return false,
-    };
-    differing.leading_zeros() >= bits
 }
 
 /// Programs that LND asks about such a caveat cannot be registered here.

@@ -3,12 +3,14 @@
 //! [`super::Admission`] checks a macaroon against the applied state, which may be old. If its root key can be revoked, this layer
 //! waits for a read barrier and checks again. One barrier serves all calls for [`REVOCATION_LEASE`].
 //!
-//! A replica that reaches no quorum cannot know of later revocations. It serves only [`WITHOUT_QUORUM`], with what it has applied.
+//! A replica that reaches no quorum cannot know of later revocations. It serves only the RPCs that need no quorum, and
+//! checks their macaroons against the state that it has applied.
 
 use super::Refusal;
 use super::admission::refuse;
-use super::methods::{Dialect, WITHOUT_QUORUM};
+use super::methods::Dialect;
 use crate::grpc_timeout::parse_timeout;
+use crate::rpc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -101,7 +103,7 @@ pub(crate) async fn check_revocation(
         return next.run(request).await;
     };
     let arrived = Instant::now();
-    let needs_quorum = !WITHOUT_QUORUM.contains(&request.uri().path());
+    let needs_quorum = rpc::find(request.uri().path()).is_none_or(|rpc| rpc.needs_quorum);
     let budget = request.headers().get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
     let limit = budget.map_or(Duration::MAX, |budget| budget / 4 * 3);
     if let Err(why) = this.catch_up(needs_quorum, limit).await {

@@ -3,6 +3,7 @@ use super::identifier;
 use super::methods::{Access, Dialect, METHODS, access};
 use super::*;
 use crate::macaroon::AdminToken;
+use crate::rpc::{OPERATE, RPCS};
 use axum::body::Body;
 use http::{Request, Response};
 use mux_proto::lndapi::lnrpc::{
@@ -164,24 +165,8 @@ fn caveats_hold_or_are_refused_in_lnds_words() {
 
 #[test]
 fn every_call_that_is_served_has_its_needs() {
-    let own = prost_types::FileDescriptorSet::decode(mux_proto::DESCRIPTORS).unwrap();
-    let own = own.file.into_iter().filter(|file| ["lnmux", "mux.v1"].contains(&file.package()));
-    let lnd = prost_types::FileDescriptorSet::decode(mux_proto::lndapi::DESCRIPTORS).unwrap();
-    let mut served = BTreeSet::new();
-    for file in own.chain(lnd.file) {
-        for service in &file.service {
-            for method in &service.method {
-                served.insert(format!("/{}.{}/{}", file.package(), service.name(), method.name()));
-            }
-        }
-    }
-    served.retain(|path| !path.starts_with("/lnrpc.State/"));
-    // Outgoing payments fail for every valid macaroon.
-    served.retain(|path| !path.contains("Payment") && !path.contains("/SendToRoute"));
-    assert!(methods::WITHOUT_QUORUM.iter().all(|path| served.contains(*path)));
-    let known: BTreeSet<String> = METHODS.iter().map(|(method, _)| (*method).to_owned()).collect();
-    assert_eq!(served, known);
-    assert!(METHODS.iter().all(|(_, needs)| !needs.is_empty()));
+    let rows = RPCS.iter().filter_map(|rpc| Some((rpc.path, rpc.permissions?)));
+    assert_eq!(METHODS, rows.filter(|(_, needs)| !needs.is_empty()).collect::<Vec<_>>());
 }
 
 #[test]
@@ -190,8 +175,8 @@ fn no_service_is_open_by_mistake() {
         assert_eq!(access(free), Access::Free, "{free}");
     }
     assert_eq!(access("/lnrpc.Lightning/SendPaymentSync"), Access::Needs(Dialect::Lnd, &[]));
-    assert_eq!(access("/mux.v1.NewService/Call"), Access::Needs(Dialect::Own, methods::OPERATE));
-    assert_eq!(access("/mux.v1.InvoiceService/AddInvoice/"), Access::Needs(Dialect::Own, methods::OPERATE));
+    assert_eq!(access("/mux.v1.NewService/Call"), Access::Needs(Dialect::Own, OPERATE));
+    assert_eq!(access("/mux.v1.InvoiceService/AddInvoice/"), Access::Needs(Dialect::Own, OPERATE));
 }
 
 #[test]

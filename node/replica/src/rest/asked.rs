@@ -23,7 +23,7 @@ pub(super) enum Asked<'a> {
     Elsewhere(&'static str),
 }
 
-/// The call, of all `calls` (in the order of [`table::RULES`]), and what it is given.
+/// The call, of all `calls` (in the order of [`table::rules`]), and what it is given.
 ///
 /// # Errors
 /// There is none, or its fields cannot be read.

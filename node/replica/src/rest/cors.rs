@@ -1,4 +1,7 @@
-//! What browsers ask before they let a page of another origin call: as LND's option `restcors`.
+//! Cross-origin resource sharing (CORS), as with LND's `restcors` option.
+//!
+//! `tower-http` cannot replace this module: it answers every `OPTIONS` request as a preflight, and sends the allowed methods and
+//! headers only on preflights, whereas LND sends them on every response to a request with an `Origin`.
 
 use crate::config::{Api, ApiAuth};
 use axum::http::header::{

@@ -1,7 +1,8 @@
 //! LND's calls about one node: its channels, its routing, its wallet. The services say which node to ask; here is only what they
 //! are asked for.
 
-use super::table::{Rule, Verb, rule};
+use super::table::{Rule, rule};
+use crate::rpc::Verb;
 
 /// All that LND's clients may try.
 pub(super) const ELSEWHERE: &[Rule] = &[

@@ -1,5 +1,8 @@
-//! Messages as JSON, as LND's gateway writes them: original field names, 64-bit integers as text, bytes in base64,
-//! enumerations by name, and every field that is not part of a `oneof`, `null` where a message is missing.
+//! Writes messages as JSON, exactly as LND's REST gateway does: original field names, 64-bit integers as strings, bytes in base64,
+//! enum values by name, and every field outside a `oneof`, even if it has its default value.
+//!
+//! prost-reflect's serializer cannot reproduce LND's output: it omits unset message fields instead of writing `null`, orders fields
+//! by number instead of by declaration, and does not sort map keys.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

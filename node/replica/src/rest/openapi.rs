@@ -1,7 +1,8 @@
 //! The interface's description (OpenAPI 3.0), made from the descriptions of the services and their comments.
 
 use super::json::Messages;
-use super::table::{RULES, Rule, Verb, field_of};
+use super::table::{Rule, field_of, rules};
+use crate::rpc::{RPCS, Verb};
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{
     EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor,
@@ -11,16 +12,13 @@ use serde_json::{Map, Value, json};
 /// Calls that take the header `Idempotency-Key`.
 const IDEMPOTENT: [&str; 2] = ["lnrpc.Lightning/AddInvoice", "invoicesrpc.Invoices/AddHoldInvoice"];
 
-/// Calls of this service need no macaroon.
-const OPEN: &str = "lnrpc.State/";
-
 /// The document.
 pub(super) fn describe(messages: &Messages) -> String {
     let mut paths = Map::new();
     let mut schemas = Schemas { messages, all: Map::new() };
-    for rule in RULES {
+    for rule in rules() {
         let Some(method) = messages.method(rule.call) else { continue };
-        let described = operation(&mut schemas, rule, &method);
+        let described = operation(&mut schemas, &rule, &method);
         let path = paths.entry(rule.template).or_insert_with(|| json!({}));
         if let Some(path) = path.as_object_mut() {
             path.insert(rule.verb.name().to_ascii_lowercase(), described);
@@ -104,7 +102,7 @@ fn operation(schemas: &mut Schemas<'_>, rule: &Rule, method: &MethodDescriptor) 
             let content = json!({ "application/json": { "schema": schema } });
             described.insert("requestBody".to_owned(), json!({ "content": content }));
         }
-        if rule.call.starts_with(OPEN) {
+        if RPCS.iter().any(|rpc| rpc.name() == rule.call && rpc.permissions.is_none()) {
             described.insert("security".to_owned(), json!([]));
         }
     }

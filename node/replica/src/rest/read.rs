@@ -1,4 +1,7 @@
-//! Messages from JSON, as strictly as LND's gateway reads it: every field has to be known and may come once.
+//! Parses messages from JSON as strictly as LND's REST gateway does: unknown and duplicate fields are errors.
+//!
+//! prost-reflect's deserializer cannot replace this module: it accepts duplicate fields, and its error messages differ from LND's
+//! and from those of our releases.
 
 use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};

@@ -1,6 +1,7 @@
 //! Which HTTP request is which call: LND's paths.
 
 use super::elsewhere::ELSEWHERE;
+use crate::rpc::{RPCS, Verb};
 
 /// One way to make a call.
 #[derive(Clone, Copy, Debug)]
@@ -12,69 +13,19 @@ pub(super) struct Rule {
     pub(super) call: &'static str,
 }
 
-/// HTTP's method, and with it where the request's fields are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verb {
-    /// In path and query.
-    Get,
-    /// In the body.
-    Post,
-    /// In path and query.
-    Delete,
-}
-
-impl Verb {
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Get => "GET",
-            Self::Post => "POST",
-            Self::Delete => "DELETE",
-        }
-    }
-}
-
 pub(super) const fn rule(verb: Verb, template: &'static str, call: &'static str) -> Rule {
     Rule { verb, template, call }
 }
 
-/// All of them.
-pub(super) const RULES: &[Rule] = &[
-    rule(Verb::Get, "/v1/getinfo", "lnrpc.Lightning/GetInfo"),
-    rule(Verb::Get, "/v1/balance/blockchain", "lnrpc.Lightning/WalletBalance"),
-    rule(Verb::Get, "/v1/balance/channels", "lnrpc.Lightning/ChannelBalance"),
-    rule(Verb::Post, "/v1/invoices", "lnrpc.Lightning/AddInvoice"),
-    rule(Verb::Get, "/v1/invoices", "lnrpc.Lightning/ListInvoices"),
-    rule(Verb::Delete, "/v1/invoices", "lnrpc.Lightning/DeleteCanceledInvoice"),
-    rule(Verb::Get, "/v1/invoice/{r_hash_str}", "lnrpc.Lightning/LookupInvoice"),
-    rule(Verb::Get, "/v1/invoices/subscribe", "lnrpc.Lightning/SubscribeInvoices"),
-    rule(Verb::Get, "/v1/payreq/{pay_req}", "lnrpc.Lightning/DecodePayReq"),
-    rule(Verb::Post, "/v1/macaroon", "lnrpc.Lightning/BakeMacaroon"),
-    rule(Verb::Get, "/v1/macaroon/ids", "lnrpc.Lightning/ListMacaroonIDs"),
-    rule(Verb::Delete, "/v1/macaroon/{root_key_id}", "lnrpc.Lightning/DeleteMacaroonID"),
-    rule(Verb::Get, "/v1/macaroon/permissions", "lnrpc.Lightning/ListPermissions"),
-    rule(Verb::Post, "/v1/macaroon/checkpermissions", "lnrpc.Lightning/CheckMacaroonPermissions"),
-    rule(Verb::Get, "/v1/state", "lnrpc.State/GetState"),
-    rule(Verb::Get, "/v1/state/subscribe", "lnrpc.State/SubscribeState"),
-    rule(Verb::Get, "/v2/versioner/version", "verrpc.Versioner/GetVersion"),
-    rule(Verb::Post, "/v2/invoices/hodl", "invoicesrpc.Invoices/AddHoldInvoice"),
-    rule(Verb::Post, "/v2/invoices/settle", "invoicesrpc.Invoices/SettleInvoice"),
-    rule(Verb::Post, "/v2/invoices/cancel", "invoicesrpc.Invoices/CancelInvoice"),
-    rule(Verb::Get, "/v2/invoices/lookup", "invoicesrpc.Invoices/LookupInvoiceV2"),
-    rule(Verb::Get, "/v2/invoices/subscribe/{r_hash}", "invoicesrpc.Invoices/SubscribeSingleInvoice"),
-    rule(Verb::Get, "/v1/payments", "lnrpc.Lightning/ListPayments"),
-    rule(Verb::Post, "/v2/router/send", "routerrpc.Router/SendPaymentV2"),
-    rule(Verb::Get, "/v2/router/track/{payment_hash}", "routerrpc.Router/TrackPaymentV2"),
-    rule(Verb::Get, "/v2/router/payments", "routerrpc.Router/TrackPayments"),
-    rule(Verb::Post, "/v2/router/route/send", "routerrpc.Router/SendToRouteV2"),
-    rule(Verb::Post, "/v1/channels/transactions", "lnrpc.Lightning/SendPaymentSync"),
-    rule(Verb::Post, "/v1/channels/transactions/route", "lnrpc.Lightning/SendToRouteSync"),
-    rule(Verb::Post, "/v1/channels/transaction-stream", "lnrpc.Lightning/SendPayment"),
-];
+/// Returns the REST routes of the RPCs that a replica serves.
+pub(super) fn rules() -> impl Iterator<Item = Rule> {
+    RPCS.iter().filter_map(|rpc| rpc.rest.map(|(verb, template)| rule(verb, template, rpc.name())))
+}
 
 /// What a request asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// This call (its place in [`RULES`]), with the fields that the path holds.
+    /// This call (its place in [`rules`]), with the fields that the path holds.
     Call(usize, Vec<(&'static str, String)>),
     /// This call (`service/method`), which only a single LND node can answer.
     Elsewhere(&'static str),
@@ -87,7 +38,7 @@ pub(super) enum Found {
 /// `path`: without escapes.
 pub(super) fn find(method: &str, path: &str) -> Found {
     let mut otherwise = Found::Nothing;
-    for (place, rule) in RULES.iter().enumerate() {
+    for (place, rule) in rules().enumerate() {
         let Some(fields) = captured(rule.template, path) else { continue };
         if rule.verb.name() == method {
             return Found::Call(place, fields);
@@ -132,7 +83,7 @@ mod tests {
     #[test]
     fn paths_are_told_apart_by_method_and_parts() {
         let call = |method, path| match find(method, path) {
-            Found::Call(place, fields) => (RULES[place].call, fields),
+            Found::Call(place, fields) => (rules().nth(place).unwrap().call, fields),
             other => panic!("{method} {path}: {other:?}"),
         };
         assert_eq!(call("POST", "/v1/invoices"), ("lnrpc.Lightning/AddInvoice", vec![]));

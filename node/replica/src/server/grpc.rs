@@ -1,10 +1,9 @@
 //! The client API's services, and their listener.
 
-use super::handled::{Handling, is_served};
+use super::handled::Handling;
 use super::readiness::Work;
 use crate::api::{
-    Cluster, Context, Elsewhere, Invoices, LndServices, LnmuxService, Webhooks, answer_elsewhere,
-    fail_payments,
+    Cluster, Context, Invoices, LndServices, LnmuxService, Webhooks, answer_elsewhere, fail_payments,
 };
 use crate::macaroon::{Admission, Revocations, check_revocation};
 use crate::rest::connection::Http1;
@@ -118,8 +117,7 @@ impl ApiRoutes {
         let revocations = Arc::new(Revocations::new(context.consensus()));
         let routes = services.into_axum_router();
         let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), fail_payments));
-        let elsewhere = Arc::new(Elsewhere { context, is_served });
-        let routes = routes.layer(axum::middleware::from_fn_with_state(elsewhere, answer_elsewhere));
+        let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
         let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
         let routes = routes.layer(admission).layer(Handling { stop }).into();
         let this = Self { routes, health };

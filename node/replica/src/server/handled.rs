@@ -1,5 +1,6 @@
 //! Sees to it that every call of the client API is answered, counted and timed, and has its place in a trace.
 
+use crate::rpc::{self, Rpc};
 use axum::body::Body;
 use http::HeaderValue;
 use http_body_util::BodyExt as _;
@@ -149,94 +150,10 @@ fn call_span(method: &'static str, caller: Option<TraceContext>) -> (Span, Trace
     (span, context)
 }
 
-/// Whether there is such a call.
-pub(super) fn is_served(path: &str) -> bool {
-    known_method(path) != OTHER
-}
-
-/// Label of what does not exist.
-const OTHER: &str = "other";
-
-/// Only paths that exist become labels: callers choose the path.
+/// Returns the `method` label for a path. Clients choose the path, so all unknown paths share one label.
 fn known_method(path: &str) -> &'static str {
-    METHODS.iter().copied().find(|method| path.strip_prefix('/') == Some(*method)).unwrap_or(OTHER)
+    rpc::find(path).map_or("other", Rpc::name)
 }
-
-const METHODS: &[&str] = &[
-    "lnmux.Service/GetInfo",
-    "lnmux.Service/AddInvoice",
-    "lnmux.Service/SubscribeInvoiceAccepted",
-    "lnmux.Service/WaitForInvoiceFinalStatus",
-    "lnmux.Service/SettleInvoice",
-    "lnmux.Service/CancelInvoice",
-    "lnmux.Service/ListInvoices",
-    "mux.v1.ClusterService/GetStatus",
-    "mux.v1.ClusterService/FoundCluster",
-    "mux.v1.ClusterService/TransferLeader",
-    "mux.v1.ClusterService/ListMembers",
-    "mux.v1.ClusterService/AddMember",
-    "mux.v1.ClusterService/PromoteMember",
-    "mux.v1.ClusterService/RemoveMember",
-    "mux.v1.ClusterService/WantMembers",
-    "mux.v1.ClusterService/Drain",
-    "mux.v1.ClusterService/ListHtlcs",
-    "mux.v1.ClusterService/ResolveHtlc",
-    "mux.v1.ClusterService/UpdateSettings",
-    "mux.v1.ClusterService/SaveBackup",
-    "mux.v1.ClusterService/AcceptRestoration",
-    "mux.v1.ClusterService/ConfirmBackup",
-    "mux.v1.ClusterService/ListFrontNodes",
-    "mux.v1.ClusterService/AddFrontNode",
-    "mux.v1.ClusterService/SetFrontNodeMode",
-    "mux.v1.ClusterService/RemoveFrontNode",
-    "mux.v1.InvoiceService/AddInvoice",
-    "mux.v1.InvoiceService/GetInvoice",
-    "mux.v1.InvoiceService/ListInvoices",
-    "mux.v1.InvoiceService/SubscribeEvents",
-    "mux.v1.InvoiceService/SettleInvoice",
-    "mux.v1.InvoiceService/CancelInvoice",
-    "mux.v1.WebhookService/AddWebhook",
-    "mux.v1.WebhookService/ListWebhooks",
-    "mux.v1.WebhookService/UpdateWebhook",
-    "mux.v1.WebhookService/RemoveWebhook",
-    "mux.v1.WebhookService/GetWebhookSecret",
-    "mux.v1.WebhookService/TestWebhook",
-    "mux.v1.WebhookService/RedeliverEvent",
-    "lnrpc.Lightning/GetInfo",
-    "lnrpc.Lightning/ChannelBalance",
-    "lnrpc.Lightning/WalletBalance",
-    "lnrpc.Lightning/AddInvoice",
-    "lnrpc.Lightning/ListInvoices",
-    "lnrpc.Lightning/LookupInvoice",
-    "lnrpc.Lightning/SubscribeInvoices",
-    "lnrpc.Lightning/DeleteCanceledInvoice",
-    "lnrpc.Lightning/DecodePayReq",
-    "lnrpc.Lightning/BakeMacaroon",
-    "lnrpc.Lightning/ListMacaroonIDs",
-    "lnrpc.Lightning/DeleteMacaroonID",
-    "lnrpc.Lightning/ListPermissions",
-    "lnrpc.Lightning/CheckMacaroonPermissions",
-    "lnrpc.State/SubscribeState",
-    "lnrpc.State/GetState",
-    "verrpc.Versioner/GetVersion",
-    "invoicesrpc.Invoices/SubscribeSingleInvoice",
-    "invoicesrpc.Invoices/CancelInvoice",
-    "invoicesrpc.Invoices/AddHoldInvoice",
-    "invoicesrpc.Invoices/SettleInvoice",
-    "invoicesrpc.Invoices/LookupInvoiceV2",
-    "lnrpc.Lightning/ListPayments",
-    "lnrpc.Lightning/SendPayment",
-    "lnrpc.Lightning/SendPaymentSync",
-    "lnrpc.Lightning/SendToRoute",
-    "lnrpc.Lightning/SendToRouteSync",
-    "routerrpc.Router/SendPaymentV2",
-    "routerrpc.Router/TrackPaymentV2",
-    "routerrpc.Router/TrackPayments",
-    "routerrpc.Router/SendToRouteV2",
-    "routerrpc.Router/SendPayment",
-    "routerrpc.Router/TrackPayment",
-    "routerrpc.Router/SendToRoute",
-];
 
 #[cfg(test)]
 mod tests {
@@ -247,21 +164,5 @@ mod tests {
         assert_eq!(known_method("/lnmux.Service/GetInfo"), "lnmux.Service/GetInfo");
         assert_eq!(known_method("/lnmux.Service/GetInfo2"), "other");
         assert_eq!(known_method(""), "other");
-    }
-
-    #[test]
-    fn every_method_of_our_services_is_known() {
-        use prost::Message as _;
-        let read = |bytes| prost_types::FileDescriptorSet::decode(bytes).unwrap().file;
-        let ours = read(mux_proto::DESCRIPTORS);
-        let ours = ours.iter().filter(|file| ["lnmux", "mux.v1"].contains(&file.package()));
-        for file in ours.chain(&read(mux_proto::lndapi::DESCRIPTORS)) {
-            for service in &file.service {
-                for method in &service.method {
-                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    assert_ne!(known_method(&path), "other", "{path}");
-                }
-            }
-        }
     }
 }

@@ -117,7 +117,7 @@ impl Node {
         let raft = consensus.status();
         readiness.watch_raft(raft.clone());
         let screener = Arc::new(ClusterScreener::new(Arc::clone(&keys)));
-        let links = Links::start_with(config.links, Arc::clone(&consensus), screener, wiring.clone());
+        let links = Links::spawn(config.links, Arc::clone(&consensus), screener, wiring.clone());
         let shown = links.clone();
         let view: LinkView = Arc::new(move || shown.status());
         let (streams, clock) = (CancellationToken::new(), Arc::clone(&wiring.clock));

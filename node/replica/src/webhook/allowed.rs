@@ -1,126 +1,49 @@
 //! Which addresses may be connected to.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use std::fmt;
+use crate::ip_network::Network;
+use ipnet::{Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::str::FromStr;
 
-/// A range of addresses, as in `10.0.0.0/8`. A single address is one, too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
-    first: IpAddr,
-    prefix: u8,
+const fn v4(a: u8, b: u8, c: u8, prefix: u8) -> Ipv4Net {
+    Ipv4Net::new_assert(Ipv4Addr::new(a, b, c, 0), prefix)
 }
 
-/// A text is no network.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no network: write as in \"10.0.0.0/8\", \"fd00::/8\" or \"192.168.1.5\"")]
-pub struct NoNetwork(String);
-
-impl Network {
-    const fn v4(a: u8, b: u8, c: u8, prefix: u8) -> Self {
-        Self { first: IpAddr::V4(Ipv4Addr::new(a, b, c, 0)), prefix }
-    }
-
-    const fn v6(first: [u16; 3], prefix: u8) -> Self {
-        Self { first: IpAddr::V6(Ipv6Addr::new(first[0], first[1], first[2], 0, 0, 0, 0, 0)), prefix }
-    }
-
-    /// Whether the address is in it. Those of the other family never are.
-    #[must_use]
-    pub fn contains(&self, address: IpAddr) -> bool {
-        masked(address, self.prefix) == self.first
-    }
-}
-
-/// The first address that has the same first bits.
-fn masked(address: IpAddr, prefix: u8) -> IpAddr {
-    match address {
-        IpAddr::V4(v4) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(prefix.min(32))).unwrap_or(0);
-            IpAddr::V4((u32::from(v4) & mask).into())
-        }
-        IpAddr::V6(v6) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(prefix.min(128))).unwrap_or(0);
-            IpAddr::V6((u128::from(v6) & mask).into())
-        }
-    }
-}
-
-impl FromStr for Network {
-    type Err = NoNetwork;
-
-    /// Bits behind the prefix are ignored: `10.1.2.3/8` is `10.0.0.0/8`.
-    fn from_str(text: &str) -> Result<Self, NoNetwork> {
-        let wrong = || NoNetwork(text.to_owned());
-        let (address, prefix) = match text.trim().split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix)),
-            None => (text.trim(), None),
-        };
-        let address: IpAddr = address.trim().trim_matches(['[', ']']).parse().map_err(|_| wrong())?;
-        let longest = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.map_or(Ok(longest), |prefix| prefix.trim().parse()).map_err(|_| wrong())?;
-        if prefix > longest {
-            return Err(wrong());
-        }
-        Ok(Self { first: masked(address, prefix), prefix })
-    }
-}
-
-impl fmt::Display for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.first, self.prefix)
-    }
-}
-
-impl Serialize for Network {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Network {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
-    }
+const fn v6(a: u16, b: u16, prefix: u8) -> Ipv6Net {
+    Ipv6Net::new_assert(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0), prefix)
 }
 
 /// IPv4 networks that are not the public internet (IANA's registry of special-purpose addresses, and multicast).
-const SPECIAL_V4: [Network; 17] = [
-    Network::v4(0, 0, 0, 8),
-    Network::v4(10, 0, 0, 8),
-    Network::v4(100, 64, 0, 10),
-    Network::v4(127, 0, 0, 8),
+const SPECIAL_V4: [Ipv4Net; 17] = [
+    v4(0, 0, 0, 8),
+    v4(10, 0, 0, 8),
+    v4(100, 64, 0, 10),
+    v4(127, 0, 0, 8),
     // With the metadata services of most clouds.
-    Network::v4(169, 254, 0, 16),
-    Network::v4(172, 16, 0, 12),
-    Network::v4(192, 0, 0, 24),
-    Network::v4(192, 0, 2, 24),
-    Network::v4(192, 88, 99, 24),
-    Network::v4(192, 168, 0, 16),
-    Network::v4(198, 18, 0, 15),
-    Network::v4(198, 51, 100, 24),
-    Network::v4(203, 0, 113, 24),
-    Network::v4(224, 0, 0, 4),
-    Network::v4(240, 0, 0, 4),
+    v4(169, 254, 0, 16),
+    v4(172, 16, 0, 12),
+    v4(192, 0, 0, 24),
+    v4(192, 0, 2, 24),
+    v4(192, 88, 99, 24),
+    v4(192, 168, 0, 16),
+    v4(198, 18, 0, 15),
+    v4(198, 51, 100, 24),
+    v4(203, 0, 113, 24),
+    v4(224, 0, 0, 4),
+    v4(240, 0, 0, 4),
     // Azure's machines find their host here, although the address looks public.
-    Network { first: IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)), prefix: 32 },
-    Network { first: IpAddr::V4(Ipv4Addr::BROADCAST), prefix: 32 },
+    Ipv4Net::new_assert(Ipv4Addr::new(168, 63, 129, 16), 32),
+    Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32),
 ];
 
 /// All public IPv6 addresses are in here …
-const GLOBAL_V6: Network = Network::v6([0x2000, 0, 0], 3);
+const GLOBAL_V6: Ipv6Net = v6(0x2000, 0, 3);
 
 /// … and these are not public: Teredo and other protocols, documentation, 6to4.
-const SPECIAL_V6: [Network; 4] = [
-    Network::v6([0x2001, 0, 0], 23),
-    Network::v6([0x2001, 0xdb8, 0], 32),
-    Network::v6([0x2002, 0, 0], 16),
-    Network::v6([0x3fff, 0, 0], 20),
-];
+const SPECIAL_V6: [Ipv6Net; 4] =
+    [v6(0x2001, 0, 23), v6(0x2001, 0xdb8, 32), v6(0x2002, 0, 16), v6(0x3fff, 0, 20)];
 
 /// Behind this prefix a translator (NAT64, RFC 6052) has the whole of IPv4.
-const TRANSLATED: Network = Network::v6([0x64, 0xff9b, 0], 96);
+const TRANSLATED: Ipv6Net = v6(0x64, 0xff9b, 96);
 
 /// The address that is reached in the end: an IPv4 address in the clothes of IPv6 is judged as what it is.
 fn reached(address: IpAddr) -> IpAddr {
@@ -128,7 +51,7 @@ fn reached(address: IpAddr) -> IpAddr {
     if let Some(v4) = v6.to_ipv4_mapped() {
         return v4.into();
     }
-    if TRANSLATED.contains(address) {
+    if TRANSLATED.contains(&v6) {
         let [.., a, b, c, d] = v6.octets();
         return Ipv4Addr::new(a, b, c, d).into();
     }
@@ -137,9 +60,9 @@ fn reached(address: IpAddr) -> IpAddr {
 
 fn is_public(address: IpAddr) -> bool {
     match address {
-        IpAddr::V4(_) => !SPECIAL_V4.iter().any(|special| special.contains(address)),
-        IpAddr::V6(_) => {
-            GLOBAL_V6.contains(address) && !SPECIAL_V6.iter().any(|special| special.contains(address))
+        IpAddr::V4(address) => !SPECIAL_V4.iter().any(|special| special.contains(&address)),
+        IpAddr::V6(address) => {
+            GLOBAL_V6.contains(&address) && !SPECIAL_V6.iter().any(|special| special.contains(&address))
         }
     }
 }
@@ -260,23 +183,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn networks_are_read_as_people_write_them() {
-        for (text, shown) in [
-            ("10.1.2.3/8", "10.0.0.0/8"),
-            (" 10.0.0.0 / 8 ", "10.0.0.0/8"),
-            ("192.168.1.5", "192.168.1.5/32"),
-            ("[::1]", "::1/128"),
-            ("fd12:3456::/16", "fd12::/16"),
-            ("0.0.0.0/0", "0.0.0.0/0"),
-        ] {
-            assert_eq!(text.parse::<Network>().unwrap().to_string(), shown);
-        }
-        for wrong in ["", "10", "10.0.0.0/33", "::/129", "10.0.0.0/", "localhost", "10.0.0.0/-1", "*"] {
-            assert!(wrong.parse::<Network>().is_err(), "{wrong}");
-        }
-    }
-
     proptest! {
         /// However an address is dressed, it is judged as the one that is reached.
         #[test]
@@ -288,14 +194,6 @@ mod tests {
                 prop_assert_eq!(Allowed::default().judge(dressed.into(), true).is_ok(), plain);
             }
             prop_assert!(Allowed::default().judge(v4.to_ipv6_compatible().into(), true).is_err());
-        }
-
-        #[test]
-        fn a_network_has_its_own_addresses(bits: u128, prefix in 0_u8..=128) {
-            let address = IpAddr::from(Ipv6Addr::from(bits));
-            let network: Network = format!("{address}/{prefix}").parse().unwrap();
-            prop_assert!(network.contains(address));
-            prop_assert_eq!(network.to_string().parse::<Network>().unwrap(), network);
         }
     }
 }

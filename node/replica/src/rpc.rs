@@ -1,0 +1,223 @@
+//! The table of all RPCs of the client API.
+//!
+//! Metric labels, macaroon permissions and REST routes are derived from [`RPCS`]. To add an RPC, add one row.
+
+/// A macaroon permission, as entity and action.
+pub type Need = (&'static str, &'static str);
+
+const ANY_MACAROON: &[Need] = &[];
+const INFO: &[Need] = &[("info", "read")];
+const READ_INVOICES: &[Need] = &[("invoices", "read")];
+const WRITE_INVOICES: &[Need] = &[("invoices", "write")];
+const ONCHAIN: &[Need] = &[("onchain", "read")];
+const OFFCHAIN: &[Need] = &[("offchain", "read")];
+const READ_MACAROONS: &[Need] = &[("macaroon", "read")];
+const WRITE_MACAROONS: &[Need] = &[("macaroon", "write")];
+const BAKE_MACAROONS: &[Need] = &[("macaroon", "generate")];
+/// The permissions for RPCs that can stop the cluster or cost money. Only an administrator's macaroon has both.
+pub(crate) const OPERATE: &[Need] = &[("info", "write"), ("offchain", "write")];
+
+/// Every RPC that a replica serves, except gRPC health checks and reflection.
+pub(crate) const RPCS: &[Rpc] = &[
+    // LND's methods require the same permissions as in LND.
+    rpc("/lnrpc.Lightning/GetInfo", INFO).get("/v1/getinfo").without_quorum(),
+    rpc("/lnrpc.Lightning/ChannelBalance", OFFCHAIN).get("/v1/balance/channels").without_quorum(),
+    rpc("/lnrpc.Lightning/WalletBalance", ONCHAIN).get("/v1/balance/blockchain").without_quorum(),
+    rpc("/lnrpc.Lightning/AddInvoice", WRITE_INVOICES).post("/v1/invoices"),
+    rpc("/lnrpc.Lightning/ListInvoices", READ_INVOICES).get("/v1/invoices"),
+    rpc("/lnrpc.Lightning/LookupInvoice", READ_INVOICES).get("/v1/invoice/{r_hash_str}"),
+    rpc("/lnrpc.Lightning/SubscribeInvoices", READ_INVOICES).get("/v1/invoices/subscribe"),
+    rpc("/lnrpc.Lightning/DeleteCanceledInvoice", WRITE_INVOICES).delete("/v1/invoices"),
+    rpc("/lnrpc.Lightning/DecodePayReq", OFFCHAIN).get("/v1/payreq/{pay_req}").without_quorum(),
+    rpc("/lnrpc.Lightning/BakeMacaroon", BAKE_MACAROONS).post("/v1/macaroon"),
+    rpc("/lnrpc.Lightning/ListMacaroonIDs", READ_MACAROONS).get("/v1/macaroon/ids"),
+    rpc("/lnrpc.Lightning/DeleteMacaroonID", WRITE_MACAROONS).delete("/v1/macaroon/{root_key_id}"),
+    rpc("/lnrpc.Lightning/ListPermissions", INFO).get("/v1/macaroon/permissions").without_quorum(),
+    rpc("/lnrpc.Lightning/CheckMacaroonPermissions", READ_MACAROONS).post("/v1/macaroon/checkpermissions"),
+    rpc("/verrpc.Versioner/GetVersion", INFO).get("/v2/versioner/version").without_quorum(),
+    rpc("/invoicesrpc.Invoices/SubscribeSingleInvoice", READ_INVOICES).get("/v2/invoices/subscribe/{r_hash}"),
+    rpc("/invoicesrpc.Invoices/CancelInvoice", WRITE_INVOICES).post("/v2/invoices/cancel"),
+    rpc("/invoicesrpc.Invoices/AddHoldInvoice", WRITE_INVOICES).post("/v2/invoices/hodl"),
+    rpc("/invoicesrpc.Invoices/SettleInvoice", WRITE_INVOICES).post("/v2/invoices/settle"),
+    rpc("/invoicesrpc.Invoices/LookupInvoiceV2", WRITE_INVOICES).get("/v2/invoices/lookup"),
+    rpc("/lnmux.Service/GetInfo", INFO).without_quorum(),
+    rpc("/lnmux.Service/AddInvoice", WRITE_INVOICES).without_quorum(),
+    rpc("/lnmux.Service/SubscribeInvoiceAccepted", READ_INVOICES),
+    rpc("/lnmux.Service/WaitForInvoiceFinalStatus", READ_INVOICES),
+    rpc("/lnmux.Service/SettleInvoice", WRITE_INVOICES),
+    rpc("/lnmux.Service/CancelInvoice", WRITE_INVOICES),
+    rpc("/lnmux.Service/ListInvoices", READ_INVOICES),
+    rpc("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES).without_quorum(),
+    rpc("/mux.v1.InvoiceService/GetInvoice", READ_INVOICES).without_quorum(),
+    rpc("/mux.v1.InvoiceService/ListInvoices", READ_INVOICES).without_quorum(),
+    rpc("/mux.v1.InvoiceService/SubscribeEvents", READ_INVOICES),
+    rpc("/mux.v1.InvoiceService/SettleInvoice", WRITE_INVOICES),
+    rpc("/mux.v1.InvoiceService/CancelInvoice", WRITE_INVOICES),
+    rpc("/mux.v1.ClusterService/GetStatus", INFO).without_quorum(),
+    rpc("/mux.v1.ClusterService/ListMembers", INFO).without_quorum(),
+    rpc("/mux.v1.ClusterService/ListFrontNodes", INFO).without_quorum(),
+    rpc("/mux.v1.ClusterService/ListHtlcs", OFFCHAIN),
+    rpc("/mux.v1.ClusterService/FoundCluster", OPERATE).without_quorum(),
+    rpc("/mux.v1.ClusterService/TransferLeader", OPERATE),
+    rpc("/mux.v1.ClusterService/AddMember", OPERATE),
+    rpc("/mux.v1.ClusterService/PromoteMember", OPERATE),
+    rpc("/mux.v1.ClusterService/RemoveMember", OPERATE),
+    rpc("/mux.v1.ClusterService/WantMembers", OPERATE),
+    rpc("/mux.v1.ClusterService/Drain", OPERATE).without_quorum(),
+    rpc("/mux.v1.ClusterService/ResolveHtlc", OPERATE),
+    rpc("/mux.v1.ClusterService/UpdateSettings", OPERATE),
+    // A backup contains the whole state.
+    rpc("/mux.v1.ClusterService/SaveBackup", OPERATE).without_quorum(),
+    rpc("/mux.v1.ClusterService/AcceptRestoration", OPERATE),
+    rpc("/mux.v1.ClusterService/ConfirmBackup", OPERATE).without_quorum(),
+    rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
+    rpc("/mux.v1.ClusterService/SetFrontNodeMode", OPERATE),
+    rpc("/mux.v1.ClusterService/RemoveFrontNode", OPERATE),
+    // Webhooks make replicas send requests, and their URLs can be secret.
+    rpc("/mux.v1.WebhookService/AddWebhook", OPERATE),
+    rpc("/mux.v1.WebhookService/ListWebhooks", OPERATE),
+    rpc("/mux.v1.WebhookService/UpdateWebhook", OPERATE),
+    rpc("/mux.v1.WebhookService/RemoveWebhook", OPERATE),
+    rpc("/mux.v1.WebhookService/GetWebhookSecret", OPERATE),
+    rpc("/mux.v1.WebhookService/TestWebhook", OPERATE),
+    rpc("/mux.v1.WebhookService/RedeliverEvent", OPERATE),
+    // Clients check the server's state before they have a macaroon.
+    open("/lnrpc.State/SubscribeState").get("/v1/state/subscribe"),
+    open("/lnrpc.State/GetState").get("/v1/state"),
+    // Outgoing payments fail for every valid macaroon: "permission denied" would leave the client's payment pending.
+    rpc("/lnrpc.Lightning/ListPayments", ANY_MACAROON).get("/v1/payments"),
+    rpc("/lnrpc.Lightning/SendPayment", ANY_MACAROON).post("/v1/channels/transaction-stream"),
+    rpc("/lnrpc.Lightning/SendPaymentSync", ANY_MACAROON).post("/v1/channels/transactions"),
+    rpc("/lnrpc.Lightning/SendToRoute", ANY_MACAROON),
+    rpc("/lnrpc.Lightning/SendToRouteSync", ANY_MACAROON).post("/v1/channels/transactions/route"),
+    rpc("/routerrpc.Router/SendPaymentV2", ANY_MACAROON).post("/v2/router/send"),
+    rpc("/routerrpc.Router/TrackPaymentV2", ANY_MACAROON).get("/v2/router/track/{payment_hash}"),
+    rpc("/routerrpc.Router/TrackPayments", ANY_MACAROON).get("/v2/router/payments"),
+    rpc("/routerrpc.Router/SendToRouteV2", ANY_MACAROON).post("/v2/router/route/send"),
+    rpc("/routerrpc.Router/SendPayment", ANY_MACAROON),
+    rpc("/routerrpc.Router/TrackPayment", ANY_MACAROON),
+    rpc("/routerrpc.Router/SendToRoute", ANY_MACAROON),
+];
+
+/// The protobuf packages of LND's services, including those that a replica does not serve.
+pub(crate) const LND_PACKAGES: [&str; 13] = [
+    "lnrpc",
+    "invoicesrpc",
+    "routerrpc",
+    "walletrpc",
+    "signrpc",
+    "chainrpc",
+    "peersrpc",
+    "verrpc",
+    "watchtowerrpc",
+    "wtclientrpc",
+    "autopilotrpc",
+    "neutrinorpc",
+    "devrpc",
+];
+
+/// The declaration of one RPC.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rpc {
+    /// The gRPC path: `/package.Service/Method`.
+    pub(crate) path: &'static str,
+    /// The permissions that the caller's macaroon must grant, or `None` if no macaroon is required.
+    pub(crate) permissions: Option<&'static [Need]>,
+    /// False if the RPC can succeed without a quorum, at least with some arguments.
+    pub(crate) needs_quorum: bool,
+    /// The HTTP method and path template of the REST route, if there is one. `{field}` stands for a request field.
+    pub(crate) rest: Option<(Verb, &'static str)>,
+}
+
+/// Declares an RPC that requires a macaroon with all of `permissions`.
+const fn rpc(path: &'static str, permissions: &'static [Need]) -> Rpc {
+    Rpc { path, permissions: Some(permissions), needs_quorum: true, rest: None }
+}
+
+/// Declares an RPC that requires no macaroon.
+const fn open(path: &'static str) -> Rpc {
+    Rpc { path, permissions: None, needs_quorum: false, rest: None }
+}
+
+impl Rpc {
+    const fn get(self, template: &'static str) -> Self {
+        Self { rest: Some((Verb::Get, template)), ..self }
+    }
+
+    const fn post(self, template: &'static str) -> Self {
+        Self { rest: Some((Verb::Post, template)), ..self }
+    }
+
+    const fn delete(self, template: &'static str) -> Self {
+        Self { rest: Some((Verb::Delete, template)), ..self }
+    }
+
+    const fn without_quorum(self) -> Self {
+        Self { needs_quorum: false, ..self }
+    }
+
+    /// Returns the path without its leading slash: `package.Service/Method`.
+    pub(crate) fn name(&self) -> &'static str {
+        self.path.trim_start_matches('/')
+    }
+}
+
+/// Returns the RPC with exactly this gRPC path, if a replica serves it.
+pub(crate) fn find(path: &str) -> Option<&'static Rpc> {
+    RPCS.iter().find(|rpc| rpc.path == path)
+}
+
+/// The HTTP method of a REST route, which determines where the request's fields are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verb {
+    /// The fields are in the path and the query.
+    Get,
+    /// The fields are in the body.
+    Post,
+    /// The fields are in the path and the query.
+    Delete,
+}
+
+impl Verb {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Get => "GET",
+            Self::Post => "POST",
+            Self::Delete => "DELETE",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use prost::Message as _;
+
+    #[test]
+    fn the_table_lists_each_served_method_once() {
+        let files = |bytes| prost_types::FileDescriptorSet::decode(bytes).unwrap().file;
+        let own = files(mux_proto::DESCRIPTORS).into_iter();
+        let own = own.filter(|file| ["lnmux", "mux.v1"].contains(&file.package()));
+        let mut served = Vec::new();
+        for file in own.chain(files(mux_proto::lndapi::DESCRIPTORS)) {
+            for service in &file.service {
+                for method in &service.method {
+                    served.push(format!("/{}.{}/{}", file.package(), service.name(), method.name()));
+                }
+            }
+        }
+        let mut declared: Vec<&str> = RPCS.iter().map(|rpc| rpc.path).collect();
+        served.sort_unstable();
+        declared.sort_unstable();
+        assert_eq!(declared, served);
+    }
+
+    #[test]
+    fn only_state_and_outgoing_payments_need_no_permission() {
+        for Rpc { path, permissions, .. } in RPCS {
+            let is_payment = path.contains("Payment") || path.contains("/SendToRoute");
+            assert_eq!(permissions.is_none(), path.starts_with("/lnrpc.State/"), "{path}");
+            assert_eq!(*permissions == Some(ANY_MACAROON), is_payment, "{path}");
+        }
+    }
+}
