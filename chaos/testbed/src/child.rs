@@ -1,21 +1,21 @@
-//! The other processes of a cluster: the code of `muxd`, `muxcli` and `lndsim`, started from the demo's or the
-//! benchmark's own executable, so that they are there whatever was built.
+//! Entry points of a cluster's child processes. `muxd`, `muxcli` and `lndsim` run from the demo's or the benchmark's
+//! own executable, so their binaries need not be built.
 
 use crate::{cluster::die_with_parent, lndsim};
 use muxd::cli::Disguise;
 use std::{ffi::OsString, process::ExitCode};
 
-/// `<executable> __muxd ...` is `muxd ...`, perhaps in a disguise.
+/// Runs `muxd` for `<executable> __muxd ...`, optionally emulating an older version or clock skew.
 pub fn muxd(arguments: Vec<OsString>, disguise: Disguise) -> ExitCode {
     child("muxd", arguments, |arguments| muxd::cli::main_as(arguments, disguise))
 }
 
-/// `<executable> __muxcli ...` is `muxcli ...`.
+/// Runs `muxcli` for `<executable> __muxcli ...`.
 pub fn muxcli(arguments: Vec<OsString>) -> ExitCode {
     child("muxcli", arguments, |arguments| muxd::muxcli::main(arguments, env!("CARGO_PKG_VERSION")))
 }
 
-/// `<executable> __lndsim ...` is `lndsim ...`.
+/// Runs `lndsim` for `<executable> __lndsim ...`.
 pub fn lndsim(arguments: Vec<OsString>) -> ExitCode {
     child("lndsim", arguments, lndsim::cli::main)
 }

@@ -1,39 +1,39 @@
-//! A whole cluster as separate processes on loopback: replicas of `muxd` and simulated LND nodes.
+//! A complete cluster of separate processes on loopback: `muxd` replicas and simulated LND nodes.
 //!
-//! The demo, the chaos test and the end-to-end tests use the same one. Every process is started from one
-//! executable (`demo __muxd …`, `demo __lndsim …`), which runs the same code as the binaries of these names:
-//! so `cargo run --bin demo` needs nothing that it did not build. Ports are free ones; nothing leaves
-//! loopback; a process dies with whoever started it, and is only ever ended by its own pid.
+//! The demo, the chaos test and the end-to-end tests all use it. Every process starts from one executable (`demo __muxd
+//! …`, `demo __lndsim …`), which runs the same code as the binaries of those names, so `cargo run --bin demo` needs no
+//! other build. The processes listen on free ports and send nothing beyond loopback. Each exits when its parent does,
+//! and is only ever signalled by its own pid.
 
-mod beside;
 mod client;
 mod faults;
 mod leaks;
 mod lnd;
 mod members;
+mod muxd_proxy;
 mod operator;
 mod options;
 pub mod ports;
 mod process;
-mod proxy;
 mod quiesce;
 mod reads;
+mod relay;
 mod replica;
 mod site;
 mod successor;
 mod wait;
 
-pub use beside::{Beside, Neighbour};
 pub use client::{CallError, ReplicaClient};
 pub use faults::{FaultCounts, Faults};
 pub use leaks::{LeakReport, fetch};
 pub use lnd::Lnd;
+pub use muxd_proxy::{Beside, Neighbour};
 pub use operator::Said;
 pub use options::ClusterOptions;
 pub use process::{Executable, Process, ProcessError, die_with_parent};
-pub use proxy::{Proxy, Way};
-pub use quiesce::{Invoices, read_all};
+pub use quiesce::{InvoiceReads, read_all};
 pub use reads::Merchant;
+pub use relay::{TcpRelay, Way};
 pub use replica::{Replica, StartAs};
 pub use site::{Host, Loopback, Site, Spot};
 pub use wait::{WaitError, until};
@@ -44,7 +44,7 @@ use muxd::{
     init::{ClusterPlan, InitError, ReplicaPlan, write_cluster},
     macaroon::Standard,
 };
-use replica::Placed;
+use replica::ReplicaSetup;
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -52,60 +52,62 @@ use std::{
     time::Duration,
 };
 
-/// How long a fresh cluster may take until it can be paid.
+/// Timeout for a new cluster to become ready for payments.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Why a cluster could not be started or used.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The machine: no port, no directory.
+    /// An operating system call failed, such as allocating a port or creating a directory.
     #[error("{0}")]
     Machine(#[from] std::io::Error),
-    /// A process.
+    /// A child process could not be started or stopped.
     #[error(transparent)]
     Process(#[from] ProcessError),
     /// The replicas' files could not be written.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// A simulated LND does not answer.
+    /// A call to a simulated LND failed.
     #[error(transparent)]
     Lnd(#[from] PeerError),
-    /// A replica does not answer, or not as it should.
+    /// A call to a replica failed.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// Something did not come about in time.
+    /// A condition was not met in time.
     #[error(transparent)]
     Wait(#[from] WaitError),
-    /// A simulated LND's description of itself.
+    /// A simulated LND exited before it was ready. Holds the path of its log file and the reason.
     #[error("{0}: {1}")]
-    Ready(PathBuf, String),
-    /// A command that must work does not.
+    LndExited(PathBuf, String),
+    /// A command that should have succeeded failed.
     #[error("{0}")]
     Refused(String),
 }
 
-/// See the [module](self). Dropping it ends every process and, unless kept, removes the directory.
+/// A running cluster; see the [module](self). Dropping it kills every process and removes the directory, unless that is
+/// kept.
 pub struct Cluster {
-    /// The replicas, by number − 1 until one is removed.
+    /// The replicas. The index is the replica ID minus 1, until a replica is removed.
     pub replicas: Vec<Replica>,
     /// The simulated LND nodes.
     pub lnds: Vec<Lnd>,
-    /// What clients trust.
+    /// The API's TLS certificate, for clients.
     pub tls_cert: PathBuf,
-    /// What clients send.
+    /// The admin macaroon, for clients.
     pub macaroon: PathBuf,
-    /// By replica and LND: the way between them, if [`ClusterOptions::proxied`].
-    pub ways: Vec<Vec<Proxy>>,
+    /// The TCP relays between replicas and LND nodes, indexed by replica and then LND. Empty unless
+    /// [`ClusterOptions::proxied`].
+    pub ways: Vec<Vec<TcpRelay>>,
     options: ClusterOptions,
-    /// Last, so that it is removed after the processes are gone.
+    /// Declared last, so that the directory is removed after the processes are killed.
     dir: Directory,
 }
 
 impl Cluster {
-    /// Starts everything and waits until every replica knows the leader and every link is up.
+    /// Starts all processes and waits until every replica knows the leader and every link is up.
     ///
     /// # Errors
-    /// [`ClusterError`]; what was started is ended again, and the directory is kept for a look.
+    /// [`ClusterError`]. The processes already started are killed, and the directory is kept for inspection.
     pub async fn start(options: ClusterOptions) -> Result<Self, ClusterError> {
         let mut dir = Directory::new(options.dir.clone())?;
         dir.keep = true;
@@ -124,7 +126,7 @@ impl Cluster {
         let mut replicas = Vec::new();
         for ((plan, files), (spot, reached)) in plan.replicas.into_iter().zip(files.replicas).zip(placed) {
             let start_as = options.start_as.clone();
-            let placed = Placed { plan, files, reached, spot, site: Arc::clone(&options.site) };
+            let placed = ReplicaSetup { plan, files, reached, spot, site: Arc::clone(&options.site) };
             replicas.push(Replica::start(&options.executable, start_as, placed, dir.path())?);
         }
         let mut cluster = Self {
@@ -141,59 +143,59 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A macaroon that `muxd init` wrote for applications of LND. A cluster that an older version made has none.
+    /// Returns the path of a macaroon that `muxd init` wrote for LND clients. Older versions did not write these files.
     #[must_use]
     pub fn lnd_macaroon(&self, of: Standard) -> PathBuf {
         self.macaroon.with_file_name(of.file_name())
     }
 
-    /// Where everything is kept.
+    /// Returns the directory with the cluster's data and logs.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// What it was started with.
+    /// Returns the options that the cluster was started with.
     #[must_use]
     pub fn options(&self) -> &ClusterOptions {
         &self.options
     }
 
-    /// Leaves the directory where it is when the cluster ends: somebody has to look at it.
+    /// Keeps the directory for inspection after the cluster is dropped.
     pub fn keep_files(&mut self) {
         self.dir.keep = true;
     }
 
-    /// Starts a replica again that was killed or stopped.
+    /// Restarts a replica that was killed or stopped.
     ///
     /// # Errors
-    /// [`ClusterError::Process`], if it cannot be started.
+    /// [`ClusterError::Process`] if it cannot be started.
     pub fn restart_replica(&mut self, at: usize) -> Result<(), ClusterError> {
         Ok(self.replicas[at].restart(&self.options.executable)?)
     }
 
-    /// Starts a replica that was stopped as the version that knows feature levels up to this one (`None`: the newest).
+    /// Restarts a stopped replica as a version that supports feature levels up to the given one (`None`: the newest).
     ///
     /// # Errors
-    /// [`ClusterError::Process`], if it cannot be started.
+    /// [`ClusterError::Process`] if it cannot be started.
     pub fn upgrade_replica(&mut self, at: usize, feature_level_max: Option<u16>) -> Result<(), ClusterError> {
         self.replicas[at].start_as.feature_level_max = feature_level_max;
         self.restart_replica(at)
     }
 
-    /// Starts a simulated LND's process again, in the same directory and on the same ports.
+    /// Restarts a simulated LND's process, in the same directory and on the same ports.
     ///
     /// # Errors
-    /// [`ClusterError`], if it does not come up.
+    /// [`ClusterError`] if it does not become ready.
     pub async fn restart_lnd(&mut self, at: usize) -> Result<(), ClusterError> {
         let dir = self.dir.path().to_owned();
         self.lnds[at].restart(&self.options, &dir).await
     }
 
-    /// Starts the proxy beside a simulated LND again, if there is one.
+    /// Restarts a simulated LND's `muxd proxy`, if it has one.
     ///
     /// # Errors
-    /// [`ClusterError::Process`], if it cannot be started.
+    /// [`ClusterError::Process`] if it cannot be started.
     pub async fn restart_proxy(&mut self, at: usize) -> Result<(), ClusterError> {
         match &mut self.lnds[at].proxy {
             Some(proxy) => Ok(proxy.restart().await?),
@@ -202,7 +204,7 @@ impl Cluster {
     }
 }
 
-/// A replica per plan, on free ports, each with every LND as front node; and where each is and is reached.
+/// Plans the cluster on free ports. Also returns each replica's placement and the address at which its peers reach it.
 async fn plan(
     options: &ClusterOptions,
     dir: &Path,
@@ -224,7 +226,8 @@ async fn plan(
     Ok((plan, placed))
 }
 
-/// A replica with its ports for the others, clients and metrics; where it is, and where the others reach it.
+/// Plans one replica with its Raft, API and metrics ports. Also returns its placement and the address at which its
+/// peers reach it.
 async fn place(
     site: &dyn Site,
     id: u64,
@@ -246,12 +249,12 @@ async fn place(
     Ok((replica, (spot, reached)))
 }
 
-/// Rewrites a replica's configuration so that it reaches every LND through a proxy of its own.
-async fn put_proxies(config: &Path, lnds: &[Lnd]) -> Result<Vec<Proxy>, ClusterError> {
+/// Rewrites a replica's configuration so that it reaches each LND through a separate TCP relay.
+async fn put_proxies(config: &Path, lnds: &[Lnd]) -> Result<Vec<TcpRelay>, ClusterError> {
     let mut text = std::fs::read_to_string(config)?;
     let mut proxies = Vec::new();
     for lnd in lnds {
-        let proxy = Proxy::start(lnd.reached).await?;
+        let proxy = TcpRelay::start(lnd.reached).await?;
         text = text.replace(&format!("\"{}\"", lnd.reached), &format!("\"{}\"", proxy.address()));
         proxies.push(proxy);
     }
@@ -302,11 +305,11 @@ impl Directory {
 impl Drop for Directory {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("what the cluster left is in {}", self.path.display());
+            eprintln!("the cluster's data and logs are kept in {}", self.path.display());
             return;
         }
         if !self.keep {
-            // A file left behind in the temporary directory harms nobody.
+            // Leftover files in the temporary directory are harmless.
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }

@@ -1,16 +1,16 @@
-//! The demo: a cluster of real processes is paid, loses its leader and then a link owner while payments run,
-//! and the money is counted at the end.
+//! The demo: sends payments to a cluster of real processes, kills the leader and then a link owner while payments are
+//! in flight, and finally checks that the money adds up.
 //!
-//! What it does is in `scenario`, who is paid and how in `load`, what it costs to lose a replica in
-//! `failover`, what is told at the end in `report`.
+//! `scenario` runs the steps, `load` generates the payments, `failover` measures failover times, and `report` prints
+//! the result.
 
 mod args;
+mod examples;
 mod failover;
 mod load;
 mod report;
 mod scenario;
 mod shop;
-mod try_out;
 
 pub use args::{Arguments, Command, DemoOptions, PayOptions, ShopOptions};
 pub use failover::{Kill, failover_ms, percentile};
@@ -27,46 +27,46 @@ use muxd::cli::Disguise;
 use std::{process::ExitCode, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Exit codes of a demo that was interrupted, as shells have them.
+/// Exit codes after SIGINT and SIGTERM, following the shell convention.
 const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
 
-/// How long the members of a fresh cluster may take to find out that all of them run this version.
+/// Timeout for a new cluster to reach the newest feature level.
 const NEWEST_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Why the demo could not come to an end.
+/// An error that aborts the demo.
 #[derive(Debug, thiserror::Error)]
 pub enum DemoError {
-    /// The cluster.
+    /// A cluster operation failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The machine.
+    /// An operating system call failed.
     #[error(transparent)]
     Machine(#[from] std::io::Error),
-    /// A payment that could not even be planned.
+    /// A payment could not be planned.
     #[error(transparent)]
     Plan(#[from] crate::payer::plan::PlanError),
-    /// Something that must be there is not.
+    /// A step of the demo failed; the text describes which.
     #[error("{0}")]
     Missing(String),
 }
 
-/// What came out.
+/// The result of a demo run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Payments by their ends.
+    /// Payment counts by outcome.
     pub totals: Totals,
-    /// Replicas that got SIGKILL.
+    /// The replicas that were killed with SIGKILL.
     pub kills: Vec<Kill>,
-    /// From a kill to the next answer at a front node concerned, sorted.
+    /// Milliseconds from each kill to the next settle or fail at each affected front node, sorted.
     pub failover_ms: Vec<u64>,
-    /// HTLCs that an LND node failed because nobody sat in its interceptor's seat.
+    /// Number of HTLCs that an LND node failed because no interceptor was connected.
     pub refused: usize,
-    /// Promises that were not kept.
+    /// The guarantees that were violated.
     pub violations: Vec<Violation>,
 }
 
-/// Runs whatever the command line asks for.
+/// Runs the demo or the given subcommand.
 #[must_use]
 pub fn main(arguments: Arguments) -> ExitCode {
     match arguments.command {
@@ -77,7 +77,7 @@ pub fn main(arguments: Arguments) -> ExitCode {
         }
         Some(Command::Muxcli { arguments }) => child::muxcli(arguments),
         Some(Command::Lndsim { arguments }) => child::lndsim(arguments),
-        Some(Command::Pay(options)) => with_runtime(try_out::pay(options).boxed_local()),
+        Some(Command::Pay(options)) => with_runtime(examples::pay(options).boxed_local()),
         Some(Command::Shop(options)) => with_runtime(shop::run(options).boxed_local()),
         None => with_runtime(demo(arguments.demo).boxed_local()),
     }
@@ -101,8 +101,8 @@ async fn demo(options: DemoOptions) -> Result<ExitCode, DemoError> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let (cluster, code) = tokio::select! {
-        told = Box::pin(tell(&options)) => told?,
-        // Dropping the story's future ends every process and removes the directory.
+        result = Box::pin(run_and_report(&options)) => result?,
+        // Dropping the demo's future kills every process and removes the directory.
         _ = interrupt.recv() => return Ok(ExitCode::from(INTERRUPTED)),
         _ = terminate.recv() => return Ok(ExitCode::from(TERMINATED)),
     };
@@ -116,7 +116,7 @@ async fn demo(options: DemoOptions) -> Result<ExitCode, DemoError> {
     Ok(code)
 }
 
-async fn tell(options: &DemoOptions) -> Result<(Cluster, ExitCode), DemoError> {
+async fn run_and_report(options: &DemoOptions) -> Result<(Cluster, ExitCode), DemoError> {
     let story =
         Story::begin("Replicated Lightning multiplexer: one virtual node, two LND nodes, three replicas.");
     let mut setup = ClusterOptions::new(Executable::this()?);
@@ -124,7 +124,7 @@ async fn tell(options: &DemoOptions) -> Result<(Cluster, ExitCode), DemoError> {
     setup.seed = options.seed;
     setup.lnd_proxies = true;
     story.say(
-        "Starting 2 simulated LND nodes, a proxy beside each, and 3 replicas: processes of their own, on loopback.",
+        "Starting 2 simulated LND nodes, a proxy for each, and 3 replicas as separate processes on localhost.",
     );
     let mut cluster = Cluster::start(setup).await?;
     let outcome = scenario::run(&mut cluster, options, &story).await;
@@ -143,13 +143,13 @@ async fn tell(options: &DemoOptions) -> Result<(Cluster, ExitCode), DemoError> {
     report::summary(&story, &outcome, &cluster, options.keep || options.dir.is_some() || !balanced);
     let endpoints = if options.keep {
         cluster.wait_newest_level(NEWEST_DEADLINE).await.map_err(ClusterError::from)?;
-        try_out::commands(&story, &cluster);
+        examples::commands(&story, &cluster);
         Some(report::endpoints(&cluster))
     } else {
         None
     };
     if options.keep {
-        story.say("The cluster stays until SIGINT (Ctrl-C) or SIGTERM.");
+        story.say("The cluster keeps running until you press Ctrl-C or send SIGTERM.");
     }
     if options.json {
         story.print(&report::json(&outcome, endpoints).to_string());

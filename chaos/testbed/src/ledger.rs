@@ -1,15 +1,15 @@
-//! The money ledger: what the payer's side did and learned, payment by payment and part by part.
+//! The payer's ledger: a record of every payment and each of its parts.
 //!
-//! It is written by the payer while payments run and compared, at the end, with what the cluster and the
-//! simulated LND nodes say ([`check`]). It never holds a preimage, only whether a valid one was seen.
+//! The payer writes it during a run. At the end, [`check`] compares it with the records of the cluster and the
+//! simulated LND nodes. It never stores a preimage, only whether a valid one was received.
 
 pub mod check;
+mod excluded_routes;
 pub mod leaks;
 mod view;
-mod ways;
 
+pub use excluded_routes::{Closed, ClosedWay};
 pub use view::{ClusterView, HtlcView, InvoiceView, LndView, ReplicaView};
-pub use ways::{Closed, ClosedWay};
 
 use crate::payer::INCORRECT_DETAILS;
 use mux_raft::types::{NodePubkey, PaymentHash};
@@ -19,10 +19,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What says which time it is: milliseconds since the Unix epoch.
+/// A clock that returns milliseconds since the Unix epoch.
 pub type UnixClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// Milliseconds since the Unix epoch by this host's clock; the simulated LND nodes use the same one.
+/// Returns this host's time in milliseconds since the Unix epoch. The simulated LND nodes use the same clock.
 #[must_use]
 pub fn unix_ms() -> u64 {
     SystemTime::now()
@@ -30,53 +30,53 @@ pub fn unix_ms() -> u64 {
         .map_or(0, |elapsed| u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Number of a payment in its ledger, from 0.
+/// The index of a payment in its ledger, from 0.
 pub type PaymentId = usize;
 
-/// What a correct cluster may make of a payment.
+/// The expected outcome of a payment on a correct cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Expectation {
-    /// It should be settled; a failure is no loss of money, only of a sale.
+    /// The payment should settle. A failure loses a sale, but no money.
     Settle,
-    /// It must fail, with this BOLT 4 code from the virtual node.
+    /// The payment must fail with this BOLT 4 code from the virtual node.
     FailWith(u16),
-    /// It must fail.
+    /// The payment must fail, with any code.
     Fail,
-    /// Either.
+    /// The payment may settle or fail.
     Any,
 }
 
-/// Who spoke a failure, as the payer decodes it.
+/// The origin of a failure, as the payer decodes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureSource {
-    /// The payer's own peer: the HTLC ended on chain.
+    /// The payer's own channel: the HTLC was resolved on chain.
     Upstream,
     /// The front node (an LND).
     FrontNode,
     /// The virtual node.
     VirtualNode,
-    /// A node behind the front node that is not ours.
+    /// A node after the front node, other than the virtual node.
     Downstream,
-    /// Nobody on the route: the packet could not be decoded.
+    /// Unknown: the failure packet could not be decoded.
     Unreadable,
 }
 
 /// A failure as the payer sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PartFailure {
-    /// Who spoke.
+    /// The origin of the failure.
     pub source: FailureSource,
     /// BOLT 4 failure code; 0 if unreadable.
     pub code: u16,
-    /// What follows the code in the failure message, hexadecimal.
+    /// The failure message's data after the code, in hex.
     pub data: String,
 }
 
 impl PartFailure {
-    /// The height at which the virtual node refused an HTLC as one that does not fit its invoice, if it knew one
-    /// (BOLT 4, `incorrect_or_unknown_payment_details`).
+    /// Returns the block height in the virtual node's `incorrect_or_unknown_payment_details` failure (BOLT 4). Returns
+    /// `None` for other failures, or if the virtual node knew no height.
     #[must_use]
     pub fn height(&self) -> Option<u32> {
         if self.source != FailureSource::VirtualNode || self.code != INCORRECT_DETAILS {
@@ -88,39 +88,39 @@ impl PartFailure {
     }
 }
 
-/// How a part ended, for the payer.
+/// The outcome of one part, from the payer's side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PartEnd {
-    /// The payer got something for it.
+    /// The HTLC was settled.
     Settled {
-        /// It was the preimage of the hash.
+        /// Whether the preimage matches the payment hash.
         preimage_valid: bool,
     },
-    /// The payer got its money back.
+    /// The HTLC failed, and the payer got its money back.
     Failed(PartFailure),
 }
 
 /// One HTLC of the payer.
 #[derive(Clone, Debug, Serialize)]
 pub struct PartRecord {
-    /// Through whom.
+    /// The front node that the HTLC was sent to.
     pub front: NodePubkey,
-    /// Channel at the front node.
+    /// The incoming channel at the front node.
     pub chan_id: u64,
-    /// Number in that channel.
+    /// The HTLC's index in that channel.
     pub htlc_id: u64,
-    /// What the virtual node receives.
+    /// The amount that the virtual node receives.
     pub amount_msat: u64,
-    /// When it was sent.
+    /// The time at which the HTLC was sent.
     pub sent_unix_ms: u64,
-    /// When it ended; 0 before.
+    /// The time at which the HTLC was resolved; 0 while it is pending.
     pub ended_unix_ms: u64,
-    /// How it ended.
+    /// The outcome; `None` while the HTLC is pending.
     pub end: Option<PartEnd>,
 }
 
-/// How a payment ended, for the payer.
+/// The outcome of a payment, from the payer's side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PaymentEnd {
@@ -128,56 +128,56 @@ pub enum PaymentEnd {
     Settled,
     /// No part settled.
     Failed(PartFailure),
-    /// No part settled, and none of the last ones was even accepted by a front node.
+    /// No part settled, and no front node accepted any of the last attempts.
     NotSent(String),
-    /// No part settled, and the payer knows no way that is worth trying: LND's `FAILURE_REASON_NO_ROUTE`.
+    /// No part settled, and the payer has no usable route left: LND's `FAILURE_REASON_NO_ROUTE`.
     NoRoute(Vec<ClosedWay>),
     /// Some parts settled, some failed.
     Partial,
-    /// The payer stopped waiting while parts were under way.
+    /// The payer timed out while parts were in flight.
     Undecided,
 }
 
-/// What is paid.
+/// A description of a payment and its expected outcome.
 #[derive(Clone, Debug, Serialize)]
 pub struct PaymentOrder {
-    /// For people: what kind of payment it is.
+    /// A human-readable name for the kind of payment.
     pub label: String,
-    /// What is paid.
+    /// The payment hash.
     pub hash: PaymentHash,
-    /// What the payer sends in all.
+    /// The total amount that the payer sends.
     pub total_msat: u64,
-    /// What is right.
+    /// The expected outcome.
     pub expect: Expectation,
-    /// The invoice was acknowledged as stored, so it must be found.
+    /// Whether the cluster acknowledged the invoice as stored, in which case lookups must find it.
     pub stored: bool,
-    /// The HTLC is not for the virtual node; the cluster must let it pass.
+    /// Whether this is a forwarded HTLC that is not for the virtual node. The cluster must resume it.
     pub foreign: bool,
 }
 
 /// A payment, from the payer's side.
 #[derive(Clone, Debug, Serialize)]
 pub struct PaymentRecord {
-    /// What was ordered.
+    /// The payment's description and expected outcome.
     pub order: PaymentOrder,
-    /// Every HTLC that was sent for it.
+    /// Every HTLC that was sent for the payment.
     pub parts: Vec<PartRecord>,
-    /// When it began.
+    /// The time at which the payment started.
     pub started_unix_ms: u64,
-    /// When it ended; 0 before.
+    /// The time at which the payment finished; 0 while it is in flight.
     pub ended_unix_ms: u64,
-    /// Every end that was ever recorded; more than one is a violation.
+    /// Every outcome that was recorded. More than one is a violation.
     pub ends: Vec<PaymentEnd>,
 }
 
 impl PaymentRecord {
-    /// The payer has a valid preimage for it.
+    /// Returns whether the payer received a valid preimage.
     #[must_use]
     pub fn has_preimage(&self) -> bool {
         self.parts.iter().any(|part| part.end == Some(PartEnd::Settled { preimage_valid: true }))
     }
 
-    /// What the payer paid for good.
+    /// Returns the total amount of the settled parts.
     #[must_use]
     pub fn settled_msat(&self) -> u64 {
         self.parts
@@ -188,7 +188,7 @@ impl PaymentRecord {
     }
 }
 
-/// See the [module](self).
+/// The payer's record of all payments; see the [module](self).
 pub struct Ledger {
     payments: Mutex<Vec<PaymentRecord>>,
     clock: UnixClock,
@@ -207,19 +207,19 @@ impl fmt::Debug for Ledger {
 }
 
 impl Ledger {
-    /// Empty, with another clock than this host's.
+    /// Creates an empty ledger that uses the given clock.
     #[must_use]
     pub fn by_clock(clock: UnixClock) -> Self {
         Self { payments: Mutex::default(), clock }
     }
 
-    /// The time by its clock.
+    /// Returns the current time of the ledger's clock.
     #[must_use]
     pub fn now_unix_ms(&self) -> u64 {
         (self.clock)()
     }
 
-    /// Opens a payment.
+    /// Records the start of a payment.
     pub fn begin(&self, order: PaymentOrder) -> PaymentId {
         let mut payments = self.payments.lock();
         payments.push(PaymentRecord {
@@ -232,14 +232,14 @@ impl Ledger {
         payments.len() - 1
     }
 
-    /// Notes a part that a front node took; gives its number within the payment.
+    /// Records a part that a front node accepted, and returns its index within the payment.
     pub fn part_sent(&self, id: PaymentId, part: PartRecord) -> usize {
         let parts = &mut self.payments.lock()[id].parts;
         parts.push(part);
         parts.len() - 1
     }
 
-    /// Notes how a part ended.
+    /// Records the outcome of a part.
     pub fn part_ended(&self, id: PaymentId, part: usize, end: PartEnd) {
         let now = self.now_unix_ms();
         let part = &mut self.payments.lock()[id].parts[part];
@@ -247,7 +247,7 @@ impl Ledger {
         part.end = Some(end);
     }
 
-    /// Closes a payment.
+    /// Records the outcome of a payment.
     pub fn end(&self, id: PaymentId, end: PaymentEnd) {
         let now = self.now_unix_ms();
         let payment = &mut self.payments.lock()[id];
@@ -255,7 +255,7 @@ impl Ledger {
         payment.ends.push(end);
     }
 
-    /// Whether somebody pays this as the invoice says, who should succeed.
+    /// Returns whether a valid payment to the virtual node with this hash is expected to settle.
     #[must_use]
     pub fn expects_settle(&self, hash: &[u8]) -> bool {
         let honest = |payment: &PaymentRecord| {
@@ -266,19 +266,19 @@ impl Ledger {
         self.payments.lock().iter().any(honest)
     }
 
-    /// A copy of one payment.
+    /// Returns a copy of one payment.
     #[must_use]
     pub fn payment(&self, id: PaymentId) -> PaymentRecord {
         self.payments.lock()[id].clone()
     }
 
-    /// A copy of everything.
+    /// Returns a copy of all payments.
     #[must_use]
     pub fn snapshot(&self) -> Vec<PaymentRecord> {
         self.payments.lock().clone()
     }
 
-    /// Counts for reports.
+    /// Counts the payments by outcome.
     #[must_use]
     pub fn totals(&self) -> Totals {
         let mut totals = Totals::default();
@@ -289,28 +289,28 @@ impl Ledger {
     }
 }
 
-/// How many payments ended how. `settled + failed + partial + undecided = payments`.
+/// Payment counts by outcome. `settled + failed + partial + undecided = payments`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Totals {
-    /// All that were begun.
+    /// Number of payments started.
     pub payments: u64,
-    /// Settled.
+    /// Number of settled payments.
     pub settled: u64,
-    /// Failed, as intended or not.
+    /// Number of failed payments, expected or not.
     pub failed: u64,
-    /// Of `failed`: payments that were meant to succeed.
+    /// Number of failed payments that were expected to settle.
     pub failed_unintended: u64,
-    /// Partly settled.
+    /// Number of partially settled payments.
     pub partial: u64,
-    /// Without an end.
+    /// Number of payments without an outcome.
     pub undecided: u64,
-    /// What payers paid for good.
+    /// Total amount settled.
     pub settled_msat: u64,
-    /// HTLCs sent for them.
+    /// Number of HTLCs sent for the payments.
     pub htlcs: u64,
-    /// HTLCs that were not for the virtual node; not among `payments`.
+    /// Number of forwarded HTLCs, which are not for the virtual node and not counted in `payments`.
     pub forwards: u64,
-    /// Of `forwards`: those that reached their payee.
+    /// Number of forwarded HTLCs that reached their payee.
     pub forwards_passed: u64,
 }
 

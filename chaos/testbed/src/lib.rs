@@ -1,7 +1,7 @@
-//! Everything around the replicas that a payment needs, on one machine: the simulated LND, the simulated payer with its
-//! money ledger, a receiver of webhooks, the cluster of real processes, and the demo, which shows them at work.
+//! A test environment on one machine: the simulated LND, the simulated payer with its ledger, a webhook receiver, a
+//! cluster of real processes, and the demo that uses them.
 //!
-//! It is a package of its own so that the demo is built without what breaks things: that is in `mux-chaos`.
+//! This is a separate package so that building the demo does not compile the fault-injection tools in `mux-chaos`.
 
 pub mod child;
 pub mod cluster;
@@ -10,4 +10,5 @@ pub mod ledger;
 pub mod lndsim;
 pub mod payer;
 pub mod receiver;
+#[path = "progress.rs"]
 pub mod story;

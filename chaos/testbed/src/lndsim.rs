@@ -1,13 +1,13 @@
-//! A simulated LND, as far as an HTLC interceptor's client can see one.
+//! A simulated LND that models what an HTLC interceptor client can observe.
 //!
-//! * [`core`]: the node as a pure, synchronous state machine: channels, HTLCs on their way through the
-//!   link, the interceptable switch with its single client slot, mailbox, chain, restarts. No tokio, no
-//!   clock, seeded randomness; every input is answered with outputs.
-//! * [`cli`]: the process around it.
-//! * [`server`]: the gRPC services around it, with TLS and macaroons as LND has them, the controls
-//!   (`lndsim.v1.Control`) and the journal that makes a killed process come back like a killed LND.
+//! * [`core`]: the node as a pure, synchronous state machine: channels, HTLCs moving through the link, the
+//!   interceptable switch with its single client slot, the mailbox, the chain and restarts. It uses no tokio, no
+//!   clock and only seeded randomness, and maps each input to outputs.
+//! * [`cli`]: the command-line program.
+//! * [`server`]: the gRPC services with LND's TLS and macaroon handling, the control API (`lndsim.v1.Control`),
+//!   and the journal that lets a killed process recover as LND would.
 //!
-//! The behaviour is that of LND 0.21.2 / 0.20.3 and later. Where a comment names a file, it is LND's.
+//! The behavior is that of LND 0.21.2 / 0.20.3 and later. File names in comments refer to LND's source.
 
 pub mod cli;
 pub mod core;

@@ -1,22 +1,23 @@
-//! A simulated payer: real onions, several hints, retries as real payers do them, and a ledger.
+//! A simulated payer with real onions, multiple route hints, realistic retries and a ledger.
 //!
-//! It parses a BOLT 11 invoice, splits the amount, sends each part through one of the hints' front nodes and
-//! reacts to failures as real payers do: temporary failures are tried again over another hint,
-//! `mpp_timeout` starts over, `incorrect_or_unknown_payment_details` is final. Bounded in time and attempts.
-//! It never sends more once any part was settled, so it never pays more than it meant to.
+//! It parses a BOLT 11 invoice, splits the amount, and sends each part through a front node from the route hints. It
+//! retries a temporary failure through another hint, starts over after `mpp_timeout`, and treats
+//! `incorrect_or_unknown_payment_details` as final. Time and attempts are limited. It sends nothing more once any part
+//! has settled, so it never overpays.
 //!
-//! There are two kinds. Those who *remember* ([`Payer::remembering`]) are LND's: what failed is not tried again for minutes,
-//! by no payment of theirs, and a payment for which no way is left has failed (`mission_control`, `wallet`). The others
-//! forgive at once and try again after a pause: for whoever has to get through one front node, to see when that goes again.
+//! There are two modes. A [remembering](Payer::remembering) payer behaves like LND: all of its payments avoid a failed
+//! route for minutes, and a payment fails when no route is left (`mission_control`, `wallet`). A
+//! [forgiving](Payer::forgiving) payer retries after a delay, which suits measuring when one front node becomes usable
+//! again.
 
 mod bolt4;
-mod ends;
 pub mod failure;
 mod foreign;
 pub mod invoice;
 pub mod lnd;
 pub mod mission_control;
 pub mod onion;
+mod outcomes;
 mod part;
 pub mod plan;
 mod run;
@@ -29,9 +30,9 @@ mod remembering_tests;
 #[cfg(test)]
 mod tests;
 
-pub use ends::Ends;
 pub use failure::{Action, INCORRECT_DETAILS, MPP_TIMEOUT, TEMPORARY_CHANNEL_FAILURE};
 pub use lnd::LndPeer;
+pub use outcomes::Ends;
 pub use plan::{Deviation, PaymentPlan};
 
 use crate::ledger::{Ledger, PaymentId};
@@ -41,92 +42,92 @@ use mux_raft::types::{BlockHeight, NodePubkey, PaymentHash};
 use rand::{SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 
-/// Why a front node did not take an HTLC.
+/// Why a front node did not accept an HTLC.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {
-    /// It is down, its channel is, or it is full: try another way, or later.
+    /// The node or its channel is down, or the channel is full. Try another route, or retry later.
     #[error("front node unavailable: {0}")]
     Unavailable(String),
-    /// It would never take this.
-    #[error("front node refused: {0}")]
+    /// The request is invalid, so retrying will not help.
+    #[error("front node rejected the request: {0}")]
     Refused(String),
 }
 
-/// An HTLC as it is locked in at a front node, its layer of the onion already taken off.
+/// An HTLC as locked in at a front node, with that node's onion layer already removed.
 #[derive(Clone, Debug, Default)]
 pub struct NewHtlc {
-    /// What is paid.
+    /// The payment hash.
     pub hash: Option<PaymentHash>,
-    /// What it carries.
+    /// The amount of the incoming HTLC.
     pub incoming_amount_msat: u64,
-    /// What the onion tells the front node to forward.
+    /// The amount that the onion instructs the front node to forward.
     pub outgoing_amount_msat: u64,
-    /// When it ends.
+    /// The expiry height of the incoming HTLC.
     pub incoming_expiry: BlockHeight,
-    /// Until when the onion tells the front node to forward.
+    /// The expiry height that the onion specifies for the outgoing HTLC.
     pub outgoing_expiry: BlockHeight,
-    /// Where to.
+    /// The short channel ID to forward to.
     pub outgoing_scid: u64,
-    /// For the next node.
+    /// The onion for the next node.
     pub onion: Bytes,
-    /// What the node behind a real channel would settle with (foreign HTLCs only).
+    /// The preimage that the next node on a real channel settles with (forwarded HTLCs only).
     pub downstream_preimage: Bytes,
 }
 
-/// Names an HTLC at its front node.
+/// Identifies an HTLC at its front node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HtlcKey {
-    /// Channel.
+    /// The incoming channel.
     pub chan_id: u64,
-    /// Number in the channel.
+    /// The HTLC's index in that channel.
     pub htlc_id: u64,
 }
 
-/// What the payer learns about an HTLC. The preimage is not printable.
+/// The outcome of an HTLC as the payer receives it. Not printable, because it may contain a preimage.
 #[derive(Clone)]
 pub enum HtlcOutcome {
-    /// The preimage came back.
+    /// Settled with this preimage.
     Settled(Bytes),
-    /// Failed by a node that the payer knows without decoding: who, BOLT 4 code.
+    /// Failed, with a source and BOLT 4 code that need no decoding.
     FailedBy(crate::ledger::FailureSource, u16),
-    /// A failure packet of the virtual node, before the front node's own layer.
+    /// Failed with this packet from the virtual node. The front node's obfuscation layer has not been added.
     Packet(Bytes),
 }
 
-/// A front node as the payer's side of a channel sees it.
+/// A front node, as seen from the payer's side of a channel.
 #[async_trait]
 pub trait FrontPeer: Send + Sync {
-    /// Its identity.
+    /// Returns the node's public key.
     fn node(&self) -> NodePubkey;
 
-    /// The chain's tip as the payer believes it.
+    /// Returns the block height as the payer sees it.
     ///
     /// # Errors
-    /// [`PeerError::Unavailable`], if it cannot be asked.
+    /// [`PeerError::Unavailable`] if the node cannot be queried.
     async fn height(&self) -> Result<BlockHeight, PeerError>;
 
-    /// Locks an HTLC in.
+    /// Locks in an HTLC.
     ///
     /// # Errors
-    /// [`PeerError`], if it was not taken.
+    /// [`PeerError`] if the node did not accept it.
     async fn add_htlc(&self, htlc: NewHtlc) -> Result<HtlcKey, PeerError>;
 
-    /// Waits for the end of an HTLC, however long that takes; the caller has the deadline.
+    /// Waits for an HTLC's outcome. The caller is responsible for any timeout.
     async fn outcome(&self, key: HtlcKey) -> HtlcOutcome;
 }
 
-/// How patient a payer is.
+/// A payer's retry limits and timeouts.
 #[derive(Clone, Debug)]
 pub struct Patience {
-    /// Attempts for each part.
+    /// Maximum number of attempts per part.
     pub attempts_per_part: u32,
-    /// After a failure, the first wait; doubled up to `backoff_max`.
+    /// Delay before the first retry; doubles up to `backoff_max`.
     pub backoff: Duration,
     /// Longest wait between attempts.
     pub backoff_max: Duration,
-    /// No new attempt after this long.
+    /// Time after which no new attempt is started.
     pub retry_for: Duration,
-    /// A payment without end after this long is given up as undecided (a violation).
+    /// Time after which an unresolved payment is recorded as undecided, which is a violation.
     pub give_up_after: Duration,
 }
 
@@ -142,19 +143,19 @@ impl Default for Patience {
     }
 }
 
-/// See the [module](self). Cheap to clone.
+/// A simulated payer; see the [module](self). Cheap to clone.
 #[derive(Clone)]
 pub struct Payer {
     peers: Arc<Vec<Arc<dyn FrontPeer>>>,
     ledger: Arc<Ledger>,
     patience: Patience,
-    /// `None`: nobody remembers anything.
-    crowd: Option<wallet::Crowd>,
+    /// The wallets of a remembering payer; `None` for a forgiving one.
+    crowd: Option<wallet::WalletPool>,
     rng: Arc<parking_lot::Mutex<StdRng>>,
 }
 
 impl Payer {
-    /// A payer with channels to these front nodes. Its choices (splits, hints) follow from the seed.
+    /// Creates a payer with channels to these front nodes. The seed determines how it splits amounts and picks hints.
     #[must_use]
     pub fn new(peers: Vec<Arc<dyn FrontPeer>>, ledger: Arc<Ledger>, patience: Patience, seed: u64) -> Self {
         Self {
@@ -166,51 +167,51 @@ impl Payer {
         }
     }
 
-    /// The same payer with another patience.
+    /// Returns a copy of this payer with a different retry policy.
     #[must_use]
     pub fn with_patience(&self, patience: Patience) -> Self {
         Self { patience, ..self.clone() }
     }
 
-    /// So many payers with LNDs, who have never paid: each payment is by one of them. The pauses of its patience do not
-    /// count.
+    /// Turns this payer into `payers` LND-like payers with no payment history. Each payment uses one of them. They
+    /// ignore the retry policy's backoff.
     #[must_use]
     pub fn remembering(self, payers: usize) -> Self {
-        Self { crowd: Some(wallet::Crowd::of(payers)), ..self }
+        Self { crowd: Some(wallet::WalletPool::of(payers)), ..self }
     }
 
-    /// The same, remembering nothing.
+    /// Returns a copy of this payer that does not remember failures.
     #[must_use]
     pub fn forgiving(&self) -> Self {
         Self { crowd: None, ..self.clone() }
     }
 
-    /// The ledger it writes.
+    /// Returns the payer's ledger.
     #[must_use]
     pub fn ledger(&self) -> &Arc<Ledger> {
         &self.ledger
     }
 
-    /// The front nodes it has channels to.
+    /// Returns the front nodes that the payer has channels to.
     #[must_use]
     pub fn peers(&self) -> &[Arc<dyn FrontPeer>] {
         &self.peers
     }
 
-    /// Pays an invoice, well or badly as the plan says, and waits for the end.
+    /// Pays an invoice as the plan specifies, and waits for the outcome.
     ///
     /// # Errors
-    /// [`PlanError`](plan::PlanError), if the plan cannot be carried out at all; then nothing is in the ledger.
+    /// [`PlanError`](plan::PlanError) if the plan cannot be executed. Nothing is recorded in the ledger in that case.
     pub async fn pay(&self, plan: &PaymentPlan) -> Result<PaymentId, plan::PlanError> {
         let (order, route) = plan.prepare(self)?;
         let id = self.ledger.begin(order);
-        let end = run::Run::new(self, id, route).finish().await;
+        let end = run::PaymentRun::new(self, id, route).finish().await;
         self.ledger.end(id, end);
         Ok(id)
     }
 
-    /// Sends an HTLC that is not for the virtual node over a real channel of one front node, and waits for
-    /// its end. The cluster must let it pass.
+    /// Sends an HTLC for a front node to forward over a real channel, and waits for the outcome. The cluster must
+    /// resume it.
     pub async fn pay_foreign(&self, peer: usize, outgoing_chan_id: u64, amount_msat: u64) -> PaymentId {
         foreign::pay(self, peer, outgoing_chan_id, amount_msat).await
     }

@@ -1,5 +1,5 @@
-//! A receiver of webhooks, as docs/webhooks.md tells applications to write one. It writes down what came, and has whims: a real one
-//! is busy now and then, too.
+//! A webhook receiver that follows docs/webhooks.md. It records deliveries, and can simulate a busy or slow
+//! application.
 
 use axum::{
     Router,
@@ -21,18 +21,18 @@ use std::{
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
-/// What a delivery says: an invoice's state has changed.
+/// The payload of a delivery: a change of an invoice's state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Change {
-    /// The event's number.
+    /// The event's sequence number.
     pub sequence: u64,
-    /// The invoice, in hex.
+    /// The invoice's payment hash, in hex.
     pub payment_hash: String,
-    /// As in `mux.v1`, without the prefix.
+    /// The invoice state as named in `mux.v1`, without the prefix.
     pub state: String,
-    /// What is held, is being settled or has arrived.
+    /// The amount that is held, being settled or received.
     pub amount_msat: Option<u64>,
-    /// The payment that is held or being settled, in hex.
+    /// The ID of the HTLC set that is held or being settled, in hex.
     pub set_id: Option<String>,
 }
 
@@ -43,37 +43,37 @@ impl fmt::Display for Change {
     }
 }
 
-/// What it does to a delivery.
+/// A fault that the receiver injects into one delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Whim {
-    /// Takes it at once.
+    /// Accept the delivery immediately.
     #[default]
     None,
-    /// Answers 503, and does not take it.
+    /// Reject the delivery with status 503.
     Busy,
-    /// Takes it so much later.
+    /// Accept the delivery after this delay.
     Slow(Duration),
 }
 
-/// By the number of the event, and how often it came before.
-pub type Whims = Box<dyn Fn(u64, u32) -> Whim + Send + Sync>;
+/// Chooses the fault for a delivery, given the event's sequence number and the number of earlier attempts.
+pub type FaultPolicy = Box<dyn Fn(u64, u32) -> Whim + Send + Sync>;
 
-/// What came.
+/// A record of the deliveries received.
 #[derive(Clone, Debug, Default)]
-pub struct Notes {
-    /// What was taken, in this order, each once.
+pub struct DeliveryLog {
+    /// The accepted changes in order of acceptance, without duplicates.
     pub told: Vec<Change>,
-    /// Deliveries of something that it had.
+    /// Number of duplicate deliveries.
     pub repeated: u64,
-    /// Deliveries that were not taken, on purpose.
+    /// Number of deliveries rejected on purpose.
     pub turned_away: u64,
-    /// Deliveries that had to wait, on purpose.
+    /// Number of deliveries delayed on purpose.
     pub kept_waiting: u64,
-    /// Deliveries that no cluster should make: with a wrong signature, unreadable, or saying something else than before.
+    /// Descriptions of invalid deliveries: badly signed, unparsable, or inconsistent with an earlier delivery.
     pub wrong: Vec<String>,
 }
 
-/// See the [module](self). Takes no more connections when dropped.
+/// A webhook receiver; see the [module](self). Stops accepting connections when dropped.
 pub struct Receiver {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -81,21 +81,21 @@ pub struct Receiver {
 }
 
 struct Shared {
-    whims: Whims,
-    /// Of each path.
+    whims: FaultPolicy,
+    /// The signing key for each URL path.
     keys: Mutex<BTreeMap<String, Vec<u8>>>,
-    book: Mutex<Book>,
+    book: Mutex<DeliveryState>,
 }
 
 #[derive(Default)]
-struct Book {
-    notes: Notes,
-    by_id: BTreeMap<String, Known>,
+struct DeliveryState {
+    notes: DeliveryLog,
+    by_id: BTreeMap<String, MessageHistory>,
 }
 
-/// A message.
+/// The delivery history of one message.
 #[derive(Default)]
-struct Known {
+struct MessageHistory {
     came: u32,
     taken: Option<Change>,
 }
@@ -106,61 +106,64 @@ struct Message {
 }
 
 impl Receiver {
-    /// Listens at any port of this address.
+    /// Listens on a free port of this address.
     ///
     /// # Errors
-    /// It cannot.
-    pub async fn start(ip: IpAddr, whims: Whims) -> std::io::Result<Self> {
+    /// The port cannot be bound.
+    pub async fn start(ip: IpAddr, whims: FaultPolicy) -> std::io::Result<Self> {
         let listener = TcpListener::bind((ip, 0)).await?;
         let mut receiver = Self::at(listener.local_addr()?, whims);
         let router = receiver.router();
         let serving = tokio::spawn(async move {
-            // It has no end.
+            // `serve` never returns.
             let _ = axum::serve(listener, router).await;
         });
         receiver.serving = Some(AbortOnDropHandle::new(serving));
         Ok(receiver)
     }
 
-    /// One that gets what the caller has [`Receiver::router`] serve at this address.
+    /// Creates a receiver without a listener. The caller must serve [`Receiver::router`] at this address.
     #[must_use]
-    pub fn at(address: SocketAddr, whims: Whims) -> Self {
+    pub fn at(address: SocketAddr, whims: FaultPolicy) -> Self {
         let shared = Arc::new(Shared { whims, keys: Mutex::default(), book: Mutex::default() });
         Self { address, shared, serving: None }
     }
 
-    /// What takes deliveries.
+    /// Returns the HTTP router that handles deliveries.
     pub fn router(&self) -> Router {
         Router::new().fallback(take).with_state(Arc::clone(&self.shared))
     }
 
-    /// What to register for a path, which begins with `/`.
+    /// Returns the webhook URL for a path, which must begin with `/`.
     #[must_use]
     pub fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.address)
     }
 
-    /// From now on it takes what comes to this path, if it is signed with this secret (`whsec_…`).
+    /// Starts accepting deliveries to this path that are signed with this secret (`whsec_…`).
     ///
     /// # Errors
-    /// It is no secret.
+    /// The secret is malformed.
     pub fn expect(&self, path: &str, secret: &str) -> Result<(), String> {
-        let text = secret.strip_prefix("whsec_").ok_or("a secret begins with whsec_")?;
-        let key = STANDARD.decode(text).map_err(|error| format!("a secret that is no Base64: {error}"))?;
+        let text =
+            secret.strip_prefix("whsec_").ok_or("invalid webhook secret: it must begin with whsec_")?;
+        let key = STANDARD
+            .decode(text)
+            .map_err(|error| format!("the webhook secret is not valid Base64: {error}"))?;
         self.shared.keys.lock().insert(path.to_owned(), key);
         Ok(())
     }
 
-    /// What came so far.
+    /// Returns the deliveries received so far.
     #[must_use]
-    pub fn notes(&self) -> Notes {
+    pub fn notes(&self) -> DeliveryLog {
         self.shared.book.lock().notes.clone()
     }
 }
 
 async fn take(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap, body: Bytes) -> StatusCode {
     let Some(key) = shared.keys.lock().get(uri.path()).cloned() else {
-        // Its secret is not known yet: it comes again.
+        // The secret for this path is not registered yet. The cluster will retry.
         return StatusCode::NOT_FOUND;
     };
     let (id, change) = match read(&key, &headers, &body) {
@@ -180,11 +183,12 @@ async fn take(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap, b
     StatusCode::NO_CONTENT
 }
 
-/// The message's name and what it says. Its time is not looked at: clocks may be wrong here.
+/// Verifies the signature and returns the message ID and payload. Ignores the timestamp's age, because tests skew
+/// clocks.
 fn read(key: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<(String, Change), String> {
     let header = |name: &str| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
-        value.ok_or_else(|| format!("a delivery without {name}"))
+        value.ok_or_else(|| format!("the delivery has no {name} header"))
     };
     let id = header("webhook-id")?;
     let mut mac = Hmac::<sha2::Sha256>::new_from_slice(key).map_err(|error| error.to_string())?;
@@ -199,9 +203,9 @@ fn read(key: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<(String, Change)
     Ok((id.to_owned(), message.data))
 }
 
-impl Book {
-    /// One more delivery has come.
-    fn receive(&mut self, id: &str, sequence: u64, whims: &Whims) -> Whim {
+impl DeliveryState {
+    /// Counts a delivery attempt and chooses its fault.
+    fn receive(&mut self, id: &str, sequence: u64, whims: &FaultPolicy) -> Whim {
         let known = self.by_id.entry(id.to_owned()).or_default();
         let whim = whims(sequence, known.came);
         known.came += 1;
@@ -213,7 +217,7 @@ impl Book {
         whim
     }
 
-    /// It is taken.
+    /// Records an accepted delivery.
     fn enter(&mut self, id: String, change: Change) {
         let known = self.by_id.entry(id).or_default();
         match &known.taken {
@@ -222,7 +226,10 @@ impl Book {
                 self.notes.told.push(change);
             }
             Some(taken) if *taken == change => self.notes.repeated += 1,
-            Some(taken) => self.notes.wrong.push(format!("told as \"{taken}\", then as \"{change}\"")),
+            Some(taken) => self
+                .notes
+                .wrong
+                .push(format!("one message was delivered first as \"{taken}\" and then as \"{change}\"")),
         }
     }
 }
@@ -261,7 +268,7 @@ mod tests {
             amount_msat: None,
             set_id: None,
         };
-        let mut book = Book::default();
+        let mut book = DeliveryState::default();
         book.enter("evt_7".into(), change("OPEN"));
         book.enter("evt_7".into(), change("OPEN"));
         assert_eq!((book.notes.told.len(), book.notes.repeated), (1, 1));

@@ -1,4 +1,4 @@
-//! `cargo run --release --bin demo`: a cluster at work, losing replicas and no money. See `--help`.
+//! `cargo run --release --bin demo`: runs a cluster, kills replicas, and checks that no money is lost. See `--help`.
 
 use clap::Parser as _;
 use mux_testbed::demo;

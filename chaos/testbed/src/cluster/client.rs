@@ -1,5 +1,4 @@
-//! Calls one replica's API as any client does: TLS with the cluster's certificate, macaroon,
-//! deadlines.
+//! A client for one replica's API, with TLS, a macaroon and timeouts.
 
 use mux_proto::lndapi::invoicesrpc::invoices_client::InvoicesClient;
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
@@ -25,31 +24,31 @@ use tonic::{
 };
 use tower::ServiceExt as _;
 
-/// Longer than a replica's own deadline for a write, so that its answer is what one sees.
+/// Longer than a replica's own write timeout, so that the caller sees the replica's error.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// For calls that only ask one replica about itself.
+/// Timeout for calls that a replica answers from local state.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Invoices asked for at a time.
+/// Number of invoices per page.
 const PAGE: u32 = 500;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The files or the address are no use.
+    /// The credentials or the address are invalid.
     #[error("client: {0}")]
     Setup(String),
-    /// No connection, or no answer in time: unknown outcome.
+    /// The call timed out, so its outcome is unknown.
     #[error("no answer: {0}")]
     NoAnswer(String),
-    /// The replica said no.
+    /// The call returned a gRPC error.
     #[error("{0}")]
     Status(Box<Status>),
 }
 
 impl CallError {
-    /// The gRPC code, if the replica answered.
+    /// Returns the gRPC status code, if there is one.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         match self {
@@ -58,7 +57,7 @@ impl CallError {
         }
     }
 
-    /// The code, if these are a replica's own words and not those of the connection to it.
+    /// Returns the status code only if it came from the replica rather than from the transport.
     #[must_use]
     pub fn said(&self) -> Option<Code> {
         match self {
@@ -67,13 +66,14 @@ impl CallError {
         }
     }
 
-    /// There was no connection, so the call was not even sent.
+    /// Returns whether the call was never sent because there was no connection.
     #[must_use]
     pub fn never_sent(&self) -> bool {
         let Self::Status(status) = self else { return matches!(self, Self::Setup(_)) };
         let mut cause = status.source();
         while let Some(error) = cause {
-            // The connector's own error has no type that could be asked for; a simulated network's has.
+            // Match the TCP connector's error by text, because its type is private. The simulated network's error has a
+            // public type.
             if error.is::<ConnectError>() || error.to_string().contains("tcp connect error") {
                 return true;
             }
@@ -89,7 +89,7 @@ impl From<Status> for CallError {
     }
 }
 
-/// Put on every call. `None`: nobody asks for one.
+/// Adds the macaroon to every call. Holds `None` if the replica does not require one.
 #[derive(Clone)]
 pub struct Macaroon(Option<AsciiMetadataValue>);
 
@@ -102,27 +102,27 @@ impl Interceptor for Macaroon {
     }
 }
 
-/// What calls go through.
+/// The gRPC channel with the macaroon interceptor.
 type Service = InterceptedService<PeerChannel, Macaroon>;
 
-/// A client of one replica. Connects by itself, again and again; cheap to clone.
+/// A client of one replica. Connects and reconnects automatically; cheap to clone.
 #[derive(Clone)]
 pub struct ReplicaClient {
     cluster: ClusterServiceClient<Service>,
     invoices: InvoiceServiceClient<Service>,
     webhooks: WebhookServiceClient<Service>,
     lnmux: LnmuxClient<Service>,
-    /// LND's API, as an application calls it.
+    /// A client for the replica's LND-compatible `Lightning` service.
     pub lightning: LightningClient<Service>,
-    /// The same, for hold invoices.
+    /// A client for the replica's LND-compatible `Invoices` service, for hold invoices.
     pub holds: InvoicesClient<Service>,
 }
 
 impl ReplicaClient {
-    /// A client for the replica whose files are in `dir`.
+    /// Creates a client with the certificate and macaroon in `dir`.
     ///
     /// # Errors
-    /// [`CallError::Setup`], if the files cannot be read.
+    /// [`CallError::Setup`] if the files cannot be read.
     pub fn new(address: SocketAddr, dir: &Path) -> Result<Self, CallError> {
         let setup = |error: &dyn std::fmt::Display| CallError::Setup(error.to_string());
         let cert = std::fs::read(dir.join("api.pem")).map_err(|error| setup(&error))?;
@@ -139,7 +139,7 @@ impl ReplicaClient {
         Ok(Self::with(channel, Macaroon(Some(value))))
     }
 
-    /// Over a channel to a replica that asks nobody for a macaroon.
+    /// Creates a client over an existing channel, for a replica that does not require a macaroon.
     #[must_use]
     pub fn over(channel: PeerChannel) -> Self {
         Self::with(channel, Macaroon(None))
@@ -156,7 +156,7 @@ impl ReplicaClient {
         }
     }
 
-    /// The cluster as this replica sees it.
+    /// Returns this replica's view of the cluster.
     ///
     /// # Errors
     /// [`CallError`].
@@ -164,7 +164,7 @@ impl ReplicaClient {
         call(STATUS_TIMEOUT, self.cluster.clone().get_status(GetStatusRequest {})).await
     }
 
-    /// Makes an invoice.
+    /// Creates an invoice.
     ///
     /// # Errors
     /// [`CallError`].
@@ -172,10 +172,10 @@ impl ReplicaClient {
         call(CALL_TIMEOUT, self.invoices.clone().add_invoice(request)).await
     }
 
-    /// A linearizable read; `None`: this replica answers that there is no such invoice.
+    /// Looks up an invoice with a linearizable read. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// [`CallError`], if there is no answer to the question.
+    /// [`CallError`] if the lookup fails.
     pub async fn invoice(&self, hash: PaymentHash) -> Result<Option<Invoice>, CallError> {
         let request =
             GetInvoiceRequest { hash: hash.0.to_vec().into(), consistency: Consistency::Linearizable.into() };
@@ -186,7 +186,7 @@ impl ReplicaClient {
         }
     }
 
-    /// Every invoice this replica knows of, by linearizable reads.
+    /// Lists all invoices with linearizable reads.
     ///
     /// # Errors
     /// [`CallError`].
@@ -209,7 +209,7 @@ impl ReplicaClient {
         }
     }
 
-    /// Some invoices.
+    /// Returns one page of invoices.
     ///
     /// # Errors
     /// [`CallError`].
@@ -217,7 +217,7 @@ impl ReplicaClient {
         call(CALL_TIMEOUT, self.invoices.clone().list_invoices(request)).await
     }
 
-    /// Cancels an invoice for good.
+    /// Cancels an invoice permanently.
     ///
     /// # Errors
     /// [`CallError`].
@@ -230,7 +230,7 @@ impl ReplicaClient {
         call(CALL_TIMEOUT, self.invoices.clone().cancel_invoice(request)).await.map(drop)
     }
 
-    /// Settles what is accepted.
+    /// Settles an accepted invoice and returns the log index of the decision.
     ///
     /// # Errors
     /// [`CallError`].
@@ -240,7 +240,7 @@ impl ReplicaClient {
         Ok(call(CALL_TIMEOUT, self.invoices.clone().settle_invoice(request)).await?.decision_index)
     }
 
-    /// Settles what is held for the hash of a preimage.
+    /// Settles the hold invoice for this preimage and returns the log index of the decision.
     ///
     /// # Errors
     /// [`CallError`].
@@ -253,7 +253,7 @@ impl ReplicaClient {
         Ok(call(CALL_TIMEOUT, self.invoices.clone().settle_invoice(request)).await?.decision_index)
     }
 
-    /// Every event after this one.
+    /// Subscribes to all events after this sequence number.
     ///
     /// # Errors
     /// [`CallError`].
@@ -262,7 +262,7 @@ impl ReplicaClient {
         call(CALL_TIMEOUT, self.invoices.clone().subscribe_events(request)).await
     }
 
-    /// Events that are still to come, of one invoice or of all.
+    /// Subscribes to future events of one invoice, or of all invoices.
     ///
     /// # Errors
     /// [`CallError`].
@@ -275,7 +275,7 @@ impl ReplicaClient {
         call(CALL_TIMEOUT, self.invoices.clone().subscribe_events(request)).await
     }
 
-    /// Has every change of an invoice's state posted to this URL from now on.
+    /// Registers a webhook that receives all future invoice state changes.
     ///
     /// # Errors
     /// [`CallError`].
@@ -284,7 +284,7 @@ impl ReplicaClient {
         call(CALL_TIMEOUT, self.webhooks.clone().add_webhook(request)).await
     }
 
-    /// All webhooks, by a linearizable read.
+    /// Lists all webhooks with a linearizable read.
     ///
     /// # Errors
     /// [`CallError`].
@@ -292,17 +292,17 @@ impl ReplicaClient {
         Ok(call(CALL_TIMEOUT, self.webhooks.clone().list_webhooks(ListWebhooksRequest {})).await?.webhooks)
     }
 
-    /// How a decided invoice ended, as applications of lnmux see it; waits for the end.
+    /// Waits for the final status of a decided invoice, using the lnmux-compatible API.
     ///
     /// # Errors
-    /// [`CallError`]; without an end in time, [`CallError::NoAnswer`].
+    /// [`CallError`]; [`CallError::NoAnswer`] if the invoice is not final in time.
     pub async fn lnmux_final_status(&self, hash: PaymentHash) -> Result<lnmux::InvoiceStatus, CallError> {
         let request = lnmux::WaitForInvoiceFinalStatusRequest { hash: hash.0.to_vec().into() };
         let mut client = self.lnmux.clone();
         Ok(call(CALL_TIMEOUT, client.wait_for_invoice_final_status(request)).await?.invoice_status())
     }
 
-    /// Hands leadership over; 0: to any replica at the tip.
+    /// Transfers leadership to `target`, or to any up-to-date replica if `target` is 0.
     ///
     /// # Errors
     /// [`CallError`].
@@ -311,7 +311,7 @@ impl ReplicaClient {
         Ok(call(CALL_TIMEOUT, self.cluster.clone().transfer_leader(request)).await?.leader)
     }
 
-    /// Adds a replica that runs, and waits until it votes.
+    /// Adds a running replica to the cluster and waits until it is a voter.
     ///
     /// # Errors
     /// [`CallError`].
@@ -322,7 +322,7 @@ impl ReplicaClient {
         call(within, self.cluster.clone().add_member(request)).await.map(drop)
     }
 
-    /// Removes a replica for good.
+    /// Removes a replica permanently.
     ///
     /// # Errors
     /// [`CallError`].
@@ -331,7 +331,7 @@ impl ReplicaClient {
         call(CALL_TIMEOUT, self.cluster.clone().remove_member(request)).await.map(drop)
     }
 
-    /// Changes how long an incomplete set may wait, and leaves the other settings as they are.
+    /// Sets how long an incomplete HTLC set may wait. Other settings are unchanged.
     ///
     /// # Errors
     /// [`CallError`].
@@ -339,7 +339,7 @@ impl ReplicaClient {
         self.update_settings(Settings { mpp_timeout_ms: Some(mpp_timeout_ms), ..Settings::default() }).await
     }
 
-    /// Changes the settings that are given, and leaves the others as they are.
+    /// Updates the given settings. Other settings are unchanged.
     ///
     /// # Errors
     /// [`CallError`].
@@ -354,7 +354,7 @@ async fn call<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, CallError> {
     match tokio::time::timeout(within, call).await {
-        Err(_) => Err(CallError::NoAnswer(format!("nothing within {within:?}"))),
+        Err(_) => Err(CallError::NoAnswer(format!("timed out after {within:?}"))),
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status.into()),
     }

@@ -1,5 +1,5 @@
-//! Random faults, never more than the promises allow: a minority of the replicas at a time, and LND nodes as
-//! they please.
+//! Injects random faults within the limits of the guarantees: at most a minority of replicas at a time, and any number
+//! of LND nodes.
 
 use super::{Cluster, ClusterError, Way};
 use crate::payer::PeerError;
@@ -12,30 +12,30 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// What was done how often, by name.
+/// Number of injected faults, by name.
 pub type FaultCounts = BTreeMap<&'static str, u64>;
 
-/// Breaks things for a while. Which, when and how follows from the seed.
+/// A fault injector. The seed determines the kind, target and timing of each fault.
 pub struct Faults {
     rng: StdRng,
     counts: FaultCounts,
-    /// A replica that is down or paused, and until when.
+    /// The faulty replica's index, its recovery time, and whether it is paused rather than killed.
     victim: Option<(usize, Instant, bool)>,
-    /// A way between a replica and an LND that is not open, and until when.
+    /// The replica and LND whose connection is cut or stalled, and its recovery time.
     way: Option<(usize, usize, Instant)>,
 }
 
 impl Faults {
-    /// Nothing is broken yet.
+    /// Creates an injector with no active faults.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { rng: StdRng::seed_from_u64(seed), counts: FaultCounts::new(), victim: None, way: None }
     }
 
-    /// Breaks things until the time is over, then mends everything.
+    /// Injects faults for `duration`, then repairs all of them.
     ///
     /// # Errors
-    /// [`ClusterError`], if a process cannot be signalled or started, or an LND does not answer.
+    /// [`ClusterError`] if a process cannot be signalled or started, or an LND does not respond.
     pub async fn run(
         mut self,
         cluster: &mut Cluster,
@@ -64,7 +64,7 @@ impl Faults {
 
     async fn break_replica(&mut self, cluster: &mut Cluster) -> Result<(), ClusterError> {
         let at = match self.rng.random_range(0..3) {
-            // The leader's loss is the one that matters most.
+            // Losing the leader is the most important case.
             0 => cluster.leader().await.unwrap_or(0),
             _ => self.rng.random_range(0..cluster.replicas.len()),
         };
@@ -96,15 +96,18 @@ impl Faults {
         Ok(())
     }
 
-    /// Only in a cluster with proxies.
+    /// Cuts or stalls one connection between a replica and an LND. Does nothing in a cluster without TCP relays.
     fn break_way(&mut self, cluster: &Cluster) {
         if self.way.is_some() || cluster.ways.is_empty() {
             return;
         }
         let replica = self.rng.random_range(0..cluster.ways.len());
         let lnd = self.rng.random_range(0..cluster.ways[replica].len());
-        let (way, what) =
-            if self.rng.random_bool(0.5) { (Way::Cut, "way cut") } else { (Way::Stalled, "way stalled") };
+        let (way, what) = if self.rng.random_bool(0.5) {
+            (Way::Cut, "connection cut")
+        } else {
+            (Way::Stalled, "connection stalled")
+        };
         cluster.ways[replica][lnd].set(way);
         self.count(what);
         let down = Duration::from_millis(self.rng.random_range(200..6_000));
@@ -156,7 +159,7 @@ impl Faults {
                 done(control.peer_flap(ChannelRef { chan_id }).await)
             }
             7 => {
-                self.count("answers delayed on their way");
+                self.count("resolutions delayed");
                 let limit = [Stage::Mailbox, Stage::Sent, Stage::Signed][self.rng.random_range(0..3)];
                 let release_after_ms = self.rng.random_range(50..1_500);
                 let request = SetStageLimitRequest { chan_id: 0, limit: limit.into(), release_after_ms };
@@ -169,7 +172,7 @@ impl Faults {
         }
     }
 
-    /// There is one chain: every node sees its tip, one that is down when it is back.
+    /// Mines a block on the shared chain. A node that is down sees the new tip when it restarts.
     async fn mine(&mut self, cluster: &Cluster) -> Result<(), ClusterError> {
         let mut height = 0;
         for lnd in &cluster.lnds {
@@ -183,7 +186,7 @@ impl Faults {
     }
 }
 
-/// A fault that the node refuses at the moment (it is down, say) is no fault.
+/// Ignores a fault that the node rejects in its current state, for example because it is down.
 fn done<T>(result: Result<tonic::Response<T>, Status>) -> Result<(), ClusterError> {
     match result {
         Ok(_) => Ok(()),

@@ -1,8 +1,8 @@
-//! Nothing leaks: looks for every secret of a run in what the replicas wrote and publish.
+//! Searches everything that the replicas log or publish for the secrets of a run.
 //!
-//! The secrets are the preimages that payers learned, those of all stored invoices, paid or not, with their
-//! payment secrets and texts, all macaroons, the cluster's seed and the private keys; the places are the
-//! replicas' log files, their HTTP pages, and what they say to `muxcli status`.
+//! The secrets are the preimages that payers learned; the preimages, payment secrets and payment requests of all stored
+//! invoices, paid or not; all macaroons; the cluster's seed; and the private keys. The search covers the replicas' log
+//! files, their HTTP endpoints, and their responses to `muxcli status`.
 
 use super::{Cluster, ClusterError};
 use crate::{
@@ -18,32 +18,32 @@ use tokio::{
     net::TcpStream,
 };
 
-/// How long one replica's page, or one LND's list of outcomes, may take.
+/// Timeout for fetching one HTTP page or one LND's list of outcomes.
 const FETCH_DEADLINE: Duration = Duration::from_secs(10);
 
-/// HTTP pages looked at.
+/// The HTTP paths to search.
 const PAGES: [&str; 2] = ["/metrics", "/readyz?verbose"];
 
-/// What was looked for, where, and what was found.
+/// The result of a search for leaked secrets.
 #[derive(Debug)]
 pub struct LeakReport {
-    /// Preimages that payers learned.
+    /// Number of preimages that payers learned.
     pub preimages: usize,
-    /// All secrets looked for.
+    /// Total number of secrets searched for.
     pub secrets: usize,
-    /// Bytes looked at.
+    /// Number of bytes searched.
     pub bytes: usize,
-    /// HTTP pages among them.
+    /// Number of HTTP pages searched.
     pub pages: usize,
-    /// Secrets where none may be.
+    /// The leaks found.
     pub violations: Vec<Violation>,
 }
 
 impl Cluster {
-    /// Looks through every replica's log file and, if it runs, its metrics page.
+    /// Searches every replica's log file, and the HTTP pages and status of every running replica.
     ///
     /// # Errors
-    /// [`ClusterError`], if a file, a page or an LND's outcomes cannot be read.
+    /// [`ClusterError`] if a file, a page or an LND's outcomes cannot be read.
     pub async fn look_for_leaks(&mut self) -> Result<LeakReport, ClusterError> {
         let mut secrets = Secrets::default();
         let preimages = self.add_preimages(&mut secrets).await?;
@@ -88,7 +88,8 @@ impl Cluster {
                 }
                 Ok::<_, tonic::Status>(preimages)
             };
-            let late = |_| PeerError::Unavailable(format!("{} does not tell its outcomes", lnd.alias));
+            let late =
+                |_| PeerError::Unavailable(format!("timed out reading the HTLC outcomes of {}", lnd.alias));
             let preimages = tokio::time::timeout(FETCH_DEADLINE, read)
                 .await
                 .map_err(late)?
@@ -101,7 +102,7 @@ impl Cluster {
         Ok(learned)
     }
 
-    /// Everything that a stored invoice keeps from those who must not know it.
+    /// Adds the payment request, payment secret and derived preimage of every stored invoice.
     async fn add_invoices(&mut self, secrets: &mut Secrets, keys: &ClusterKeys) -> Result<(), ClusterError> {
         let Some(replica) = self.replicas.iter_mut().find_map(|one| one.is_up().then_some(&*one)) else {
             return Ok(());
@@ -133,9 +134,9 @@ impl Cluster {
         }
         secrets.add("the admin macaroon", &std::fs::read(&self.macaroon)?);
         for standard in Standard::ALL {
-            // A cluster that an older version made has none.
+            // Older versions did not write these files.
             let macaroon = std::fs::read(self.lnd_macaroon(standard)).unwrap_or_default();
-            // What comes before the signature is no secret.
+            // Only the signature, the last 32 bytes, is secret.
             if let Some(signature) = macaroon.last_chunk::<32>() {
                 secrets.add(standard.file_name(), signature);
             }
@@ -150,7 +151,7 @@ impl Cluster {
     }
 }
 
-/// A private key, by its bytes and by each line of its file that says something.
+/// Adds each Base64 line of a private key's PEM file as a secret.
 fn add_key(secrets: &mut Secrets, name: &str, path: &Path) -> Result<(), std::io::Error> {
     let text = std::fs::read_to_string(path)?;
     for line in text.lines().filter(|line| !line.starts_with("-----")) {
@@ -159,10 +160,10 @@ fn add_key(secrets: &mut Secrets, name: &str, path: &Path) -> Result<(), std::io
     Ok(())
 }
 
-/// The whole answer to `GET` of one of the HTTP pages, head included.
+/// Sends an HTTP `GET` request and returns the whole response, including headers.
 ///
 /// # Errors
-/// It does not answer, or not with a page.
+/// The request fails or times out, or the status is neither 200 nor 503.
 pub async fn fetch(address: SocketAddr, path: &str) -> Result<Vec<u8>, std::io::Error> {
     let fetch = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -171,7 +172,9 @@ pub async fn fetch(address: SocketAddr, path: &str) -> Result<Vec<u8>, std::io::
         let mut page = Vec::new();
         stream.read_to_end(&mut page).await?;
         if !page.starts_with(b"HTTP/1.1 200") && !page.starts_with(b"HTTP/1.1 503") {
-            return Err(std::io::Error::other(format!("{address} gives no page {path}")));
+            return Err(std::io::Error::other(format!(
+                "GET {path} on {address} returned neither status 200 nor 503"
+            )));
         }
         Ok(page)
     };

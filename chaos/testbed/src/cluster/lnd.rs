@@ -18,30 +18,30 @@ use std::{
 };
 use tonic::Status;
 
-/// How long a simulated LND may take to serve.
+/// Timeout for a simulated LND to start serving.
 const START_DEADLINE: Duration = Duration::from_secs(20);
 
 /// A running simulated LND.
 pub struct Lnd {
-    /// For people and metric labels.
+    /// The name used in output and metric labels.
     pub alias: String,
-    /// Identity.
+    /// The node's public key.
     pub node: NodePubkey,
-    /// LND's services, TLS.
+    /// The TLS address of LND's gRPC services.
     pub grpc: SocketAddr,
-    /// Where replicas reach them.
+    /// The address at which replicas reach LND's gRPC services.
     pub reached: SocketAddr,
-    /// The controls, plaintext.
+    /// The plaintext address of the control API.
     pub control_address: SocketAddr,
-    /// To pin.
+    /// The TLS certificate that clients pin.
     pub tls_cert: PathBuf,
-    /// That permits everything.
+    /// A macaroon with all permissions.
     pub macaroon: PathBuf,
-    /// The payer's side of its channels.
+    /// The payer's side of the node's channels.
     pub peer: Arc<LndPeer>,
     /// The running process.
     pub process: Process,
-    /// What stands before it, for replicas.
+    /// The `muxd proxy` that replicas connect to instead of the node, if any.
     pub proxy: Option<Beside>,
     number: u32,
 }
@@ -91,26 +91,26 @@ impl Lnd {
         Ok(())
     }
 
-    /// The control port.
+    /// Returns a client for the control API.
     #[must_use]
     pub fn control(&self) -> ControlClient<PeerChannel> {
         self.peer.control()
     }
 
-    /// What it is like now.
+    /// Returns the node's current state.
     ///
     /// # Errors
-    /// [`ClusterError::Lnd`], if it does not answer.
+    /// [`ClusterError::Lnd`] if the node does not respond.
     pub async fn state(&self) -> Result<GetStateResponse, ClusterError> {
         Ok(self.control().get_state(GetStateRequest {}).await.map_err(unavailable)?.into_inner())
     }
 
-    /// Its books.
+    /// Returns the node's HTLC records.
     ///
     /// # Errors
-    /// [`ClusterError::Lnd`], if it does not answer.
+    /// [`ClusterError::Lnd`] if the node does not respond.
     pub async fn books(&self) -> Result<LndView, ClusterError> {
-        // A connection of its own: the payer's may be recovering from a restart of the process.
+        // Use a new connection, because the payer's may still be reconnecting after a restart.
         let mut control = connect_control(&self.control_address.to_string()).await?;
         let ledger = control.get_ledger(GetLedgerRequest {}).await.map_err(unavailable)?.into_inner();
         Ok(LndView {
@@ -126,7 +126,7 @@ fn unavailable(status: Status) -> PeerError {
     PeerError::Unavailable(status.to_string())
 }
 
-/// Names as in every Lightning tutorial.
+/// Returns the alias for a node number: alice, bob, and so on.
 fn alias(number: u32) -> String {
     const NAMES: [&str; 5] = ["alice", "bob", "carol", "dave", "erin"];
     let name = usize::try_from(number - 1).ok().and_then(|at| NAMES.get(at));
@@ -155,7 +155,7 @@ async fn launch(options: &ClusterOptions, dir: &Path, number: u32) -> Result<(Pr
     }
     let host = Host::Lnd(number);
     let spot = options.site.spot(host).await?;
-    // Port 0: those that it had before.
+    // With port 0, lndsim reuses the ports of its previous run.
     let listen = SocketAddr::new(spot.ip, 0).to_string();
     arguments.extend([text("--listen"), text(&listen), text("--control"), text(&listen)]);
     let logs = dir.join("logs");
@@ -166,7 +166,7 @@ async fn launch(options: &ClusterOptions, dir: &Path, number: u32) -> Result<(Pr
         let ready = std::fs::read(&ready_file)
             .ok()
             .and_then(|bytes| serde_json::from_slice::<Ready>(&bytes).ok())
-            // An earlier process of this directory left its own file.
+            // Ignore a file left by an earlier process.
             .filter(|ready| ready.pid == pid);
         std::future::ready(ready)
     })
@@ -174,6 +174,9 @@ async fn launch(options: &ClusterOptions, dir: &Path, number: u32) -> Result<(Pr
     match ready {
         Ok(ready) => Ok((process, ready)),
         Err(error) if process.is_running() => Err(error.into()),
-        Err(_) => Err(ClusterError::Ready(process.log().to_owned(), "the simulated LND ended".into())),
+        Err(_) => Err(ClusterError::LndExited(
+            process.log().to_owned(),
+            "the simulated LND exited during startup".into(),
+        )),
     }
 }

@@ -1,19 +1,19 @@
-//! Replicas that come and go for good.
+//! Adds replicas to a cluster and removes them permanently.
 
-use super::{Cluster, ClusterError, Replica, StartAs, place, ports, replica::Placed, until};
+use super::{Cluster, ClusterError, Replica, StartAs, place, ports, replica::ReplicaSetup, until};
 use muxd::init::ReplicaFiles;
 use std::{ffi::OsStr, path::Path, sync::Arc, time::Duration};
 use tokio::net::TcpStream;
 
-/// How long a process may take until it listens.
+/// Timeout for a new replica to start listening.
 const LISTEN_MAX: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Makes the files of one more replica by `muxd add-replica` and further arguments, starts it, and returns its
-    /// place in [`Cluster::replicas`] and the address at which the others reach it. It is no member yet.
+    /// Creates a replica's files with `muxd add-replica` and the `further` arguments, and starts it. Returns its index
+    /// in [`Cluster::replicas`] and its Raft address. The replica is not a member yet.
     ///
     /// # Errors
-    /// [`ClusterError`], if it cannot be made or started.
+    /// [`ClusterError`] if it cannot be created or started.
     pub async fn start_another(
         &mut self,
         id: u64,
@@ -37,7 +37,7 @@ impl Cluster {
         let arguments: Vec<_> = place.into_iter().chain(own).chain(further.iter().copied()).collect();
         let said = self.muxd(&arguments).await?;
         if !said.done() {
-            return Err(ClusterError::Refused(format!("muxd add-replica: {said:?}")));
+            return Err(ClusterError::Refused(format!("muxd add-replica failed: {said:?}")));
         }
         let dir = dir.join(format!("replica-{id}"));
         let files =
@@ -47,18 +47,19 @@ impl Cluster {
             self.name_members(&files.config)?;
         }
         let (listener, address) = (plan.raft_listen, plan.raft_address.clone());
-        let placed = Placed { plan, files, reached, spot, site: Arc::clone(&self.options.site) };
-        // Of this version: who is added while versions change is not of the one that goes.
+        let placed = ReplicaSetup { plan, files, reached, spot, site: Arc::clone(&self.options.site) };
+        // A replica that is added during an upgrade runs the new version.
         let start_as = StartAs { binary: None, feature_level_max: None, ..self.options.start_as.clone() };
         let started = Replica::start(&self.options.executable, start_as, placed, self.dir())?;
         self.replicas.push(started);
-        // Who is added must answer.
+        // A replica must be reachable before it can be added.
         until("the new replica listens", LISTEN_MAX, || async { TcpStream::connect(listener).await.ok() })
             .await?;
         Ok((self.replicas.len() - 1, address))
     }
 
-    /// When first members were removed: docs/operations.md wants one of those that there are to be named, and this names all.
+    /// Lists all current replicas in `cluster.initial_members`. After an initial member is removed, docs/operations.md
+    /// requires the list to include a current member.
     fn name_members(&self, config: &Path) -> Result<(), std::io::Error> {
         let mut text = String::new();
         let mut within = false;
@@ -80,7 +81,7 @@ impl Cluster {
         std::fs::write(config, text)
     }
 
-    /// Counts a replica no more: it was removed, and its process has ended.
+    /// Stops tracking a replica that was removed and has exited.
     pub fn forget(&mut self, at: usize) {
         self.replicas.remove(at);
     }

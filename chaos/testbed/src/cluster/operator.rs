@@ -1,25 +1,25 @@
-//! What an operator types: `muxd` and `muxcli` as processes of their own, as the manual tells to run them.
+//! Runs `muxd` and `muxcli` commands as separate processes, as an operator would.
 
 use super::{Cluster, ClusterError, ProcessError};
 use std::{ffi::OsStr, process::Stdio, time::Duration};
 use tokio::process::Command;
 
-/// No command takes longer here; those that wait for something are given less.
+/// Timeout for any command. Commands that wait for something are given a shorter timeout of their own.
 const COMMAND_MAX: Duration = Duration::from_secs(90);
 
-/// How a command ended, and what it said.
+/// The exit code and output of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Said {
-    /// Its exit code; `None`: it was killed.
+    /// The exit code, or `None` if a signal killed the command.
     pub code: Option<i32>,
-    /// The result.
+    /// Standard output: the result.
     pub out: String,
-    /// Warnings, progress, failures.
+    /// Standard error: warnings, progress and errors.
     pub err: String,
 }
 
 impl Said {
-    /// It was done.
+    /// Returns whether the command exited with code 0.
     #[must_use]
     pub fn done(&self) -> bool {
         self.code == Some(0)
@@ -27,10 +27,10 @@ impl Said {
 }
 
 impl Cluster {
-    /// `muxcli --config <that replica's muxd.toml> <arguments>`.
+    /// Runs `muxcli --config <that replica's muxd.toml> <arguments>`.
     ///
     /// # Errors
-    /// [`ClusterError::Process`], if it cannot be started or does not end.
+    /// [`ClusterError::Process`] if it cannot be started or does not exit in time.
     pub async fn muxcli<S: AsRef<OsStr>>(&self, at: usize, arguments: &[S]) -> Result<Said, ClusterError> {
         let config = self.replicas[at].dir.join("muxd.toml");
         let arguments = arguments.iter().map(S::as_ref);
@@ -38,10 +38,10 @@ impl Cluster {
         self.run(target.into_iter().chain(arguments)).await
     }
 
-    /// `muxd <arguments>`, one that ends by itself.
+    /// Runs `muxd <arguments>`, for a subcommand that exits on its own.
     ///
     /// # Errors
-    /// As [`Cluster::muxcli`].
+    /// See [`Cluster::muxcli`].
     pub async fn muxd<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<Said, ClusterError> {
         let arguments = arguments.iter().map(S::as_ref);
         self.run(std::iter::once(OsStr::new("__muxd")).chain(arguments)).await
@@ -59,7 +59,7 @@ impl Cluster {
             .spawn()
             .map_err(system)?;
         let pid = child.id().unwrap_or(0);
-        // Must stay open: a child ends with its parent.
+        // Keep stdin open: the child exits when it closes.
         let parent_lives = child.stdin.take();
         let ended = tokio::time::timeout(COMMAND_MAX, child.wait_with_output()).await;
         drop(parent_lives);

@@ -1,47 +1,47 @@
-//! What kind of cluster to start.
+//! Options for starting a cluster.
 
 use super::{Executable, Loopback, Site, StartAs};
 use std::{path::PathBuf, sync::Arc};
 
-/// The size of the cluster, where it lives, and what is not as by default.
+/// The size, location and non-default settings of a cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
-    /// What every process is started from.
+    /// The executable that every process is started from.
     pub executable: Executable,
-    /// How many replicas.
+    /// Number of replicas.
     pub replicas: u16,
-    /// How many simulated LND nodes.
+    /// Number of simulated LND nodes.
     pub lnds: u32,
-    /// Channels of each.
+    /// Number of channels per LND node.
     pub channels: u32,
-    /// Fee of the hop to the virtual node, in invoices' hints.
+    /// Base fee of the hop to the virtual node, as given in route hints.
     pub fee_base_msat: u32,
-    /// The same, millionths.
+    /// Proportional fee of the hop to the virtual node, in parts per million.
     pub fee_ppm: u32,
-    /// Where everything is kept; `None`: a temporary directory, removed at the end.
+    /// The directory for data and logs. `None` uses a temporary directory that is removed at the end.
     pub dir: Option<PathBuf>,
-    /// Further settings of every replica, `("section.key", TOML value)`.
+    /// Additional settings for every replica, as `("section.key", TOML value)`.
     pub settings: Vec<(String, String)>,
-    /// Replicas reach LND nodes through [`super::Proxy`]s that can be cut.
+    /// Whether replicas reach LND nodes through TCP relays ([`super::TcpRelay`]) that can be cut.
     pub proxied: bool,
-    /// A `muxd proxy` stands beside each LND, and replicas connect there.
+    /// Whether each LND has a `muxd proxy` that the replicas connect to.
     pub lnd_proxies: bool,
-    /// Replicas know the LND nodes' own addresses, too.
+    /// Whether replicas are given each LND's own address in addition to its proxy's.
     pub lnds_directly_too: bool,
-    /// As many of the LND nodes, the last ones, are in no replica's configuration.
+    /// Number of LND nodes, counted from the last, that are left out of the replicas' configuration.
     pub spare_lnds: u32,
-    /// Of everything random in the simulated LND nodes.
+    /// Random seed for the simulated LND nodes.
     pub seed: u64,
-    /// What replicas are started as, until they are [upgraded](super::Cluster::upgrade_replica).
+    /// The version and clock offset of the replicas, until they are [upgraded](super::Cluster::upgrade_replica).
     pub start_as: StartAs,
-    /// Where the processes run, and what lies between them.
+    /// Where the processes run, and the network between them.
     pub site: Arc<dyn Site>,
-    /// For load: the LND nodes keep no journal, and nobody follows their outcomes one by one.
+    /// Load-test mode: the LND nodes keep no journal, and the payer does not subscribe to individual outcomes.
     pub for_load: bool,
 }
 
 impl ClusterOptions {
-    /// Three replicas, two LND nodes.
+    /// Returns the defaults: three replicas and two LND nodes.
     #[must_use]
     pub fn new(executable: Executable) -> Self {
         Self {

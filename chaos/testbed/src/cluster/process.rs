@@ -1,7 +1,7 @@
-//! One child process: started, signalled by its own pid, and gone when its owner is.
+//! A child process that is signalled only by its own pid and exits together with its parent.
 //!
-//! The child's standard input is a pipe that nobody writes to: when the parent dies, however it dies, the
-//! pipe closes, and the child (which watches it, see [`die_with_parent`]) ends itself.
+//! The child's standard input is a pipe that is never written to. When the parent exits for any reason, the pipe
+//! closes. The child watches the pipe (see [`die_with_parent`]) and exits too.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -14,55 +14,55 @@ use std::{
 };
 use tokio::process::{Child, ChildStdin, Command};
 
-/// Exit code of a child whose parent is gone.
+/// Exit code of a child whose parent has exited.
 const ORPHANED: i32 = 3;
 
-/// Why a process could not be started or ended.
+/// Why a process could not be started or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
-    /// The system said no.
+    /// An operating system call failed.
     #[error("{name}: {source}")]
     System {
-        /// Which process.
+        /// The process name.
         name: String,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// It did not end in time.
-    #[error("{name} (pid {pid}) did not end within {within:?}")]
+    /// The process did not exit in time.
+    #[error("{name} (pid {pid}) did not exit within {within:?}")]
     StillRunning {
-        /// Which process.
+        /// The process name.
         name: String,
-        /// Its pid.
+        /// The process ID.
         pid: u32,
-        /// How long it had.
+        /// The timeout that expired.
         within: Duration,
     },
-    /// It is not running.
+    /// The process is not running.
     #[error("{0} is not running")]
     NotRunning(String),
 }
 
-/// The executable that can be every process of the cluster: `<path> __muxd …`, `<path> __lndsim …`.
+/// An executable that can run as any process of the cluster: `<path> __muxd …`, `<path> __lndsim …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Executable(PathBuf);
 
 impl Executable {
-    /// The running executable.
+    /// Returns the current executable.
     ///
     /// # Errors
-    /// If the system does not tell where it is.
+    /// Its path cannot be determined.
     pub fn this() -> std::io::Result<Self> {
         std::env::current_exe().map(Self)
     }
 
-    /// The demo's executable, for tests, which are executables of their own.
+    /// Uses the executable at `path`. Tests pass the demo's path, because they are separate executables.
     #[must_use]
     pub fn at(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Its path.
+    /// Returns the executable's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
@@ -80,7 +80,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `<executable> <arguments>`; what it prints is appended to `<logs>/<name>.log`.
+    /// Starts `<executable> <arguments>` and appends its output to `<logs>/<name>.log`.
     ///
     /// # Errors
     /// [`ProcessError::System`].
@@ -93,7 +93,8 @@ impl Process {
         Self::start_in(&[], name, executable, arguments, logs)
     }
 
-    /// The same at another place: the command line begins with how one [gets there](super::Spot::enter).
+    /// Starts a process like [`Process::start`], with a [wrapper command](super::Spot::enter) in front of its command
+    /// line.
     ///
     /// # Errors
     /// [`ProcessError::System`].
@@ -127,30 +128,30 @@ impl Process {
         Ok(Self { name: name.to_owned(), pid, child, log, paused: false, parent_lives })
     }
 
-    /// Its pid.
+    /// Returns the process ID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Where its output goes.
+    /// Returns the path of the log file.
     #[must_use]
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// It has not ended, as far as is known.
+    /// Returns whether the process has not exited yet.
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// It was stopped by [`Process::pause`].
+    /// Returns whether the process is stopped by [`Process::pause`].
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.paused
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
     /// [`ProcessError::System`].
@@ -159,60 +160,60 @@ impl Process {
         self.child.kill().await.map_err(|source| ProcessError::System { name: self.name.clone(), source })
     }
 
-    /// Ends the process and all its descendants that use [`die_with_parent`].
+    /// Closes stdin, which stops the process and all its descendants that use [`die_with_parent`].
     pub(super) fn close_stdin(&mut self) {
         drop(self.parent_lives.take());
     }
 
-    /// SIGSTOP: it does nothing any more, and its connections stay.
+    /// Sends SIGSTOP. The process freezes, and its connections stay open.
     ///
     /// # Errors
-    /// [`ProcessError`], if it is not running.
+    /// [`ProcessError`] if it is not running.
     pub fn pause(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::STOP)?;
         self.paused = true;
         Ok(())
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     ///
     /// # Errors
-    /// [`ProcessError`], if it is not running.
+    /// [`ProcessError`] if the process is not running.
     pub fn resume(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::CONT)?;
         self.paused = false;
         Ok(())
     }
 
-    /// SIGTERM. Its end is not waited for.
+    /// Sends SIGTERM without waiting for the process to exit.
     ///
     /// # Errors
-    /// [`ProcessError`], if it is not running.
+    /// [`ProcessError`] if it is not running.
     pub fn ask_to_end(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::TERM)
     }
 
-    /// SIGHUP.
+    /// Sends SIGHUP.
     ///
     /// # Errors
-    /// [`ProcessError`], if it is not running.
+    /// [`ProcessError`] if the process is not running.
     pub fn hang_up(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::HUP)
     }
 
-    /// SIGTERM, and waits for its end.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// [`ProcessError::StillRunning`], if it takes longer than `within`.
+    /// [`ProcessError::StillRunning`] if it takes longer than `within`.
     pub async fn terminate(&mut self, within: Duration) -> Result<ExitStatus, ProcessError> {
         self.signal(Signal::TERM)?;
         self.ended(within).await
     }
 
-    /// Waits until it ends by itself.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// [`ProcessError::StillRunning`], if it takes longer than `within`.
+    /// [`ProcessError::StillRunning`] if it takes longer than `within`.
     pub async fn ended(&mut self, within: Duration) -> Result<ExitStatus, ProcessError> {
         match tokio::time::timeout(within, self.child.wait()).await {
             Ok(status) => status.map_err(|source| ProcessError::System { name: self.name.clone(), source }),
@@ -220,7 +221,7 @@ impl Process {
         }
     }
 
-    /// The pid belongs to this child as long as it was not waited for, so no other process can be hit.
+    /// Sends a signal. The pid cannot be reused until the child is reaped, so the signal cannot hit another process.
     fn signal(&mut self, signal: Signal) -> Result<(), ProcessError> {
         if !self.is_running() {
             return Err(ProcessError::NotRunning(self.name.clone()));
@@ -234,14 +235,14 @@ impl Process {
     }
 }
 
-/// Called by a child at its start: ends this process when the parent's end of the standard input closes.
+/// Makes this process exit when its parent closes its standard input. A child calls this at startup.
 ///
 /// # Errors
-/// If the watching thread cannot be started.
+/// The watcher thread cannot be started.
 pub fn die_with_parent() -> std::io::Result<()> {
     let watch = || {
         let mut byte = [0];
-        // Whatever comes out, end of file or an error: the parent is gone or has let go.
+        // Both end of file and an error mean that the parent has exited or closed the pipe.
         while let Ok(1..) = std::io::stdin().lock().read(&mut byte) {}
         std::process::exit(ORPHANED);
     };

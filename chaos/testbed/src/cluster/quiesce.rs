@@ -1,4 +1,4 @@
-//! The end of a run: everything comes to rest, then both sides' books are taken.
+//! The end of a run: waits for the cluster to become idle, then collects the records of replicas and LND nodes.
 
 use super::{Cluster, ClusterError, ReplicaClient, until};
 use crate::ledger::{ClusterView, InvoiceView, PaymentRecord, ReplicaView};
@@ -11,31 +11,30 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Reads under way at a time, per replica.
+/// Maximum number of concurrent reads per replica.
 const READS: usize = 16;
 
-/// How long a replica may take to answer one read before that is a finding.
+/// Timeout for one read from a replica. Exceeding it counts as a violation.
 const READ_DEADLINE: Duration = Duration::from_secs(20);
 
-/// How long the replicas may take to be seen at one index.
+/// Timeout for observing all replicas at the same applied index.
 const HASH_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Between two looks at the state hashes; shorter than between two entries of an idle cluster.
+/// Polling interval for state hashes. Shorter than the interval between log entries of an idle cluster.
 const HASH_POLL: Duration = Duration::from_millis(25);
 
 impl Cluster {
-    /// Waits until no HTLC and no invoice is under way, then takes the books of all replicas and LND nodes
-    /// for every payment of the ledger. What does not come to rest in time is taken as it is: the check will
-    /// say so.
+    /// Waits until no HTLC or invoice is in flight, then collects the records of all replicas and LND nodes for the
+    /// given payments. If the wait times out, collects them anyway: the ledger check reports whatever is unresolved.
     ///
     /// # Errors
-    /// [`ClusterError`], if an LND's books cannot be had.
+    /// [`ClusterError`] if an LND's records cannot be read.
     pub async fn take_books(
         &mut self,
         payments: &[PaymentRecord],
         within: Duration,
     ) -> Result<ClusterView, ClusterError> {
-        // Not at rest, or not all there: then that is what the books will show.
+        // Ignore timeouts here. The collected records will show the problem.
         let _ = self.wait_ready(within).await;
         let _ = self.wait_rest(within).await;
         let hashes: BTreeSet<_> = payments
@@ -67,7 +66,7 @@ impl Cluster {
 
     async fn wait_rest(&self, within: Duration) -> Result<(), super::WaitError> {
         let client = &self.replicas[0].client;
-        until("everything is at rest", within, || async move {
+        until("no HTLC or invoice is in flight", within, || async move {
             for lnd in &self.lnds {
                 let state = lnd.state().await.ok()?;
                 if state.held_htlcs > 0 || state.mailbox_packets > 0 {
@@ -83,7 +82,7 @@ impl Cluster {
         .await
     }
 
-    /// Watches all replicas until each was seen at one common applied index.
+    /// Polls the replicas' state hashes until all have been observed at one common applied index.
     async fn state_hashes(&self) -> Vec<BTreeMap<u64, Vec<u8>>> {
         let mut seen = vec![BTreeMap::new(); self.replicas.len()];
         let deadline = Instant::now() + HASH_DEADLINE;
@@ -105,15 +104,15 @@ fn common(seen: &[BTreeMap<u64, Vec<u8>>]) -> Option<u64> {
     first.keys().rev().find(|index| others.iter().all(|other| other.contains_key(index))).copied()
 }
 
-/// Invoices that are known, and why others could not be read.
-pub type Invoices = (BTreeMap<PaymentHash, InvoiceView>, BTreeMap<PaymentHash, String>);
+/// The invoices that were found, and the error for each invoice that could not be read.
+pub type InvoiceReads = (BTreeMap<PaymentHash, InvoiceView>, BTreeMap<PaymentHash, String>);
 
-/// What a replica says of these invoices, by linearizable reads, and of which it gave no answer.
-pub async fn read_all(client: &ReplicaClient, hashes: &BTreeSet<PaymentHash>) -> Invoices {
+/// Reads these invoices from one replica with linearizable reads.
+pub async fn read_all(client: &ReplicaClient, hashes: &BTreeSet<PaymentHash>) -> InvoiceReads {
     let mut reads = stream::iter(hashes.iter().copied())
         .map(|hash| async move { (hash, read(client, hash).await) })
         .buffer_unordered(READS);
-    let (mut invoices, mut unread) = Invoices::default();
+    let (mut invoices, mut unread) = InvoiceReads::default();
     while let Some((hash, read)) = reads.next().await {
         match read {
             Ok(Some(invoice)) => {

@@ -1,4 +1,4 @@
-//! What a client, or an operator, asks the cluster while replicas come and go.
+//! Cluster queries and invoice creation that tolerate replicas being down.
 
 use super::{CallError, Cluster, ClusterError, ReplicaClient, WaitError, until};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, GetStatusResponse};
@@ -10,18 +10,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Code;
 
-/// How long a client tries to get an invoice made, over all replicas.
+/// Total timeout for creating an invoice, across all replicas.
 const ADD_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Before another replica is tried.
+/// Delay before trying the next replica.
 const TRY_NEXT: Duration = Duration::from_millis(50);
 
 impl Cluster {
-    /// Waits until every replica that runs knows the same leader, and every front node, those of the configurations
-    /// at least, has a confirmed session and a height.
+    /// Waits until all running replicas agree on the leader, and every front node (at least the configured ones) has a
+    /// confirmed session and a block height.
     ///
     /// # Errors
-    /// [`WaitError`], if that takes longer than `within`; says what was missing.
+    /// [`WaitError`] if that takes longer than `within`. The error names the unmet condition.
     pub async fn wait_ready(&mut self, within: Duration) -> Result<(), WaitError> {
         let up: Vec<_> = self
             .replicas
@@ -53,11 +53,11 @@ impl Cluster {
         ready.map_err(|error| error.because(&missing.lock()))
     }
 
-    /// Waits until every replica does all that this version can. A fresh cluster does what the first one could, until its
-    /// members have told each other what they know.
+    /// Waits until every replica is at the newest feature level. A new cluster stays at the first level until its
+    /// members have reported which levels they support.
     ///
     /// # Errors
-    /// [`WaitError`], if that takes longer than `within`.
+    /// [`WaitError`] if that takes longer than `within`.
     pub async fn wait_newest_level(&mut self, within: Duration) -> Result<(), WaitError> {
         let clients: Vec<_> = self.replicas.iter().map(|replica| replica.client.clone()).collect();
         until("the cluster is at the newest feature level", within, || async {
@@ -69,7 +69,7 @@ impl Cluster {
         .await
     }
 
-    /// Which replica leads, by the word of those that are up.
+    /// Returns the index of the leader, according to the running replicas.
     pub async fn leader(&mut self) -> Option<usize> {
         let mut best: Option<(u64, u64)> = None;
         for status in self.statuses().await {
@@ -82,14 +82,14 @@ impl Cluster {
         self.replicas[at].is_up().then_some(at)
     }
 
-    /// Which replica the log assigns a front node's link to.
+    /// Returns the index of the replica that a front node's link is assigned to.
     pub async fn owner_of(&mut self, node: NodePubkey) -> Option<usize> {
         let newest = self.statuses().await.into_iter().max_by_key(|status| status.applied_index)?;
         let front = newest.front_nodes.iter().find(|front| front.pub_key.as_ref() == node.0)?;
         self.replicas.iter().position(|replica| replica.id == front.assigned_replica)
     }
 
-    /// What the replicas that answer say about themselves.
+    /// Returns the status of every replica that responds.
     pub async fn statuses(&mut self) -> Vec<GetStatusResponse> {
         let asked = self
             .replicas
@@ -99,7 +99,7 @@ impl Cluster {
         futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// A client that makes invoices wherever somebody answers; cheap to clone, unaware of what is up.
+    /// Returns a client that creates invoices on any replica that responds. It does not track which replicas are up.
     #[must_use]
     pub fn merchant(&self) -> Merchant {
         Merchant { replicas: self.replicas.iter().map(|replica| replica.client.clone()).collect() }
@@ -130,24 +130,24 @@ fn disagreement(answers: &[(&String, Result<GetStatusResponse, CallError>)]) -> 
     (leaders.len() > 1).then(|| format!("leaders {leaders:?}"))
 }
 
-/// Makes invoices as an application with a list of replicas does: any of them, the next one if it fails, and
-/// an idempotency key so that a repeated call makes no second invoice.
+/// Creates invoices as an application would: tries a random replica, fails over to the next, and uses an idempotency
+/// key so that a retry does not create a second invoice.
 #[derive(Clone)]
 pub struct Merchant {
     replicas: Vec<super::ReplicaClient>,
 }
 
 impl Merchant {
-    /// One who knows these replicas, at least one.
+    /// Creates a merchant. `replicas` must not be empty.
     #[must_use]
     pub fn new(replicas: Vec<super::ReplicaClient>) -> Self {
         Self { replicas }
     }
 
-    /// Makes an invoice; returns only when a replica acknowledged it.
+    /// Creates an invoice, retrying until a replica acknowledges it.
     ///
     /// # Errors
-    /// [`ClusterError::Call`], if none did within half a minute, or the request is wrong.
+    /// [`ClusterError::Call`] if none does within 30 s, or the request is invalid.
     pub async fn add_invoice(
         &self,
         mut request: AddInvoiceRequest,

@@ -1,4 +1,4 @@
-//! One replica: its process, its addresses, a client to it.
+//! One replica: its process, addresses and API client.
 
 use super::{ClusterError, Executable, Host, Process, ProcessError, ReplicaClient, Site, Spot};
 use muxd::init::{ReplicaFiles, ReplicaPlan};
@@ -9,46 +9,46 @@ use std::{
     sync::Arc,
 };
 
-/// What a replica is started as.
+/// The version and clock offset that a replica is started with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartAs {
-    /// An older version, which knows feature levels up to this one; `None`: this one.
+    /// Emulates an older version that supports feature levels up to this one. `None` means the current version.
     pub feature_level_max: Option<u16>,
-    /// Another `muxd`, which knows nothing of the other fields; `None`: this one.
+    /// A different `muxd` binary to run. If set, the other fields are ignored.
     pub binary: Option<PathBuf>,
-    /// Added to its wall clock, in milliseconds.
+    /// Offset added to the replica's wall clock, in milliseconds.
     pub wall_offset_ms: i64,
 }
 
 impl StartAs {
-    /// Not this version.
+    /// Returns whether these options select an older version.
     #[must_use]
     pub fn is_old(&self) -> bool {
         self.binary.is_some() || self.feature_level_max.is_some()
     }
 }
 
-/// A replica: running, or dead for the moment.
+/// A replica, running or temporarily down.
 pub struct Replica {
-    /// Its number in the cluster.
+    /// The replica ID.
     pub id: u64,
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// gRPC, TLS.
+    /// The TLS address of the gRPC API.
     pub grpc: SocketAddr,
-    /// Where the other replicas reach it.
+    /// The address at which the other replicas reach this one.
     pub raft: SocketAddr,
-    /// HTTP: metrics and health.
+    /// The HTTP address for metrics and health checks.
     pub metrics: SocketAddr,
-    /// Its files.
+    /// The directory with the replica's files.
     pub dir: PathBuf,
-    /// Calls it.
+    /// A client for the replica's API.
     pub client: ReplicaClient,
     /// The running process.
     pub process: Process,
-    /// What it is started as, from the next start on.
+    /// The options for the next start.
     pub start_as: StartAs,
-    /// The process that there is was started as an old version.
+    /// Whether the current process was started as an older version.
     was_old: bool,
     config: PathBuf,
     logs: PathBuf,
@@ -56,8 +56,8 @@ pub struct Replica {
     site: Arc<dyn Site>,
 }
 
-/// Where a replica's process goes.
-pub(super) struct Placed {
+/// The files, addresses and placement of a replica that is about to start.
+pub(super) struct ReplicaSetup {
     pub(super) plan: ReplicaPlan,
     pub(super) files: ReplicaFiles,
     pub(super) reached: SocketAddr,
@@ -69,10 +69,10 @@ impl Replica {
     pub(super) fn start(
         executable: &Executable,
         start_as: StartAs,
-        placed: Placed,
+        placed: ReplicaSetup,
         dir: &Path,
     ) -> Result<Self, ClusterError> {
-        let Placed { plan, files, reached, spot, site } = placed;
+        let ReplicaSetup { plan, files, reached, spot, site } = placed;
         let name = format!("replica-{}", plan.id);
         let logs = dir.join("logs");
         site.prepare(Host::Replica(plan.id), &files.data_dir)?;
@@ -104,12 +104,13 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether the process is of an old version, whatever the next one is to be; `None`: none runs.
+    /// Returns whether the running process is an older version, regardless of `start_as`, or `None` if no process is
+    /// running.
     pub fn runs_old(&mut self) -> Option<bool> {
         self.process.is_running().then_some(self.was_old)
     }
 
-    /// Runs and is not paused.
+    /// Returns whether the replica is running and not paused.
     pub fn is_up(&mut self) -> bool {
         self.process.is_running() && !self.process.is_paused()
     }

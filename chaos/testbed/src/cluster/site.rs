@@ -1,4 +1,5 @@
-//! Where processes run, and how they reach each other, if not simply all of them on loopback and directly.
+//! Abstracts where a cluster's processes run and how they reach each other. By default they connect directly on
+//! loopback.
 
 use async_trait::async_trait;
 use std::{
@@ -8,12 +9,12 @@ use std::{
     path::Path,
 };
 
-/// A process of the cluster, as others speak of it.
+/// Identifies a process of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Host {
-    /// A replica, by its number.
+    /// A replica, by its ID.
     Replica(u64),
-    /// A simulated LND, from 1.
+    /// A simulated LND, numbered from 1.
     Lnd(u32),
 }
 
@@ -29,49 +30,49 @@ impl fmt::Display for Host {
 /// Where one process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spot {
-    /// It listens here.
+    /// The IP address to listen on.
     pub ip: IpAddr,
-    /// Its zone, as in the replicas' configuration; may be empty.
+    /// The zone for the replicas' configuration; may be empty.
     pub zone: String,
-    /// What its command line begins with: how it gets there. It must become the process itself, with its pid and
-    /// its standard input.
+    /// A wrapper command to put in front of the command line, for example to enter a network namespace. The wrapper
+    /// must `exec` the process, so that the pid and standard input are preserved.
     pub enter: Vec<OsString>,
 }
 
 impl Spot {
-    /// Here.
+    /// Returns the default placement: loopback, without a wrapper command.
     #[must_use]
     pub fn here() -> Self {
         Self { ip: Ipv4Addr::LOCALHOST.into(), zone: String::new(), enter: Vec::new() }
     }
 }
 
-/// Where a cluster's processes run, and what lies between them.
+/// Decides where a cluster's processes run and provides the network between them.
 #[async_trait]
 pub trait Site: fmt::Debug + Send + Sync {
-    /// Where this process shall run.
+    /// Returns where this process should run.
     ///
     /// # Errors
-    /// There is no place for it.
+    /// The process cannot be placed.
     async fn spot(&self, host: Host) -> std::io::Result<Spot>;
 
-    /// Under which address other processes of the cluster reach a listener of this one. Asked once for each.
+    /// Returns the address at which other processes reach this listener. Called once per listener.
     ///
     /// # Errors
-    /// There is no way to it.
+    /// The route to the listener cannot be set up.
     async fn reached(&self, host: Host, listener: SocketAddr) -> std::io::Result<SocketAddr>;
 
-    /// A replica's files are there, and it will be started for the first time.
+    /// Prepares a replica's data directory, after its files are written and before its first start.
     ///
     /// # Errors
-    /// Its data directory cannot be made.
+    /// The data directory cannot be created.
     fn prepare(&self, host: Host, data_dir: &Path) -> std::io::Result<()>;
 
-    /// A process runs, perhaps again.
+    /// Notifies the site that a process has started or restarted.
     fn started(&self, host: Host, pid: u32);
 }
 
-/// Everything on loopback, directly.
+/// A site where all processes connect directly on loopback.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Loopback;
 

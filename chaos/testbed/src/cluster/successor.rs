@@ -1,4 +1,5 @@
-//! A proxy process that another proxy started: no child of this process, but known by its configuration.
+//! A proxy process that another proxy started. It is not a child of this process, so it is identified by its
+//! configuration path.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
@@ -9,14 +10,15 @@ pub(super) const TAKEOVER: &str = "has taken over";
 /// Logged by a standby, with its id.
 pub(super) const STANDBY: &str = "waiting as the standby";
 
-/// Killed when dropped, unless it has ended.
+/// A handle to a proxy process that another proxy started. Dropping it kills the process.
 pub(super) struct Successor {
     pid: i32,
     config: PathBuf,
 }
 
 impl Successor {
-    /// The last one that this log names in a line with `text`, unless that is the one before.
+    /// Finds the process whose pid is in the last log line that contains `text`. Returns `None` if that pid is
+    /// `before`.
     pub(super) fn named_in(log: &Path, text: &str, before: u32, config: &Path) -> Option<Self> {
         let said = std::fs::read_to_string(log).ok()?;
         let line = said.lines().rfind(|line| line.contains(text))?;
@@ -31,7 +33,7 @@ impl Successor {
         self.pid.unsigned_abs()
     }
 
-    /// A process that has ended has no command line, and one that got its id has another.
+    /// Checks the command line: it is empty if the process has exited, and different if the pid was reused.
     pub(super) fn is_running(&self) -> bool {
         let line = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         let config = self.config.as_os_str().as_encoded_bytes();
@@ -40,7 +42,7 @@ impl Successor {
 
     pub(super) fn signal(&self, signal: Signal) {
         if let Some(pid) = Pid::from_raw(self.pid).filter(|_| self.is_running()) {
-            // It may end at any moment.
+            // The process may have exited since the check.
             let _ = kill_process(pid, signal);
         }
     }

@@ -1,14 +1,14 @@
-//! Waiting on conditions, with a deadline, never on the clock alone.
+//! Polls for a condition with a timeout, instead of sleeping for a fixed time.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks.
+/// The polling interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// What did not come about.
+/// A condition was not met in time.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("waited {within:?} in vain until {what}{because}")]
+#[error("timed out after {within:?} waiting until {what}{because}")]
 pub struct WaitError {
     what: String,
     within: Duration,
@@ -16,17 +16,17 @@ pub struct WaitError {
 }
 
 impl WaitError {
-    /// The same, with what was last seen instead.
+    /// Adds the last observed state to the error.
     pub(super) fn because(mut self, seen: &str) -> Self {
         self.because = format!(" (last seen: {seen})");
         self
     }
 }
 
-/// Looks again and again until there is something, or the deadline is over.
+/// Polls `look` until it returns a value.
 ///
 /// # Errors
-/// [`WaitError`], after `within`.
+/// [`WaitError`] if that takes longer than `within`.
 pub async fn until<T, F, Look>(what: &str, within: Duration, mut look: Look) -> Result<T, WaitError>
 where
     F: Future<Output = Option<T>>,

@@ -1,25 +1,25 @@
-//! What it costs payers to lose a replica: measured at the front nodes, in their own books.
+//! Measures how long payers wait after a replica is killed, using the front nodes' own HTLC records.
 
 use crate::ledger::LndView;
 use mux_raft::types::NodePubkey;
 
-/// A replica that got SIGKILL.
+/// A record of one replica that was killed with SIGKILL.
 #[derive(Clone, Debug)]
 pub struct Kill {
-    /// Which.
+    /// The replica's name.
     pub replica: String,
-    /// What it was: for people.
+    /// A human-readable description of the replica's roles.
     pub role: String,
-    /// When, by the clock that the LND nodes use too.
+    /// Time of the kill in Unix milliseconds. The LND nodes use the same clock.
     pub unix_ms: u64,
-    /// Front nodes that nobody could be paid through because of it, and where somebody was waiting.
+    /// The front nodes that the kill made unusable and at which a payer was waiting.
     pub concerned: Vec<NodePubkey>,
 }
 
-/// From the kill to the next answer to a payment at this front node.
+/// Returns the milliseconds from the kill to the next settle or fail at this front node.
 ///
-/// Counted are HTLCs for the virtual node that the dead replica cannot have answered: locked in after the
-/// kill, or offered a second time, to its successor. Forwards do not count: they need no decision.
+/// Counts only HTLCs for the virtual node that the killed replica cannot have resolved: those locked in after the kill,
+/// or replayed to its successor. Forwarded HTLCs do not count, because they need no decision.
 #[must_use]
 pub fn failover_ms(kill: &Kill, lnd: &LndView) -> Option<u64> {
     lnd.htlcs
@@ -32,7 +32,7 @@ pub fn failover_ms(kill: &Kill, lnd: &LndView) -> Option<u64> {
         .min()
 }
 
-/// Of a sorted list, by the nearest rank; 0 of an empty one.
+/// Returns the nearest-rank percentile of a sorted list, or 0 if the list is empty.
 #[must_use]
 pub fn percentile(sorted: &[u64], percent: usize) -> u64 {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);

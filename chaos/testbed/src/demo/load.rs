@@ -1,5 +1,5 @@
-//! Who is paid and how: stored and stateless invoices, with and without amount, one part and several, and
-//! payers that do not do what the invoice says.
+//! Generates the payment load: stored and stateless invoices, with and without an amount, single-part and multi-part
+//! payments, and deliberately invalid payments.
 
 use super::DemoError;
 use crate::{
@@ -16,43 +16,43 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 use tonic::Code;
 
-/// Size of the channels over which forwards leave the front nodes, all money on the node's side.
+/// Capacity of the outgoing channels for forwarded HTLCs. The front node holds the whole balance.
 const FORWARD_CHANNEL_SAT: i64 = 100_000_000;
 
-/// Shortest life of an invoice.
+/// The shortest possible invoice expiry, in seconds.
 const SHORT_EXPIRY_SECS: u64 = 1;
 
-/// How often such an invoice is tried to be had.
+/// Maximum number of attempts to create a short-lived invoice.
 const SHORT_LIVED_TRIES: u32 = 20;
 
-/// How long log time may take to pass the expiry of a short-lived invoice.
+/// Timeout for log time to pass the expiry of a short-lived invoice.
 const LOG_TIME_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Between attempts of a payer that waits for one front node: the grain of what is measured.
+/// Retry interval of a payer that waits for one front node. This is the resolution of the failover measurement.
 const INSIST_EVERY: Duration = Duration::from_millis(20);
 
 /// One payment of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Job {
-    /// An honest payment.
+    /// A valid payment.
     Pay {
-        /// Of an invoice that was stored before it was handed out.
+        /// Whether the invoice is stored rather than stateless.
         stored: bool,
-        /// The payer chooses the amount.
+        /// Whether the payer chooses the amount.
         open_amount: bool,
-        /// HTLCs at first.
+        /// Initial number of HTLCs.
         parts: usize,
     },
-    /// A payer that does not do what the invoice says.
+    /// A deliberately invalid payment.
     Cheat(Deviation),
-    /// A forward that is none of the cluster's business.
+    /// A forwarded HTLC that is not for the virtual node.
     Forward,
 }
 
-/// Gives a job for every number, so that any stretch of the load has something of everything.
+/// Maps sequence numbers to jobs so that every stretch of the load contains all kinds of payments.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
-    /// Only honest payments and forwards.
+    /// Whether to leave out invalid payments.
     pub honest: bool,
 }
 
@@ -69,7 +69,7 @@ impl Mix {
         Deviation::TooSoon,
     ];
 
-    /// The job with this number.
+    /// Returns the job with this sequence number.
     #[must_use]
     pub fn job(self, number: usize) -> Job {
         let pay = |stored, open_amount, parts| Job::Pay { stored, open_amount, parts };
@@ -87,23 +87,23 @@ impl Mix {
     }
 }
 
-/// Carries jobs out against a cluster. Cheap to clone.
+/// Runs jobs against a cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Load {
     payer: Payer,
     merchant: Merchant,
-    /// For cancelling: any replica will do.
+    /// Clients of all replicas. Any of them can cancel an invoice.
     replicas: Vec<ReplicaClient>,
-    /// By LND: a channel over which forwards leave.
+    /// For each LND, the outgoing channel for forwarded HTLCs.
     forward_channels: Vec<u64>,
     rng: Arc<parking_lot::Mutex<StdRng>>,
 }
 
 impl Load {
-    /// Opens the forwards' channels and connects the payer.
+    /// Opens the outgoing channels for forwarded HTLCs and connects the payer.
     ///
     /// # Errors
-    /// [`DemoError`], if an LND does not take a channel.
+    /// [`DemoError`] if an LND cannot open the channel.
     pub async fn new(
         cluster: &Cluster,
         ledger: Arc<Ledger>,
@@ -131,22 +131,22 @@ impl Load {
         })
     }
 
-    /// The same, paid by so many payers with LNDs, who remember what failed.
+    /// Makes the load come from this many LND-like payers, each of which remembers failed routes.
     #[must_use]
     pub fn remembering(self, payers: usize) -> Self {
         Self { payer: self.payer.remembering(payers), ..self }
     }
 
-    /// The payer.
+    /// Returns the payer.
     #[must_use]
     pub fn payer(&self) -> &Payer {
         &self.payer
     }
 
-    /// Carries one job out, to its end.
+    /// Runs one job to completion.
     ///
     /// # Errors
-    /// [`DemoError`], if no invoice could be had; a payment that fails is no error.
+    /// [`DemoError`] if no invoice could be created. A failed payment is not an error.
     pub async fn run(&self, job: Job) -> Result<(), DemoError> {
         match job {
             Job::Pay { stored, open_amount, parts } => self.pay(stored, open_amount, parts).await,
@@ -159,16 +159,16 @@ impl Load {
         }
     }
 
-    /// Sends a forward through this LND, and waits until it passed (or failed for good).
+    /// Sends an HTLC for this LND to forward, and waits until it is forwarded or fails permanently.
     pub async fn forward_through(&self, lnd: usize) {
         let amount = self.rng.lock().random_range(10_000..1_000_000);
         self.payer.pay_foreign(lnd, self.forward_channels[lnd], amount).await;
     }
 
-    /// Makes an invoice.
+    /// Creates an invoice.
     ///
     /// # Errors
-    /// [`DemoError`], if no replica made one within half a minute.
+    /// [`DemoError`] if no replica created it within 30 s.
     pub async fn invoice(
         &self,
         amount_msat: u64,
@@ -205,13 +205,13 @@ impl Load {
         Ok(())
     }
 
-    /// Pays one part through one front node, and tries again quickly until it is through: somebody is always
-    /// waiting there.
+    /// Pays in one part through one front node and retries quickly until it succeeds, so that a payment is always
+    /// waiting at that node.
     ///
     /// # Errors
-    /// [`DemoError`], if the invoice is no use.
+    /// [`DemoError`] if the invoice cannot be used.
     pub async fn insist(&self, invoice: AddInvoiceResponse, front: NodePubkey) -> Result<(), DemoError> {
-        let plan = PaymentPlan::new("stored, one way only", invoice.payment_request, 1).only_through(front);
+        let plan = PaymentPlan::new("stored, one route only", invoice.payment_request, 1).only_through(front);
         let quick = Patience {
             backoff: INSIST_EVERY,
             backoff_max: INSIST_EVERY,
@@ -233,7 +233,7 @@ impl Load {
             Deviation::Expired => self.wait_log_time(invoice.expires_at_ms).await?,
             Deviation::AlreadyPaid => {
                 let first = self.payer.pay(&honest).await?;
-                // If the first payer did not get through in time, the second one may.
+                // If the first payment did not succeed in time, the second one is allowed to.
                 if self.payer.ledger().payment(first).ends != [PaymentEnd::Settled] {
                     expect = Some(Expectation::Any);
                 }
@@ -250,9 +250,9 @@ impl Load {
 
     async fn cancel(&self, invoice: &AddInvoiceResponse) -> Result<(), DemoError> {
         let hash = PaymentHash::try_from(invoice.hash.as_ref())
-            .map_err(|error| DemoError::Missing(format!("hash of an invoice: {error}")))?;
+            .map_err(|error| DemoError::Missing(format!("invalid payment hash in an invoice: {error}")))?;
         let mut last = None;
-        // A replica may be down, or the cluster without a leader for a moment.
+        // A replica may be down, or the cluster may briefly have no leader.
         for at in 0..self.replicas.len() * 20 {
             match self.replicas[at % self.replicas.len()].cancel(hash, &invoice.payment_request).await {
                 Ok(()) => return Ok(()),
@@ -263,7 +263,8 @@ impl Load {
         Err(DemoError::Missing(format!("could not cancel an invoice: {last:?}")))
     }
 
-    /// While a leader is elected an invoice may expire before it is made; then another one is.
+    /// Creates an invoice that expires soon. Retries if it expires before it is committed, as can happen during an
+    /// election.
     async fn short_lived_invoice(&self) -> Result<AddInvoiceResponse, DemoError> {
         let mut tries_left = SHORT_LIVED_TRIES;
         loop {
@@ -276,8 +277,8 @@ impl Load {
         }
     }
 
-    /// Waits until the cluster's own time has passed a moment: expiry goes by log time, which lags behind the
-    /// clock after a time without quorum.
+    /// Waits until the cluster's log time has passed `time_ms`. Expiry uses log time, which lags behind the wall clock
+    /// after a period without quorum.
     async fn wait_log_time(&self, time_ms: u64) -> Result<(), DemoError> {
         let passed = until("log time passes an invoice's expiry", LOG_TIME_DEADLINE, || async {
             let asked = self.replicas.iter().map(ReplicaClient::status);

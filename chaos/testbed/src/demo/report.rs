@@ -1,4 +1,4 @@
-//! What is told at the end: a table for people, a line for machines.
+//! The demo's final output: a summary table and an optional JSON line.
 
 use super::{Outcome, percentile};
 use crate::{cluster::Cluster, story::Story};
@@ -6,7 +6,7 @@ use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use muxd::macaroon::Standard;
 use serde_json::{Value, json};
 
-/// Violations shown to people; machines get them all.
+/// Maximum number of violations in the summary. The JSON output has all of them.
 const SHOWN_MAX: usize = 20;
 
 /// Prints the summary.
@@ -19,11 +19,11 @@ pub(super) fn summary(story: &Story, outcome: &Outcome, cluster: &Cluster, files
     };
     row("payments", totals.payments.to_string());
     row("  settled", totals.settled.to_string());
-    row("  failed, as they must", (totals.failed - totals.failed_unintended).to_string());
-    row("  failed, though they were right", totals.failed_unintended.to_string());
-    row("  paid in part", totals.partial.to_string());
-    row("  without an end", totals.undecided.to_string());
-    row("forwards that are not ours, passed", format!("{} of {}", totals.forwards_passed, totals.forwards));
+    row("  failed as expected", (totals.failed - totals.failed_unintended).to_string());
+    row("  failed unexpectedly", totals.failed_unintended.to_string());
+    row("  partially paid", totals.partial.to_string());
+    row("  unresolved", totals.undecided.to_string());
+    row("HTLCs forwarded to other nodes", format!("{} of {}", totals.forwards_passed, totals.forwards));
     row("HTLCs sent", totals.htlcs.to_string());
     row("received", format!("{} msat", totals.settled_msat));
     for kill in &outcome.kills {
@@ -36,8 +36,8 @@ pub(super) fn summary(story: &Story, outcome: &Outcome, cluster: &Cluster, files
             format!("p50 {} ms, p95 {} ms, max {max} ms", percentile(times, 50), percentile(times, 95)),
         );
     }
-    row("HTLCs failed because of us", outcome.refused.to_string());
-    row("promises broken", outcome.violations.len().to_string());
+    row("HTLCs failed for lack of an interceptor", outcome.refused.to_string());
+    row("guarantees violated", outcome.violations.len().to_string());
     if let Some(column) = table.column_mut(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
@@ -46,20 +46,19 @@ pub(super) fn summary(story: &Story, outcome: &Outcome, cluster: &Cluster, files
         story.print(&format!("VIOLATION {}: {}", violation.rule, violation.evidence));
     }
     if outcome.violations.is_empty() && outcome.refused == 0 {
-        story.print(
-            "The ledger balances: what payers paid, the LND nodes received, and every replica says so.",
-        );
+        story
+            .print("The ledger balances: the payers, the LND nodes and all replicas agree on every payment.");
     } else {
         story.print("The ledger does NOT balance.");
     }
     if files_stay {
         story.print(&format!("Data and logs: {}", cluster.dir().display()));
     } else {
-        story.print("Data and logs are removed; `--dir DIR` keeps them, `--keep` keeps the cluster running.");
+        story.print("Data and logs are deleted. Use `--dir DIR` to keep them, or `--keep` to leave the cluster running.");
     }
 }
 
-/// The machines' line.
+/// Builds the output of `--json`.
 pub(super) fn json(outcome: &Outcome, endpoints: Option<Value>) -> Value {
     let totals = &outcome.totals;
     let times = &outcome.failover_ms;
@@ -91,7 +90,7 @@ pub(super) fn json(outcome: &Outcome, endpoints: Option<Value>) -> Value {
     line
 }
 
-/// Where everything answers.
+/// Lists the addresses, credentials and process IDs of the replicas and LND nodes.
 pub(super) fn endpoints(cluster: &Cluster) -> Value {
     let replicas: Vec<_> = cluster
         .replicas

@@ -1,4 +1,4 @@
-//! The demo's plot: calm, the leader dies, a link owner dies, the reckoning.
+//! The steps of the demo: pay without faults, kill the leader, kill a link owner, and check the ledger.
 
 use super::{
     DemoError, DemoOptions, Outcome,
@@ -15,52 +15,52 @@ use mux_raft::types::NodePubkey;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::JoinSet};
 
-/// Payments under way at a time.
+/// Maximum number of concurrent payments.
 const CONCURRENT: usize = 8;
 
-/// Between two payments' beginnings: the load lasts longer than a failover.
+/// Delay between starting two payments, so that the load outlasts a failover.
 const SPACING: Duration = Duration::from_millis(25);
 
-/// What those pay who wait at a front node whose replica was killed.
+/// Amount of the payments that wait at a front node during a failover.
 const WAITING_MSAT: u64 = 100_000;
 
-/// How long a restarted replica may take until the cluster is whole again.
+/// Timeout for the cluster to become ready after a replica restarts.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long the end may take.
+/// Timeout for the cluster to become idle at the end of the run.
 const REST_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Runs the plot.
+/// Runs all steps of the demo.
 pub(super) async fn run(
     cluster: &mut Cluster,
     options: &DemoOptions,
     story: &Story,
 ) -> Result<Outcome, DemoError> {
-    introduce(cluster, story).await;
+    print_roles(cluster, story).await;
     let ledger = Arc::new(Ledger::default());
     let load = Load::new(cluster, ledger.clone(), Patience::default(), options.seed).await?;
-    let mut plot = Plot { cluster, load, ledger, story, next: 0, kills: Vec::new() };
+    let mut scenario = Scenario { cluster, load, ledger, story, next: 0, kills: Vec::new() };
     if options.payments > 0 {
         let third = options.payments / 3;
-        story.say("Paying: stored and stateless invoices, one to four parts over both nodes, some wrong on purpose.");
-        plot.calm(third).await?;
-        plot.without(Victim::Leader, third).await?;
-        plot.without(Victim::LinkOwner, options.payments - 2 * third).await?;
+        story.say("Paying stored and stateless invoices in one to four parts through both nodes. Some payments are deliberately invalid.");
+        scenario.pay_without_faults(third).await?;
+        scenario.without(Victim::Leader, third).await?;
+        scenario.without(Victim::LinkOwner, options.payments - 2 * third).await?;
     }
-    plot.reckon().await
+    scenario.check_ledger().await
 }
 
-async fn introduce(cluster: &mut Cluster, story: &Story) {
+async fn print_roles(cluster: &mut Cluster, story: &Story) {
     let leader =
-        cluster.leader().await.map_or_else(|| "nobody".into(), |at| cluster.replicas[at].name.clone());
+        cluster.leader().await.map_or_else(|| "unknown".into(), |at| cluster.replicas[at].name.clone());
     let mut links = Vec::new();
     let nodes: Vec<_> = cluster.lnds.iter().map(|lnd| (lnd.alias.clone(), lnd.node)).collect();
     for (alias, node) in nodes {
         let owner = cluster.owner_of(node).await;
-        let owner = owner.map_or_else(|| "nobody".into(), |at| cluster.replicas[at].name.clone());
+        let owner = owner.map_or_else(|| "unknown".into(), |at| cluster.replicas[at].name.clone());
         links.push(format!("{alias}'s HTLCs go to {owner}"));
     }
-    story.say(format!("Ready: {leader} leads, {}.", links.join(", ")));
+    story.say(format!("Ready: the leader is {leader}, {}.", links.join(", ")));
     let metrics: Vec<_> =
         cluster.replicas.iter().map(|replica| format!("http://{}/metrics", replica.metrics)).collect();
     story.say(format!("Data and logs are in {}, metrics at {}.", cluster.dir().display(), metrics.join(" ")));
@@ -72,32 +72,32 @@ enum Victim {
     LinkOwner,
 }
 
-struct Plot<'a> {
+struct Scenario<'a> {
     cluster: &'a mut Cluster,
     load: Load,
     ledger: Arc<Ledger>,
     story: &'a Story,
-    /// Number of the next payment.
+    /// Sequence number of the next payment.
     next: usize,
     kills: Vec<Kill>,
 }
 
-impl Plot<'_> {
-    async fn calm(&mut self, payments: usize) -> Result<(), DemoError> {
+impl Scenario<'_> {
+    async fn pay_without_faults(&mut self, payments: usize) -> Result<(), DemoError> {
         let mut running = JoinSet::new();
         self.begin(payments, &mut running).await;
         finish(&mut running).await?;
-        self.tell_totals();
+        self.print_totals();
         Ok(())
     }
 
-    /// Kills somebody in the first quarter of a stretch of payments, and brings it back at the end.
+    /// Sends a batch of payments, kills a replica after the first quarter, and restarts it at the end.
     async fn without(&mut self, victim: Victim, payments: usize) -> Result<(), DemoError> {
         let Some((at, kill)) = self.choose(victim).await else {
-            return Err(DemoError::Missing(format!("no {victim:?} to kill")));
+            return Err(DemoError::Missing(format!("cannot kill a replica: none has the role {victim:?}")));
         };
         let mut running = JoinSet::new();
-        // Those who will wait at each front node concerned. Their invoices are made while all is well.
+        // One payment will wait at each affected front node. Create the invoices before the kill.
         let waiting = kill.concerned.len().min(payments);
         let mut invoices = Vec::new();
         for front in kill.concerned.iter().take(waiting) {
@@ -106,12 +106,13 @@ impl Plot<'_> {
         let before = (payments - waiting) / 4;
         self.begin(before, &mut running).await;
         self.story.say(format!(
-            "SIGKILL to {} ({}) while {} payments are under way.",
+            "Killing {} ({}) with {} payments in flight.",
             kill.replica,
             kill.role,
             running.len()
         ));
-        // Where nobody waits, the next answer says when somebody came, not when it was possible.
+        // Measure only where a payment waits. Elsewhere the result would be the next payment's arrival time, not the
+        // recovery time.
         let concerned = invoices.iter().map(|(front, _)| *front).collect();
         let kill = Kill { unix_ms: unix_ms(), concerned, ..kill };
         self.cluster.replicas[at].process.kill().await.map_err(crate::cluster::ClusterError::from)?;
@@ -121,24 +122,27 @@ impl Plot<'_> {
         }
         self.begin(payments - waiting - before, &mut running).await;
         finish(&mut running).await?;
-        self.tell_failover(&kill).await?;
+        self.print_failover(&kill).await?;
         self.kills.push(kill);
         self.cluster.restart_replica(at)?;
         self.cluster.wait_ready(READY_DEADLINE).await.map_err(crate::cluster::ClusterError::from)?;
         let leader = self.cluster.leader().await;
-        let leader = leader.map_or_else(|| "nobody".into(), |at| self.cluster.replicas[at].name.clone());
-        self.story.say(format!("{} is back and caught up; {leader} leads.", self.cluster.replicas[at].name));
-        self.tell_totals();
+        let leader = leader.map_or_else(|| "unknown".into(), |at| self.cluster.replicas[at].name.clone());
+        self.story.say(format!(
+            "{} has restarted and caught up. The leader is {leader}.",
+            self.cluster.replicas[at].name
+        ));
+        self.print_totals();
         Ok(())
     }
 
-    /// Begins the next payments, a few at a time; returns when the last has begun.
+    /// Starts the next payments, a few at a time, and returns once the last one has started.
     async fn begin(&mut self, payments: usize, running: &mut JoinSet<Result<(), DemoError>>) {
         let slots = Arc::new(Semaphore::new(CONCURRENT.saturating_sub(running.len()).max(1)));
         let mut left = payments;
         while left > 0 {
             let job = Mix { honest: false }.job(self.next);
-            // An invoice that is paid twice takes two payments.
+            // Paying an invoice twice counts as two payments.
             let cost = if job == Job::Cheat(crate::payer::Deviation::AlreadyPaid) { 2 } else { 1 };
             let job = if cost > left { Mix { honest: true }.job(self.next) } else { job };
             left -= cost.min(left);
@@ -170,7 +174,7 @@ impl Plot<'_> {
         }
         let at = match victim {
             Victim::Leader => leader,
-            // One that does nothing else shows what losing a link alone costs.
+            // Prefer a follower, to measure the loss of a link without an election.
             Victim::LinkOwner => {
                 let owners = || (0..owned.len()).filter(|at| !owned[*at].is_empty());
                 owners().find(|at| *at != leader).or_else(|| owners().next())?
@@ -180,8 +184,8 @@ impl Plot<'_> {
         if at == leader {
             roles.push("the leader".to_owned());
         }
-        roles.extend(owned[at].iter().map(|(alias, _)| format!("holds {alias}'s stream")));
-        // Without a leader nobody can be paid anywhere; without a link owner, not through its node.
+        roles.extend(owned[at].iter().map(|(alias, _)| format!("handles {alias}'s HTLCs")));
+        // Losing the leader blocks payments at every front node. Losing a link owner blocks only its own nodes.
         let concerned = if at == leader { &nodes } else { &owned[at] };
         let kill = Kill {
             replica: self.cluster.replicas[at].name.clone(),
@@ -192,18 +196,18 @@ impl Plot<'_> {
         Some((at, kill))
     }
 
-    fn tell_totals(&self) {
+    fn print_totals(&self) {
         let totals = self.ledger.totals();
         let mut text = format!(
-            "{} payments so far: {} settled, {} failed as they must",
+            "{} payments so far: {} settled, {} failed as expected",
             totals.payments,
             totals.settled,
             totals.failed - totals.failed_unintended
         );
         for (count, what) in [
-            (totals.failed_unintended, "failed though they were right"),
-            (totals.partial, "paid in part"),
-            (totals.undecided, "without an end"),
+            (totals.failed_unintended, "failed unexpectedly"),
+            (totals.partial, "partially paid"),
+            (totals.undecided, "unresolved"),
         ] {
             if count > 0 {
                 text.push_str(&format!(", {count} {what}"));
@@ -212,23 +216,25 @@ impl Plot<'_> {
         self.story.say(text + ".");
     }
 
-    async fn tell_failover(&self, kill: &Kill) -> Result<(), DemoError> {
+    async fn print_failover(&self, kill: &Kill) -> Result<(), DemoError> {
         let mut told = Vec::new();
         for lnd in &self.cluster.lnds {
             if kill.concerned.contains(&lnd.node)
                 && let Some(ms) = failover_ms(kill, &lnd.books().await?)
             {
-                told.push(format!("{ms} ms later through {}", lnd.alias));
+                told.push(format!("after {ms} ms through {}", lnd.alias));
             }
         }
         if !told.is_empty() {
-            self.story.say(format!("Payments went on without {}: {}.", kill.replica, told.join(", ")));
+            self.story.say(format!("Payments resumed without {}: {}.", kill.replica, told.join(", ")));
         }
         Ok(())
     }
 
-    async fn reckon(self) -> Result<Outcome, DemoError> {
-        self.story.say("Counting the money: payer against LND nodes against every replica.");
+    async fn check_ledger(self) -> Result<Outcome, DemoError> {
+        self.story.say(
+            "Checking the ledger: comparing the records of the payers, the LND nodes and every replica.",
+        );
         let payments = self.ledger.snapshot();
         let file = self.cluster.dir().join("payments.json");
         std::fs::write(file, serde_json::to_vec_pretty(&payments).map_err(std::io::Error::from)?)?;
@@ -253,10 +259,10 @@ impl Plot<'_> {
     }
 }
 
-/// Waits for every payment; the first that could not be made at all is the error.
+/// Waits for all payments. Returns the first error that prevented a payment from being sent.
 async fn finish(running: &mut JoinSet<Result<(), DemoError>>) -> Result<(), DemoError> {
     while let Some(ended) = running.join_next().await {
-        ended.map_err(|error| DemoError::Missing(format!("a payment's task ended: {error}")))??;
+        ended.map_err(|error| DemoError::Missing(format!("a payment task failed: {error}")))??;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `demo shop`: payments at a steady rate to a cluster that runs already, whatever is done to it meanwhile.
+//! `demo shop`: sends payments at a steady rate to a running cluster, for example during an upgrade.
 
 use super::{DemoError, ShopOptions};
 use crate::{
@@ -17,20 +17,20 @@ use tokio::{
 
 const AMOUNT_MSAT: u64 = 21_000;
 
-/// So many payers with an LND each, who do not try soon again what failed.
+/// Number of LND-like payers. Each avoids recently failed routes.
 const PAYERS: usize = 100;
 
-/// A payer looks at the clock.
+/// A payment that takes longer than this many milliseconds is reported as slow.
 const SLOW_MS: u64 = 1_000;
 
-/// What became of one order, if it was no payment.
-type Ended = Result<(), DemoError>;
+/// The result of one order: an error if no payment could be attempted.
+type OrderResult = Result<(), DemoError>;
 
 pub(super) async fn run(options: ShopOptions) -> Result<ExitCode, DemoError> {
     let mut terminate = signal(SignalKind::terminate())?;
     let (merchant, payer) = (merchant(&options)?, payer(&options).await?);
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / options.rate);
-    // What a busy machine kept from being sent in time is sent afterwards.
+    // Catch up on payments that a busy machine delayed.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let (mut orders, mut no_invoice) = (JoinSet::new(), BTreeMap::new());
     let began = Instant::now();
@@ -64,8 +64,8 @@ async fn payer(options: &ShopOptions) -> Result<Payer, DemoError> {
     Ok(payer.remembering(PAYERS))
 }
 
-/// An invoice and its payment.
-async fn order(merchant: Merchant, payer: Payer) -> Ended {
+/// Creates an invoice and pays it.
+async fn order(merchant: Merchant, payer: Payer) -> OrderResult {
     let request = AddInvoiceRequest {
         amount_msat: AMOUNT_MSAT,
         what: Some(What::Description("shop".into())),
@@ -78,7 +78,7 @@ async fn order(merchant: Merchant, payer: Payer) -> Ended {
     Ok(())
 }
 
-fn count(no_invoice: &mut BTreeMap<String, u64>, ended: Result<Ended, tokio::task::JoinError>) {
+fn count(no_invoice: &mut BTreeMap<String, u64>, ended: Result<OrderResult, tokio::task::JoinError>) {
     let wrong = match ended {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),
@@ -87,7 +87,7 @@ fn count(no_invoice: &mut BTreeMap<String, u64>, ended: Result<Ended, tokio::tas
     *no_invoice.entry(wrong).or_default() += 1;
 }
 
-/// Prints one JSON object; the exit code says whether everything was paid.
+/// Prints the results as one JSON object. The exit code is 0 only if every order was paid.
 fn report(ledger: &Ledger, seconds: f64, no_invoice: &BTreeMap<String, u64>) -> ExitCode {
     let payments = ledger.snapshot();
     let unpaid: Vec<_> = payments.iter().filter(|payment| payment.ends != [PaymentEnd::Settled]).collect();

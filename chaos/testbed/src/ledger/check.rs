@@ -1,9 +1,9 @@
-//! Compares the payer's ledger with the books of the cluster and of the LND nodes.
+//! Compares the payer's ledger with the records of the cluster and of the LND nodes.
 //!
-//! Pure: everything is given, nothing is fetched. Each rule names the promise it guards; a [`Violation`]
-//! carries what is needed to look into it. The views must have been taken when nothing moved any more.
+//! The check does no I/O. Each rule names the guarantee that it protects, and a [`Violation`] carries the details
+//! needed to investigate. The views must be taken while the cluster is idle.
 
-mod books;
+mod lnd_records;
 mod payments;
 mod replicas;
 
@@ -16,35 +16,35 @@ use mux_raft::types::PaymentHash;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// How long after LND ended an HTLC the cluster may not know it yet, milliseconds: a link that hears nothing asks after
-/// 2 s and waits 5 s for an answer, and an owner's last word counts for 3 s (`muxd::link`, `SESSION_FRESH_MS`).
+/// Maximum delay in milliseconds until the cluster learns that LND resolved an HTLC. A link polls after 2 s of silence
+/// and waits 5 s for the response, and an owner's last contact stays valid for 3 s (`muxd::link`, `SESSION_FRESH_MS`).
 const NEWS_LATE_MAX_MS: u64 = 10_000;
 
-/// How long a decided HTLC may wait for its SETTLE, milliseconds: until the link has moved and the faults are over that
-/// keep it from LND (the longest of the nemesis takes 12 s).
+/// Maximum delay in milliseconds between a decision and its SETTLE reaching LND. Covers moving the link and the longest
+/// nemesis fault (12 s).
 const ANSWER_LATE_MAX_MS: u64 = 20_000;
 
-/// Log time is this near to the LND nodes' clock, milliseconds: wrong clocks that can lead are 5 s off.
+/// Maximum difference in milliseconds between log time and the LND nodes' clock. A leader's clock may be skewed by 5 s.
 const CLOCKS_DIFFER_MAX_MS: u64 = 5_000;
 
-/// A promise that was not kept, with the evidence.
+/// A violated guarantee, with the evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Violation {
     /// Name of the rule, `snake_case`.
     pub rule: &'static str,
-    /// Who, what, where.
+    /// A description of the payments, HTLCs or replicas involved.
     pub evidence: String,
 }
 
-/// Everything the rules look at, indexed.
-struct Books<'a> {
+/// The indexed input of the rules, and the violations found so far.
+struct CheckContext<'a> {
     payments: &'a [PaymentRecord],
     view: &'a ClusterView,
     by_hash: BTreeMap<PaymentHash, Vec<(&'a LndView, &'a HtlcEntry)>>,
     violations: Vec<Violation>,
 }
 
-/// Checks every rule and lists what is wrong; empty if the ledger balances.
+/// Checks every rule and returns the violations. The result is empty if the ledger balances.
 #[must_use]
 pub fn check(payments: &[PaymentRecord], view: &ClusterView) -> Vec<Violation> {
     let mut by_hash: BTreeMap<PaymentHash, Vec<(&LndView, &HtlcEntry)>> = BTreeMap::new();
@@ -55,30 +55,30 @@ pub fn check(payments: &[PaymentRecord], view: &ClusterView) -> Vec<Violation> {
             }
         }
     }
-    let mut books = Books { payments, view, by_hash, violations: Vec::new() };
+    let mut books = CheckContext { payments, view, by_hash, violations: Vec::new() };
     payments::one_end_each(&mut books);
     payments::ends_are_as_they_must_be(&mut books);
     payments::honest_payments_are_taken(&mut books);
     payments::one_paid_payment_per_hash(&mut books);
     payments::preimage_means_decided(&mut books);
     replicas::preimages_are_shown_when_decided(&mut books);
-    books::money_agrees(&mut books);
-    books::sums_agree(&mut books);
-    books::answers_never_contradict(&mut books);
-    books::sets_are_whole(&mut books);
-    books::no_complaints(&mut books);
+    lnd_records::money_agrees(&mut books);
+    lnd_records::sums_agree(&mut books);
+    lnd_records::answers_never_contradict(&mut books);
+    lnd_records::sets_are_whole(&mut books);
+    lnd_records::no_complaints(&mut books);
     replicas::state_hashes_agree(&mut books);
     replicas::acknowledged_invoices_are_there(&mut books);
     replicas::replicas_tell_the_same(&mut books);
     books.violations
 }
 
-impl<'a> Books<'a> {
+impl<'a> CheckContext<'a> {
     fn report(&mut self, rule: &'static str, evidence: String) {
         self.violations.push(Violation { rule, evidence });
     }
 
-    /// What the first replica that knows the invoice says. That all say the same is a rule of its own.
+    /// Returns the invoice from the first replica that has it. A separate rule checks that all replicas agree.
     fn invoice(&self, hash: &PaymentHash) -> Option<&'a InvoiceView> {
         self.view.replicas.iter().find_map(|replica| replica.invoices.get(hash))
     }
@@ -87,12 +87,13 @@ impl<'a> Books<'a> {
         self.by_hash.get(hash).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether the application decided on this invoice. The cluster then settles whatever is left of the set.
+    /// Returns whether this is a hold invoice. When the application settles one, the cluster settles whatever remains
+    /// of the HTLC set.
     fn is_hold(&self, hash: &PaymentHash) -> bool {
         self.payments.iter().any(|payment| payment.order.hash == *hash && payment.order.label == HOLD_LABEL)
     }
 
-    /// A decided HTLC brought nothing, and the cluster could not help it.
+    /// Returns whether a decided HTLC was lost for a reason outside the cluster's control.
     fn is_lost(&self, hash: &PaymentHash, htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
         is_lost_by_lnd(htlc)
             || is_forgotten(htlc)
@@ -100,7 +101,7 @@ impl<'a> Books<'a> {
             || (is_lost_before_decision(htlc, decided) && self.is_hold(hash))
     }
 
-    /// Hashes that were paid to the virtual node, each once.
+    /// Returns the distinct hashes of payments to the virtual node.
     fn hashes(&self) -> Vec<PaymentHash> {
         let mut hashes: Vec<_> = self
             .payments
@@ -117,14 +118,17 @@ impl<'a> Books<'a> {
 /// The label of payments to hold invoices.
 pub const HOLD_LABEL: &str = "held";
 
-/// An HTLC for people.
+/// Formats an HTLC's identity for a violation report.
 fn name(lnd: &LndView, htlc: &HtlcEntry) -> String {
     format!("{} chan {} htlc {}", lnd.alias, htlc.chan_id, htlc.htlc_id)
 }
 
-/// LND took a SETTLE while it had the HTLC, its peer may have passed the preimage on, and then the channel was closed: a dust
-/// HTLC has no output that could be claimed. One that has an output is offered again, and must be answered there; a SETTLE
-/// that LND refused, or that came when the HTLC had ended, excuses nothing. A claim that does not confirm is LND's loss, too.
+/// Returns whether LND lost an HTLC after accepting its SETTLE: either the on-chain claim did not confirm, or the
+/// channel closed and the HTLC was dust, which has no output to claim. The peer may already have passed the preimage
+/// on.
+///
+/// An HTLC with an output is replayed on chain and must be settled there. A SETTLE that LND rejected, or that arrived
+/// after the HTLC was resolved, does not count.
 fn is_lost_by_lnd(htlc: &HtlcEntry) -> bool {
     if htlc.outbid {
         return true;
@@ -136,32 +140,32 @@ fn is_lost_by_lnd(htlc: &HtlcEntry) -> bool {
     htlc.lost_as_dust && !htlc.node_paid && htlc.answers.iter().any(in_time)
 }
 
-/// LND ended the HTLC before the decision, and not because the cluster failed it.
+/// Returns whether LND failed the HTLC before the decision, without a FAIL from the cluster.
 fn is_lost_before_decision(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
     htlc.r#final.is_some_and(|end| !end.settled && end.unix_ms <= decided.seen_decided_ms)
         && htlc.answers.iter().all(|answer| answer.ghost || answer.action != "FAIL")
 }
 
-/// LND was restarted before it had the SETTLE, and did not offer the HTLC again though it was pending. Nobody can answer it off
-/// the chain then; what has an output is saved by closing its channel, and dust is lost.
+/// Returns whether a dust HTLC was lost because LND restarted before receiving the SETTLE and never replayed it. Such
+/// an HTLC cannot be resolved off chain. Closing the channel saves one with an output, but not dust.
 fn is_forgotten(htlc: &HtlcEntry) -> bool {
     htlc.never_offered_again && htlc.lost_as_dust && !htlc.node_paid
 }
 
-/// The channel of a dust HTLC was closed while its SETTLE, or the decision itself, was on the way: from then on LND
-/// takes no answer.
+/// Returns whether a dust HTLC's channel closed while its SETTLE, or the decision itself, was in flight. LND accepts no
+/// resolution after that.
 ///
-/// Nothing else is excused. What has an output on chain is offered again, and must be answered there; off the chain LND
-/// fails an HTLC only so close to its expiry that it is not decided any more. And the two moments must be close: the
-/// decision may be as late as LND's news may be, the answer as late as disturbances may keep it from LND.
+/// The exception covers only dust. An HTLC with an output is replayed on chain and must be settled there, and off chain
+/// LND fails an HTLC only so close to its expiry that the cluster no longer decides on it. The close and the decision
+/// must also be near in time: within `NEWS_LATE_MAX_MS` if the close came first, and `ANSWER_LATE_MAX_MS` otherwise.
 fn is_lost_under_way(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
     let end = htlc.r#final.filter(|end| htlc.lost_as_dust && !end.settled);
-    // LND refuses it, or takes it for an HTLC that it only remembers.
+    // LND either rejects a late SETTLE, or accepts it for an already resolved HTLC that it still holds.
     let too_late = |answer: &ClientAnswer| {
         let late = end.is_some_and(|end| answer.unix_ms >= end.unix_ms);
         answer.action == "SETTLE" && (late || !answer.error.is_empty())
     };
-    // Log time may stand still for long, and nothing is decided of an HTLC before LND has it.
+    // Log time can stall for a long time, and no HTLC is decided before LND received it.
     let decided_ms = decided.seen_decided_ms.max(htlc.added_unix_ms);
     let waited_ms = htlc.closing_unix_ms.saturating_sub(decided_ms);
     end.is_some()
@@ -171,8 +175,8 @@ fn is_lost_under_way(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
         && !is_decided_too_late(htlc, decided)
 }
 
-/// LND had ended it so long before the decision that the cluster must have known. By the moment in which the decision was in a
-/// log where that is known: log time runs ahead of LND's clock by as much as the leader's clock was wrong.
+/// Returns whether LND failed the HTLC so long before the decision that the cluster must have known. Uses the observed
+/// proposal time where available, because log time runs ahead of LND's clock by the leader's clock skew.
 fn is_decided_too_late(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
     htlc.r#final.is_some_and(|end| {
         let late_ms = decided.proposed_ms.saturating_sub(end.unix_ms);

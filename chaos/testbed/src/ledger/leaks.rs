@@ -1,9 +1,8 @@
-//! Looks for secrets where none may be: logs, metrics pages.
+//! Searches logs and metrics pages for leaked secrets.
 //!
-//! Every secret is looked for as raw bytes, hexadecimal (either case), base64 (either alphabet) and as a
-//! list of decimal numbers (what `Debug` makes of bytes). One pass over a text finds all of them: the first
-//! bytes of each spelling are looked up at every position. A finding names the secret and the place; it
-//! never repeats the secret.
+//! Each secret is searched for as raw bytes, hex (either case), base64 (either alphabet) and a list of decimal numbers
+//! (the `Debug` format of bytes). One pass over a text finds all of them, by looking up the bytes at each position in
+//! an index of prefixes. A violation names the secret and its location, but never includes its value.
 
 use super::check::Violation;
 use base64::{
@@ -12,28 +11,28 @@ use base64::{
 };
 use std::collections::{BTreeSet, HashMap};
 
-/// Shorter ones would be found by chance.
+/// Minimum length of a secret in bytes. Shorter ones would match by chance.
 const SECRET_LEN_MIN: usize = 16;
 
-/// How many bytes of a spelling are looked up first.
+/// Length in bytes of the prefix under which an encoded secret is indexed.
 const HEAD_LEN: usize = 8;
 
-/// Number of bits of the mark that a head leaves in the sieve.
+/// Number of bits of the prefix hash that indexes `sieve`.
 const MARK_BITS: u32 = 16;
 
-/// One way to write one secret.
-struct Spelling {
+/// One encoding of one secret.
+struct EncodedSecret {
     secret: usize,
     form: &'static str,
     text: Vec<u8>,
 }
 
-/// See the [module](self). Not printable.
+/// A set of secrets to search for; see the [module](self). Deliberately not printable.
 pub struct Secrets {
     names: Vec<String>,
-    /// Whether any head has this mark; most positions of a text are passed over by it.
+    /// For each hash value, whether any prefix has it. This filter skips most positions of a text.
     sieve: Vec<bool>,
-    by_head: HashMap<[u8; HEAD_LEN], Vec<Spelling>>,
+    by_head: HashMap<[u8; HEAD_LEN], Vec<EncodedSecret>>,
 }
 
 impl Default for Secrets {
@@ -42,7 +41,7 @@ impl Default for Secrets {
     }
 }
 
-/// A mark of the first four bytes; the multiplier spreads them over its high bits.
+/// Hashes the first four bytes. The multiplier spreads them over the high bits.
 fn mark(head: &[u8; HEAD_LEN]) -> usize {
     let [a, b, c, d, ..] = *head;
     let spread = u32::from_le_bytes([a, b, c, d]).wrapping_mul(0x9e37_79b1);
@@ -50,7 +49,7 @@ fn mark(head: &[u8; HEAD_LEN]) -> usize {
 }
 
 impl Secrets {
-    /// Adds a secret, under a name that may be told. Those that chance would find are left out.
+    /// Adds a secret under a name that is safe to print. Ignores secrets so short that they would match by chance.
     pub fn add(&mut self, name: impl Into<String>, secret: &[u8]) {
         if secret.len() < SECRET_LEN_MIN {
             return;
@@ -66,30 +65,30 @@ impl Secrets {
             ("base64", URL_SAFE_NO_PAD.encode(secret).into_bytes()),
             ("decimal list", decimal.into_bytes()),
         ] {
-            self.insert(Spelling { secret: at, form, text });
+            self.insert(EncodedSecret { secret: at, form, text });
         }
     }
 
-    fn insert(&mut self, spelling: Spelling) {
+    fn insert(&mut self, spelling: EncodedSecret) {
         if let Some(head) = spelling.text.first_chunk() {
             self.sieve[mark(head)] = true;
             self.by_head.entry(*head).or_default().push(spelling);
         }
     }
 
-    /// How many there are.
+    /// Returns the number of secrets.
     #[must_use]
     pub fn len(&self) -> usize {
         self.names.len()
     }
 
-    /// There are none.
+    /// Returns whether there are no secrets.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// Every secret that stands in the text, once per way it is written.
+    /// Returns one violation for each secret and encoding that occurs in the text.
     #[must_use]
     pub fn found_in(&self, place: &str, text: &[u8]) -> Vec<Violation> {
         let mut seen = BTreeSet::new();
@@ -148,7 +147,8 @@ mod tests {
             prop_assert!(found[0].evidence.contains("a preimage"));
         }
 
-        // Not in the last byte: a decimal list that ends with 7 is found in one that ends with 71, and better so.
+        // Do not flip the last byte: a decimal list ending in 7 matches one ending in 71, and that false positive is
+        // acceptable.
         #[test]
         fn what_is_not_the_secret_is_not_found(secret: [u8; 32], flipped in 0_usize..31, bit in 0_u8..8) {
             let mut other = secret;

@@ -1,57 +1,58 @@
-//! What the cluster and the simulated LND nodes say at the end: the other side of the ledger.
+//! The records of the cluster and the simulated LND nodes at the end of a run, for comparison with the payer's ledger.
 
 use mux_proto::{lndsim::v1::HtlcEntry, mux::v1 as mux};
 use mux_raft::types::{LogIndex, NodePubkey, PaymentHash};
 use std::collections::BTreeMap;
 
-/// Everything that is compared with the payer's ledger. Taken when nothing moves any more.
+/// Everything that is compared with the payer's ledger. Collected while the cluster is idle.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
     /// Every replica's view.
     pub replicas: Vec<ReplicaView>,
-    /// Every simulated LND's books.
+    /// Every simulated LND's records.
     pub lnds: Vec<LndView>,
 }
 
-/// What one replica says.
+/// The state reported by one replica.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaView {
-    /// For people.
+    /// The replica's display name.
     pub name: String,
-    /// Rolling state hash by the applied index it belongs to, as observed.
+    /// The observed rolling state hashes, by applied index.
     pub state_hashes: BTreeMap<LogIndex, Vec<u8>>,
-    /// Invoices by linearizable reads at this replica; those asked for and not found are missing.
+    /// The invoices that linearizable reads on this replica found.
     pub invoices: BTreeMap<PaymentHash, InvoiceView>,
-    /// Reads that got no answer, with the reason: not the same as "not found".
+    /// The error for each read that failed. An invoice that does not exist is not listed here.
     pub unread: BTreeMap<PaymentHash, String>,
 }
 
-/// An invoice as a replica tells it.
+/// An invoice as reported by a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvoiceView {
-    /// Where it stands.
+    /// The invoice's state.
     pub state: mux::InvoiceState,
-    /// Decided sum, from SETTLING on.
+    /// The amount that the cluster decided to settle; set from SETTLING on.
     pub paid_msat: u64,
-    /// Confirmed sum.
+    /// The amount that LND confirmed as received.
     pub received_msat: u64,
-    /// When the decision to settle was taken, in log time, which is Unix milliseconds up to what the replicas' clocks
-    /// differ by; 0 before.
+    /// The log time of the decision to settle, or 0 if undecided. Log time is Unix milliseconds, give or take the
+    /// replicas' clock skew.
     pub decided_at_ms: u64,
-    /// When it was decided in fact, as somebody saw who looks at all replicas (the simulation): log time stands still while
-    /// no majority can compare clocks. As `decided_at_ms`, where nobody looks.
+    /// The real time of the decision, as observed by the simulation. It can differ because log time stalls while no
+    /// majority can compare clocks. Equals `decided_at_ms` outside the simulation.
     pub seen_decided_ms: u64,
-    /// When the entry that decided it was in a log first, as the same somebody saw: with the majority gone it may be committed
-    /// long after that, and what is known of its HTLCs meanwhile comes too late. As `decided_at_ms`, where nobody looks.
+    /// The time at which the deciding entry first appeared in a Raft log, as observed by the simulation. Without a
+    /// quorum the entry may commit much later, and HTLC updates in between cannot affect it. Equals `decided_at_ms`
+    /// outside the simulation.
     pub proposed_ms: u64,
-    /// The preimage is shown.
+    /// Whether the replica returned the preimage.
     pub shows_preimage: bool,
-    /// Its HTLCs.
+    /// The invoice's HTLCs.
     pub htlcs: Vec<HtlcView>,
 }
 
 impl InvoiceView {
-    /// The cluster decided to settle it.
+    /// Returns whether the cluster decided to settle the invoice.
     #[must_use]
     pub fn is_decided(&self) -> bool {
         matches!(
@@ -60,13 +61,13 @@ impl InvoiceView {
         )
     }
 
-    /// The preimage of what nobody has decided is shown, to somebody who could tell the payer.
+    /// Returns whether the preimage was exposed before the decision, to a client that could pass it to the payer.
     #[must_use]
     pub fn shows_too_early(&self) -> bool {
         self.shows_preimage && !self.is_decided()
     }
 
-    /// Nothing is under way any more.
+    /// Returns whether the invoice has no payment in flight.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
         !matches!(self.state, mux::InvoiceState::Accepted | mux::InvoiceState::Settling)
@@ -88,18 +89,18 @@ impl From<&mux::Invoice> for InvoiceView {
     }
 }
 
-/// An HTLC as a replica tells it.
+/// An HTLC as reported by a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HtlcView {
-    /// Front node's key.
+    /// The front node's public key.
     pub front: Vec<u8>,
-    /// Channel.
+    /// The incoming channel.
     pub chan_id: u64,
-    /// Number.
+    /// The HTLC's index in that channel.
     pub htlc_id: u64,
     /// `held`, `settle` or the reason of the failure.
     pub verdict: String,
-    /// How it ended.
+    /// The final resolution.
     pub final_state: String,
 }
 
@@ -115,15 +116,15 @@ impl From<&mux::HtlcInfo> for HtlcView {
     }
 }
 
-/// The books of one simulated LND.
+/// The records of one simulated LND.
 #[derive(Clone, Debug)]
 pub struct LndView {
-    /// For people.
+    /// The node's display name.
     pub alias: String,
-    /// Identity.
+    /// The node's public key.
     pub node: NodePubkey,
-    /// Every HTLC it ever had.
+    /// Every HTLC that the node ever received.
     pub htlcs: Vec<HtlcEntry>,
-    /// What a correct client never does.
+    /// Descriptions of incorrect client behavior that the node observed.
     pub complaints: Vec<String>,
 }

@@ -1,8 +1,8 @@
-//! The command line of `lndsim`: a simulated LND as a process of its own. Kill it, freeze it, start it again in
-//! the same directory.
+//! The `lndsim` program: a simulated LND as a separate process, which can be killed, paused, and restarted in the same
+//! directory.
 //!
-//! Writes `tls.cert`, `admin.macaroon`, `multiplexer.macaroon` (everything but closing channels) and, when
-//! it serves, `ready.json` into its directory, and prints the latter's content as one line.
+//! It writes `tls.cert`, `admin.macaroon` and `multiplexer.macaroon` (all permissions except closing channels) to its
+//! directory. Once it is serving, it writes `ready.json` and prints that file's content as one line.
 
 use super::{Config, Server};
 use std::{ffi::OsString, io::Write as _, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
@@ -14,51 +14,52 @@ use tokio::signal::unix::{SignalKind, signal};
 /// A simulated LND node.
 #[derive(Parser)]
 struct Arguments {
-    /// Everything the node keeps.
+    /// Directory for the node's data.
     #[arg(long)]
     dir: PathBuf,
-    /// Name; with the seed it determines a new node's key.
+    /// Node name. A new node's key is derived from the name and the seed.
     #[arg(long, default_value = "lndsim")]
     alias: String,
-    /// LND's services, TLS. Port 0: the one used before in this directory, or any.
+    /// TLS address for LND's gRPC services. Port 0 reuses the port of the previous run in this directory, or picks a
+    /// free one.
     #[arg(long, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// The controls, plaintext.
+    /// Plaintext address for the control API.
     #[arg(long, default_value = "127.0.0.1:0")]
     control: SocketAddr,
     /// mainnet, testnet, signet, regtest or simnet.
     #[arg(long, default_value = "regtest")]
     network: String,
-    /// Of a new node's chain.
+    /// Initial block height of a new node.
     #[arg(long, default_value_t = 800)]
     height: u32,
-    /// Of everything random.
+    /// Seed for all randomness.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Channels that a new node is given.
+    /// Number of channels that a new node starts with.
     #[arg(long, default_value_t = 1)]
     channels: u32,
-    /// Size of each, all of it on the peer's side.
+    /// Capacity of each channel. The peer holds the whole balance.
     #[arg(long, default_value_t = 1_000_000_000)]
     channel_capacity_sat: u64,
-    /// HTLCs each can carry at a time.
+    /// Maximum number of concurrent HTLCs per channel.
     #[arg(long, default_value_t = 483)]
     max_accepted_htlcs: u32,
-    /// An idle connection is pinged after this long.
+    /// Ping a connection after it has been idle for this long.
     #[arg(long, default_value_t = 5_000)]
     ping_interval_ms: u64,
-    /// A connection that does not answer for this long is dead.
+    /// Close a connection that does not respond to a ping within this time.
     #[arg(long, default_value_t = 5_000)]
     ping_timeout_ms: u64,
-    /// Stay in WAITING_TO_START until a control changes that.
+    /// Stay in WAITING_TO_START until the control API changes the state.
     #[arg(long)]
     standby: bool,
-    /// Write no journal: for load. Killed, the node forgets its channels and HTLCs.
+    /// Write no journal, for load tests. If killed, the node loses its channels and HTLCs.
     #[arg(long)]
     ephemeral: bool,
 }
 
-/// Runs `lndsim` with these arguments, the program's name first.
+/// Runs `lndsim`. The first argument is the program name.
 #[must_use]
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     let arguments = Arguments::parse_from(arguments);
@@ -79,7 +80,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// Serves until told to end.
+/// Serves until SIGINT or SIGTERM.
 async fn serve(arguments: Arguments) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

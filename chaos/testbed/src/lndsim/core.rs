@@ -1,13 +1,13 @@
 //! The node as a state machine: `handle(input, now) -> outputs`.
 //!
-//! Pure and synchronous. Time comes in with each input, randomness from a seed, so that the same inputs
-//! give the same outputs and the whole can run under a simulated clock and network. Three parts:
+//! It is pure and synchronous. Time is passed with each input and randomness comes from a seed, so it is deterministic
+//! and can run under a simulated clock and network. It has three parts:
 //!
-//! * what survives a crash ([`Record`]s rebuild it): flags, chain, channels, HTLCs, final resolutions, the
-//!   witness cache, and the simulation's own ledger;
-//! * memory, which does not: mailbox, held set, the interceptor's slot, the event loop's queue;
-//! * LND's event loop (`switch`): one step at a time, and a client that does not read stops it, auto-fail
-//!   and answers included (htlcswitch/interceptable_switch.go).
+//! * persistent state, rebuilt from [`Record`]s: flags, chain, channels, HTLCs, final resolutions, the witness
+//!   cache, and the simulation's own ledger;
+//! * volatile state: the mailbox, the held set, the interceptor slot and the event loop's queue;
+//! * LND's event loop (`switch`), which runs one step at a time. A client that stops reading blocks it,
+//!   including auto-fails and resolutions (htlcswitch/interceptable_switch.go).
 
 mod add;
 mod answer;
@@ -37,37 +37,37 @@ mod views;
 #[cfg(test)]
 mod tests;
 
-pub use backend::Question;
+pub use backend::BlockingQuery;
 pub use chain::Chain;
 pub use channel::Channel;
 pub use failure::{Code, Failure};
 pub use htlc::{FinalResolution, HtlcKey, Outcome, Resolution};
 pub use input::{Command, Input, StreamId};
-pub use output::{Handled, Output, Rejected, Reply, StreamError, StreamErrorCode};
-pub use package::{Package, Place};
+pub use output::{Output, Rejected, Reply, StepResult, StreamError, StreamErrorCode};
+pub use package::{Package, PackageRef};
 pub use record::Record;
 pub use settings::Settings;
 pub use views::NoResolution;
 
 use channel::Status;
 use htlc::Htlc;
-use memory::{Memory, Timer};
+use memory::{Timer, VolatileState};
 use mux_proto::lndsim::v1::Power;
 use mux_raft::types::{PaymentHash, Preimage};
 use rand::{SeedableRng as _, rngs::StdRng};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What survives a crash of the node.
+/// The state that survives a crash of the node.
 struct Database {
     settings: Settings,
     chain: Chain,
     channels: BTreeMap<u64, Channel>,
     htlcs: BTreeMap<HtlcKey, Htlc>,
-    /// HTLCs that are not over; an index.
+    /// Index of the unresolved HTLCs.
     live: BTreeSet<HtlcKey>,
-    /// HTLCs with a circuit, or with a forward that is not answered; an index.
+    /// Index of the HTLCs that have a circuit or an unresolved forward.
     forwards: BTreeSet<HtlcKey>,
-    /// By channel and index of the first HTLC.
+    /// Forwarding packages, keyed by channel and the index of their first HTLC.
     packages: BTreeMap<(u64, u64), Package>,
     witness: BTreeMap<PaymentHash, Preimage>,
     /// Hashes whose preimage is in an invoice of this node.
@@ -76,9 +76,9 @@ struct Database {
     complaints: Vec<String>,
 }
 
-/// What changed in this step and must be written.
+/// The changes of the current step that must be persisted.
 #[derive(Default)]
-struct Dirty {
+struct PendingWrites {
     settings: bool,
     chain: bool,
     channels: BTreeSet<u64>,
@@ -87,7 +87,7 @@ struct Dirty {
     records: Vec<Record>,
 }
 
-/// Numbers since the process started.
+/// Event counters since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counters {
     accepted: u64,
@@ -99,8 +99,8 @@ struct Counters {
 /// The simulated node.
 pub struct Core {
     db: Database,
-    mem: Memory,
-    dirty: Dirty,
+    mem: VolatileState,
+    dirty: PendingWrites,
     counters: Counters,
     last_kill: String,
     rng: StdRng,
@@ -109,10 +109,9 @@ pub struct Core {
 }
 
 impl Core {
-    /// A node whose database holds `records`, not running yet; [`Command::SetWalletState`] or
-    /// [`Command::Restart`] gets it up.
+    /// Creates a stopped node from `records`. Start it with [`Command::SetWalletState`] or [`Command::Restart`].
     ///
-    /// `settings` and `height` count only if the records have none.
+    /// `settings` and `height` are used only if the records do not contain them.
     #[must_use]
     pub fn start(settings: Settings, height: u32, records: Vec<Record>, seed: u64) -> Self {
         let chain = Chain::new(&settings.network, height);
@@ -131,8 +130,8 @@ impl Core {
         };
         let mut core = Self {
             db,
-            mem: Memory::new(Power::Down),
-            dirty: Dirty::default(),
+            mem: VolatileState::new(Power::Down),
+            dirty: PendingWrites::default(),
             counters: Counters::default(),
             last_kill: String::new(),
             rng: StdRng::seed_from_u64(seed),
@@ -173,7 +172,7 @@ impl Core {
         }
     }
 
-    /// Records that rebuild the present database: a compacted journal.
+    /// Returns records that rebuild the current database, for compacting the journal.
     #[must_use]
     pub fn dump(&self) -> Vec<Record> {
         let db = &self.db;
@@ -191,8 +190,8 @@ impl Core {
         records
     }
 
-    /// Carries out one input at a time (milliseconds since the Unix epoch; never runs backwards here).
-    pub fn handle(&mut self, input: Input, now_ms: u64) -> Handled {
+    /// Handles one input at time `now_ms`, in Unix milliseconds. The node's clock never goes backwards.
+    pub fn handle(&mut self, input: Input, now_ms: u64) -> StepResult {
         self.now_ms = self.now_ms.max(now_ms);
         if self.db.chain.found_unix_ms == 0 {
             self.db.chain.found_unix_ms = self.now_ms;
@@ -203,7 +202,7 @@ impl Core {
         self.run_loop();
         let mut outputs = self.take_records();
         outputs.append(&mut self.outputs);
-        Handled { reply, outputs }
+        StepResult { reply, outputs }
     }
 
     fn dispatch(&mut self, input: Input) -> Result<Reply, Rejected> {
@@ -221,7 +220,7 @@ impl Core {
         Ok(Reply::Done)
     }
 
-    /// When [`Input::Tick`] is due at the latest, in milliseconds since the Unix epoch.
+    /// Returns the time at which the next [`Input::Tick`] is due, in Unix milliseconds.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         self.mem.timers.keys().next().map(|(at, _)| *at)
@@ -266,28 +265,28 @@ impl Core {
         outputs
     }
 
-    /// The HTLC, to be changed and written.
+    /// Returns the HTLC and marks it for persisting.
     fn htlc_mut(&mut self, key: HtlcKey) -> Option<&mut Htlc> {
         let htlc = self.db.htlcs.get_mut(&key)?;
         self.dirty.htlcs.insert(key);
         Some(htlc)
     }
 
-    /// The channel, to be changed and written.
+    /// Returns the channel and marks it for persisting.
     fn channel_mut(&mut self, chan_id: u64) -> Option<&mut Channel> {
         let channel = self.db.channels.get_mut(&chan_id)?;
         self.dirty.channels.insert(chan_id);
         Some(channel)
     }
 
-    /// HTLCs of a channel that are not over, by index.
+    /// Returns a channel's unresolved HTLCs, ordered by index.
     fn live_of(&self, chan_id: u64) -> Vec<HtlcKey> {
         let first = HtlcKey { chan_id, htlc_id: 0 };
         let last = HtlcKey { chan_id, htlc_id: u64::MAX };
         self.db.live.range(first..=last).copied().collect()
     }
 
-    /// Channels that a control means.
+    /// Returns the channels that a control request selects. A `chan_id` of 0 selects all.
     fn channels_meant(&self, chan_id: u64) -> Result<Vec<u64>, Rejected> {
         if chan_id == 0 {
             return Ok(self.db.channels.keys().copied().collect());
@@ -312,7 +311,7 @@ impl Core {
         self.dirty.records.push(Record::Complaint(text));
     }
 
-    /// Drops what nobody can ask for any more.
+    /// Frees a resolved HTLC's onion once the HTLC can no longer be replayed.
     fn trim(&mut self, key: HtlcKey) {
         if self.mem.held.contains_key(&key) {
             return;
@@ -325,7 +324,7 @@ impl Core {
         }
     }
 
-    fn rules(&self) -> version::Rules {
+    fn rules(&self) -> version::VersionRules {
         self.db.settings.rules()
     }
 

@@ -1,23 +1,22 @@
-//! The gRPC services around the [`Core`], and its clock, connections and journal.
+//! The gRPC services around the [`Core`], with its clock, connections and journal.
 //!
-//! [`Hosted`] is a node without sockets and files: LND's services and the controls as routes, for simulations on one
-//! thread. [`Server::start`] puts one on ports: LND's services with TLS on one, the controls in plaintext on another.
-//! Every input goes through `node::Node::apply`, which writes the journal before
-//! anybody sees an effect. What LND sends late is sent late here too: a stream's response headers go out
-//! with its first message (see `lazy`).
+//! [`Hosted`] is a node without sockets or files, for single-threaded simulations. It exposes LND's services and the
+//! control API as routes. [`Server::start`] serves a node on two ports: LND's services with TLS, and the control API in
+//! plaintext. Every input goes through `node::Node::apply`, which writes the journal before any effect is visible. As
+//! in LND, a stream's response headers are sent only with its first message (see `lazy_headers`).
 
 mod chain_kit;
 mod chain_notifier;
 mod config;
 mod conn;
 mod control;
-mod faulty;
+mod fault_layer;
 mod guard;
-mod hosted;
 mod identity;
+mod in_process;
 mod interceptor;
 mod journal;
-mod lazy;
+mod lazy_headers;
 mod lightning;
 mod listener;
 mod load;
@@ -30,7 +29,7 @@ mod tls;
 
 pub use config::Config;
 pub use conn::ConnId;
-pub use hosted::Hosted;
+pub use in_process::Hosted;
 pub use journal::MemoryJournal;
 pub use running::{Ready, Running, Server, StartError};
 

@@ -1,7 +1,7 @@
 //! Failure codes (BOLT 4, "Failure Messages").
 
 const BADONION: u16 = 0x8000;
-/// The failure is permanent.
+/// The flag that marks a failure as permanent.
 pub(super) const PERM: u16 = 0x4000;
 const UPDATE: u16 = 0x1000;
 

@@ -1,6 +1,6 @@
-//! Failures as a payer reads them (BOLT 4, "Returning Errors") and what a payer does about them.
+//! Decodes failures (BOLT 4, "Returning Errors") and decides how a payer reacts to them.
 //!
-//! Written apart from the virtual node's encoder on purpose: an error that both shared would not be found.
+//! Deliberately independent of the virtual node's encoder, because tests would not find a bug in shared code.
 
 use super::bolt4::PERM;
 pub use super::bolt4::{INCORRECT_DETAILS, MPP_TIMEOUT, TEMPORARY_CHANNEL_FAILURE};
@@ -10,35 +10,35 @@ use crate::ledger::{FailureSource, PartFailure};
 /// What a payer does after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Tries another way.
+    /// Retry through another route hint.
     OtherHint,
-    /// Tries again; the way is fine.
+    /// Retry on the same route.
     Again,
-    /// Ends the payment.
+    /// Fail the payment.
     GiveUp,
 }
 
-/// What payers do who remember nothing: a final answer of the payee ends the payment, except `mpp_timeout`; a
-/// permanent failure of a node on the way only rules that way out.
+/// Returns how a forgiving payer reacts. It retries after `mpp_timeout`, and tries another hint after a temporary
+/// failure of an intermediate node. Any other failure is final.
 #[must_use]
 pub fn action(failure: &PartFailure) -> Action {
     match failure.source {
         FailureSource::VirtualNode if failure.code == MPP_TIMEOUT => Action::Again,
         FailureSource::VirtualNode | FailureSource::Unreadable => Action::GiveUp,
-        // The part was lost on chain; whether the payee has it is for the ledger to find out.
+        // The part was lost on chain. The ledger check determines whether the payee received it.
         FailureSource::Upstream => Action::GiveUp,
         FailureSource::FrontNode | FailureSource::Downstream if failure.code & PERM != 0 => Action::GiveUp,
         FailureSource::FrontNode | FailureSource::Downstream => Action::OtherHint,
     }
 }
 
-/// Nobody on the route wrote this.
+/// Returns the failure for a packet that no node on the route authenticated.
 pub(super) fn unreadable() -> PartFailure {
     PartFailure { source: FailureSource::Unreadable, code: 0, data: String::new() }
 }
 
-/// Decodes a failure that the virtual node wrote: adds the front node's layer, as LND does on the way back,
-/// and then reads what comes out as a payer would.
+/// Decodes a failure packet from the virtual node. First adds the front node's layer, as LND does on the return path,
+/// and then decrypts the result as a payer would.
 pub(super) fn decode(packet: &[u8], secrets: &HopSecrets) -> PartFailure {
     let received = obfuscate_failure(packet, &secrets.0[0]);
     let Some((hop, code, data)) = read(&received, &secrets.0) else { return unreadable() };
@@ -46,7 +46,7 @@ pub(super) fn decode(packet: &[u8], secrets: &HopSecrets) -> PartFailure {
     PartFailure { source, code, data: hex::encode(data) }
 }
 
-/// Takes layer after layer off until one's MAC verifies: the hop, the code and what follows it.
+/// Removes layers until a MAC verifies, and returns the hop index, the failure code and its data.
 fn read(received: &[u8], secrets: &[[u8; 32]]) -> Option<(usize, u16, Vec<u8>)> {
     let mut packet = received.to_vec();
     for (hop, secret) in secrets.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Forwards that are none of the cluster's business: an HTLC over a real channel of a front node. The cluster
-//! must let them pass, whatever state it is in.
+//! Sends HTLCs that a front node forwards over a real channel. They are not for the virtual node, so the cluster must
+//! resume them in any state.
 
 use super::{
     HtlcOutcome, NewHtlc, Payer, PeerError,
@@ -13,7 +13,7 @@ use mux_raft::types::{PaymentHash, Preimage};
 use rand::RngCore as _;
 use tokio::time::Instant;
 
-/// Bytes of an onion packet.
+/// Length of an onion packet in bytes.
 const ONION_LEN: usize = 1366;
 
 /// See [`Payer::pay_foreign`].
@@ -46,7 +46,7 @@ pub(super) async fn pay(payer: &Payer, peer: usize, outgoing_chan_id: u64, amoun
     id
 }
 
-/// As any payer does: a temporary failure is tried again, for a while.
+/// Sends the HTLC, and retries temporary failures for a limited time.
 async fn retry(payer: &Payer, id: PaymentId, peer: usize, htlc: &ForeignHtlc) -> Result<PartEnd, PeerError> {
     let started = Instant::now();
     loop {
@@ -77,7 +77,7 @@ async fn send(
     peer: usize,
     foreign: &ForeignHtlc,
 ) -> Result<PartEnd, PeerError> {
-    /// An ordinary forwarding hop.
+    /// The CLTV delta of a typical forwarding hop.
     const CLTV_DELTA: u32 = 80;
     const FINAL_CLTV: u32 = 83;
     let front = &payer.peers[peer];
@@ -106,7 +106,7 @@ async fn send(
         },
     );
     let outcome = front.outcome(key).await;
-    // The virtual node has no part in this one: a packet of it would be a mix-up.
+    // The virtual node is not on this route, so a failure packet from it would be a bug.
     let end = match outcome {
         HtlcOutcome::Packet(_) => {
             PartEnd::Failed(PartFailure { source: FailureSource::Unreadable, code: 0, data: String::new() })

@@ -1,37 +1,37 @@
-//! What a payer takes from a BOLT 11 invoice. Signature and semantics are checked by `lightning-invoice`.
+//! The fields of a BOLT 11 invoice that a payer needs. `lightning-invoice` validates the signature and semantics.
 
 use lightning_invoice::Bolt11Invoice;
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use std::{str::FromStr as _, time::Duration};
 
-/// Not an invoice that this payer can pay.
+/// Why the payer cannot pay an invoice.
 #[derive(Debug, thiserror::Error)]
 pub enum InvoiceError {
-    /// Not BOLT 11.
+    /// The text is not a valid BOLT 11 invoice.
     #[error("not a BOLT 11 invoice: {0}")]
     Parse(String),
-    /// Without a hint there is no way to a node that has no channels.
+    /// The invoice has no usable route hint, and a node without channels is unreachable without one.
     #[error("the invoice has no single-hop route hint")]
     NoHint,
 }
 
-/// A way in: one hop from a front node to the payee.
+/// A route hint: one hop from a front node to the payee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hint {
     /// The front node.
     pub front: NodePubkey,
     /// Virtual short channel id.
     pub scid: u64,
-    /// Fee of the hop.
+    /// The hop's base fee.
     pub fee_base_msat: u32,
-    /// Fee of the hop, millionths.
+    /// The hop's proportional fee, in parts per million.
     pub fee_ppm: u32,
-    /// Blocks between the expiries.
+    /// The hop's CLTV expiry delta, in blocks.
     pub cltv_delta: u16,
 }
 
 impl Hint {
-    /// What the front node takes for forwarding `amount_msat`, or `None` if it does not fit.
+    /// Returns the front node's fee for forwarding `amount_msat`, or `None` on overflow.
     #[must_use]
     pub fn fee_msat(&self, amount_msat: u64) -> Option<u64> {
         Msat(amount_msat).hop_fee(Msat(u64::from(self.fee_base_msat)), self.fee_ppm).map(|fee| fee.0)
@@ -41,29 +41,29 @@ impl Hint {
 /// A parsed invoice.
 #[derive(Clone, Debug)]
 pub struct PayableInvoice {
-    /// What is paid.
+    /// The payment hash.
     pub hash: PaymentHash,
-    /// For the onion.
+    /// The payment secret to put in the onion.
     pub secret: PaymentSecret,
     /// The signer: the virtual node.
     pub payee: NodePubkey,
-    /// `None`: the payer chooses.
+    /// The amount, or `None` if the payer chooses it.
     pub amount_msat: Option<u64>,
-    /// Blocks that the payee wants.
+    /// The minimum final CLTV expiry delta, in blocks.
     pub min_final_cltv: u32,
-    /// The payee takes several parts.
+    /// Whether the payee accepts multi-part payments.
     pub multi_part: bool,
-    /// The ways in, most preferred first.
+    /// The route hints, most preferred first.
     pub hints: Vec<Hint>,
-    /// Since the Unix epoch.
+    /// The expiry time, measured from the Unix epoch.
     pub expires_at: Duration,
 }
 
 impl PayableInvoice {
-    /// Parses and checks an invoice.
+    /// Parses and validates an invoice.
     ///
     /// # Errors
-    /// [`InvoiceError`], if it is not valid BOLT 11 or has no way in.
+    /// [`InvoiceError`] if it is not valid BOLT 11 or has no single-hop route hint.
     pub fn parse(text: &str) -> Result<Self, InvoiceError> {
         let invoice =
             Bolt11Invoice::from_str(text).map_err(|error| InvoiceError::Parse(format!("{error:?}")))?;

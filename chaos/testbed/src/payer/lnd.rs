@@ -1,9 +1,9 @@
-//! A simulated LND as the payer's side sees it: its controls.
+//! Connects the payer to a simulated LND through its control API.
 //!
-//! One task follows the node's outcomes, gap-free by their sequence number, across cut connections, and
-//! hands each to whoever waits for that HTLC.
+//! One task subscribes to the node's HTLC outcomes and passes each to the task that waits for it. After a reconnect it
+//! resumes by sequence number, so no outcome is missed.
 
-use super::{BlockHeight, FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, PeerError, ends::Ends};
+use super::{BlockHeight, FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, PeerError, outcomes::Ends};
 use async_trait::async_trait;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, GetStateRequest, SubscribeOutcomesRequest, control_client::ControlClient,
@@ -17,16 +17,16 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, transport::Channel};
 use tower::ServiceExt as _;
 
-/// Every call to the control port is on loopback and answered at once; this only guards against a hang.
+/// Timeout for control calls. They are local and return immediately, so this only guards against a hang.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between attempts to follow the outcomes again.
+/// Delay before resubscribing to outcomes.
 const FOLLOW_AGAIN: Duration = Duration::from_millis(50);
 
-/// Ledgers of long runs are larger than tonic's default of 4 MiB.
+/// Maximum gRPC message size in bytes. Ledgers of long runs exceed tonic's default of 4 MiB.
 pub const MESSAGE_LEN_MAX: usize = 256 << 20;
 
-/// See the [module](self).
+/// The payer's connection to a simulated LND; see the [module](self).
 pub struct LndPeer {
     node: NodePubkey,
     control: ControlClient<PeerChannel>,
@@ -35,26 +35,26 @@ pub struct LndPeer {
 }
 
 impl LndPeer {
-    /// Connects to a control port and begins to follow the node's outcomes.
+    /// Connects to a control port and subscribes to the node's outcomes.
     ///
     /// # Errors
-    /// [`PeerError`], if the node cannot be reached or does not say who it is.
+    /// [`PeerError`] if the node is unreachable or returns no valid public key.
     pub async fn connect(control_address: &str) -> Result<Self, PeerError> {
         Ok(Self::silent(control_address).await?.following())
     }
 
-    /// The same over a connection to the controls that is there already.
+    /// Subscribes to the node's outcomes over an existing connection to its control API.
     ///
     /// # Errors
-    /// [`PeerError`], if the node does not say who it is.
+    /// [`PeerError`] if the node returns no valid public key.
     pub async fn over(controls: PeerChannel) -> Result<Self, PeerError> {
         Ok(Self::asked(control_client(controls)).await?.following())
     }
 
-    /// The same without following the outcomes, for load: nobody can wait for an HTLC's end.
+    /// Connects without subscribing to outcomes, for load tests. Waiting for an HTLC's outcome then never completes.
     ///
     /// # Errors
-    /// [`PeerError`], if the node cannot be reached or does not say who it is.
+    /// [`PeerError`] if the node is unreachable or returns no valid public key.
     pub async fn silent(control_address: &str) -> Result<Self, PeerError> {
         Self::asked(connect_control(control_address).await?).await
     }
@@ -66,10 +66,9 @@ impl LndPeer {
             .await
             .map_err(|status| PeerError::Unavailable(status.message().into()))?
             .into_inner();
-        let node = state
-            .identity_pubkey
-            .parse()
-            .map_err(|error| PeerError::Refused(format!("identity of the simulated LND: {error}")))?;
+        let node = state.identity_pubkey.parse().map_err(|error| {
+            PeerError::Refused(format!("the simulated LND returned an invalid public key: {error}"))
+        })?;
         Ok(Self { node, control, ends: Ends::default(), _follower: None })
     }
 
@@ -78,17 +77,17 @@ impl LndPeer {
         Self { _follower: Some(AbortOnDropHandle::new(follower)), ..self }
     }
 
-    /// The node's controls, for everything that is not paying.
+    /// Returns a client for the node's control API.
     #[must_use]
     pub fn control(&self) -> ControlClient<PeerChannel> {
         self.control.clone()
     }
 }
 
-/// A client of a simulated LND's control port.
+/// Connects to a simulated LND's control port.
 ///
 /// # Errors
-/// [`PeerError::Unavailable`], if nobody listens.
+/// [`PeerError::Unavailable`] if the connection fails.
 pub async fn connect_control(address: &str) -> Result<ControlClient<PeerChannel>, PeerError> {
     let channel = Channel::from_shared(format!("http://{address}"))
         .map_err(|error| PeerError::Refused(error.to_string()))?
@@ -126,7 +125,7 @@ impl FrontPeer for LndPeer {
 
 async fn deadline<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, PeerError> {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Err(_) => Err(PeerError::Unavailable("no answer from the control port".into())),
+        Err(_) => Err(PeerError::Unavailable("the call to the control port timed out".into())),
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(match status.code() {
             Code::InvalidArgument => PeerError::Refused(status.message().into()),
@@ -135,7 +134,7 @@ async fn deadline<T>(call: impl Future<Output = Result<tonic::Response<T>, Statu
     }
 }
 
-/// Follows the outcomes for ever, from the first one on.
+/// Delivers all outcomes from the first one on, resubscribing forever.
 async fn follow(mut control: ControlClient<PeerChannel>, ends: Ends) {
     let mut next = 1;
     loop {

@@ -1,4 +1,4 @@
-//! The payer's side of a simulated LND that has no interceptor client.
+//! Tests of the payer against a simulated LND that has no interceptor client.
 
 use super::{Ledger, LndPeer, Patience, Payer, tests::invoice_over};
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 use mux_proto::lndsim::v1::{OpenChannelRequest, SetFlagsRequest};
 use std::sync::Arc;
 
-/// BOLT 4: permanent, and of a node on the way.
+/// A permanent BOLT 4 failure from an intermediate node.
 const UNKNOWN_NEXT_PEER: u16 = 0x4000 | 10;
 
 #[tokio::test]

@@ -1,8 +1,9 @@
-//! What a payer's LND remembers of former payments, and for how long: `routing/` of LND 0.21 with its defaults.
+//! A model of LND's mission control: `routing/` in LND 0.21, with default settings.
 //!
-//! Pure: time comes in as the time since any moment. A failure is remembered for a pair of nodes, from an amount on, and
-//! fades with a half-life of an hour; a way whose chance is below 1 % is not tried, so one failure bars it for minutes. The
-//! payer is a direct peer of the front nodes: a way is its own channel and the hop of the invoice's hint.
+//! It is pure: the caller passes the time since an arbitrary origin. A failure is recorded for a node pair and a
+//! minimum amount, and decays with a half-life of one hour. A route with a success probability below 1% is not tried,
+//! so one failure excludes it for minutes. The payer is a direct peer of the front nodes, so a route consists of its
+//! own channel and the hop from the route hint.
 
 use super::bolt4;
 use crate::ledger::{FailureSource, PartEnd, PartFailure};
@@ -13,13 +14,15 @@ use std::time::Duration;
 /// `DefaultPenaltyHalfLife` (missioncontrol.go).
 const PENALTY_HALF_LIFE: Duration = Duration::from_secs(3_600);
 
-/// `prevSuccessProbability` (missioncontrol.go): of what went well the last time, and of the payer's own channels.
+/// `prevSuccessProbability` (missioncontrol.go): the probability for a pair that last succeeded, and for the payer's
+/// own channels.
 const PROVEN: f64 = 0.95;
 
-/// `DefaultAprioriHopProbability` (pathfind.go): of what was never tried.
+/// `DefaultAprioriHopProbability` (pathfind.go): the probability for an untried pair.
 const UNTRIED: f64 = 0.6;
 
-/// `DefaultAprioriWeight` (missioncontrol.go): how little other pairs of a node say about one that was never tried.
+/// `DefaultAprioriWeight` (missioncontrol.go): the weight of the a priori probability against the results of a node's
+/// other pairs.
 const APRIORI_WEIGHT: f64 = 0.5;
 
 /// `DefaultMinRouteProbability` (pathfind.go).
@@ -31,41 +34,41 @@ const RELAX_AFTER: Duration = Duration::from_secs(60);
 /// `minSecondChanceInterval` (missioncontrol.go).
 const SECOND_CHANCE_AFTER: Duration = Duration::from_secs(60);
 
-/// `DefaultAttemptCost` and `DefaultAttemptCostPPM` (pathfind.go): what an attempt that fails is worth.
+/// `DefaultAttemptCost` and `DefaultAttemptCostPPM` (pathfind.go): the virtual cost of a failed attempt.
 const ATTEMPT_COST_MSAT: f64 = 100_000.0;
 const ATTEMPT_COST_PPM: f64 = 1_000.0;
 
-/// `RiskFactorBillionths` (pathfind.go): what it costs to lock an amount for a block.
+/// `RiskFactorBillionths` (pathfind.go): the virtual cost of locking an amount for one block.
 const RISK_BILLIONTHS: f64 = 15.0;
 
-/// A way over one front node, and what goes over it.
+/// A route through one front node, with the amount to send on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct CandidateRoute {
     /// The front node.
     pub front: NodePubkey,
     /// The virtual node.
     pub payee: NodePubkey,
-    /// What arrives there.
+    /// The amount that the virtual node receives.
     pub amount_msat: u64,
-    /// What the front node takes for it.
+    /// The front node's fee.
     pub fee_msat: u64,
-    /// Blocks that its hop adds.
+    /// The CLTV delta of the front node's hop, in blocks.
     pub cltv_delta: u16,
 }
 
-/// Whether a payment goes on after a failure.
+/// Whether a payment continues after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
-    /// By any way that is left.
+pub enum RetryDecision {
+    /// Retry on any remaining route.
     TryOn,
-    /// It has failed for good.
+    /// Fail the payment.
     GiveUp,
 }
 
-/// A node as the payer names it.
+/// A node in the payer's graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Vertex {
-    /// The payer's own.
+    /// The payer's own node.
     Payer,
     Node(NodePubkey),
 }
@@ -74,25 +77,26 @@ type Pair = (Vertex, Vertex);
 
 /// `TimedPairResult` (missioncontrol.go).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Known {
+struct PairResult {
     failed: Option<Duration>,
-    /// From this amount on it failed.
+    /// The smallest amount that failed.
     fail_msat: u64,
-    /// Up to this amount it went well; 0: never.
+    /// The largest amount that succeeded, or 0 if none did.
     success_msat: u64,
 }
 
-/// See the [module](self).
+/// One payer's history of payment results; see the [module](self).
 #[derive(Clone, Debug, Default)]
 pub struct MissionControl {
-    pairs: BTreeMap<Pair, Known>,
+    pairs: BTreeMap<Pair, PairResult>,
     second_chances: BTreeMap<Pair, Duration>,
 }
 
 impl MissionControl {
-    /// What LND weighs ways by, the least first; `None`: it does not try this one (`findPath`, pathfind.go).
+    /// Returns the cost by which LND ranks a route (lower is better), or `None` if LND would not try it (`findPath`,
+    /// pathfind.go).
     #[must_use]
-    pub fn cost(&self, now: Duration, way: &Way) -> Option<f64> {
+    pub fn cost(&self, now: Duration, way: &CandidateRoute) -> Option<f64> {
         let front = Vertex::Node(way.front);
         let last = self.pair_chance(now, (front, Vertex::Node(way.payee)), way.amount_msat, APRIORI_WEIGHT);
         let chance = last * self.local_chance(now, front);
@@ -102,63 +106,64 @@ impl MissionControl {
             .then(|| weight + (ATTEMPT_COST_MSAT + amount * ATTEMPT_COST_PPM / 1e6) / chance)
     }
 
-    /// Remembers how an attempt ended (`interpretResult` in result_interpretation.go, `applyPaymentResult` in
+    /// Records the outcome of an attempt (`interpretResult` in result_interpretation.go, `applyPaymentResult` in
     /// missioncontrol.go).
-    pub fn learn(&mut self, now: Duration, way: &Way, end: &PartEnd) -> Next {
+    pub fn learn(&mut self, now: Duration, way: &CandidateRoute, end: &PartEnd) -> RetryDecision {
         match end {
             PartEnd::Settled { .. } => {
                 self.own_channel_worked(way);
                 self.last_hop_worked(way);
-                Next::TryOn
+                RetryDecision::TryOn
             }
             PartEnd::Failed(PartFailure { source, code, .. }) => match source {
                 FailureSource::VirtualNode => self.payee_failed(now, way, *code),
                 FailureSource::FrontNode | FailureSource::Downstream => {
                     self.front_node_failed(now, way, *code);
-                    Next::TryOn
+                    RetryDecision::TryOn
                 }
-                // It ended on chain, in the payer's own channel: `processPaymentOutcomeSelf` learns nothing of it.
-                FailureSource::Upstream => Next::TryOn,
+                // The HTLC was resolved on chain in the payer's own channel. `processPaymentOutcomeSelf` records
+                // nothing for that.
+                FailureSource::Upstream => RetryDecision::TryOn,
                 // `processPaymentOutcomeUnknown`.
                 FailureSource::Unreadable => {
                     self.pair_failed(now, own_channel(way));
                     self.pair_failed(now, last_hop(way));
-                    Next::TryOn
+                    RetryDecision::TryOn
                 }
             },
         }
     }
 
     /// `processPaymentOutcomeFinal`.
-    fn payee_failed(&mut self, now: Duration, way: &Way, code: u16) -> Next {
+    fn payee_failed(&mut self, now: Duration, way: &CandidateRoute, code: u16) -> RetryDecision {
         match code {
             bolt4::MPP_TIMEOUT => {
                 self.own_channel_worked(way);
                 self.last_hop_worked(way);
-                Next::TryOn
+                RetryDecision::TryOn
             }
             bolt4::INCORRECT_DETAILS | bolt4::INCORRECT_PAYMENT_AMOUNT => {
                 self.own_channel_worked(way);
                 self.last_hop_worked(way);
-                Next::GiveUp
+                RetryDecision::GiveUp
             }
-            bolt4::FINAL_EXPIRY_TOO_SOON => Next::GiveUp,
+            bolt4::FINAL_EXPIRY_TOO_SOON => RetryDecision::GiveUp,
             bolt4::FINAL_INCORRECT_CLTV_EXPIRY | bolt4::FINAL_INCORRECT_HTLC_AMOUNT => {
                 self.pair_failed(now, last_hop(way));
                 self.own_channel_worked(way);
-                Next::TryOn
+                RetryDecision::TryOn
             }
             _ => {
                 self.node_failed(now, Vertex::Node(way.payee));
                 self.pair_failed(now, last_hop(way));
                 self.own_channel_worked(way);
-                Next::GiveUp
+                RetryDecision::GiveUp
             }
         }
     }
 
     /// `processPaymentOutcomeIntermediate`, for the first hop of two.
-    fn front_node_failed(&mut self, now: Duration, way: &Way, code: u16) {
+    fn front_node_failed(&mut self, now: Duration, way: &CandidateRoute, code: u16) {
         let may_be_outdated = matches!(
             code,
             bolt4::CHANNEL_DISABLED
@@ -183,7 +188,7 @@ impl MissionControl {
             | bolt4::INVALID_ONION_VERSION
             | bolt4::INVALID_ONION_HMAC
             | bolt4::INVALID_ONION_KEY => self.pair_failed(now, last_hop(way)),
-            // Whatever else it says, the node is to blame: nobody is between it and the payer.
+            // Any other failure penalizes the front node itself, because it is the payer's direct peer.
             _ => {
                 self.node_failed(now, Vertex::Node(way.front));
                 self.pair_failed(now, own_channel(way));
@@ -192,11 +197,11 @@ impl MissionControl {
         }
     }
 
-    fn own_channel_worked(&mut self, way: &Way) {
+    fn own_channel_worked(&mut self, way: &CandidateRoute) {
         self.worked(own_channel(way), way.amount_msat.saturating_add(way.fee_msat));
     }
 
-    fn last_hop_worked(&mut self, way: &Way) {
+    fn last_hop_worked(&mut self, way: &CandidateRoute) {
         self.worked(last_hop(way), way.amount_msat);
     }
 
@@ -209,7 +214,7 @@ impl MissionControl {
         }
     }
 
-    /// The same for a failure; 0: of any amount.
+    /// `setLastPairResult`, for a failure. An amount of 0 means that any amount fails.
     fn failed(&mut self, now: Duration, pair: Pair, amount_msat: u64) {
         let known = self.pairs.entry(pair).or_default();
         let soon = known.failed.is_some_and(|failed| now.saturating_sub(failed) < RELAX_AFTER);
@@ -233,12 +238,12 @@ impl MissionControl {
     fn node_failed(&mut self, now: Duration, node: Vertex) {
         for ((from, to), known) in &mut self.pairs {
             if *from == node || *to == node {
-                *known = Known { failed: Some(now), ..Known::default() };
+                *known = PairResult { failed: Some(now), ..PairResult::default() };
             }
         }
     }
 
-    /// `requestSecondChance` (missioncontrol_state.go): the payer's policy of the hop may have been out of date.
+    /// `requestSecondChance` (missioncontrol_state.go): the payer may have used an outdated channel policy.
     fn gets_second_chance(&mut self, now: Duration, pair: Pair) -> bool {
         let last = self.second_chances.get(&pair);
         let granted = last.is_none_or(|last| now.saturating_sub(*last) > SECOND_CHANCE_AFTER);
@@ -253,8 +258,8 @@ impl MissionControl {
         recovered(self.pairs.get(&(Vertex::Payer, front)), now, u64::MAX, PROVEN)
     }
 
-    /// `PairProbability` (probability_apriori.go). Of a hint's capacity LND knows nothing, and takes it for so large that it
-    /// changes nothing (`fakeHopHintCapacity`, pathfind.go).
+    /// `PairProbability` (probability_apriori.go). LND does not know a hint's capacity, and assumes one so large that
+    /// it has no effect (`fakeHopHintCapacity`, pathfind.go).
     fn pair_chance(&self, now: Duration, (from, to): Pair, amount_msat: u64, apriori_weight: f64) -> f64 {
         let apriori_factor = 1.0 / (1.0 - apriori_weight) - 1.0;
         let (mut sum, mut weights) = (UNTRIED * apriori_factor, apriori_factor);
@@ -271,7 +276,7 @@ impl MissionControl {
 }
 
 /// `calculateProbability` (probability_apriori.go).
-fn recovered(known: Option<&Known>, now: Duration, amount_msat: u64, of_node: f64) -> f64 {
+fn recovered(known: Option<&PairResult>, now: Duration, amount_msat: u64, of_node: f64) -> f64 {
     let Some(known) = known else { return of_node };
     if amount_msat <= known.success_msat {
         return PROVEN;
@@ -282,21 +287,21 @@ fn recovered(known: Option<&Known>, now: Duration, amount_msat: u64, of_node: f6
     }
 }
 
-/// `getWeight` (probability_apriori.go): 1 for what has just happened, half of it each half-life later.
+/// `getWeight` (probability_apriori.go): starts at 1 and halves with every half-life.
 fn freshness(age: Duration) -> f64 {
     (-age.as_secs_f64() / PENALTY_HALF_LIFE.as_secs_f64()).exp2()
 }
 
-/// Exact below 2^53 msat, 90,000 bitcoin.
+/// Converts an amount to a float. Exact below 2^53 msat, about 90,000 bitcoin.
 fn msat(amount: u64) -> f64 {
     amount as f64
 }
 
-fn own_channel(way: &Way) -> Pair {
+fn own_channel(way: &CandidateRoute) -> Pair {
     (Vertex::Payer, Vertex::Node(way.front))
 }
 
-fn last_hop(way: &Way) -> Pair {
+fn last_hop(way: &CandidateRoute) -> Pair {
     (Vertex::Node(way.front), Vertex::Node(way.payee))
 }
 

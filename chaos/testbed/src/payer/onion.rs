@@ -1,10 +1,9 @@
-//! Onions as a real payer builds them: LDK makes the packet for the whole route, front node and virtual node.
+//! Builds onions as a real payer does: LDK creates the packet for the route through the front node to the virtual node.
 //!
-//! The simulated front node has no Sphinx of its own, so its layer is taken off here, as LND takes it off
-//! before it offers an HTLC to its interceptor. The payer knows the session key, so it can derive every
-//! hop's shared secret and needs no node's private key. The layer's MAC is checked: a packet that a front
-//! node would refuse is refused here too. What the front node is told to forward is read from the packet,
-//! not taken from the route.
+//! The simulated front node does not implement Sphinx, so this module removes its layer, as LND does before it delivers
+//! an HTLC to the interceptor. The payer knows the session key, so it can derive every hop's shared secret without any
+//! node's private key. The layer's MAC is verified, so a packet that a front node would reject is rejected here too.
+//! The forwarding instructions are read from the packet, not copied from the route.
 
 use chacha20::{
     ChaCha20,
@@ -28,20 +27,20 @@ use sha2::{Digest as _, Sha256};
 const HOP_DATA_LEN: usize = 1300;
 const HMAC_LEN: usize = 32;
 
-/// An onion packet as `update_add_htlc` carries it (BOLT 4).
+/// Length in bytes of the onion packet in `update_add_htlc` (BOLT 4).
 const PACKET_LEN: usize = 1 + 33 + HOP_DATA_LEN + HMAC_LEN;
 
-/// The payer built a packet that the route's nodes would not take; always the payer's fault.
+/// The payer could not build a valid onion. This is never the cluster's fault.
 #[derive(Debug, thiserror::Error)]
 pub enum OnionError {
-    /// LDK refused the route or the amounts.
+    /// LDK rejected the route or the amounts.
     #[error("LDK cannot build the onion: {0}")]
     Build(String),
-    /// A key of the invoice is not a point.
+    /// A key in the invoice is not a valid curve point.
     #[error("not a public key: {0}")]
     Key(#[from] secp256k1::Error),
     /// The front node's layer does not verify or does not parse.
-    #[error("the front node's layer is broken: {0}")]
+    #[error("the front node's onion layer is invalid: {0}")]
     Layer(&'static str),
 }
 
@@ -54,44 +53,44 @@ pub struct Hop {
     pub payee: NodePubkey,
     /// Virtual short channel id.
     pub scid: u64,
-    /// What the front node takes for the hop, from the hint's policy.
+    /// The front node's fee for the hop, from the hint's policy.
     pub fee_msat: u64,
-    /// The hint's delta.
+    /// The hint's CLTV delta, in blocks.
     pub cltv_delta: u16,
 }
 
-/// What one part shall carry.
+/// The parameters of one part of a payment.
 #[derive(Clone, Debug)]
 pub struct PartTerms {
-    /// What arrives at the virtual node.
+    /// The amount that the virtual node receives.
     pub amount_msat: u64,
-    /// Of the whole payment.
+    /// The total amount of the payment.
     pub total_msat: u64,
-    /// Height that the payer believes in.
+    /// The block height as the payer sees it.
     pub height: BlockHeight,
-    /// Blocks above the height at the virtual node: the invoice's delta and the payer's reserve.
+    /// The final CLTV delta in blocks: the invoice's minimum plus the payer's safety margin.
     pub final_cltv: u32,
-    /// What is paid.
+    /// The payment hash.
     pub hash: PaymentHash,
-    /// From the invoice (or not, if the payer cheats).
+    /// The payment secret: the invoice's, unless the payment is deliberately invalid.
     pub secret: PaymentSecret,
 }
 
-/// An HTLC as the front node has it after taking its layer off.
+/// An HTLC after the front node has removed its onion layer.
 pub struct BuiltOnion {
     /// The packet for the virtual node, 1366 bytes.
     pub packet: Vec<u8>,
-    /// What the payer's HTLC to the front node carries.
+    /// The amount of the payer's HTLC to the front node.
     pub incoming_amount_msat: u64,
-    /// When that HTLC ends.
+    /// The expiry height of the payer's HTLC to the front node.
     pub incoming_expiry: BlockHeight,
-    /// What the onion tells the front node to forward.
+    /// The amount that the onion instructs the front node to forward.
     pub outgoing_amount_msat: u64,
-    /// And until when.
+    /// The expiry height of the outgoing HTLC.
     pub outgoing_expiry: BlockHeight,
-    /// And where to.
+    /// The short channel ID to forward to.
     pub outgoing_scid: u64,
-    /// For reading failures, front node first.
+    /// The shared secrets for decoding failures, front node first.
     pub secrets: HopSecrets,
 }
 
@@ -99,10 +98,10 @@ pub struct BuiltOnion {
 #[derive(Clone)]
 pub struct HopSecrets(pub [[u8; 32]; 2]);
 
-/// Builds the onion of one part with LDK and takes the front node's layer off.
+/// Builds the onion of one part with LDK and removes the front node's layer.
 ///
 /// # Errors
-/// [`OnionError`], if the route or the amounts cannot be put into an onion.
+/// [`OnionError`] if the route or the amounts cannot be encoded in an onion.
 pub fn build(hop: &Hop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
     let front = PublicKey::from_slice(&hop.front.0)?;
     let payee = PublicKey::from_slice(&hop.payee.0)?;
@@ -143,11 +142,11 @@ pub fn build(hop: &Hop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
     })
 }
 
-/// The same as a front node hands it on: the packet is built for the virtual node alone, so there is no layer
-/// to take off. For payments by the hundred thousand.
+/// Builds a single-hop onion for the virtual node, equivalent to what a front node would forward. Faster than
+/// [`build`], for load tests.
 ///
 /// # Errors
-/// [`OnionError`], if the route or the amounts cannot be put into an onion.
+/// [`OnionError`] if the route or the amounts cannot be encoded in an onion.
 pub fn build_last_hop(hop: &Hop, terms: &PartTerms) -> Result<LastHop, OnionError> {
     let payee = PublicKey::from_slice(&hop.payee.0)?;
     let session_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
@@ -173,13 +172,13 @@ pub fn build_last_hop(hop: &Hop, terms: &PartTerms) -> Result<LastHop, OnionErro
     Ok(LastHop { packet: packet.encode(), amount_msat, expiry })
 }
 
-/// What [`build_last_hop`] gives.
+/// The result of [`build_last_hop`].
 pub struct LastHop {
     /// The packet for the virtual node, 1366 bytes.
     pub packet: Vec<u8>,
-    /// What the onion says is forwarded.
+    /// The amount in the onion's payload.
     pub amount_msat: u64,
-    /// And until when.
+    /// The expiry height in the onion's payload.
     pub expiry: BlockHeight,
 }
 
@@ -209,10 +208,10 @@ fn hop_secrets(
 fn blinding_factor(ephemeral: &PublicKey, secret: &[u8; 32]) -> Scalar {
     let digest = Sha256::new().chain_update(ephemeral.serialize()).chain_update(secret).finalize();
     Scalar::from_be_bytes(digest.into())
-        .expect("a SHA-256 digest above the group order is not met in practice")
+        .expect("a SHA-256 digest is below the group order with overwhelming probability")
 }
 
-/// A BOLT 4 sub-key of a hop's shared secret.
+/// Derives a BOLT 4 sub-key from a hop's shared secret.
 pub(super) fn sub_key(kind: &[u8], secret: &[u8; 32]) -> [u8; 32] {
     mac(kind, &[secret])
 }
@@ -225,7 +224,7 @@ pub(super) fn mac(key: &[u8], chunks: &[&[u8]]) -> [u8; 32] {
     mac.finalize().into_bytes().into()
 }
 
-/// Adds a front node's layer of obfuscation to a failure packet, as LND does with what its interceptor gave.
+/// Adds a front node's obfuscation layer to a failure packet, as LND does with a packet from its interceptor.
 #[must_use]
 pub fn obfuscate_failure(packet: &[u8], secret: &[u8; 32]) -> Vec<u8> {
     let mut bytes = packet.to_vec();
@@ -273,9 +272,9 @@ fn take_layer_off(packet: &OnionPacket, secret: &[u8; 32], hash: &PaymentHash) -
     })
 }
 
-/// BOLT 1 `bigsize`: the value and the bytes it took.
+/// Decodes a BOLT 1 `bigsize`, and returns the value and its encoded length.
 fn big_size(bytes: &[u8]) -> Result<(u64, usize), OnionError> {
-    let short = OnionError::Layer("cut off");
+    let short = OnionError::Layer("truncated bigsize");
     let (width, start) = match bytes.first() {
         None => return Err(short),
         Some(0xfd) => (2, 1),
@@ -291,7 +290,7 @@ fn truncated_u64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |value, byte| (value << 8) | u64::from(*byte))
 }
 
-/// What a forwarding hop's payload says: TLV 2, 4 and 6 of BOLT 4.
+/// The payload of a forwarding hop: TLV types 2, 4 and 6 of BOLT 4.
 #[derive(Default)]
 struct ForwardOrder {
     amount_msat: u64,
@@ -307,12 +306,13 @@ impl ForwardOrder {
             let (len, len_len) = big_size(&payload[kind_len..])?;
             let start = kind_len + len_len;
             let len = usize::try_from(len).map_err(|_| OnionError::Layer("TLV too long"))?;
-            let value = payload.get(start..start + len).ok_or(OnionError::Layer("TLV cut off"))?;
+            let value = payload.get(start..start + len).ok_or(OnionError::Layer("truncated TLV"))?;
             match kind {
                 2 => order.amount_msat = truncated_u64(value),
                 4 => {
-                    order.expiry =
-                        truncated_u64(value).try_into().map_err(|_| OnionError::Layer("expiry too far"))?;
+                    order.expiry = truncated_u64(value)
+                        .try_into()
+                        .map_err(|_| OnionError::Layer("expiry out of range"))?;
                 }
                 6 => order.scid = truncated_u64(value),
                 _ => {}

@@ -1,4 +1,4 @@
-//! One part on its way: the onion is built, the HTLC locked in, its end awaited and decoded.
+//! Sends one part of a payment: builds the onion, locks in the HTLC, and waits for and decodes the outcome.
 
 use super::{HtlcOutcome, NewHtlc, Payer, PeerError, failure, onion, plan::Route, wallet::Wallet};
 use crate::ledger::{ClosedWay, PartEnd, PartFailure, PartRecord, PaymentId};
@@ -9,40 +9,45 @@ use std::{
     time::Duration,
 };
 
-/// What all attempts of a payment share.
-pub(super) struct Shared {
+/// The state shared by all attempts of a payment.
+pub(super) struct PaymentContext {
     pub(super) route: Route,
-    /// Whose payment it is, if the payer remembers anything.
+    /// The paying wallet, if the payer remembers failures.
     pub(super) wallet: Option<Wallet>,
-    /// Nothing is sent any more.
+    /// Set once no more attempts may be sent.
     pub(super) closed: AtomicBool,
 }
 
 /// A piece of the amount that still has to be sent.
 #[derive(Clone, Debug)]
-pub(super) struct Piece {
+pub(super) struct PaymentPiece {
     pub(super) amount_msat: u64,
     pub(super) attempt: u32,
     /// Index of the hint to use.
     pub(super) hint: usize,
-    /// Before it is sent.
+    /// The delay before sending.
     pub(super) wait: Duration,
-    /// Hints whose nodes took nothing since the last attempt, and what they said.
+    /// The error for each hint whose node has not accepted this piece since it was last sent.
     pub(super) closed: BTreeMap<usize, String>,
 }
 
-/// How an attempt ended.
+/// The outcome of one attempt.
 pub(super) enum Attempt {
     Ended(PartEnd),
     NotTaken(PeerError),
-    /// The payer knows no way that is worth trying.
+    /// The payer has no usable route left.
     NoWay(Vec<ClosedWay>),
-    /// The payment was closed while it waited.
+    /// The payment was closed before the attempt was sent.
     Withdrawn,
 }
 
-/// Sends one piece and waits for its end. Which way it takes is decided when it is sent.
-pub(super) async fn send(run: &Shared, payer: &Payer, id: PaymentId, piece: &mut Piece) -> Attempt {
+/// Chooses a route for one piece, sends it, and waits for the outcome.
+pub(super) async fn send(
+    run: &PaymentContext,
+    payer: &Payer,
+    id: PaymentId,
+    piece: &mut PaymentPiece,
+) -> Attempt {
     tokio::time::sleep(piece.wait).await;
     if piece.attempt > 1 && run.closed.load(Ordering::Acquire) {
         return Attempt::Withdrawn;
@@ -60,14 +65,20 @@ pub(super) async fn send(run: &Shared, payer: &Payer, id: PaymentId, piece: &mut
     }
 }
 
-async fn try_send(payer: &Payer, id: PaymentId, route: &Route, piece: &Piece) -> Result<PartEnd, PeerError> {
+async fn try_send(
+    payer: &Payer,
+    id: PaymentId,
+    route: &Route,
+    piece: &PaymentPiece,
+) -> Result<PartEnd, PeerError> {
     let hint = &route.hints[piece.hint];
     let peer = payer
         .peer_of(hint.front)
-        .ok_or_else(|| PeerError::Refused("no channel to the hint's node".into()))?;
+        .ok_or_else(|| PeerError::Refused("the payer has no channel to the node in the route hint".into()))?;
     let height = peer.height().await?;
-    let fee_msat =
-        hint.fee_msat(piece.amount_msat).ok_or_else(|| PeerError::Refused("fee does not fit".into()))?;
+    let fee_msat = hint
+        .fee_msat(piece.amount_msat)
+        .ok_or_else(|| PeerError::Refused("the routing fee overflows".into()))?;
     let hop = onion::Hop {
         front: hint.front,
         payee: route.payee,
@@ -114,7 +125,7 @@ async fn try_send(payer: &Payer, id: PaymentId, route: &Route, piece: &Piece) ->
     Ok(end)
 }
 
-/// Verifies a preimage, decodes a failure.
+/// Converts an HTLC outcome for the ledger, by verifying the preimage or decoding the failure.
 pub(super) fn end_of(
     outcome: HtlcOutcome,
     hash: &PaymentHash,

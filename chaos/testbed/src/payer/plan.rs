@@ -1,4 +1,4 @@
-//! What is to be paid, in how many parts, and how honestly.
+//! Payment plans: the invoice, the number of parts, and any deliberate error.
 
 use super::{
     INCORRECT_DETAILS, MPP_TIMEOUT, Payer,
@@ -9,38 +9,39 @@ use mux_raft::types::{NodePubkey, PaymentHash, PaymentSecret};
 use rand::{Rng as _, RngCore};
 use std::time::Duration;
 
-/// BOLT 4: a payer adds blocks to the payee's delta so that a block found on the way does no harm. LND adds 3.
+/// Blocks that a payer adds to the final CLTV delta, in case a block is mined while the HTLC is in flight (BOLT 4). LND
+/// adds 3.
 const FINAL_CLTV_RESERVE: u32 = 3;
 
-/// A payer that does not do what the invoice says. All of these must fail.
+/// A deliberate error in a payment. Every variant except `None` must make the payment fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deviation {
-    /// An honest payer.
+    /// A valid payment.
     None,
-    /// A secret that is not the invoice's.
+    /// Uses the wrong payment secret.
     WrongSecret,
-    /// A probe: the invoice's secret under a hash nobody knows.
+    /// Probes with the invoice's secret and a random payment hash.
     UnknownHash,
-    /// Half of what the invoice asks.
+    /// Pays half of the invoice amount.
     TooLittle,
-    /// More than twice what the invoice asks.
+    /// Pays more than twice the invoice amount.
     TooMuch,
-    /// Pays although the invoice expired.
+    /// Pays an expired invoice.
     Expired,
     /// Pays an invoice that was paid before.
     AlreadyPaid,
     /// Pays an invoice that was cancelled.
     Canceled,
-    /// Tells every part to carry more than the payer's HTLC does: the front node would pay the difference.
+    /// Sends HTLCs worth less than the amount to forward, so that the front node would pay the difference.
     Underfunded,
-    /// An expiry that leaves too few blocks.
+    /// Uses a CLTV expiry that leaves too few blocks.
     TooSoon,
     /// The last part is never sent.
     Incomplete,
 }
 
 impl Deviation {
-    /// What a correct cluster makes of it.
+    /// Returns the expected outcome on a correct cluster.
     #[must_use]
     pub fn expectation(self) -> Expectation {
         match self {
@@ -62,28 +63,28 @@ impl Deviation {
 /// A payment to be made.
 #[derive(Clone, Debug)]
 pub struct PaymentPlan {
-    /// For people.
+    /// A human-readable name for the kind of payment.
     pub label: String,
-    /// BOLT 11.
+    /// The BOLT 11 invoice.
     pub payment_request: String,
-    /// What to pay; needed if the invoice leaves it open, and overpays otherwise.
+    /// The amount to pay. Required if the invoice has none; otherwise it overrides the invoice amount.
     pub amount_msat: Option<u64>,
-    /// How many HTLCs at first.
+    /// Initial number of HTLCs.
     pub parts: usize,
-    /// How honest the payer is.
+    /// The deliberate error, if any.
     pub deviation: Deviation,
-    /// What is right; `None`: what the deviation says.
+    /// The expected outcome. `None` derives it from `deviation`.
     pub expect: Option<Expectation>,
-    /// The cluster acknowledged the invoice as stored.
+    /// Whether the cluster acknowledged the invoice as stored.
     pub stored: bool,
-    /// The payer has channels to this front node only.
+    /// If set, the only front node to pay through.
     pub only_through: Option<NodePubkey>,
-    /// Between the first parts: the set stays incomplete for that long.
+    /// Delay between the initial parts, which keeps the HTLC set incomplete.
     pub between_parts: Duration,
 }
 
 impl PaymentPlan {
-    /// An honest payment of a stored invoice with a fixed amount.
+    /// Creates a plan for a valid payment of a stored invoice with a fixed amount.
     #[must_use]
     pub fn new(label: impl Into<String>, payment_request: impl Into<String>, parts: usize) -> Self {
         Self {
@@ -99,42 +100,42 @@ impl PaymentPlan {
         }
     }
 
-    /// The same, with this pause between the first parts.
+    /// Sets the delay between the initial parts.
     #[must_use]
     pub fn slowly(mut self, between_parts: Duration) -> Self {
         self.between_parts = between_parts;
         self
     }
 
-    /// The same, by a payer who has channels to this front node only.
+    /// Restricts the payment to this front node.
     #[must_use]
     pub fn only_through(mut self, front: NodePubkey) -> Self {
         self.only_through = Some(front);
         self
     }
 
-    /// The same, with a payer who does not do what the invoice says.
+    /// Adds a deliberate error to the payment.
     #[must_use]
     pub fn deviating(mut self, deviation: Deviation) -> Self {
         self.deviation = deviation;
         self
     }
 
-    /// The same, with an amount of the payer's choice.
+    /// Sets the amount to pay.
     #[must_use]
     pub fn of(mut self, amount_msat: u64) -> Self {
         self.amount_msat = Some(amount_msat);
         self
     }
 
-    /// The same, for an invoice that the cluster has not stored.
+    /// Marks the invoice as stateless, that is, not stored by the cluster.
     #[must_use]
     pub fn stateless(mut self) -> Self {
         self.stored = false;
         self
     }
 
-    /// The same, with another idea of what is right.
+    /// Overrides the expected outcome.
     #[must_use]
     pub fn expecting(mut self, expect: Expectation) -> Self {
         self.expect = Some(expect);
@@ -197,21 +198,21 @@ impl PaymentPlan {
     }
 }
 
-/// A plan that cannot be carried out.
+/// Why a payment plan cannot be executed.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
-    /// The invoice is no use.
+    /// The invoice cannot be paid.
     #[error(transparent)]
     Invoice(#[from] InvoiceError),
-    /// Neither invoice nor payer says how much.
-    #[error("nobody says how much to pay")]
+    /// Neither the invoice nor the plan specifies an amount.
+    #[error("no amount to pay: use an invoice with an amount, or specify a non-zero amount")]
     NoAmount,
     /// The payer has no channel to any node of the invoice's hints.
-    #[error("no channel to any node of the invoice's hints")]
+    #[error("the payer has no channel to any node in the invoice's route hints")]
     NoChannel,
 }
 
-/// What the parts have in common, and what they carry.
+/// The parameters shared by all parts of a payment, and the amount of each part.
 #[derive(Clone, Debug)]
 pub(super) struct Route {
     pub(super) hash: PaymentHash,
@@ -222,12 +223,12 @@ pub(super) struct Route {
     pub(super) amounts: Vec<u64>,
     pub(super) hints: Vec<Hint>,
     pub(super) underfunded: bool,
-    /// The payee takes several parts.
+    /// Whether the payee accepts multi-part payments.
     pub(super) multi_part: bool,
     pub(super) between_parts: Duration,
 }
 
-/// Cuts an amount into at most `parts` random pieces, none of them empty.
+/// Splits an amount into at most `parts` random non-zero pieces.
 fn split(total: u64, parts: usize, rng: &mut impl RngCore) -> Vec<u64> {
     let parts = (parts as u64).clamp(1, total.max(1));
     let mut left = total;

@@ -1,11 +1,11 @@
-//! Payers who remember, against front nodes that are only tables of answers.
+//! Tests of payers that remember failures, against scripted front nodes.
 
-use super::tests::{Scripted, invoice, payer, temporary};
+use super::tests::{ScriptedPeer, invoice, payer, temporary};
 use super::*;
 use crate::ledger::{Closed, FailureSource, PaymentEnd};
 use std::time::Duration;
 
-/// Three minutes: by LND's defaults a refusal is forgotten then, for direct peers.
+/// With LND's defaults, a failure at a direct peer stops excluding the route after about three minutes.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(190);
 
 async fn pay(payer: &Payer, amount_msat: u64, fronts: &[u8]) -> crate::ledger::PaymentRecord {
@@ -25,7 +25,7 @@ fn refused_by(record: &crate::ledger::PaymentRecord) -> Vec<NodePubkey> {
 
 #[tokio::test(start_paused = true)]
 async fn a_front_node_that_refused_is_left_out_for_minutes_by_all_payments() {
-    let peers = [Scripted::new(1, vec![temporary()]), Scripted::new(2, vec![])];
+    let peers = [ScriptedPeer::new(1, vec![temporary()]), ScriptedPeer::new(2, vec![])];
     let payer = payer(&peers).remembering(1);
     let mut paid = 0;
     while peers[0].taken.lock().is_empty() {
@@ -43,7 +43,7 @@ async fn a_front_node_that_refused_is_left_out_for_minutes_by_all_payments() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_way_a_payment_fails_at_once_and_somebody_else_pays_the_next_one() {
-    let peers = [Scripted::new(1, vec![temporary()]), Scripted::new(2, vec![temporary()])];
+    let peers = [ScriptedPeer::new(1, vec![temporary()]), ScriptedPeer::new(2, vec![temporary()])];
     let payer = payer(&peers).remembering(1);
     let began = tokio::time::Instant::now();
     let record = pay(&payer, 10_000, &[1, 2]).await;
@@ -55,7 +55,7 @@ async fn without_a_way_a_payment_fails_at_once_and_somebody_else_pays_the_next_o
 
 #[tokio::test(start_paused = true)]
 async fn each_payer_has_a_memory_of_its_own() {
-    let peers = [Scripted::new(1, vec![temporary()])];
+    let peers = [ScriptedPeer::new(1, vec![temporary()])];
     let payer = payer(&peers).remembering(1_000);
     assert_eq!(refused_by(&pay(&payer, 10_000, &[1]).await), [peers[0].node()]);
     assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentEnd::Settled]);
@@ -64,7 +64,7 @@ async fn each_payer_has_a_memory_of_its_own() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_down_is_asked_once_and_not_remembered() {
     let down = || Err(PeerError::Unavailable("down".into()));
-    let peers = [Scripted::new(1, vec![down()])];
+    let peers = [ScriptedPeer::new(1, vec![down()])];
     let payer = payer(&peers).remembering(1);
     let record = pay(&payer, 10_000, &[1]).await;
     let [PaymentEnd::NoRoute(ways)] = record.ends.as_slice() else { panic!("{record:?}") };
@@ -74,7 +74,7 @@ async fn a_node_that_is_down_is_asked_once_and_not_remembered() {
 
 #[tokio::test(start_paused = true)]
 async fn an_amount_without_a_way_is_tried_in_halves() {
-    let peers = [Scripted::new(1, vec![temporary()])];
+    let peers = [ScriptedPeer::new(1, vec![temporary()])];
     let payer = payer(&peers).remembering(1);
     let record = pay(&payer, 40_000_001, &[1]).await;
     assert_eq!(record.ends, [PaymentEnd::Settled], "{record:?}");
@@ -85,7 +85,7 @@ async fn an_amount_without_a_way_is_tried_in_halves() {
 #[tokio::test(start_paused = true)]
 async fn mpp_timeout_is_tried_again_at_once_over_the_same_way() {
     let timeout = Ok(HtlcOutcome::FailedBy(FailureSource::VirtualNode, MPP_TIMEOUT));
-    let peers = [Scripted::new(1, vec![timeout])];
+    let peers = [ScriptedPeer::new(1, vec![timeout])];
     let payer = payer(&peers).remembering(1);
     let began = tokio::time::Instant::now();
     assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentEnd::Settled]);

@@ -1,10 +1,10 @@
-//! One payment from its first part to its end.
+//! Drives one payment from its first part to its outcome.
 
 use super::{
     Payer,
     failure::{self, Action},
-    mission_control::Next,
-    part::{self, Attempt, Piece, Shared},
+    mission_control::RetryDecision,
+    part::{self, Attempt, PaymentContext, PaymentPiece},
     plan::Route,
 };
 use crate::ledger::{ClosedWay, PartEnd, PartFailure, PaymentEnd, PaymentId};
@@ -20,14 +20,14 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// A payer that finds no way for an amount tries half of it, down to this: `DefaultShardMinAmt` (payment_session.go).
+/// `DefaultShardMinAmt` (payment_session.go): a payer that finds no route halves the amount, down to this minimum.
 const SHARD_MIN_MSAT: u64 = 10_000_000;
 
-/// The state of a payment under way.
-pub(super) struct Run<'a> {
+/// The state of a payment in flight.
+pub(super) struct PaymentRun<'a> {
     payer: &'a Payer,
     id: PaymentId,
-    shared: Arc<Shared>,
+    shared: Arc<PaymentContext>,
     started: Instant,
     settled_msat: u64,
     invalid_preimage: bool,
@@ -36,14 +36,14 @@ pub(super) struct Run<'a> {
     no_way: Option<Vec<ClosedWay>>,
 }
 
-impl<'a> Run<'a> {
+impl<'a> PaymentRun<'a> {
     pub(super) fn new(payer: &'a Payer, id: PaymentId, route: Route) -> Self {
         let wallet =
             payer.crowd.as_ref().map(|crowd| crowd.member(payer.rng.lock().random_range(0..usize::MAX)));
         Self {
             payer,
             id,
-            shared: Arc::new(Shared { route, wallet, closed: AtomicBool::new(false) }),
+            shared: Arc::new(PaymentContext { route, wallet, closed: AtomicBool::new(false) }),
             started: Instant::now(),
             settled_msat: 0,
             invalid_preimage: false,
@@ -53,11 +53,11 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Sends, retries, waits; gives the payment's end.
+    /// Sends and retries the parts, and returns the payment's outcome.
     pub(super) async fn finish(mut self) -> PaymentEnd {
         let shared = self.shared.clone();
         let (payer, id) = (self.payer, self.id);
-        let mut under_way: FuturesUnordered<BoxFuture<'_, (Piece, Attempt)>> = FuturesUnordered::new();
+        let mut under_way: FuturesUnordered<BoxFuture<'_, (PaymentPiece, Attempt)>> = FuturesUnordered::new();
         for piece in self.first_pieces() {
             under_way.push(attempt(&shared, payer, id, piece));
         }
@@ -75,8 +75,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The first parts go round the hints, from a random one on.
-    fn first_pieces(&self) -> Vec<Piece> {
+    /// Assigns the initial parts to the hints round-robin, starting at a random one.
+    fn first_pieces(&self) -> Vec<PaymentPiece> {
         let first = self.payer.rng.lock().random_range(0..self.shared.route.hints.len());
         let hints = self.shared.route.hints.len();
         let between = self.shared.route.between_parts;
@@ -85,7 +85,7 @@ impl<'a> Run<'a> {
             .amounts
             .iter()
             .enumerate()
-            .map(|(at, amount)| Piece {
+            .map(|(at, amount)| PaymentPiece {
                 amount_msat: *amount,
                 attempt: 1,
                 hint: (first + at) % hints,
@@ -95,8 +95,9 @@ impl<'a> Run<'a> {
             .collect()
     }
 
-    /// What to do after a part's end: perhaps another attempt, in two pieces if there is no way for one.
-    fn react(&mut self, piece: Piece, ended: Attempt) -> Vec<Piece> {
+    /// Handles an attempt's outcome and returns the pieces to send next: none, a retry, or two halves if no route is
+    /// left.
+    fn react(&mut self, piece: PaymentPiece, ended: Attempt) -> Vec<PaymentPiece> {
         let (action, closed) = match ended {
             Attempt::Ended(PartEnd::Settled { preimage_valid }) => {
                 self.remember(&piece, &PartEnd::Settled { preimage_valid });
@@ -137,7 +138,7 @@ impl<'a> Run<'a> {
             Action::OtherHint => (piece.hint + 1) % self.shared.route.hints.len(),
             Action::Again | Action::GiveUp => piece.hint,
         };
-        vec![Piece {
+        vec![PaymentPiece {
             amount_msat: piece.amount_msat,
             attempt: piece.attempt + 1,
             hint,
@@ -146,7 +147,7 @@ impl<'a> Run<'a> {
         }]
     }
 
-    /// Who remembers goes on at once: LND knows no pause.
+    /// Returns the delay before a retry. A remembering payer retries immediately, as LND does.
     fn pause(&self, attempts: u32) -> Duration {
         if self.shared.wallet.is_some() {
             return Duration::ZERO;
@@ -155,19 +156,19 @@ impl<'a> Run<'a> {
         patience.backoff.saturating_mul(1 << (attempts - 1).min(10)).min(patience.backoff_max)
     }
 
-    /// `None`: the payer remembers nothing.
-    fn remember(&self, piece: &Piece, end: &PartEnd) -> Option<Action> {
+    /// Records the outcome in the wallet and returns the next action, or `None` for a forgiving payer.
+    fn remember(&self, piece: &PaymentPiece, end: &PartEnd) -> Option<Action> {
         let wallet = self.shared.wallet.as_ref()?;
         let next = wallet.learn(&self.shared.route, piece, end, self.payer.ledger.now_unix_ms());
-        Some(if next == Next::GiveUp { Action::GiveUp } else { Action::Again })
+        Some(if next == RetryDecision::GiveUp { Action::GiveUp } else { Action::Again })
     }
 
-    /// No way is left for this amount: two halves may find one (`RequestRoute`, payment_session.go), or the payment has
-    /// failed.
-    fn halve(&mut self, piece: &Piece, ways: Vec<ClosedWay>) -> Vec<Piece> {
+    /// Splits a piece that has no route into two halves (`RequestRoute`, payment_session.go), or fails the payment if
+    /// it cannot be split.
+    fn halve(&mut self, piece: &PaymentPiece, ways: Vec<ClosedWay>) -> Vec<PaymentPiece> {
         let half = piece.amount_msat / 2;
         if half >= SHARD_MIN_MSAT && self.shared.route.multi_part {
-            let part = |amount_msat| Piece { amount_msat, wait: Duration::ZERO, ..piece.clone() };
+            let part = |amount_msat| PaymentPiece { amount_msat, wait: Duration::ZERO, ..piece.clone() };
             return vec![part(half), part(piece.amount_msat - half)];
         }
         self.no_way.get_or_insert(ways);
@@ -200,11 +201,11 @@ impl<'a> Run<'a> {
 }
 
 fn attempt<'a>(
-    shared: &'a Shared,
+    shared: &'a PaymentContext,
     payer: &'a Payer,
     id: PaymentId,
-    mut piece: Piece,
-) -> BoxFuture<'a, (Piece, Attempt)> {
+    mut piece: PaymentPiece,
+) -> BoxFuture<'a, (PaymentPiece, Attempt)> {
     Box::pin(async move {
         let ended = part::send(shared, payer, id, &mut piece).await;
         (piece, ended)

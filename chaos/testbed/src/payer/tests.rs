@@ -1,4 +1,4 @@
-//! The payer against a front node that is only a table of answers.
+//! Tests of the payer against scripted front nodes.
 
 use super::*;
 use crate::ledger::{Expectation, FailureSource, PaymentEnd};
@@ -11,21 +11,21 @@ use std::collections::VecDeque;
 
 const PREIMAGE: [u8; 32] = [3; 32];
 
-/// Answers every HTLC with the next outcome of its script; settles when the script is at its end.
-pub(super) struct Scripted {
+/// A front node that resolves each HTLC with the next scripted outcome, and settles once the script is exhausted.
+pub(super) struct ScriptedPeer {
     node: NodePubkey,
     script: Mutex<VecDeque<Result<HtlcOutcome, PeerError>>>,
     pub(super) taken: Mutex<Vec<NewHtlc>>,
 }
 
-impl Scripted {
+impl ScriptedPeer {
     pub(super) fn new(number: u8, script: Vec<Result<HtlcOutcome, PeerError>>) -> Arc<Self> {
         Arc::new(Self { node: front(number), script: Mutex::new(script.into()), taken: Mutex::default() })
     }
 }
 
 #[async_trait]
-impl FrontPeer for Scripted {
+impl FrontPeer for ScriptedPeer {
     fn node(&self) -> NodePubkey {
         self.node
     }
@@ -50,7 +50,7 @@ impl FrontPeer for Scripted {
             Some(Ok(outcome)) => outcome,
             Some(Err(error)) => panic!("{error}"),
             None => {
-                // After whatever else is on its way.
+                // Let other pending outcomes arrive first.
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 HtlcOutcome::Settled(PREIMAGE.to_vec().into())
             }
@@ -70,7 +70,7 @@ pub(super) fn invoice(amount_msat: Option<u64>, fronts: &[u8]) -> String {
     signed(amount_msat, &fronts.iter().map(|number| front(*number)).collect::<Vec<_>>())
 }
 
-/// An invoice over 10,000 msat with these front nodes in its hints.
+/// Returns an invoice for 10,000 msat with these front nodes in its route hints.
 pub(super) fn invoice_over(fronts: &[NodePubkey]) -> String {
     signed(Some(10_000), fronts)
 }
@@ -101,7 +101,7 @@ fn signed(amount_msat: Option<u64>, fronts: &[NodePubkey]) -> String {
     builder.build_signed(|message| secp.sign_ecdsa_recoverable(message, &key(99))).unwrap().to_string()
 }
 
-pub(super) fn payer(peers: &[Arc<Scripted>]) -> Payer {
+pub(super) fn payer(peers: &[Arc<ScriptedPeer>]) -> Payer {
     let peers = peers.iter().map(|peer| peer.clone() as Arc<dyn FrontPeer>).collect();
     let patience = Patience {
         backoff: Duration::from_millis(1),
@@ -118,7 +118,7 @@ pub(super) fn temporary() -> Result<HtlcOutcome, PeerError> {
 
 #[tokio::test]
 async fn parts_go_over_every_front_node_and_add_up() {
-    let peers = [Scripted::new(1, vec![]), Scripted::new(2, vec![])];
+    let peers = [ScriptedPeer::new(1, vec![]), ScriptedPeer::new(2, vec![])];
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("two parts", invoice(Some(10_000), &[1, 2]), 2)).await.unwrap();
     let record = payer.ledger().payment(id);
@@ -135,7 +135,8 @@ async fn parts_go_over_every_front_node_and_add_up() {
 
 #[tokio::test]
 async fn temporary_failure_is_tried_over_another_hint() {
-    let peers = [Scripted::new(1, vec![temporary(); 3].into_iter().collect()), Scripted::new(2, vec![])];
+    let peers =
+        [ScriptedPeer::new(1, vec![temporary(); 3].into_iter().collect()), ScriptedPeer::new(2, vec![])];
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("one part", invoice(Some(10_000), &[1, 2]), 1)).await.unwrap();
     assert_eq!(payer.ledger().payment(id).ends, [PaymentEnd::Settled]);
@@ -144,7 +145,7 @@ async fn temporary_failure_is_tried_over_another_hint() {
 
 #[tokio::test]
 async fn attempts_are_bounded() {
-    let peers = [Scripted::new(1, (0..100).map(|_| temporary()).collect())];
+    let peers = [ScriptedPeer::new(1, (0..100).map(|_| temporary()).collect())];
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("hopeless", invoice(Some(10_000), &[1]), 1)).await.unwrap();
     let record = payer.ledger().payment(id);
@@ -155,7 +156,7 @@ async fn attempts_are_bounded() {
 #[tokio::test]
 async fn front_node_that_is_down_is_no_end() {
     let down = || Err(PeerError::Unavailable("down".into()));
-    let peers = [Scripted::new(1, vec![down(), down()])];
+    let peers = [ScriptedPeer::new(1, vec![down(), down()])];
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("later", invoice(None, &[1]), 1).of(77)).await.unwrap();
     assert_eq!(payer.ledger().payment(id).ends, [PaymentEnd::Settled]);
@@ -163,7 +164,7 @@ async fn front_node_that_is_down_is_no_end() {
 
 #[tokio::test]
 async fn wrong_preimage_is_not_a_settled_payment() {
-    let peers = [Scripted::new(1, vec![Ok(HtlcOutcome::Settled(vec![4; 32].into()))])];
+    let peers = [ScriptedPeer::new(1, vec![Ok(HtlcOutcome::Settled(vec![4; 32].into()))])];
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("cheated", invoice(Some(10_000), &[1]), 1)).await.unwrap();
     let record = payer.ledger().payment(id);
@@ -173,7 +174,7 @@ async fn wrong_preimage_is_not_a_settled_payment() {
 
 #[tokio::test]
 async fn nothing_more_is_sent_once_a_part_is_settled() {
-    let peers = [Scripted::new(1, vec![]), Scripted::new(2, (0..9).map(|_| temporary()).collect())];
+    let peers = [ScriptedPeer::new(1, vec![]), ScriptedPeer::new(2, (0..9).map(|_| temporary()).collect())];
     let mut payer = payer(&peers);
     payer.patience.backoff = Duration::from_millis(300);
     let id = payer.pay(&PaymentPlan::new("torn", invoice(Some(10_000), &[1, 2]), 2)).await.unwrap();
@@ -184,7 +185,7 @@ async fn nothing_more_is_sent_once_a_part_is_settled() {
 
 #[tokio::test]
 async fn deviating_payers_say_what_must_happen() {
-    let peers = [Scripted::new(1, vec![])];
+    let peers = [ScriptedPeer::new(1, vec![])];
     let payer = payer(&peers);
     let text = invoice(Some(10_000), &[1]);
     let prepare =

@@ -1,10 +1,10 @@
-//! Who pays: a crowd whose members remember, each for itself, what became of their payments, as their LNDs do.
+//! A pool of wallets that each remember their own payment results, as separate LND nodes would.
 //!
-//! Each payment is one member's. Who finds no way any more gives up, and somebody else takes the place, who remembers
-//! nothing: otherwise a minute of faults would leave nobody who pays.
+//! Each payment uses one wallet. A wallet that has no route left is replaced by a fresh one. Otherwise a minute of
+//! faults would leave no wallet able to pay.
 
-use super::mission_control::{MissionControl, Next, Way};
-use super::part::Piece;
+use super::mission_control::{CandidateRoute, MissionControl, RetryDecision};
+use super::part::PaymentPiece;
 use super::plan::Route;
 use crate::ledger::{Closed, ClosedWay, PartEnd};
 use mux_raft::types::NodePubkey;
@@ -13,23 +13,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// All of them. Clones share it.
+/// The pool of wallets. Clones share the same state.
 #[derive(Clone)]
-pub(super) struct Crowd(Arc<Mutex<Vec<Wallet>>>);
+pub(super) struct WalletPool(Arc<Mutex<Vec<Wallet>>>);
 
-impl Crowd {
-    /// So many, one at least, who have never paid.
+impl WalletPool {
+    /// Creates `count` wallets (at least one) with no payment history.
     pub(super) fn of(count: usize) -> Self {
         Self(Arc::new(Mutex::new((0..count.max(1)).map(|_| Wallet::default()).collect())))
     }
 
-    /// The one with this number, of however many there are.
+    /// Returns the wallet at `number` modulo the pool size.
     pub(super) fn member(&self, number: usize) -> Wallet {
         let wallets = self.0.lock();
         wallets[number % wallets.len()].clone()
     }
 
-    /// Somebody else takes this one's place.
+    /// Replaces this wallet with a fresh one.
     pub(super) fn replace(&self, gone: &Wallet) {
         let mut wallets = self.0.lock();
         if let Some(place) = wallets.iter_mut().find(|wallet| Arc::ptr_eq(&wallet.0, &gone.0)) {
@@ -38,34 +38,34 @@ impl Crowd {
     }
 }
 
-/// What one of them remembers. Clones share it.
+/// One payer's payment history. Clones share the same state.
 #[derive(Clone, Default)]
-pub(super) struct Wallet(Arc<Mutex<Memory>>);
+pub(super) struct Wallet(Arc<Mutex<PaymentHistory>>);
 
-struct Memory {
+struct PaymentHistory {
     began: Instant,
     control: MissionControl,
-    /// The last failure over each front node, for those who ask why it is not used.
+    /// The last failure through each front node, to explain why a route is excluded.
     failures: BTreeMap<NodePubkey, Closed>,
 }
 
-impl Default for Memory {
+impl Default for PaymentHistory {
     fn default() -> Self {
         Self { began: Instant::now(), control: MissionControl::default(), failures: BTreeMap::new() }
     }
 }
 
-impl Memory {
-    fn cost(&self, route: &Route, piece: &Piece, hint: usize) -> Option<f64> {
+impl PaymentHistory {
+    fn cost(&self, route: &Route, piece: &PaymentPiece, hint: usize) -> Option<f64> {
         let way = way(route, piece.amount_msat, hint).filter(|_| !piece.closed.contains_key(&hint))?;
         self.control.cost(self.began.elapsed(), &way)
     }
 }
 
 impl Wallet {
-    /// By which hint it sends a piece now. The first attempt goes where the plan wants it, as if no other channel had the
-    /// money; after that the cheapest way is taken, chances considered.
-    pub(super) fn choose(&self, route: &Route, piece: &Piece) -> Option<usize> {
+    /// Chooses the route hint for a piece. The first attempt uses the planned hint, as if no other channel had enough
+    /// liquidity. Retries use the route with the lowest probability-weighted cost.
+    pub(super) fn choose(&self, route: &Route, piece: &PaymentPiece) -> Option<usize> {
         let memory = self.0.lock();
         let cost = |hint| memory.cost(route, piece, hint);
         if piece.attempt == 1 && cost(piece.hint).is_some() {
@@ -76,9 +76,15 @@ impl Wallet {
         ways.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(hint, _)| hint)
     }
 
-    /// Remembers how a piece ended.
-    pub(super) fn learn(&self, route: &Route, piece: &Piece, end: &PartEnd, unix_ms: u64) -> Next {
-        let Some(way) = way(route, piece.amount_msat, piece.hint) else { return Next::GiveUp };
+    /// Records the outcome of a piece.
+    pub(super) fn learn(
+        &self,
+        route: &Route,
+        piece: &PaymentPiece,
+        end: &PartEnd,
+        unix_ms: u64,
+    ) -> RetryDecision {
+        let Some(way) = way(route, piece.amount_msat, piece.hint) else { return RetryDecision::GiveUp };
         let mut memory = self.0.lock();
         if let PartEnd::Failed(failure) = end {
             let (source, code) = (failure.source, failure.code);
@@ -88,8 +94,8 @@ impl Wallet {
         memory.control.learn(now, &way, end)
     }
 
-    /// Why each of the ways is closed for a piece.
-    pub(super) fn closed_ways(&self, route: &Route, piece: &Piece) -> Vec<ClosedWay> {
+    /// Returns the reason why each route is excluded for a piece.
+    pub(super) fn closed_ways(&self, route: &Route, piece: &PaymentPiece) -> Vec<ClosedWay> {
         let memory = self.0.lock();
         let why = |hint: usize, front| {
             let now = piece.closed.get(&hint).cloned().map(Closed::Unavailable);
@@ -100,9 +106,9 @@ impl Wallet {
     }
 }
 
-fn way(route: &Route, amount_msat: u64, hint: usize) -> Option<Way> {
+fn way(route: &Route, amount_msat: u64, hint: usize) -> Option<CandidateRoute> {
     let hint = &route.hints[hint];
-    Some(Way {
+    Some(CandidateRoute {
         front: hint.front,
         payee: route.payee,
         amount_msat,

@@ -1,19 +1,20 @@
 //! Rules about payments as the payer sees them.
 
-use super::Books;
+use super::CheckContext;
 use crate::ledger::{Expectation, FailureSource, PartEnd, PaymentEnd, PaymentRecord};
 use crate::payer::MPP_TIMEOUT;
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeMap;
 
-/// A refusal within this of the part's being sent follows from nothing that happened meanwhile, milliseconds.
+/// A part rejected within this many milliseconds of being sent cannot have been rejected because of a later event.
 const REFUSED_AT_ONCE_MS: u64 = 2_000;
 
-/// Blocks with which an HTLC must be taken: invoices ask for 80, of which 3 may be found while it is under way.
+/// An HTLC with at least this many blocks left must be accepted: invoices require 80, and 3 may be mined while it is in
+/// flight.
 const FINAL_BLOCKS_MIN: u32 = 77;
 
-/// Every payment has exactly one end, and so has every part.
-pub(super) fn one_end_each(books: &mut Books<'_>) {
+/// Checks that every payment, and each of its parts, has exactly one outcome.
+pub(super) fn one_end_each(books: &mut CheckContext<'_>) {
     for (id, payment) in books.payments.iter().enumerate() {
         match payment.ends.as_slice() {
             [PaymentEnd::Undecided] | [] => {
@@ -37,8 +38,9 @@ pub(super) fn one_end_each(books: &mut Books<'_>) {
     }
 }
 
-/// Bad payments fail in the right voice; nothing ends partly, unless LND lost a part of a decided set.
-pub(super) fn ends_are_as_they_must_be(books: &mut Books<'_>) {
+/// Checks that invalid payments fail with the expected code, and that no payment is partial unless LND lost a part of a
+/// decided set.
+pub(super) fn ends_are_as_they_must_be(books: &mut CheckContext<'_>) {
     for (id, payment) in books.payments.iter().enumerate() {
         let what = format!("payment {id} ({}), hash {}", payment.order.label, payment.order.hash);
         let Some(end) = payment.ends.first() else { continue };
@@ -50,14 +52,16 @@ pub(super) fn ends_are_as_they_must_be(books: &mut Books<'_>) {
             books.report("invalid_preimage", what.clone());
         }
         match (payment.order.expect, end) {
-            // A part that LND failed without a word counted until then, beside the one that was sent in its place.
+            // If LND failed a part silently, the cluster counted both that part and its replacement, which can complete
+            // the set.
             (Expectation::Fail | Expectation::FailWith(_), PaymentEnd::Settled | PaymentEnd::Partial)
                 if !lost_a_part(books, &payment.order.hash) =>
             {
                 books.report("bad_payment_was_settled", what);
             }
             (Expectation::FailWith(code), PaymentEnd::Failed(failure))
-                // What cannot be judged at the moment is given back as `mpp_timeout`, good or bad.
+                // A payment that cannot be validated at the moment is failed back with `mpp_timeout`, whether valid or
+                // not.
                 if failure.source == FailureSource::VirtualNode && ![code, MPP_TIMEOUT].contains(&failure.code) =>
             {
                 books.report("wrong_failure", format!("{what}: expected {code:#06x}, got {failure:?}"));
@@ -75,11 +79,11 @@ pub(super) fn ends_are_as_they_must_be(books: &mut Books<'_>) {
     }
 }
 
-/// An honest payment is not refused as wrong as soon as it comes, with all the blocks that its invoice asks for.
+/// Checks that a valid payment with enough blocks until expiry is not immediately rejected as incorrect.
 ///
-/// What takes longer may have been failed for good reasons: a timeout, an application, LND. So may HTLCs whose channel is
-/// closed, their own or that of another part.
-pub(super) fn honest_payments_are_taken(books: &mut Books<'_>) {
+/// A later failure may have a legitimate cause: a timeout, the application, or LND. So may a failure when the channel
+/// of any part was closed.
+pub(super) fn honest_payments_are_taken(books: &mut CheckContext<'_>) {
     let mut found = Vec::new();
     let honest =
         |payment: &&PaymentRecord| payment.order.expect == Expectation::Settle && !payment.order.foreign;
@@ -96,7 +100,7 @@ pub(super) fn honest_payments_are_taken(books: &mut Books<'_>) {
             if expiry >= height + FINAL_BLOCKS_MIN {
                 let (label, hash, front) = (&payment.order.label, payment.order.hash, part.front.short());
                 found.push(format!(
-                    "{label}, hash {hash}: the part {front} {}/{} at height {height}, and all end at {expiry} or later",
+                    "{label}, hash {hash}: part {front} {}/{} was rejected at height {height}, although no part expires before {expiry}",
                     part.chan_id, part.htlc_id
                 ));
             }
@@ -107,8 +111,8 @@ pub(super) fn honest_payments_are_taken(books: &mut Books<'_>) {
     }
 }
 
-/// No hash is paid by two payments.
-pub(super) fn one_paid_payment_per_hash(books: &mut Books<'_>) {
+/// Checks that at most one payment settles per hash.
+pub(super) fn one_paid_payment_per_hash(books: &mut CheckContext<'_>) {
     let mut paid = BTreeMap::new();
     for payment in books.payments {
         if payment.ends.first() == Some(&PaymentEnd::Settled) {
@@ -120,8 +124,8 @@ pub(super) fn one_paid_payment_per_hash(books: &mut Books<'_>) {
     }
 }
 
-/// The payer has the preimage if and only if the cluster says that it decided to settle.
-pub(super) fn preimage_means_decided(books: &mut Books<'_>) {
+/// Checks that the payer has the preimage if and only if the cluster decided to settle.
+pub(super) fn preimage_means_decided(books: &mut CheckContext<'_>) {
     for hash in books.hashes() {
         let has_preimage = books
             .payments
@@ -133,15 +137,15 @@ pub(super) fn preimage_means_decided(books: &mut Books<'_>) {
         let decided = invoice.is_some_and(crate::ledger::InvoiceView::is_decided);
         let state = invoice.map(|invoice| invoice.state);
         if (has_preimage || revealed) && !decided {
-            books.report("revealed_without_decision", format!("hash {hash}: the cluster says {state:?}"));
+            books.report("revealed_without_decision", format!("hash {hash}: the cluster reports {state:?}"));
         }
         if decided && !has_preimage && !lost_a_part(books, &hash) {
-            books.report("decided_without_preimage", format!("hash {hash}: the cluster says {state:?}"));
+            books.report("decided_without_preimage", format!("hash {hash}: the cluster reports {state:?}"));
         }
     }
 }
 
-fn lost_a_part(books: &Books<'_>, hash: &PaymentHash) -> bool {
+fn lost_a_part(books: &CheckContext<'_>, hash: &PaymentHash) -> bool {
     let invoice = books.invoice(hash);
     invoice
         .is_some_and(|invoice| books.htlcs(hash).iter().any(|(_, htlc)| books.is_lost(hash, htlc, invoice)))

@@ -1,11 +1,11 @@
-//! Rules about the replicas among themselves.
+//! Rules that check the replicas' state and compare the replicas with each other.
 
-use super::Books;
+use super::CheckContext;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Wherever two replicas were seen at the same applied index, their state hashes are the same; and there is
-/// an index at which all were seen.
-pub(super) fn state_hashes_agree(books: &mut Books<'_>) {
+/// Checks that replicas observed at the same applied index have the same state hash, and that there is an index at
+/// which all were observed.
+pub(super) fn state_hashes_agree(books: &mut CheckContext<'_>) {
     let mut by_index: BTreeMap<u64, Vec<(&str, &[u8])>> = BTreeMap::new();
     for replica in &books.view.replicas {
         for (index, hash) in &replica.state_hashes {
@@ -36,8 +36,8 @@ pub(super) fn state_hashes_agree(books: &mut Books<'_>) {
     }
 }
 
-/// Every acknowledged invoice is found by a linearizable read at every replica.
-pub(super) fn acknowledged_invoices_are_there(books: &mut Books<'_>) {
+/// Checks that a linearizable read on every replica finds every acknowledged invoice.
+pub(super) fn acknowledged_invoices_are_there(books: &mut CheckContext<'_>) {
     let acknowledged: BTreeSet<_> = books
         .payments
         .iter()
@@ -59,8 +59,8 @@ pub(super) fn acknowledged_invoices_are_there(books: &mut Books<'_>) {
     }
 }
 
-/// No replica shows the preimage of an invoice that is not decided.
-pub(super) fn preimages_are_shown_when_decided(books: &mut Books<'_>) {
+/// Checks that no replica returns the preimage of an undecided invoice.
+pub(super) fn preimages_are_shown_when_decided(books: &mut CheckContext<'_>) {
     let mut found = Vec::new();
     for replica in &books.view.replicas {
         let early = replica.invoices.iter().filter(|(_, invoice)| invoice.shows_too_early());
@@ -71,8 +71,8 @@ pub(super) fn preimages_are_shown_when_decided(books: &mut Books<'_>) {
     }
 }
 
-/// Every replica tells the same about every invoice.
-pub(super) fn replicas_tell_the_same(books: &mut Books<'_>) {
+/// Checks that all replicas return the same data for every invoice.
+pub(super) fn replicas_tell_the_same(books: &mut CheckContext<'_>) {
     let Some((first, others)) = books.view.replicas.split_first() else { return };
     let mut found = Vec::new();
     for other in others {

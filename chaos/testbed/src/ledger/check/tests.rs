@@ -1,4 +1,4 @@
-//! Every rule is shown a ledger that balances, and then one that breaks it.
+//! Tests each rule with a ledger that balances and with one that violates the rule.
 
 use super::{Violation, check};
 use crate::ledger::{
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 const HASH: PaymentHash = PaymentHash([7; 32]);
 
-/// When the balanced books' payment was decided.
+/// The decision time of the payment in the balanced ledger.
 const DECIDED_MS: u64 = 1_000_000;
 
 fn node(number: u8) -> NodePubkey {
@@ -80,7 +80,7 @@ fn replica(number: u8) -> ReplicaView {
     }
 }
 
-/// One payment of two parts over two LND nodes, three replicas, all well.
+/// Returns a balanced ledger: one payment in two parts through two LND nodes, with three replicas.
 fn balanced() -> (Vec<PaymentRecord>, ClusterView) {
     let payment = PaymentRecord {
         order: PaymentOrder {
@@ -111,7 +111,7 @@ fn rules(violations: &[Violation]) -> Vec<&'static str> {
     violations.iter().map(|violation| violation.rule).collect()
 }
 
-/// Breaks the balanced books and expects that the rule is among the violations.
+/// Applies `breakage` to the balanced ledger and asserts that `rule` is violated.
 fn assert_breaks(rule: &str, breakage: impl FnOnce(&mut PaymentRecord, &mut ClusterView)) {
     let (mut payments, mut view) = balanced();
     breakage(&mut payments[0], &mut view);
@@ -154,7 +154,7 @@ fn bad_payment_must_fail_in_the_right_voice() {
     });
 }
 
-/// The payer's first part is refused at this height, a second after it was sent, and the second one comes back.
+/// Makes the virtual node reject both parts at this height, one second after they were sent.
 fn refuse(payment: &mut PaymentRecord, view: &mut ClusterView, height: u32) {
     let refused = PartFailure {
         source: FailureSource::VirtualNode,
@@ -236,7 +236,7 @@ fn partial_payment_is_reported_unless_lnd_lost_the_part() {
     assert!(rules(&check(&payments, &view)).contains(&"lost_part_hidden"));
 }
 
-/// LND took the second part's SETTLE, and its channel was closed before the peer had signed.
+/// Simulates that LND accepted the second part's SETTLE, but the channel closed before the peer signed.
 fn lose_as_dust(view: &mut ClusterView) {
     let htlc = &mut view.lnds[1].htlcs[0];
     htlc.node_paid = false;
@@ -261,10 +261,10 @@ fn only_dust_is_lost_after_its_settle_and_only_if_that_came_in_time() {
             change(view);
         });
     };
-    // What is on chain is offered again, and can be claimed.
+    // An HTLC with an on-chain output is replayed and can be claimed.
     rejects("part_not_settled", |view| view.lnds[1].htlcs[0].lost_as_dust = false);
-    // The decision was long before the channel was closed, and the answer came too late: refused, or taken for what LND
-    // was still holding.
+    // The decision came long before the channel closed, but the SETTLE arrived too late. LND either rejected it or
+    // accepted it for an HTLC that it still held.
     fn close_late(view: &mut ClusterView) {
         view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 30_000;
         end_of_lost(view).unix_ms = DECIDED_MS + 30_000;
@@ -279,7 +279,8 @@ fn only_dust_is_lost_after_its_settle_and_only_if_that_came_in_time() {
     });
 }
 
-/// The second part's channel was closed as the set was decided: LND lost it as dust, no SETTLE came in time.
+/// Simulates that the second part's channel closed as the set was decided: no SETTLE arrived in time, and LND lost it
+/// as dust.
 fn lose_under_way(payment: &mut PaymentRecord, view: &mut ClusterView) {
     payment.parts[1].end = Some(PartEnd::Failed(failure(FailureSource::Upstream, 0x4008)));
     payment.ends = vec![PaymentEnd::Partial];
@@ -306,7 +307,7 @@ fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
     lose_under_way(&mut payments[0], &mut view);
     assert_eq!(check(&payments, &view), []);
 
-    // The only part: nobody ever learns the preimage.
+    // If the lost part is the only one, the payer never learns the preimage.
     payments[0].parts.remove(0);
     payments[0].order.total_msat = 200;
     payments[0].ends = vec![PaymentEnd::Failed(failure(FailureSource::Upstream, 0x4008))];
@@ -317,17 +318,17 @@ fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
     });
     assert_eq!(check(&payments, &view), []);
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 8_000;
-    // The block may be long in coming.
+    // The closing transaction may take a long time to confirm.
     end_of_lost(&mut view).unix_ms = DECIDED_MS + 80_000;
     assert_eq!(check(&payments, &view), [], "decided first, and kept from LND by a fault");
 
-    // Log time stood still, and LND had it long after that.
+    // Log time stalled, and LND received the HTLC long after that.
     view.lnds[1].htlcs[0].added_unix_ms = DECIDED_MS + 31_000;
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 33_000;
     assert_eq!(check(&payments, &view), []);
     view.lnds[1].htlcs[0].added_unix_ms = 0;
 
-    // Log time stood still, and somebody saw when it was decided.
+    // Log time stalled, and an observer recorded the real decision time.
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 40_000;
     each_replica(&mut view, |invoice| invoice.seen_decided_ms = DECIDED_MS + 38_000);
     assert_eq!(check(&payments, &view), []);
@@ -354,25 +355,25 @@ fn a_decided_htlc_without_an_answer_is_excused_for_nothing_else() {
     };
     rejects("part_not_settled", |view| view.lnds[1].htlcs[0].r#final = None);
     rejects("part_not_settled", |view| {
-        // Failed back by LND itself, off the chain, though decided long before its expiry.
+        // LND failed the HTLC back off chain, although it was decided long before its expiry.
         end_of_lost(view).offchain = true;
         view.lnds[1].htlcs[0].lost_as_dust = false;
     });
-    // On chain, with an output that expired: it was offered again.
+    // The HTLC had an on-chain output that expired, although LND replayed it.
     rejects("part_not_settled", |view| view.lnds[1].htlcs[0].lost_as_dust = false);
     rejects("partial_payment", |view| view.lnds[1].htlcs[0].lost_as_dust = false);
     rejects("partial_without_loss", |view| view.lnds[1].htlcs[0].lost_as_dust = false);
     rejects("part_not_settled", |view| view.lnds[1].htlcs[0].answers.push(answer("FAIL")));
-    // It was decided, and nobody told LND for half a minute.
+    // The HTLC was decided, but no SETTLE reached LND for 30 s.
     rejects("part_not_settled", |view| view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 30_000);
-    // It was decided when everybody had to know that it was gone.
+    // The HTLC was decided after the cluster must have known that it had failed.
     rejects("part_not_settled", |view| end_of_lost(view).unix_ms = DECIDED_MS - 16_000);
     rejects("decided_when_gone", |view| end_of_lost(view).unix_ms = DECIDED_MS - 16_000);
     rejects("part_not_settled", |view| each_replica(view, |invoice| invoice.decided_at_ms = 0));
     rejects("lost_part_hidden", |view| each_replica(view, |invoice| invoice.state = InvoiceState::Settled));
 }
 
-/// Log time was a minute ahead of LND's clock, and the decision was seen before LND lost the HTLC.
+/// Log time was a minute ahead of LND's clock, and the decision was observed before LND lost the HTLC.
 #[test]
 fn a_leaders_wrong_clock_makes_no_decision_late() {
     let (mut payments, mut view) = balanced();
@@ -382,7 +383,7 @@ fn a_leaders_wrong_clock_makes_no_decision_late() {
     assert_eq!(check(&payments, &view), []);
 }
 
-/// The decision was in a log, the majority went, LND lost the HTLC, the majority came back.
+/// The decision was appended to a log, the quorum was lost, LND lost the HTLC, and then the quorum returned.
 #[test]
 fn a_decision_that_waited_for_a_majority_is_judged_by_when_it_was_proposed() {
     let (mut payments, mut view) = balanced();

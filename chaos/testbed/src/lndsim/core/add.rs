@@ -1,20 +1,20 @@
-//! New HTLCs.
+//! Adds incoming HTLCs to the node.
 
 use super::{
     Core, Rejected, Reply,
     channel::Channel,
     failure::Code,
-    htlc::{Htlc, HtlcKey, Stage, Terms},
+    htlc::{Htlc, HtlcKey, HtlcTerms, Stage},
     memory::LoopInput,
-    package::Place,
+    package::PackageRef,
     record::Record,
 };
 use mux_proto::lndsim::v1 as ctl;
 use mux_raft::types::{PaymentHash, Preimage};
 
-/// Bytes of an onion (BOLT 4).
+/// Length of an onion in bytes (BOLT 4).
 const ONION_BYTES: usize = 1366;
-/// Bytes of a compressed public key.
+/// Length of a compressed public key in bytes.
 const PUBKEY_BYTES: usize = 33;
 /// `outgoing_requested_chan_id` of a forward by node id.
 const NO_CHANNEL: u64 = u64::MAX;
@@ -26,26 +26,29 @@ impl Core {
         let chan_id = self.channel_with_room(chan_id, 1, amount_msat)?;
         let key = self.next_key(chan_id);
         let place = self.lock_in(key, terms.own_preimage.is_none());
-        self.begin(key, Terms { place, ..terms });
+        self.begin(key, HtlcTerms { place, ..terms });
         Ok(Reply::Added(key))
     }
 
-    /// Several that one commitment locks in, and no other HTLC.
+    /// Locks in several HTLCs with one commitment that contains no other new HTLC.
     pub(super) fn add_htlcs(&mut self, request: ctl::AddHtlcsRequest) -> Result<Reply, Rejected> {
         let wanted = request.htlcs.first().map_or(0, |first| first.chan_id);
         if request.htlcs.iter().any(|htlc| htlc.chan_id != wanted) {
-            return Err(Rejected::Invalid("one commitment is one channel's".to_owned()));
+            return Err(Rejected::Invalid(
+                "all HTLCs of one commitment must be on the same channel".to_owned(),
+            ));
         }
         let amount_msat = request.htlcs.iter().map(|htlc| htlc.incoming_amount_msat).sum();
-        let all = request.htlcs.into_iter().map(terms).collect::<Result<Vec<Terms>, Rejected>>()?;
+        let all = request.htlcs.into_iter().map(terms).collect::<Result<Vec<HtlcTerms>, Rejected>>()?;
         let chan_id = self.channel_with_room(wanted, all.len(), amount_msat)?;
         self.close_batch(chan_id);
         let mut placed = Vec::new();
         for terms in all {
             let key = self.next_key(chan_id);
-            let package = placed.first().map_or(key.htlc_id, |(first, _): &(HtlcKey, Terms)| first.htlc_id);
+            let package =
+                placed.first().map_or(key.htlc_id, |(first, _): &(HtlcKey, HtlcTerms)| first.htlc_id);
             let place = self.append(key, terms.own_preimage.is_none(), package);
-            placed.push((key, Terms { place, ..terms }));
+            placed.push((key, HtlcTerms { place, ..terms }));
         }
         let keys = placed.iter().map(|(key, _)| *key).collect();
         placed.into_iter().for_each(|(key, terms)| self.begin(key, terms));
@@ -60,13 +63,13 @@ impl Core {
         HtlcKey { chan_id, htlc_id }
     }
 
-    /// The HTLC is locked in, and the link looks at it.
-    fn begin(&mut self, key: HtlcKey, terms: Terms) {
+    /// Records a locked-in HTLC and passes it to the link.
+    fn begin(&mut self, key: HtlcKey, terms: HtlcTerms) {
         if let Some(channel) = self.channel_mut(key.chan_id) {
             channel.remote_msat = channel.remote_msat.saturating_sub(terms.incoming_amount_msat);
         }
         let arrival = self.db.htlcs.len() as u64;
-        let terms = Terms { key, arrival, added_unix_ms: self.now_ms, ..terms };
+        let terms = HtlcTerms { key, arrival, added_unix_ms: self.now_ms, ..terms };
         let (place, own_preimage) = (terms.place, terms.own_preimage.clone());
         self.dirty.records.push(Record::HtlcAdded(terms.clone()));
         self.db.htlcs.insert(key, Htlc::new(terms));
@@ -78,7 +81,8 @@ impl Core {
         }
     }
 
-    /// The peer must have the money and free slots; 0 asks for any channel, the one with most money first.
+    /// Picks an active channel whose peer has enough balance and free HTLC slots. A `chan_id` of 0 picks the one with
+    /// the largest peer balance.
     fn channel_with_room(&self, chan_id: u64, htlcs: usize, amount_msat: u64) -> Result<u64, Rejected> {
         if self.mem.power != ctl::Power::ServerActive {
             return Err(Rejected::Precondition("the node is not running".to_owned()));
@@ -87,22 +91,23 @@ impl Core {
         let mut channels: Vec<&Channel> = wanted.iter().filter_map(|id| self.db.channels.get(id)).collect();
         channels.retain(|channel| channel.is_active());
         if channels.is_empty() {
-            return Err(Rejected::Precondition("no such channel is active".to_owned()));
+            return Err(Rejected::Precondition("no matching channel is active".to_owned()));
         }
         channels.retain(|channel| {
             let pending = self.live_of(channel.chan_id).len().saturating_add(htlcs);
             channel.receivable_msat() >= amount_msat && pending <= channel.max_accepted_htlcs as usize
         });
         let best = channels.iter().max_by_key(|channel| channel.remote_msat);
-        best.map(|channel| channel.chan_id)
-            .ok_or_else(|| Rejected::Exhausted("no channel has room for the HTLC".to_owned()))
+        best.map(|channel| channel.chan_id).ok_or_else(|| {
+            Rejected::Exhausted("no channel has enough inbound liquidity and free HTLC slots".to_owned())
+        })
     }
 
     pub(super) fn fail_htlc(&mut self, request: &ctl::FailHtlcRequest) -> Result<Reply, Rejected> {
         let key = HtlcKey { chan_id: request.chan_id, htlc_id: request.htlc_id };
         let htlc = self.db.htlcs.get(&key).ok_or_else(|| Rejected::NotFound(format!("no HTLC {key}")))?;
         if htlc.progress.stage != Stage::Locked || self.mem.mailbox.contains_key(&key) {
-            return Err(Rejected::Precondition("the HTLC is answered already".to_owned()));
+            return Err(Rejected::Precondition("the HTLC already has a resolution".to_owned()));
         }
         let place = self.mem.held.get(&key).map_or(htlc.terms.place, |held| held.place);
         self.fail_locally(key, place, Code::TemporaryChannelFailure);
@@ -110,8 +115,8 @@ impl Core {
     }
 }
 
-/// What an HTLC asks for, before it has a place.
-fn terms(request: ctl::AddHtlcRequest) -> Result<Terms, Rejected> {
+/// Validates a request and converts it to HTLC terms. The caller fills in the key and package position.
+fn terms(request: ctl::AddHtlcRequest) -> Result<HtlcTerms, Rejected> {
     let payment_hash: [u8; 32] = exact(&request.payment_hash, "payment_hash")?;
     if request.onion_blob.len() != ONION_BYTES {
         return Err(Rejected::Invalid(format!("onion_blob must have {ONION_BYTES} bytes")));
@@ -123,9 +128,9 @@ fn terms(request: ctl::AddHtlcRequest) -> Result<Terms, Rejected> {
     let records = |map: std::collections::HashMap<u64, prost::bytes::Bytes>| {
         map.into_iter().map(|(kind, value)| (kind, value.to_vec())).collect()
     };
-    Ok(Terms {
+    Ok(HtlcTerms {
         key: HtlcKey { chan_id: 0, htlc_id: 0 },
-        place: Place { package: 0, position: 0 },
+        place: PackageRef { package: 0, position: 0 },
         arrival: 0,
         added_unix_ms: 0,
         payment_hash: PaymentHash(payment_hash),

@@ -1,5 +1,5 @@
-//! A client's answer, checked as the RPC layer checks it, before it reaches the held set
-//! (lnrpc/routerrpc/forward_interceptor.go). Every error ends the stream.
+//! Validates an interceptor response as LND's RPC layer does, before it reaches the held set
+//! (lnrpc/routerrpc/forward_interceptor.go). Any error closes the stream.
 
 use super::{
     failure::{Code, Failure},
@@ -12,13 +12,13 @@ use mux_proto::lndsim::{
 };
 use mux_raft::types::Preimage;
 
-/// Length of `failure_message`: hmac 32, message and padding 256, their two lengths
+/// Length of `failure_message` in bytes: 32 for the HMAC, 256 for the message and padding, and two length fields
 /// (lnwire/onion_error.go).
 const FAILURE_MESSAGE_BYTES: usize = 292;
 /// First TLV type of custom records (lnwire/custom_records.go).
 const MIN_CUSTOM_RECORD: u64 = 65_536;
 
-/// What a client wants done.
+/// The action that an interceptor response requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Settle(Preimage),
@@ -33,19 +33,19 @@ pub(super) struct Amounts {
     pub(super) outgoing_msat: u64,
 }
 
-/// The action's name, for the ledger.
+/// Returns the action's name, for the ledger.
 pub(super) fn action_name(response: &ForwardHtlcInterceptResponse) -> String {
     ResolveHoldForwardAction::try_from(response.action)
         .map_or_else(|_| format!("{}", response.action), |action| action.as_str_name().to_owned())
 }
 
-/// Which HTLC an answer is for.
+/// Returns the key of the HTLC that a response refers to.
 pub(super) fn key(response: &ForwardHtlcInterceptResponse) -> Option<HtlcKey> {
     let key = response.incoming_circuit_key.as_ref()?;
     Some(HtlcKey { chan_id: key.chan_id, htlc_id: key.htlc_id })
 }
 
-/// The answer's meaning, or LND's error.
+/// Parses a response, or returns the error that LND would return.
 pub(super) fn parse(response: &ForwardHtlcInterceptResponse) -> Result<(HtlcKey, Action), StreamError> {
     let key = key(response)
         .ok_or_else(|| StreamError::invalid("CircuitKey missing from ForwardHtlcInterceptResponse"))?;

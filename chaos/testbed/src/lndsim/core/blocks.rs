@@ -1,4 +1,4 @@
-//! The chain's controls: blocks, lag, reorganisations, and a node that catches up.
+//! Control commands for the chain: mining, lag, reorganizations, and catching up.
 
 use super::{
     Core, Rejected, Reply,
@@ -8,10 +8,10 @@ use super::{
 };
 use mux_proto::lndsim::v1::{self as ctl, Power};
 
-/// How many blocks one call may mine; each is announced.
+/// Maximum number of blocks per call. Each block is announced separately.
 const MAX_BLOCKS: u32 = 10_000;
 
-/// How often a node that catches up is told of blocks.
+/// Maximum number of block batches per second for a node that is catching up.
 const STEPS_PER_SECOND: u32 = 10;
 
 impl Core {
@@ -55,7 +55,7 @@ impl Core {
         Ok(Reply::Chain(self.db.chain.view(self.now_ms)))
     }
 
-    /// Closing transactions above that height are in no block any more.
+    /// Disconnects the blocks above `height`, which unconfirms the closing transactions in them.
     fn disconnect_to(&mut self, height: u32) {
         self.db.chain.disconnect_to(height);
         self.dirty.chain = true;
@@ -72,7 +72,7 @@ impl Core {
 
     fn extend(&mut self, blocks: u32) -> Result<(), Rejected> {
         if blocks > MAX_BLOCKS {
-            return Err(Rejected::Invalid(format!("at most {MAX_BLOCKS} blocks at a time")));
+            return Err(Rejected::Invalid(format!("cannot mine more than {MAX_BLOCKS} blocks in one call")));
         }
         self.db.chain.mine(blocks, self.now_ms);
         self.dirty.chain = true;
@@ -80,19 +80,19 @@ impl Core {
         Ok(())
     }
 
-    /// The node is told of blocks: all there are, or as many as its pace allows.
+    /// Delivers new blocks to the node: all at once, or at the configured rate.
     pub(super) fn follow_chain(&mut self) {
         let pace = self.db.chain.blocks_per_second;
         if pace == 0 {
             return self.see_blocks(u32::MAX);
         }
-        // A process that does not run is told of nothing, and finds it all at its start.
+        // A stopped node receives no blocks. It catches up when it starts.
         if !self.mem.catching_up && self.mem.power as i32 >= Power::RpcActive as i32 {
             self.catch_up();
         }
     }
 
-    /// The next blocks of a node that is behind.
+    /// Delivers the next batch of blocks to a node that is behind.
     pub(super) fn catch_up(&mut self) {
         let pace = self.db.chain.blocks_per_second;
         let (blocks, pause_ms) = if pace < STEPS_PER_SECOND {
@@ -114,7 +114,7 @@ impl Core {
             self.dirty.chain = true;
             self.chain_block(height);
             self.announce(height);
-            // One block at a time through the event loop, as LND's notifier feeds it.
+            // Run the event loop once per block, as LND's notifier does.
             self.run_loop();
         }
     }

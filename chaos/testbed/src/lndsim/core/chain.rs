@@ -2,16 +2,17 @@ use mux_proto::lndsim::{chainrpc::BlockEpoch, v1 as ctl};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// How many reorganisations are remembered; older ones are buried.
+/// Maximum number of reorganizations that are recorded. Older ones are only counted.
 const FORKS_KEPT: usize = 64;
 
-/// With an older best block LND does not take itself for synced (lnwallet/btcwallet/btcwallet.go, `IsSynced`).
+/// LND does not consider itself synced if its best block is older than this (lnwallet/btcwallet/btcwallet.go,
+/// `IsSynced`).
 const STALE_MS: u64 = 2 * 60 * 60 * 1_000;
 
-/// The block chain, and how much of it the node sees.
+/// The blockchain, and how much of it the node has seen.
 ///
-/// A block's hash follows from network, height and the reorganisations below it, so that simulated nodes of
-/// one network agree on hashes without talking to each other.
+/// A block's hash is derived from the network, the height and the reorganizations below it, so simulated nodes on one
+/// network agree on hashes without communicating.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     network: String,
@@ -20,25 +21,25 @@ pub struct Chain {
     forks: Vec<u32>,
     forks_total: u64,
     seen: u32,
-    /// The node does not follow the tip.
+    /// Whether the node has stopped following the tip.
     pub frozen: bool,
-    /// The node follows the tip this many blocks behind.
+    /// Number of blocks by which the node lags behind the tip.
     pub lag_blocks: u32,
-    /// Nothing keeps `GetInfo` from saying that the node is synced, but what [`Self::is_synced`] names.
+    /// If false, `GetInfo` never reports the node as synced. See [`Self::is_synced`] for the other conditions.
     pub synced: bool,
-    /// When the newest block was found, in milliseconds since the Unix epoch; 0: not known yet.
+    /// The time at which the newest block was mined, in Unix milliseconds; 0 if not known yet.
     pub found_unix_ms: u64,
-    /// The chain backend answers nothing and tells of no block.
+    /// Whether the chain backend is stalled: it neither responds nor announces blocks.
     pub backend_stopped: bool,
-    /// A node that is behind is told of this many blocks a second; 0: of all at once.
+    /// The rate at which a node that is behind receives blocks; 0 delivers all at once.
     pub blocks_per_second: u32,
-    /// The node's claims of HTLC outputs do not confirm.
+    /// Whether the node's claims of HTLC outputs are kept from confirming.
     #[serde(default)]
     pub(super) claims_stuck: bool,
 }
 
 impl Chain {
-    /// A chain whose tip the node has seen.
+    /// Creates a chain that the node has seen up to the tip.
     #[must_use]
     pub fn new(network: &str, height: u32) -> Self {
         Self {
@@ -57,26 +58,26 @@ impl Chain {
         }
     }
 
-    /// What `GetInfo` says: not while the node is still told of blocks, nor when the newest is old.
+    /// Returns `synced_to_chain` for `GetInfo`: false while the node is catching up or the newest block is stale.
     #[must_use]
     pub fn is_synced(&self, now_ms: u64) -> bool {
         let fresh = now_ms.saturating_sub(self.found_unix_ms) <= STALE_MS;
         self.synced && fresh && (self.frozen || self.seen >= self.tip.saturating_sub(self.lag_blocks))
     }
 
-    /// The height the node is at.
+    /// Returns the height that the node has seen.
     #[must_use]
     pub fn height(&self) -> u32 {
         self.seen
     }
 
-    /// The height of the chain itself.
+    /// Returns the height of the chain's tip.
     #[must_use]
     pub fn tip(&self) -> u32 {
         self.tip
     }
 
-    /// The hash of a block of the present branch.
+    /// Returns the hash of a block on the current branch.
     #[must_use]
     pub fn hash(&self, height: u32) -> [u8; 32] {
         let below = self.forks.iter().filter(|fork| **fork <= height).count() as u64;
@@ -88,7 +89,7 @@ impl Chain {
         hasher.finalize().into()
     }
 
-    /// The node's tip, as LND announces it.
+    /// Returns LND's notification for the block at this height.
     #[must_use]
     pub fn epoch(&self, height: u32) -> BlockEpoch {
         BlockEpoch { hash: self.hash(height).to_vec().into(), height }
@@ -102,7 +103,7 @@ impl Chain {
         }
     }
 
-    /// Cuts the chain back to `height`. The node's own view follows at once.
+    /// Truncates the chain to `height`. The node's view follows immediately.
     pub fn disconnect_to(&mut self, height: u32) {
         if height >= self.tip {
             return;
@@ -116,7 +117,7 @@ impl Chain {
         self.seen = self.seen.min(height);
     }
 
-    /// The next block that the node gets to see, if there is one.
+    /// Advances the node's view by one block and returns the new height, or `None` if no block is available.
     pub fn next_seen(&mut self) -> Option<u32> {
         if self.frozen || self.backend_stopped || self.seen >= self.tip.saturating_sub(self.lag_blocks) {
             return None;
@@ -125,7 +126,7 @@ impl Chain {
         Some(self.seen)
     }
 
-    /// For the controls.
+    /// Returns the chain state for the control API.
     #[must_use]
     pub fn view(&self, now_ms: u64) -> ctl::ChainView {
         ctl::ChainView {

@@ -12,107 +12,107 @@ const DEFAULT_CSV: u32 = 4;
 pub struct Channel {
     /// Short channel id.
     pub chan_id: u64,
-    /// Hexadecimal.
+    /// The peer's public key, in hex.
     pub remote_pubkey: String,
-    /// Funding transaction, in the byte order of the RPC's text form, and output.
+    /// The funding outpoint: the txid in display byte order, and the output index.
     pub funding: ([u8; 32], u32),
-    /// Open or on its way to the chain.
+    /// Whether the channel is open, closing or closed.
     pub status: Status,
-    /// The peer is connected and the channel reestablished.
+    /// Whether the peer is connected and the channel reestablished.
     pub online: bool,
-    /// The peer does not come back by itself.
+    /// Whether the peer stays offline instead of reconnecting automatically.
     pub stays_away: bool,
     /// LND could not synchronize the commitments. It no longer uses or lists the channel, but does not close it.
     pub borked: bool,
-    /// Both sides together.
+    /// The channel's capacity.
     pub capacity_sat: u64,
-    /// The node's side, without HTLCs.
+    /// The node's balance, excluding HTLCs.
     pub local_msat: u64,
-    /// The peer's side, without HTLCs.
+    /// The peer's balance, excluding HTLCs.
     pub remote_msat: u64,
     /// Index of the next incoming HTLC.
     pub next_htlc_id: u64,
     /// Index of the next outgoing HTLC.
     pub next_outgoing_id: u64,
-    /// Commitments that the peer signed.
+    /// Number of commitments that the peer has signed.
     #[serde(default)]
     pub commit_height: u64,
-    /// How many HTLCs of the peer may be pending.
+    /// Maximum number of pending HTLCs from the peer.
     pub max_accepted_htlcs: u32,
-    /// Smaller HTLCs have no output on chain.
+    /// The amount below which an HTLC has no on-chain output.
     pub dust_limit_sat: u64,
-    /// Blocks before the second stage of a sweep.
+    /// Delay in blocks before the second stage of a sweep.
     pub csv_delay: u32,
-    /// How far answers get.
-    pub limit: Limit,
-    /// Answers wait at the limit this long; 0: until it is lifted.
+    /// The last stage that HTLC resolutions may reach.
+    pub limit: StageLimit,
+    /// How long a resolution waits at the limit; 0 means until the limit is lifted.
     pub limit_release_ms: u64,
     /// What the peer does with HTLCs forwarded to it.
     pub downstream: Downstream,
-    /// When a commitment was broadcast; 0: never.
+    /// The time at which a commitment was broadcast; 0 if none was.
     pub closing_unix_ms: u64,
-    /// The first block with the closing transaction; 0: none yet.
+    /// The height of the block that contains the closing transaction; 0 if unconfirmed.
     pub spent_height: u32,
 }
 
-/// The last stage an answer may reach.
+/// The last stage that an HTLC resolution may reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Limit {
-    /// Stays in memory.
+pub enum StageLimit {
+    /// The resolution stays in the in-memory mailbox.
     Mailbox,
-    /// Is sent, not signed.
+    /// The resolution is sent to the peer, but not signed.
     Sent,
-    /// Is signed; the peer neither revokes nor signs.
+    /// The node signs, but the peer neither revokes nor signs.
     Signed,
-    /// The peer revoked and does not sign.
+    /// The peer revokes, but does not sign.
     Revoked,
     /// No limit.
     Final,
 }
 
-/// What the peer behind an outgoing channel does.
+/// How the peer on an outgoing channel handles forwarded HTLCs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Downstream {
-    /// Settles if it has the preimage, else fails.
+    /// Settles the HTLC if it has the preimage, and fails it otherwise.
     Settle,
-    /// Fails.
+    /// Fails the HTLC.
     Fail,
-    /// Keeps it.
+    /// Holds the HTLC.
     Hold,
 }
 
-/// Whose commitment goes to chain.
+/// The commitment transaction that is broadcast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Commitment {
-    /// The node's own.
+    /// The node's own commitment.
     Local,
-    /// The peer's newest.
+    /// The peer's latest commitment.
     RemoteLatest,
-    /// The peer's previous one.
+    /// The peer's previous commitment.
     RemotePrevious,
 }
 
-/// Where a channel is in its life.
+/// A channel's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
-    /// Usable, if the peer is there.
+    /// Open, and usable while the peer is online.
     Open,
     /// The closing transaction has too few confirmations for LND to act on it.
     Closing(Commitment),
-    /// LND acts on the commitment since this height; HTLC outputs may be left.
+    /// LND has acted on the commitment that confirmed at this height. HTLC outputs may remain.
     ForceClosed(Commitment, u32),
-    /// Nothing left on chain.
+    /// Closed, with all outputs resolved.
     Resolved(Closure, u32),
 }
 
-/// How a channel ended.
+/// How a channel was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Closure {
-    /// By agreement.
+    /// Closed cooperatively.
     Cooperative,
-    /// With the node's commitment.
+    /// Force-closed with the node's commitment.
     LocalForce,
-    /// With the peer's.
+    /// Force-closed with the peer's commitment.
     RemoteForce,
 }
 
@@ -126,7 +126,7 @@ impl From<Commitment> for Closure {
 }
 
 impl Channel {
-    /// An open channel with its peer connected.
+    /// Creates an open channel whose peer is online.
     #[must_use]
     pub fn new(request: &ctl::OpenChannelRequest, remote_pubkey: String, funding: ([u8; 32], u32)) -> Self {
         let or = |value: u64, default: u64| if value == 0 { default } else { value };
@@ -150,7 +150,7 @@ impl Channel {
             max_accepted_htlcs: or_32(request.max_accepted_htlcs, DEFAULT_MAX_ACCEPTED),
             dust_limit_sat: or(request.dust_limit_sat, DEFAULT_DUST_SAT),
             csv_delay: or_32(request.csv_delay, DEFAULT_CSV),
-            limit: Limit::Final,
+            limit: StageLimit::Final,
             limit_release_ms: 0,
             downstream: Downstream::Settle,
             closing_unix_ms: 0,
@@ -158,37 +158,37 @@ impl Channel {
         }
     }
 
-    /// Usable now.
+    /// Returns whether the channel is open and the peer is online.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.status == Status::Open && self.online
     }
 
-    /// Whether the graph has it: until its funding output is spent (graph/builder.go).
+    /// Returns whether the channel is in the graph, which it is until its funding output is spent (graph/builder.go).
     #[must_use]
     pub fn in_graph(&self) -> bool {
         self.spent_height == 0 && matches!(self.status, Status::Open | Status::Closing(_))
     }
 
-    /// What the peer must keep (1 %).
+    /// Returns the peer's channel reserve: 1% of the capacity.
     #[must_use]
     pub fn reserve_sat(&self) -> u64 {
         self.capacity_sat / 100
     }
 
-    /// What the peer can still send in one HTLC, in millisatoshi.
+    /// Returns the largest amount that the peer can still send in one HTLC.
     #[must_use]
     pub fn receivable_msat(&self) -> u64 {
         self.remote_msat.saturating_sub(self.reserve_sat().saturating_mul(1000))
     }
 
-    /// `txid:output`.
+    /// Returns the channel point as `txid:output`.
     #[must_use]
     pub fn point(&self) -> String {
         format!("{}:{}", hex::encode(self.funding.0), self.funding.1)
     }
 
-    /// The same, as LND's events carry it (transaction id in internal byte order).
+    /// Returns the channel point as LND's events carry it, with the txid in internal byte order.
     #[must_use]
     pub fn point_message(&self) -> lnrpc::ChannelPoint {
         let mut txid = self.funding.0;
@@ -199,7 +199,7 @@ impl Channel {
         }
     }
 
-    /// Whether a request means this channel.
+    /// Returns whether `point` is this channel's channel point.
     #[must_use]
     pub fn is_point(&self, point: &lnrpc::ChannelPoint) -> bool {
         use lnrpc::channel_point::FundingTxid;

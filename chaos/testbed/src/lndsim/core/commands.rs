@@ -1,8 +1,8 @@
-//! The controls.
+//! Executes the commands of the control API.
 
 use super::{
     Core, Rejected, Reply,
-    channel::{Channel, Commitment, Downstream, Limit, Status},
+    channel::{Channel, Commitment, Downstream, StageLimit, Status},
     htlc::HtlcKey,
     input::Command,
     output::Output,
@@ -86,7 +86,7 @@ impl Core {
         Ok(reply)
     }
 
-    /// A short channel id that no channel has, below the tip.
+    /// Returns an unused short channel ID at or below the tip.
     fn free_chan_id(&mut self) -> u64 {
         loop {
             let block = u64::from(self.rng.random_range(1..=self.db.chain.tip().max(1)));
@@ -121,7 +121,7 @@ impl Core {
             Wanted::RemotePrevious => Commitment::RemotePrevious,
         };
         if request.chan_id == 0 {
-            return Err(Rejected::Invalid("chan_id is needed".to_owned()));
+            return Err(Rejected::Invalid("chan_id is required".to_owned()));
         }
         self.channels_meant(request.chan_id)?;
         if !self.is_open(request.chan_id) {
@@ -136,13 +136,15 @@ impl Core {
 
     fn set_stage_limit(&mut self, request: &ctl::SetStageLimitRequest) -> Result<(), Rejected> {
         let limit = match request.limit() {
-            ctl::Stage::Mailbox => Limit::Mailbox,
-            ctl::Stage::Sent => Limit::Sent,
-            ctl::Stage::Signed => Limit::Signed,
-            ctl::Stage::Revoked => Limit::Revoked,
-            ctl::Stage::Unspecified | ctl::Stage::Final => Limit::Final,
+            ctl::Stage::Mailbox => StageLimit::Mailbox,
+            ctl::Stage::Sent => StageLimit::Sent,
+            ctl::Stage::Signed => StageLimit::Signed,
+            ctl::Stage::Revoked => StageLimit::Revoked,
+            ctl::Stage::Unspecified | ctl::Stage::Final => StageLimit::Final,
             ctl::Stage::Locked | ctl::Stage::OnChain | ctl::Stage::Vanished => {
-                return Err(Rejected::Invalid("not a stage that answers can wait at".to_owned()));
+                return Err(Rejected::Invalid(
+                    "invalid limit: use MAILBOX, SENT, SIGNED, REVOKED or FINAL".to_owned(),
+                ));
             }
         };
         for chan_id in self.channels_meant(request.chan_id)? {
@@ -206,7 +208,7 @@ impl Core {
         {
             slot.dead = true;
             let stream = slot.stream;
-            // Whatever is sent from now on goes nowhere and does not block.
+            // From now on, sends to the dead client are dropped and do not block.
             self.mem.sending = false;
             let at = self.now_ms.saturating_add(request.hold_slot_ms);
             self.mem.schedule(at, super::memory::Timer::SlotExpires(stream));
@@ -214,7 +216,7 @@ impl Core {
         self.outputs.push(Output::ResetConnections { of: which, gracefully: false });
     }
 
-    /// Whether a channel can be used, for the ledger.
+    /// Converts a channel's status for the control API.
     pub(super) fn channel_status(channel: &Channel) -> ctl::channel_entry::Status {
         use ctl::channel_entry::Status as Shown;
         match channel.status {

@@ -5,16 +5,16 @@ use mux_proto::lndsim::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Why an HTLC failed, and in whose name: what goes back to the payer.
+/// The failure that is returned to the payer, and its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Failure {
-    /// The node itself says so.
+    /// The node itself failed the HTLC.
     FrontNode(Code),
-    /// The interceptor gave the packet, 292 bytes, encrypted by the virtual node.
+    /// The interceptor supplied a 292-byte packet, encrypted by the virtual node.
     VirtualNode(Vec<u8>),
-    /// The peer behind a real outgoing channel says so.
+    /// The peer on the outgoing channel failed the HTLC.
     Downstream(Code),
-    /// The peer in front says so: the channel went to chain and the HTLC with it.
+    /// The incoming channel closed, and the upstream peer recovered the HTLC on chain.
     Upstream(Code),
 }
 
@@ -40,7 +40,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// Number and name of BOLT 4.
+    /// Returns the BOLT 4 code and name.
     #[must_use]
     pub fn bolt4(self) -> (u32, &'static str) {
         match self {
@@ -59,18 +59,18 @@ impl Code {
 /// Why the node did not forward an HTLC (htlcswitch/switch.go, `handlePacketAdd`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkFailure {
-    /// The channel asked for is none of the node's, or its peer is away.
+    /// The requested channel does not exist, or its peer is offline.
     UnknownChannel,
-    /// The node has too little on it.
+    /// The node's balance on the outgoing channel is too low.
     TooLittle,
-    /// The peer that the HTLC came from is away.
+    /// The peer on the incoming channel is offline.
     PayerAway,
     /// The incoming amount is below the outgoing amount.
     FeeInsufficient,
 }
 
 impl LinkFailure {
-    /// What the payer is told.
+    /// Returns the failure code for the payer.
     #[must_use]
     pub(super) fn code(self) -> Code {
         match self {
@@ -80,8 +80,8 @@ impl LinkFailure {
         }
     }
 
-    /// What subscribers are told (lnrpc/routerrpc/subscribe_events.go, `rpcFailReason`): the detail's words if there
-    /// is one, else the code's name (htlcswitch/failure.go, failure_detail.go).
+    /// Builds the event for subscribers (lnrpc/routerrpc/subscribe_events.go, `rpcFailReason`). Its text is the failure
+    /// detail if there is one, and otherwise the code's name (htlcswitch/failure.go, failure_detail.go).
     #[must_use]
     pub(super) fn event(self, info: HtlcInfo) -> LinkFailEvent {
         let (wire, detail, text) = match self {

@@ -1,23 +1,23 @@
-//! What happens to an HTLC that is resumed: the switch forwards it into a real channel of the node, or
-//! fails it because there is none (a virtual short channel id).
+//! Handles resumed HTLCs: the switch forwards them over a real channel, or fails them if there is none, as for a
+//! virtual short channel ID.
 
 use super::{
     Core,
     answer::Amounts,
     channel::Downstream,
     failure::{Code, Failure, LinkFailure},
-    htlc::{Forwarded, HtlcKey, Resolution},
+    htlc::{HtlcKey, OutgoingHtlc, Resolution},
     memory::Packet,
-    package::Place,
+    package::PackageRef,
 };
 use mux_proto::lndsim::routerrpc::{self, htlc_event};
 use mux_raft::types::Preimage;
 
 impl Core {
-    /// Forwards under a zero-fee policy, which lets the most HTLCs pass. A second forward of the
-    /// same HTLC (replayed, resumed again) is dropped, as the circuit exists: nothing else is looked at
-    /// (htlcswitch/circuit_map.go, `CommitCircuits`), also not whether the HTLC still does.
-    pub(super) fn forward(&mut self, key: HtlcKey, place: Place, amounts: Amounts) {
+    /// Forwards an HTLC under a zero-fee policy, which accepts the most HTLCs. A second forward (replayed and resumed
+    /// again) is dropped if the circuit exists. That is the only check: LND does not verify that the incoming HTLC is
+    /// still pending (htlcswitch/circuit_map.go, `CommitCircuits`).
+    pub(super) fn forward(&mut self, key: HtlcKey, place: PackageRef, amounts: Amounts) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         if htlc.progress.circuit().is_some() {
             return;
@@ -47,7 +47,7 @@ impl Core {
         if let Some(htlc) = self.htlc_mut(key) {
             let info = routerrpc::HtlcInfo { outgoing_amt_msat: amount_msat, ..htlc.terms.info() };
             let (result, circuit) = (None, true);
-            let forward = Forwarded { chan_id, htlc_id, amount_msat, result, place, circuit };
+            let forward = OutgoingHtlc { chan_id, htlc_id, amount_msat, result, place, circuit };
             htlc.progress.forwards.push(forward);
             let event = routerrpc::ForwardEvent { info: Some(info) };
             self.htlc_event(key, htlc_event::Event::ForwardEvent(event));
@@ -60,19 +60,19 @@ impl Core {
         self.resolve_downstream(key);
     }
 
-    /// The switch finds no way (htlcswitch/switch.go, `failAddPacket`).
-    fn fail_forward(&mut self, key: HtlcKey, place: Place, failure: LinkFailure) {
+    /// Fails an HTLC that the switch cannot forward (htlcswitch/switch.go, `failAddPacket`).
+    fn fail_forward(&mut self, key: HtlcKey, place: PackageRef, failure: LinkFailure) {
         let resolution = Resolution::Fail(Failure::FrontNode(failure.code()));
         drop(self.mailbox_add(key, Packet { resolution, place, link_failure: Some(failure) }));
     }
 
-    /// The peer behind the outgoing channel does what it is told to.
+    /// Lets the downstream peer resolve the HTLC's forwards according to its configured behavior.
     pub(super) fn resolve_downstream(&mut self, key: HtlcKey) {
         while self.answer_forward(key) {}
         self.redeliver(key);
     }
 
-    /// The youngest that waits, if the peer answers it.
+    /// Resolves the newest pending forward. Returns false if there is none or the peer holds it.
     fn answer_forward(&mut self, key: HtlcKey) -> bool {
         let Some(htlc) = self.db.htlcs.get(&key) else { return false };
         let waiting = htlc.progress.forwards.iter().rposition(|forward| forward.result.is_none());
@@ -102,7 +102,7 @@ impl Core {
         true
     }
 
-    /// Brings the downstream result to the incoming side, also once more after a restart.
+    /// Passes the downstream result to the incoming link. Also called after a restart.
     pub(super) fn redeliver(&mut self, key: HtlcKey) {
         let circuit = self.db.htlcs.get(&key).and_then(|htlc| htlc.progress.circuit());
         if let Some((place, result)) = circuit.and_then(|out| Some((out.place, out.result.clone()?))) {
@@ -110,7 +110,7 @@ impl Core {
         }
     }
 
-    /// The answer is durable: the circuit map forgets the HTLC (`DeleteCircuits`).
+    /// Removes the HTLC from the circuit map once its resolution is durable (`DeleteCircuits`).
     pub(super) fn delete_circuit(&mut self, key: HtlcKey) {
         if self.db.forwards.contains(&key)
             && let Some(forward) = self.htlc_mut(key).and_then(|htlc| htlc.progress.forwards.last_mut())
@@ -120,9 +120,9 @@ impl Core {
         }
     }
 
-    /// Keeps the index of forwards.
+    /// Updates the index of open forwards for this HTLC.
     pub(super) fn index_forward(&mut self, key: HtlcKey) {
-        let open = |forward: &Forwarded| forward.circuit || forward.result.is_none();
+        let open = |forward: &OutgoingHtlc| forward.circuit || forward.result.is_none();
         if self.db.htlcs.get(&key).is_some_and(|htlc| htlc.progress.forwards.iter().any(open)) {
             self.db.forwards.insert(key);
         } else {
@@ -130,7 +130,7 @@ impl Core {
         }
     }
 
-    /// The witness cache: whatever is on chain for this hash can be claimed.
+    /// Adds a preimage to the witness cache and claims all on-chain HTLCs with its hash.
     pub(super) fn learn_preimage(&mut self, preimage: &Preimage) {
         let hash = preimage.payment_hash();
         if self.db.witness.insert(hash, preimage.clone()).is_none() {

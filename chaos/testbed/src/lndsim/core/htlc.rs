@@ -1,20 +1,20 @@
-use super::{failure::Failure, package::Place, version::Rules};
+use super::{failure::Failure, package::PackageRef, version::VersionRules};
 use mux_proto::lndsim::{routerrpc, v1 as ctl};
 use mux_raft::types::{PaymentHash, Preimage};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-/// An HTLC of this node: incoming channel and index there.
+/// Identifies an HTLC by its incoming channel and its index in that channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HtlcKey {
     /// The incoming channel.
     pub chan_id: u64,
-    /// Index in it.
+    /// The HTLC's index in the channel.
     pub htlc_id: u64,
 }
 
 impl fmt::Display for HtlcKey {
-    /// As `models.CircuitKey` prints in LND's error texts.
+    /// Formats the key as `models.CircuitKey` appears in LND's errors.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (block, tx, output) =
             (self.chan_id >> 40, (self.chan_id >> 16) & 0xff_ffff, self.chan_id & 0xffff);
@@ -22,45 +22,45 @@ impl fmt::Display for HtlcKey {
     }
 }
 
-/// What the payer's peer locked in; never changes.
+/// The immutable parameters of a locked-in HTLC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
-    /// Name.
+pub struct HtlcTerms {
+    /// The HTLC's circuit key.
     pub key: HtlcKey,
-    /// Its true place among those that came with it.
-    pub place: Place,
+    /// The HTLC's correct position in its forwarding package.
+    pub place: PackageRef,
     /// Order of arrival at the node.
     pub arrival: u64,
-    /// When, in milliseconds since the Unix epoch.
+    /// The arrival time, in Unix milliseconds.
     pub added_unix_ms: u64,
-    /// The hash it is locked to.
+    /// The payment hash.
     pub payment_hash: PaymentHash,
-    /// What the HTLC carries.
+    /// The amount of the incoming HTLC.
     pub incoming_amount_msat: u64,
-    /// What the onion says to forward.
+    /// The amount to forward, from the onion.
     pub outgoing_amount_msat: u64,
-    /// When the HTLC times out.
+    /// The expiry height of the incoming HTLC.
     pub incoming_expiry: u32,
-    /// What the onion says for the next one.
+    /// The expiry height of the outgoing HTLC, from the onion.
     pub outgoing_expiry: u32,
-    /// The channel the onion asks for.
+    /// The outgoing channel, from the onion.
     pub requested_chan_id: u64,
-    /// The node the onion asks for, of a forward by node id; else empty.
+    /// The next node from the onion, for a forward by node ID; otherwise empty.
     pub requested_node_id: Vec<u8>,
-    /// For the next hop, 1366 bytes; emptied once nobody can ask for it any more.
+    /// The 1366-byte onion for the next hop. Emptied once the HTLC can no longer be replayed.
     pub onion_blob: Vec<u8>,
-    /// Of the node's own hop payload.
+    /// The custom records in this node's hop payload.
     pub custom_records: BTreeMap<u64, Vec<u8>>,
-    /// Of the incoming message.
+    /// The custom records in the incoming `update_add_htlc` message.
     pub in_wire_custom_records: BTreeMap<u64, Vec<u8>>,
-    /// What the peer behind a real outgoing channel would settle with.
+    /// The preimage that the downstream peer settles with.
     pub downstream_preimage: Option<Preimage>,
-    /// What the node itself settles with, whose invoice is paid.
+    /// The preimage, if the HTLC pays one of the node's own invoices.
     pub own_preimage: Option<Preimage>,
 }
 
-impl Terms {
-    /// As events tell it, unless it is forwarded with another amount.
+impl HtlcTerms {
+    /// Returns the amounts and expiries for HTLC events. A forward may override the outgoing amount.
     pub(super) fn info(&self) -> routerrpc::HtlcInfo {
         routerrpc::HtlcInfo {
             incoming_timelock: self.incoming_expiry,
@@ -71,7 +71,7 @@ impl Terms {
     }
 }
 
-/// What an answer does to an HTLC.
+/// The settlement or failure of an HTLC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resolution {
     /// update_fulfill_htlc.
@@ -81,40 +81,40 @@ pub enum Resolution {
 }
 
 impl Resolution {
-    /// Whether it settles.
+    /// Returns whether this resolution settles the HTLC.
     #[must_use]
     pub fn settles(&self) -> bool {
         matches!(self, Self::Settle(_))
     }
 }
 
-/// Where an HTLC is. The mailbox is not here: it is memory, and lost with the process.
+/// The persistent state of an HTLC. The mailbox is not a stage, because it is lost when the process exits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// In both commitments, nothing sent about it.
+    /// In both commitments, with no resolution sent.
     Locked,
     /// The resolution is sent but not signed.
     Sent(Resolution),
-    /// The node signed a commitment of the peer without it: no replay any more.
+    /// The node signed a peer commitment without the HTLC, so it is no longer replayed.
     Signed(Resolution),
-    /// The peer revoked the commitment that had it; the node's own still has it.
+    /// The peer revoked its commitment with the HTLC. The node's own commitment still contains it.
     Revoked(Resolution),
-    /// The commitment with it is confirmed.
+    /// A commitment that contains the HTLC has confirmed.
     OnChain(OnChain),
-    /// Gone, with event and record.
+    /// Resolved, with a final event and a resolution record.
     Final(FinalResolution),
-    /// Gone without either; the payload says whether the node has the money.
+    /// Resolved without an event or a record. The flag is whether the node received the money.
     Vanished(bool),
 }
 
 impl Stage {
-    /// Whether it still is in the node's own commitment of an open channel.
+    /// Returns whether the HTLC is still in the node's own commitment of an open channel.
     #[must_use]
     pub fn in_local_commitment(&self) -> bool {
         matches!(self, Self::Locked | Self::Sent(_) | Self::Signed(_) | Self::Revoked(_))
     }
 
-    /// Whether nothing more can happen to it.
+    /// Returns whether the HTLC is fully resolved.
     #[must_use]
     pub fn is_over(&self) -> bool {
         matches!(self, Self::Final(_) | Self::Vanished(_))
@@ -124,15 +124,15 @@ impl Stage {
 /// An HTLC output of a confirmed commitment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnChain {
-    /// Of the node's own commitment: sweeping takes two stages.
+    /// Whether the output is on the node's own commitment, where sweeping takes two stages.
     pub own_commitment: bool,
-    /// What the node claims it with.
+    /// The preimage that the node claims the output with.
     pub claim: Option<Preimage>,
-    /// When the claim confirmed.
+    /// The height at which the claim confirmed.
     pub claimed_height: Option<u32>,
 }
 
-/// What the blocks show of an HTLC's output.
+/// The on-chain state of an HTLC's output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum HtlcOutput {
     Unspent,
@@ -147,84 +147,84 @@ pub(super) enum HtlcOutput {
 /// LND's record of an HTLC, as in `final_htlc_event` and `LookupHtlcResolution`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalResolution {
-    /// The node believes that it has the money.
+    /// Whether LND considers the HTLC settled.
     pub settled: bool,
-    /// Resolved by the peers among themselves.
+    /// Whether the HTLC was resolved off chain.
     pub offchain: bool,
-    /// `LookupHtlcResolution` knows it.
+    /// Whether `LookupHtlcResolution` returns this resolution.
     pub recorded: bool,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of the resolution, in Unix milliseconds.
     pub unix_ms: u64,
 }
 
 /// A forward into a real channel of the node, after RESUME (htlcswitch/circuit.go).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Forwarded {
+pub struct OutgoingHtlc {
     /// The outgoing channel.
     pub chan_id: u64,
-    /// Index there.
+    /// The HTLC's index in the outgoing channel.
     pub htlc_id: u64,
-    /// Sent on.
+    /// The forwarded amount.
     pub amount_msat: u64,
-    /// What came back.
+    /// The downstream peer's resolution, if any.
     pub result: Option<Resolution>,
-    /// What the answer acknowledges.
-    pub place: Place,
-    /// The circuit map has it, so that it is not forwarded again.
+    /// The forwarding package entry that the resolution acknowledges.
+    pub place: PackageRef,
+    /// Whether the forward is in the circuit map, which prevents forwarding the HTLC again.
     pub circuit: bool,
 }
 
-/// An answer of a client, as it came.
+/// A record of one interceptor response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnswerEntry {
     /// SETTLE, FAIL, RESUME or RESUME_MODIFIED.
     pub action: String,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of the response, in Unix milliseconds.
     pub unix_ms: u64,
-    /// Empty, or the error that ended the stream.
+    /// The error that closed the stream, or empty.
     pub error: String,
-    /// To the offer on chain.
+    /// Whether the HTLC was held in the on-chain flow.
     pub on_chain: bool,
-    /// It was over, and the answer without effect.
+    /// Whether the HTLC was already resolved, so that the response had no effect.
     pub ghost: bool,
-    /// A FAIL that the node words itself.
+    /// Whether this is a FAIL without a failure message, for which LND builds the failure itself.
     pub in_nodes_name: bool,
 }
 
-/// What has become of an HTLC so far.
+/// The mutable state and history of an HTLC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    /// Where it is.
+pub struct HtlcProgress {
+    /// The current stage.
     pub stage: Stage,
-    /// The payer's side has the preimage.
+    /// Whether the payer's side has the preimage.
     pub preimage_revealed: bool,
-    /// Into real channels. More than one: LND forwarded it again after it had ended.
-    pub forwards: Vec<Forwarded>,
-    /// Offers to clients, replays included.
+    /// The outgoing HTLCs. More than one means that LND forwarded the HTLC again after it was resolved.
+    pub forwards: Vec<OutgoingHtlc>,
+    /// Number of deliveries to interceptor clients, including replays.
     pub offers: u32,
-    /// Those of them that came when it was over.
+    /// Number of deliveries after the HTLC was resolved.
     pub ghost_offers: u32,
-    /// What clients said.
+    /// The interceptor responses received.
     pub answers: Vec<AnswerEntry>,
-    /// Sequence number of what the payer was told.
+    /// Sequence number of the outcome that was reported to the payer.
     pub outcome_seq: Option<u64>,
-    /// It was refused because no client held the stream: for how long none had.
+    /// If the HTLC failed because no interceptor was connected: for how many milliseconds none had been.
     pub unheld_ms: Option<u64>,
-    /// Its channel was closed when it was pending and LND had forgotten to offer it.
+    /// Whether the channel closed while the HTLC was pending and LND had failed to replay it.
     pub forgotten: bool,
-    /// Its output, if a confirmed commitment has one.
+    /// The HTLC's output, if a confirmed commitment has one.
     #[serde(default)]
     pub(super) output: Option<HtlcOutput>,
 }
 
-impl Progress {
-    /// The peer has the money, whatever LND has recorded.
+impl HtlcProgress {
+    /// Returns whether the peer's timeout spend beat the node's claim, regardless of what LND recorded.
     pub(super) fn is_outbid(&self) -> bool {
         matches!(self.output, Some(HtlcOutput::Outbid(_)))
     }
 
-    /// The forward that the circuit map knows.
-    pub(super) fn circuit(&self) -> Option<&Forwarded> {
+    /// Returns the forward that is in the circuit map.
+    pub(super) fn circuit(&self) -> Option<&OutgoingHtlc> {
         self.forwards.last().filter(|forward| forward.circuit)
     }
 }
@@ -232,17 +232,17 @@ impl Progress {
 /// An HTLC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Htlc {
-    /// What it is.
-    pub(super) terms: Terms,
-    /// What became of it.
-    pub(super) progress: Progress,
+    /// The immutable parameters.
+    pub(super) terms: HtlcTerms,
+    /// The mutable state.
+    pub(super) progress: HtlcProgress,
 }
 
 impl Htlc {
-    /// One that was just locked in.
+    /// Creates an HTLC that has just been locked in.
     #[must_use]
-    pub(super) fn new(terms: Terms) -> Self {
-        let progress = Progress {
+    pub(super) fn new(terms: HtlcTerms) -> Self {
+        let progress = HtlcProgress {
             stage: Stage::Locked,
             preimage_revealed: false,
             forwards: Vec::new(),
@@ -257,15 +257,19 @@ impl Htlc {
         Self { terms, progress }
     }
 
-    /// The height at which LND fails it back by itself while it is off-chain.
+    /// Returns the height at which LND automatically fails the HTLC while it is off chain.
     #[must_use]
-    pub(super) fn auto_fail_height(&self, rules: Rules) -> u32 {
+    pub(super) fn auto_fail_height(&self, rules: VersionRules) -> u32 {
         self.terms.incoming_expiry.saturating_sub(rules.reject_delta)
     }
 
-    /// The offer to the interceptor.
+    /// Builds the request that delivers the HTLC to the interceptor.
     #[must_use]
-    pub(super) fn offer(&self, rules: Rules, on_chain: bool) -> routerrpc::ForwardHtlcInterceptRequest {
+    pub(super) fn offer(
+        &self,
+        rules: VersionRules,
+        on_chain: bool,
+    ) -> routerrpc::ForwardHtlcInterceptRequest {
         let terms = &self.terms;
         let records =
             |map: &BTreeMap<u64, Vec<u8>>| map.iter().map(|(k, v)| (*k, v.clone().into())).collect();
@@ -290,18 +294,18 @@ impl Htlc {
     }
 }
 
-/// What the payer learned, in order.
+/// An HTLC outcome as reported to the payer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// From 1, gap-free.
+    /// The sequence number: from 1, without gaps.
     pub seq: u64,
-    /// Which HTLC.
+    /// The HTLC's circuit key.
     pub key: HtlcKey,
-    /// Its hash.
+    /// The payment hash.
     pub payment_hash: PaymentHash,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of the outcome, in Unix milliseconds.
     pub unix_ms: u64,
-    /// What.
+    /// The settlement or failure.
     pub result: Resolution,
 }
 

@@ -1,83 +1,83 @@
 use mux_proto::lndsim::{lnrpc, routerrpc, v1 as ctl};
 use mux_raft::types::PaymentHash;
 
-/// Number of an interceptor stream, given by whoever accepts it, never twice.
+/// A unique ID of an interceptor stream, assigned by the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
-/// What can happen to the node.
+/// An event that the node handles.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A client opened an interceptor stream.
     StreamOpened(StreamId),
-    /// The offer handed out last is on its way (the client read enough for it to fit).
+    /// The last intercepted HTLC was sent, because the client has read enough to make room for it.
     StreamSent(StreamId),
-    /// The client's answer.
+    /// The client sent a response.
     StreamAnswer(StreamId, Box<routerrpc::ForwardHtlcInterceptResponse>),
-    /// The stream ended: half-closed, cancelled, or its connection is gone.
+    /// The stream closed: it was half-closed or cancelled, or its connection was lost.
     StreamClosed(StreamId),
     /// `Lightning.CloseChannel`.
     CloseChannel(lnrpc::CloseChannelRequest),
     /// `Lightning.AddInvoice` with the preimage of this hash.
     AddInvoice(PaymentHash),
-    /// A client asks for the blocks since one that it knows.
+    /// A client subscribed to blocks with a starting block.
     BlocksAsked,
     /// Time passed; see [`super::Core::next_deadline_ms`].
     Tick,
-    /// A control.
+    /// A control command.
     Command(Box<Command>),
 }
 
-/// A control, as in `lndsim.v1.Control`.
+/// A command of the control API, `lndsim.v1.Control`.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant)] // boxed as a whole
 pub enum Command {
     /// The peer adds an HTLC.
     AddHtlc(ctl::AddHtlcRequest),
-    /// Several in one commitment.
+    /// The peer adds several HTLCs in one commitment.
     AddHtlcs(ctl::AddHtlcsRequest),
-    /// Fails behind the client's back.
+    /// The node fails an HTLC without notifying the interceptor client.
     FailHtlc(ctl::FailHtlcRequest),
-    /// A new channel.
+    /// Opens a channel.
     OpenChannel(ctl::OpenChannelRequest),
-    /// The peer leaves.
+    /// The peer disconnects.
     PeerDisconnect(ctl::ChannelRef),
-    /// The peer returns.
+    /// The peer reconnects.
     PeerReconnect(ctl::ChannelRef),
-    /// Both.
+    /// The peer disconnects and immediately reconnects.
     PeerFlap(ctl::ChannelRef),
     /// The peer sends an invalid `channel_reestablish`: see [`super::Channel::borked`].
     PeerBorks(ctl::ChannelRef),
-    /// A commitment goes to chain.
+    /// Broadcasts a commitment.
     ForceClose(ctl::ForceCloseRequest),
-    /// How far answers get.
+    /// Sets the last stage that HTLC resolutions may reach.
     SetStageLimit(ctl::SetStageLimitRequest),
-    /// The same for the commonest case.
+    /// Makes the peer stop or resume signing: a shorthand for the most common stage limit.
     StopSigning(ctl::StopSigningRequest),
-    /// What the next peer does.
+    /// Sets how the downstream peer handles forwarded HTLCs.
     SetDownstream(ctl::SetDownstreamRequest),
-    /// New blocks.
+    /// Mines blocks.
     MineBlocks(ctl::MineBlocksRequest),
-    /// The tip.
+    /// Sets the height of the tip.
     SetHeight(ctl::SetHeightRequest),
-    /// Other blocks.
+    /// Replaces the newest blocks.
     Reorg(ctl::ReorgRequest),
-    /// What the node sees of them.
+    /// Changes how the node follows the chain.
     SetChainView(ctl::SetChainViewRequest),
-    /// The backend stands still, or goes on.
+    /// Stalls or resumes the chain backend.
     StopChainBackend(ctl::StopChainBackendRequest),
-    /// Flags and identity.
+    /// Changes the node's flags and identity.
     SetFlags(ctl::SetFlagsRequest),
-    /// Start-up state.
+    /// Sets the startup state.
     SetWalletState(ctl::SetWalletStateRequest),
-    /// Stop and start.
+    /// Restarts the node.
     Restart(ctl::RestartRequest),
-    /// Connections.
+    /// Resets or stalls client connections.
     CutStreams(ctl::CutStreamsRequest),
-    /// Back-pressure towards the client.
+    /// Stops or resumes reading interceptor responses, to create back-pressure.
     FreezeReads(ctl::FreezeReadsRequest),
-    /// Lost events.
+    /// Stops or resumes sending final HTLC events.
     DropFinalEvents(ctl::DropFinalEventsRequest),
-    /// New certificate.
+    /// Replaces the TLS certificate.
     RotateTlsCert,
 }

@@ -1,9 +1,9 @@
-//! What only a simulation can tell: every HTLC with everything that happened to it.
+//! State that only a simulation can expose: the full history of every HTLC.
 
 use super::{
     Core,
-    channel::Limit,
-    htlc::{Forwarded, Htlc, HtlcKey, Outcome, Resolution, Stage},
+    channel::StageLimit,
+    htlc::{Htlc, HtlcKey, Outcome, OutgoingHtlc, Resolution, Stage},
     memory::LoopInput,
 };
 use mux_proto::lndsim::v1 as ctl;
@@ -51,7 +51,7 @@ impl Core {
         }
     }
 
-    /// Every HTLC, oldest first.
+    /// Returns the keys of all HTLCs, oldest first.
     #[must_use]
     pub fn htlc_keys(&self) -> Vec<HtlcKey> {
         let mut htlcs: Vec<&Htlc> = self.db.htlcs.values().collect();
@@ -65,32 +65,32 @@ impl Core {
         self.db.htlcs.get(&key).map(|htlc| self.entry(htlc))
     }
 
-    /// Up to `max` outcomes from a sequence number on.
+    /// Returns up to `max` outcomes, starting at sequence number `seq`.
     #[must_use]
     pub fn outcomes_from(&self, seq: u64, max: usize) -> Vec<ctl::Outcome> {
         let skip = usize::try_from(seq.saturating_sub(1)).unwrap_or(usize::MAX);
         self.db.outcomes.iter().skip(skip).take(max).map(ctl::Outcome::from).collect()
     }
 
-    /// What the payer learned, without what was known before that many outcomes.
+    /// Returns the outcomes after the first `known` ones.
     #[must_use]
     pub fn outcomes_since(&self, known: usize) -> &[Outcome] {
         self.db.outcomes.get(known..).unwrap_or_default()
     }
 
-    /// Whether the interceptor's answers are left unread.
+    /// Returns whether the node has stopped reading interceptor responses.
     #[must_use]
     pub fn reads_frozen(&self) -> bool {
         self.db.settings.reads_frozen
     }
 
-    /// The node's own tip, as announced to a new subscriber.
+    /// Returns the node's best block, as announced to a new subscriber.
     #[must_use]
     pub fn tip_epoch(&self) -> mux_proto::lndsim::chainrpc::BlockEpoch {
         self.db.chain.epoch(self.db.chain.height())
     }
 
-    /// The blocks above a height that a subscriber knows, oldest first.
+    /// Returns the blocks above `height`, oldest first.
     #[must_use]
     pub fn epochs_above(&self, height: u32) -> Vec<mux_proto::lndsim::chainrpc::BlockEpoch> {
         let above = height.saturating_add(1)..=self.db.chain.height();
@@ -100,11 +100,11 @@ impl Core {
     fn channel_entry(&self, chan_id: u64) -> Option<ctl::ChannelEntry> {
         let channel = self.db.channels.get(&chan_id)?;
         let limit = match channel.limit {
-            Limit::Mailbox => ctl::Stage::Mailbox,
-            Limit::Sent => ctl::Stage::Sent,
-            Limit::Signed => ctl::Stage::Signed,
-            Limit::Revoked => ctl::Stage::Revoked,
-            Limit::Final => ctl::Stage::Final,
+            StageLimit::Mailbox => ctl::Stage::Mailbox,
+            StageLimit::Sent => ctl::Stage::Sent,
+            StageLimit::Signed => ctl::Stage::Signed,
+            StageLimit::Revoked => ctl::Stage::Revoked,
+            StageLimit::Final => ctl::Stage::Final,
         };
         Some(ctl::ChannelEntry {
             chan_id,
@@ -123,7 +123,7 @@ impl Core {
 
     fn entry(&self, htlc: &Htlc) -> ctl::HtlcEntry {
         let (terms, progress) = (&htlc.terms, &htlc.progress);
-        let paid = |out: &&Forwarded| out.result.as_ref().is_some_and(Resolution::settles);
+        let paid = |out: &&OutgoingHtlc| out.result.as_ref().is_some_and(Resolution::settles);
         let fin = match &progress.stage {
             Stage::Final(fin) => Some(ctl::FinalResolution {
                 settled: fin.settled,
@@ -182,7 +182,7 @@ impl Core {
         }
     }
 
-    /// Pending on a channel that works, and nothing of LND has it in hand.
+    /// Returns whether the HTLC is pending on an active channel, but no LND subsystem is handling it.
     pub(super) fn is_forgotten(&self, htlc: &Htlc) -> bool {
         let key = htlc.terms.key;
         let queued = |input: &LoopInput| matches!(input, LoopInput::Intercept { key: at, .. } if *at == key);

@@ -1,11 +1,13 @@
-//! The link: how an answer becomes final (htlcswitch/link.go, mailbox.go), and peers that come and go.
+//! The link: how an HTLC resolution becomes final (htlcswitch/link.go, mailbox.go), and how peers disconnect and
+//! reconnect.
 //!
-//! Mailbox (memory) → sent (the payer's side has the preimage) → signed (acked, no replay) → revoked by the
-//! peer → final. A channel's limit stops answers on the way; without one they go through at once.
+//! The stages are: mailbox (in memory) → sent (the payer's side has the preimage) → signed (acknowledged, no replay) →
+//! revoked by the peer → final. A channel's stage limit holds resolutions at one stage. Without a limit they become
+//! final immediately.
 
 use super::{
     Core,
-    channel::{Limit, Status},
+    channel::{StageLimit, Status},
     htlc::{FinalResolution, HtlcKey, Outcome, Resolution, Stage},
     memory::{Packet, Timer},
     output::{Output, StreamError},
@@ -18,8 +20,8 @@ use mux_proto::lndsim::{
 use mux_raft::types::Preimage;
 
 impl Core {
-    /// Puts a resolution into the mailbox. For an HTLC that is resolved already it is a spurious response:
-    /// accepted, without effect on it.
+    /// Puts a resolution into the mailbox. For an already resolved HTLC this is a spurious response: it is accepted,
+    /// but does not affect that HTLC.
     pub(super) fn mailbox_add(&mut self, key: HtlcKey, packet: Packet) -> Result<(), StreamError> {
         if self.mem.mailbox.contains_key(&key) {
             return Err(StreamError::unknown("mailbox already has packet"));
@@ -32,8 +34,8 @@ impl Core {
         Ok(())
     }
 
-    /// An answer to an HTLC that has one. If the channel has forgotten the HTLC, LND cleans up after it
-    /// (`cleanupSpuriousResponse`): the answer's place is acknowledged, whose ever it is.
+    /// Drops a response to an HTLC that already has a resolution. If the channel no longer has the HTLC, LND
+    /// acknowledges the response's package entry, even if that belongs to another HTLC (`cleanupSpuriousResponse`).
     fn drop_spurious(&mut self, key: HtlcKey) {
         let Some(packet) = self.mem.mailbox.remove(&key) else { return };
         if self.db.htlcs.get(&key).is_some_and(|htlc| htlc.progress.stage.is_over()) {
@@ -42,7 +44,7 @@ impl Core {
         }
     }
 
-    /// Moves an answer on as far as peer and limit let it.
+    /// Advances an HTLC's resolution as far as the peer and the stage limit allow.
     pub(super) fn advance(&mut self, key: HtlcKey) {
         while self.is_active(key.chan_id) {
             let Some(htlc) = self.db.htlcs.get(&key) else { return };
@@ -53,11 +55,11 @@ impl Core {
             let (here, resolution) = match &htlc.progress.stage {
                 Stage::Locked => {
                     let packet = self.mem.mailbox.get(&key);
-                    (Limit::Mailbox, packet.map(|packet| packet.resolution.clone()))
+                    (StageLimit::Mailbox, packet.map(|packet| packet.resolution.clone()))
                 }
-                Stage::Sent(resolution) => (Limit::Sent, Some(resolution.clone())),
-                Stage::Signed(resolution) => (Limit::Signed, Some(resolution.clone())),
-                Stage::Revoked(resolution) => (Limit::Revoked, Some(resolution.clone())),
+                Stage::Sent(resolution) => (StageLimit::Sent, Some(resolution.clone())),
+                Stage::Signed(resolution) => (StageLimit::Signed, Some(resolution.clone())),
+                Stage::Revoked(resolution) => (StageLimit::Revoked, Some(resolution.clone())),
                 Stage::OnChain(_) | Stage::Final(_) | Stage::Vanished(_) => return,
             };
             let Some(resolution) = resolution else { return };
@@ -68,7 +70,7 @@ impl Core {
         }
     }
 
-    fn passes_limit(&mut self, key: HtlcKey, here: Limit) -> bool {
+    fn passes_limit(&mut self, key: HtlcKey, here: StageLimit) -> bool {
         let Some(channel) = self.db.channels.get(&key.chan_id) else { return false };
         if here < channel.limit || self.mem.released.contains(&key) {
             return true;
@@ -80,7 +82,7 @@ impl Core {
         false
     }
 
-    /// A limit's time is over for one answer.
+    /// Lets a resolution pass the stage limit after its delay has expired.
     pub(super) fn release(&mut self, key: HtlcKey) {
         if self.mem.waiting.remove(&key) {
             self.mem.released.insert(key);
@@ -88,29 +90,30 @@ impl Core {
         }
     }
 
-    fn step(&mut self, key: HtlcKey, here: Limit, resolution: Resolution) {
+    fn step(&mut self, key: HtlcKey, here: StageLimit, resolution: Resolution) {
         let next = match here {
-            Limit::Mailbox => {
+            StageLimit::Mailbox => {
                 self.announce_sent(key, &resolution);
                 Stage::Sent(resolution)
             }
-            Limit::Sent => {
+            StageLimit::Sent => {
                 if let Some(packet) = self.mem.mailbox.remove(&key) {
                     self.acknowledge(key.chan_id, packet.place);
                 }
                 self.delete_circuit(key);
                 Stage::Signed(resolution)
             }
-            Limit::Signed => Stage::Revoked(resolution),
-            Limit::Revoked | Limit::Final => return self.finish_off_chain(key, &resolution),
+            StageLimit::Signed => Stage::Revoked(resolution),
+            StageLimit::Revoked | StageLimit::Final => return self.finish_off_chain(key, &resolution),
         };
         if let Some(htlc) = self.htlc_mut(key) {
             htlc.progress.stage = next;
         }
     }
 
-    /// The removal is sent to the peer: the event that proves nothing, and for a settle the payer's proof. Of a failure
-    /// only the node's own is explained (htlcswitch/link.go, `processLocalUpdateFailHTLC`).
+    /// Sends the HTLC's removal to the peer and emits the event, which does not prove finality. A settle reveals the
+    /// preimage to the payer. A failure event has a reason only if the node itself failed the HTLC (htlcswitch/link.go,
+    /// `processLocalUpdateFailHTLC`).
     fn announce_sent(&mut self, key: HtlcKey, resolution: &Resolution) {
         let event = match resolution {
             Resolution::Settle(preimage) => {
@@ -131,7 +134,7 @@ impl Core {
         Some(failure.event(self.db.htlcs.get(&key)?.terms.info()))
     }
 
-    /// An event about a forward.
+    /// Emits an HTLC event.
     pub(super) fn htlc_event(&mut self, key: HtlcKey, event: htlc_event::Event) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         let forwarded = htlc.progress.circuit();
@@ -150,7 +153,7 @@ impl Core {
         self.outputs.push(Output::HtlcEvent(event));
     }
 
-    /// The payer's side learns the preimage.
+    /// Reveals the preimage to the payer's side.
     pub(super) fn reveal(&mut self, key: HtlcKey, preimage: &Preimage) {
         if let Some(htlc) = self.htlc_mut(key) {
             htlc.progress.preimage_revealed = true;
@@ -158,7 +161,7 @@ impl Core {
         self.outcome(key, Resolution::Settle(preimage.clone()));
     }
 
-    /// Tells the payer, once.
+    /// Reports an HTLC's outcome to the payer, at most once.
     pub(super) fn outcome(&mut self, key: HtlcKey, result: Resolution) {
         let seq = (self.db.outcomes.len() as u64).saturating_add(1);
         let unix_ms = self.now_ms;
@@ -179,7 +182,7 @@ impl Core {
         }
     }
 
-    /// The HTLC is gone: money, record, event.
+    /// Finalizes an HTLC: updates the balances, records the resolution and emits the final event.
     pub(super) fn finish(&mut self, key: HtlcKey, settled: bool, offchain: bool) {
         let recorded = self.db.settings.store_final_htlc_resolutions;
         let fin = FinalResolution { settled, offchain, recorded, unix_ms: self.now_ms };
@@ -202,7 +205,7 @@ impl Core {
         }));
     }
 
-    /// Books the money of an HTLC that is over and forgets it.
+    /// Credits a resolved HTLC's amount to the node or the peer, and drops its pending state.
     pub(super) fn close_htlc(&mut self, key: HtlcKey, paid: bool) {
         let amount = self.db.htlcs.get(&key).map_or(0, |htlc| htlc.terms.incoming_amount_msat);
         if let Some(channel) = self.channel_mut(key.chan_id) {
@@ -219,7 +222,7 @@ impl Core {
         self.trim(key);
     }
 
-    /// The peer is gone. What was sent and not signed goes back to the mailbox.
+    /// Handles a peer disconnect. Resolutions that were sent but not signed return to the mailbox.
     pub(super) fn peer_offline(&mut self, chan_id: u64) {
         let Some(channel) = self.channel_mut(chan_id) else { return };
         if !std::mem::replace(&mut channel.online, false) || channel.status != Status::Open {
@@ -230,7 +233,7 @@ impl Core {
         self.channel_event(event::UpdateType::InactiveChannel, event::Channel::InactiveChannel(point));
     }
 
-    /// Unsigned removals are forgotten by the channel.
+    /// Rolls back the channel's HTLC removals that were sent but not signed.
     pub(super) fn unsend(&mut self, chan_id: u64) {
         for key in self.live_of(chan_id) {
             if matches!(self.db.htlcs[&key].progress.stage, Stage::Sent(_))
@@ -241,7 +244,7 @@ impl Core {
         }
     }
 
-    /// The peer is back and the channel reestablished: the rest is replayed in order, and answers go on.
+    /// Handles a reestablished channel: replays unacknowledged HTLCs in order, and resumes pending resolutions.
     pub(super) fn peer_online(&mut self, chan_id: u64) {
         let Some(channel) = self.channel_mut(chan_id) else { return };
         if channel.status != Status::Open || channel.borked || std::mem::replace(&mut channel.online, true) {
@@ -256,7 +259,7 @@ impl Core {
         keys.into_iter().for_each(|key| self.advance(key));
     }
 
-    /// The peer signed a commitment (htlcswitch/link.go, `NotifyChannelUpdate`).
+    /// Records that the peer signed a commitment (htlcswitch/link.go, `NotifyChannelUpdate`).
     pub(super) fn committed(&mut self, chan_id: u64) {
         if let Some(channel) = self.channel_mut(chan_id) {
             channel.commit_height = channel.commit_height.saturating_add(1);

@@ -2,114 +2,114 @@ use super::{
     failure::LinkFailure,
     htlc::{HtlcKey, Resolution},
     input::StreamId,
-    package::{Batch, Place},
+    package::{Batch, PackageRef},
 };
 use mux_proto::lndsim::{routerrpc, v1::Power};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The one interceptor client that LND lets in.
+/// The interceptor slot's occupant. LND allows only one interceptor client.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slot {
-    /// Its stream.
+pub(super) struct InterceptorSlot {
+    /// The client's stream.
     pub(super) stream: StreamId,
-    /// `SetInterceptor` ran in the event loop.
+    /// Whether `SetInterceptor` has run in the event loop.
     pub(super) registered: bool,
-    /// The stream is over; the event loop has not come to it yet.
+    /// Whether the stream has closed, but the event loop has not processed that yet.
     pub(super) broken: bool,
-    /// The client is gone and the node has not noticed.
+    /// Whether the client is gone without the node having noticed.
     pub(super) dead: bool,
 }
 
-/// An answer on its way to the link (htlcswitch/packet.go).
+/// A resolution in transit to the link (htlcswitch/packet.go).
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
     pub(super) resolution: Resolution,
-    /// What it acknowledges.
-    pub(super) place: Place,
+    /// The forwarding package entry that the resolution acknowledges.
+    pub(super) place: PackageRef,
     /// Why the node did not forward the HTLC.
     pub(super) link_failure: Option<LinkFailure>,
 }
 
 impl Packet {
-    pub(super) fn new(resolution: Resolution, place: Place) -> Self {
+    pub(super) fn new(resolution: Resolution, place: PackageRef) -> Self {
         Self { resolution, place, link_failure: None }
     }
 }
 
 /// An HTLC in the held set (htlcswitch/held_htlc_set.go).
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
-    /// The offer is the one on chain.
+pub(super) struct HeldHtlc {
+    /// Whether the HTLC is held in the on-chain flow.
     pub(super) on_chain: bool,
-    /// Where the link found it.
-    pub(super) place: Place,
+    /// The forwarding package entry that the link associated with the HTLC.
+    pub(super) place: PackageRef,
 }
 
-/// What LND's event loop takes, one at a time.
+/// An input to LND's event loop, which handles one at a time.
 #[derive(Debug)]
 pub(super) enum LoopInput {
     Register(StreamId),
     Detach(StreamId),
-    Intercept { key: HtlcKey, replay: bool, place: Place },
+    Intercept { key: HtlcKey, replay: bool, place: PackageRef },
     InterceptOnChain(HtlcKey),
     Block(u32),
     Answer(StreamId, Box<routerrpc::ForwardHtlcInterceptResponse>),
 }
 
-/// Something that happens later.
+/// A scheduled event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timer {
-    /// An answer waited long enough at its channel's limit.
+    /// A resolution's delay at its channel's stage limit expires.
     Release(HtlcKey),
     /// The node notices that a client is gone.
     SlotExpires(StreamId),
     /// The next phase of a restart.
     NextPhase,
-    /// A node that is behind is told of more blocks.
+    /// A node that is behind receives more blocks.
     CatchUp,
-    /// LND's patience with its chain backend is over.
+    /// The health check of the chain backend times out.
     HealthCheck,
 }
 
-/// What dies with the process.
-pub(super) struct Memory {
+/// The volatile state, which is lost when the process exits.
+pub(super) struct VolatileState {
     pub(super) power: Power,
-    /// In RPC_ACTIVE until the chain is there.
+    /// Whether the node is waiting in RPC_ACTIVE for the chain to sync.
     pub(super) starting: bool,
-    /// More blocks come by [`Timer::CatchUp`].
+    /// Whether a [`Timer::CatchUp`] is scheduled.
     pub(super) catching_up: bool,
-    /// Whoever asks for blocks now waits until the chain backend goes on.
+    /// Whether new block subscriptions block until the chain backend resumes.
     pub(super) notifier_waits: bool,
-    /// When that stopped last, if it did.
+    /// The time at which the chain backend last stalled.
     pub(super) backend_stopped_ms: u64,
-    /// Phases of a restart still to come.
+    /// The remaining phases of a restart.
     pub(super) plan: VecDeque<(Power, u64)>,
-    pub(super) slot: Option<Slot>,
-    /// Since when nobody has the slot, if nobody has.
+    pub(super) slot: Option<InterceptorSlot>,
+    /// The time at which the interceptor slot last became vacant.
     pub(super) unheld_since_ms: u64,
-    /// For how long nobody had it each time that it was taken; the newest.
+    /// The durations of the most recent vacancies of the interceptor slot.
     pub(super) unheld_ms: VecDeque<u64>,
-    pub(super) held: BTreeMap<HtlcKey, Held>,
+    pub(super) held: BTreeMap<HtlcKey, HeldHtlc>,
     /// Commitments that the peers have not signed yet, by channel.
     pub(super) batches: BTreeMap<u64, Batch>,
     pub(super) queue: VecDeque<LoopInput>,
-    /// Offers that the present step of the event loop still has to send.
+    /// The HTLCs that the current step of the event loop still has to send to the client.
     pub(super) to_send: VecDeque<HtlcKey>,
-    /// The event loop waits for the client to read.
+    /// Whether the event loop is blocked until the client reads.
     pub(super) sending: bool,
-    /// The height the event loop goes by.
+    /// The block height as the event loop knows it.
     pub(super) loop_height: u32,
     pub(super) mailbox: BTreeMap<HtlcKey, Packet>,
-    /// Answers that wait at a limit with a time to go on.
+    /// Resolutions that wait at a stage limit until a timer releases them.
     pub(super) waiting: BTreeSet<HtlcKey>,
-    /// Answers that may pass their channel's limit.
+    /// Resolutions that may pass their channel's stage limit.
     pub(super) released: BTreeSet<HtlcKey>,
     pub(super) timers: BTreeMap<(u64, u64), Timer>,
     pub(super) timers_total: u64,
 }
 
-impl Memory {
-    /// Of a process that was just started.
+impl VolatileState {
+    /// Creates the state of a newly started process.
     pub(super) fn new(power: Power) -> Self {
         Self {
             power,
@@ -135,7 +135,7 @@ impl Memory {
         }
     }
 
-    /// Lets something happen at a time.
+    /// Schedules a timer.
     pub(super) fn schedule(&mut self, at_ms: u64, timer: Timer) {
         self.timers_total = self.timers_total.saturating_add(1);
         self.timers.insert((at_ms, self.timers_total), timer);

@@ -1,9 +1,9 @@
-//! Channels that go to chain, and their HTLCs there (contractcourt).
+//! Channel closes and on-chain HTLC resolution (contractcourt).
 //!
-//! LND acts on a commitment after some confirmations, and until then knows nothing of one that the peer published: its
-//! channel is listed as ever. Then an HTLC with an output there is offered to the interceptor again; a preimage for
-//! its hash claims it, with the next block; at its expiry the peer has it back. Dust has no output and is
-//! lost at once. An HTLC that the peer's newest commitment no longer had vanishes without any record.
+//! LND acts on a commitment only after several confirmations. Until then it is unaware of one that the peer published,
+//! and lists the channel as open. It then replays each HTLC that has an output to the interceptor. With the preimage,
+//! it claims the output in the next block; otherwise the peer recovers it at expiry. Dust has no output and is lost
+//! immediately. An HTLC that the peer's latest commitment no longer contained disappears without any record.
 
 use super::{
     Core, Rejected, Reply,
@@ -16,7 +16,7 @@ use mux_proto::lndsim::lnrpc::{self, channel_event_update as event};
 use sha2::{Digest as _, Sha256};
 
 impl Core {
-    /// `Lightning.CloseChannel`: answers with the closing transaction, which is in the next block.
+    /// Handles `Lightning.CloseChannel`. Replies with the closing transaction, which confirms in the next block.
     pub(super) fn close_channel(&mut self, request: &lnrpc::CloseChannelRequest) -> Result<Reply, Rejected> {
         let point = request.channel_point.as_ref();
         let point =
@@ -31,7 +31,7 @@ impl Core {
             (true, Status::Closing(Commitment::Local)) => {
                 return refused("channel is already in the process of being force closed".to_owned());
             }
-            // The peer's transaction is first.
+            // The peer's commitment was broadcast first.
             (true, _) => {}
             (false, _) if !self.is_active(chan_id) => {
                 return refused(
@@ -53,7 +53,7 @@ impl Core {
         Ok(Reply::Closing(chan_id, self.closing_txid(chan_id)))
     }
 
-    /// Internal byte order.
+    /// Returns the closing transaction's ID, in internal byte order.
     pub(super) fn closing_txid(&self, chan_id: u64) -> [u8; 32] {
         let mut hasher = Sha256::new();
         hasher.update(b"closing");
@@ -62,7 +62,7 @@ impl Core {
         hasher.finalize().into()
     }
 
-    /// The commitment is broadcast: the link is gone, off-chain answers go nowhere from now on.
+    /// Broadcasts a commitment. This stops the link, so later off-chain resolutions have no effect.
     pub(super) fn broadcast(&mut self, chan_id: u64, commitment: Commitment) {
         for key in self.live_of(chan_id) {
             if self.db.htlcs.get(&key).is_some_and(|htlc| self.is_dust(htlc) && self.is_forgotten(htlc))
@@ -80,7 +80,7 @@ impl Core {
         }
     }
 
-    /// One more block since the closing transaction was published, which is in the first of them.
+    /// Counts a confirmation of the closing transaction, which is mined in the first block after its broadcast.
     fn count_confirmation(&mut self, chan_id: u64, height: u32) {
         let rules = self.rules();
         let Some(channel) = self.channel_mut(chan_id) else { return };
@@ -93,7 +93,7 @@ impl Core {
         }
     }
 
-    /// The commitment has the confirmations that LND waits for.
+    /// Moves the channel's HTLCs on chain, once the commitment has as many confirmations as LND requires.
     pub(super) fn confirm(&mut self, chan_id: u64, height: u32) {
         let Some(channel) = self.channel_mut(chan_id) else { return };
         let Status::Closing(commitment) = channel.status else { return };
@@ -127,7 +127,7 @@ impl Core {
             return;
         }
         let hash = htlc.terms.payment_hash;
-        // The peer did not wait for LND's confirmations.
+        // The peer can time the HTLC out without waiting for LND's confirmations.
         let taken_back = height > htlc.terms.incoming_expiry;
         let own_commitment = commitment == Commitment::Local;
         htlc.progress.stage = Stage::OnChain(OnChain { own_commitment, claim: None, claimed_height: None });
@@ -141,13 +141,13 @@ impl Core {
         }
     }
 
-    /// Too small for an output of its own on chain.
+    /// Returns whether the HTLC is too small to have an on-chain output.
     pub(super) fn is_dust(&self, htlc: &Htlc) -> bool {
         let channel = self.db.channels.get(&htlc.terms.key.chan_id);
         channel.is_some_and(|channel| htlc.terms.incoming_amount_msat / 1000 < channel.dust_limit_sat)
     }
 
-    /// The peer has the money back.
+    /// Resolves an unclaimed HTLC in the peer's favor.
     fn lose(&mut self, key: HtlcKey) {
         self.time_out(key, HtlcOutput::Abandoned);
     }
@@ -174,7 +174,7 @@ impl Core {
         }
     }
 
-    /// What a block does to channels and HTLCs on chain, and what it makes the peers do.
+    /// Applies a new block to closing channels and pending HTLCs, including any force-close that it triggers.
     pub(super) fn chain_block(&mut self, height: u32) {
         let closing = |status: Status| matches!(status, Status::Closing(_));
         let ids: Vec<u64> =
@@ -225,8 +225,9 @@ impl Core {
         }
     }
 
-    /// The node goes to chain for an HTLC whose preimage is in its witness cache or an invoice (never because of an
-    /// interceptor's SETTLE); the peer does at the HTLC's expiry, when its commitment still has it.
+    /// Force-closes the channel if an HTLC requires it. The node does so for an HTLC near expiry whose preimage is in
+    /// its witness cache or an invoice, but never because of an interceptor's SETTLE. The peer does so at expiry, if
+    /// its commitment still contains the HTLC.
     fn off_chain_block(&mut self, key: HtlcKey, stage: &Stage, expiry: u32, height: u32) {
         if !self.is_open(key.chan_id) {
             return;
@@ -271,7 +272,7 @@ impl Core {
         );
     }
 
-    /// After a start, every unclaimed output is offered again.
+    /// Replays every unclaimed on-chain HTLC after a start.
     pub(super) fn resume_on_chain(&mut self) {
         for key in self.db.live.iter().copied().collect::<Vec<_>>() {
             if matches!(self.db.htlcs[&key].progress.stage, Stage::OnChain(_)) {

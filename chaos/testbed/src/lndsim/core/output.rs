@@ -1,80 +1,79 @@
 use super::{htlc::HtlcKey, input::StreamId, record::Record};
 use mux_proto::lndsim::{chainrpc::BlockEpoch, lnrpc, routerrpc, v1 as ctl};
 
-/// What the world outside has to do, in this order. Records come first in effect: they must be written
-/// before anything else of the same step is seen by anybody.
+/// An effect for the server to perform, in order. Records must be persisted before any other effect of the same step
+/// becomes visible.
 #[derive(Debug)]
 pub enum Output {
-    /// Append to the journal.
+    /// Append this record to the journal.
     Persist(Record),
-    /// Send to the interceptor. The core waits for [`super::input::Input::StreamSent`] before it goes on
-    /// with anything that passes LND's event loop.
+    /// Send an HTLC to the interceptor. LND's event loop blocks until [`super::input::Input::StreamSent`].
     Offer(StreamId, Box<routerrpc::ForwardHtlcInterceptRequest>),
-    /// The answer read last was taken; the next may be read.
+    /// The last response was processed, so the next one may be read.
     AnswerTaken(StreamId),
-    /// End a stream with an error; nothing of it is read any more.
+    /// Close a stream with an error, and stop reading from it.
     CloseStream(StreamId, StreamError),
     /// Reset the connection that carries a stream, or all of them (`None`).
     ResetConnections {
-        /// That stream's connection, or all.
+        /// The stream whose connection to reset, or `None` for all connections.
         of: Option<StreamId>,
-        /// What is under way may still be written.
+        /// Whether in-flight data may still be written.
         gracefully: bool,
     },
-    /// As before, but nothing is reset: no byte passes any more.
+    /// Stall the connection that carries a stream, or all of them (`None`): it stays open, but passes no data.
     StallConnections(Option<StreamId>),
     /// The node is up (listening) or down.
     Listening(bool),
-    /// To every subscriber of HTLC events.
+    /// Publish an HTLC event.
     HtlcEvent(routerrpc::HtlcEvent),
-    /// To every subscriber of blocks.
+    /// Publish a new block.
     Block(BlockEpoch),
-    /// To every subscriber of channel events.
+    /// Publish a channel event.
     ChannelEvent(lnrpc::ChannelEventUpdate),
-    /// The same of a new commitment, as [`super::Core::commitment_event`] tells it: several for each HTLC.
+    /// Publish [`super::Core::commitment_event`] for this channel. Occurs several times per HTLC.
     Commitment(u64),
-    /// To every subscriber of the start-up state.
+    /// Publish the startup state.
     WalletState(lnrpc::WalletState),
     /// Write a new certificate.
     RotateTlsCert,
-    /// Whoever watches the core (outcomes, closings, frozen reads) should look again; in every step.
+    /// Wake the tasks that watch the core for outcomes, channel closes or frozen reads. Emitted in every step.
     Changed,
 }
 
-/// gRPC code and text that end an interceptor stream.
+/// The gRPC error that closes an interceptor stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamError {
-    /// As a gRPC status.
+    /// The gRPC status code.
     pub code: StreamErrorCode,
-    /// LND's words.
+    /// LND's error text.
     pub text: String,
 }
 
-/// The codes LND uses here.
+/// The gRPC status codes with which LND closes an interceptor stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamErrorCode {
     /// A plain Go error.
     Unknown,
-    /// Refused by the RPC layer.
+    /// The RPC layer rejected the response.
     InvalidArgument,
 }
 
 impl StreamError {
-    /// A plain Go error.
+    /// Creates a plain Go error, which has the code Unknown.
     pub fn unknown(text: impl Into<String>) -> Self {
         Self { code: StreamErrorCode::Unknown, text: text.into() }
     }
 
-    /// Refused by the RPC layer.
+    /// Creates an InvalidArgument error, as the RPC layer returns it.
     pub fn invalid(text: impl Into<String>) -> Self {
         Self { code: StreamErrorCode::InvalidArgument, text: text.into() }
     }
 }
 
-/// What an input came to.
+/// The reply to a successful input.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// Nothing to say.
+    /// Success, with no data.
     Done,
     /// The HTLC that was added.
     Added(HtlcKey),
@@ -82,37 +81,37 @@ pub enum Reply {
     AddedTogether(Vec<HtlcKey>),
     /// The channel that was opened: id and funding output.
     Opened(u64, String),
-    /// The chain now.
+    /// The chain state after the command.
     Chain(ctl::ChainView),
     /// The channel is closing with this transaction (internal byte order).
     Closing(u64, [u8; 32]),
 }
 
-/// What an input led to.
+/// The result of handling one input.
 #[derive(Debug)]
-pub struct Handled {
-    /// For whoever asked.
+pub struct StepResult {
+    /// The reply for the caller.
     pub reply: Result<Reply, Rejected>,
-    /// For everybody else.
+    /// The effects for the server to perform.
     pub outputs: Vec<Output>,
 }
 
-/// A request that was not carried out. Nothing changed; the caller must ask something else.
+/// Why a request was rejected. The node's state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
-    /// Another client has the stream.
+    /// Another client holds the interceptor slot.
     #[error("interceptor already exists")]
     SlotTaken,
     /// No such channel or HTLC.
     #[error("{0}")]
     NotFound(String),
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// Not in this state.
+    /// The request is not allowed in the current state.
     #[error("{0}")]
     Precondition(String),
-    /// No room.
+    /// There is not enough liquidity, or no free HTLC slot.
     #[error("{0}")]
     Exhausted(String),
 }

@@ -1,11 +1,10 @@
-//! Forwarding packages: the HTLCs that one commitment locked in (channeldb/forwarding_package.go), and how a link that
-//! starts again goes through them (htlcswitch/link.go, `resolveFwdPkgs`, `processRemoteAdds`).
+//! Forwarding packages: the HTLCs that one commitment locked in (channeldb/forwarding_package.go), and how a restarted
+//! link replays them (htlcswitch/link.go, `resolveFwdPkgs`, `processRemoteAdds`).
 //!
-//! LND leaves out what is acknowledged and counts the rest from 0. By that wrong index it looks up whether an HTLC was
-//! offered before, and that index is acknowledged by the answer. So arise HTLCs that are never offered again though
-//! they are pending (lost), and HTLCs that are offered at every start of their link though they ended (ghosts); and an
-//! answer to one can make another one lost. With [`Settings::miscounts`](super::Settings::miscounts) off, all is counted
-//! right.
+//! LND skips the acknowledged HTLCs and renumbers the rest from 0. It uses that wrong index both to check whether an
+//! HTLC was forwarded before and to acknowledge its resolution. As a result, some pending HTLCs are never replayed
+//! (lost), and some resolved HTLCs are replayed at every link start (ghosts). A response to one HTLC can also cause
+//! another to be lost. Turning [`Settings::miscounts`](super::Settings::miscounts) off gives correct indexes.
 
 use super::{
     Core,
@@ -15,26 +14,26 @@ use super::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// How many HTLCs a peer puts into one commitment at most (config.go, `defaultChannelCommitBatchSize`).
+/// Maximum number of HTLCs that a peer adds in one commitment (config.go, `defaultChannelCommitBatchSize`).
 const BATCH_MAX: usize = 10;
 
-/// Where a link found an HTLC (`channeldb.AddRef`): its answer acknowledges this place.
+/// A reference to a forwarding package entry (`channeldb.AddRef`), which the HTLC's resolution acknowledges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
-    /// The package, named for the index of its first HTLC in the channel.
+pub struct PackageRef {
+    /// The package, identified by the channel index of its first HTLC.
     pub package: u64,
-    /// Position in it.
+    /// The position within the package.
     pub position: u16,
 }
 
-/// The HTLCs of one commitment.
+/// A forwarding package: the HTLCs that one commitment locked in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Package {
-    /// Indexes in the channel.
+    /// The HTLCs' indexes in the channel.
     adds: Vec<u64>,
-    /// Positions of those that were handed to the switch (`FwdFilter`).
+    /// Positions of the HTLCs that were passed to the switch (`FwdFilter`).
     forwarded: BTreeSet<u16>,
-    /// Positions that an answer acknowledged (`AckFilter`).
+    /// Positions that a resolution acknowledged (`AckFilter`).
     acknowledged: BTreeSet<u16>,
 }
 
@@ -43,7 +42,7 @@ impl Package {
         self.acknowledged.len() >= self.adds.len()
     }
 
-    /// What a link goes through at its start, with the positions that it takes them for.
+    /// Returns the unacknowledged HTLCs that a starting link replays, with the position that it assumes for each.
     fn left(&self, miscounts: bool) -> Vec<(u64, u16)> {
         let positions = (0_u16..).zip(self.adds.iter().copied());
         let left = positions.filter(|(position, _)| !self.acknowledged.contains(position));
@@ -60,9 +59,9 @@ pub(super) struct Batch {
 }
 
 impl Core {
-    /// The HTLC is locked in, by the commitment of those before it if the peer has not signed that yet. `forwarded`: it
-    /// is not for the node itself.
-    pub(super) fn lock_in(&mut self, key: HtlcKey, forwarded: bool) -> Place {
+    /// Locks in an HTLC, joining the current commitment if the peer has not signed it yet. `forwarded` is false for a
+    /// payment to the node itself.
+    pub(super) fn lock_in(&mut self, key: HtlcKey, forwarded: bool) -> PackageRef {
         let open = self.mem.batches.get(&key.chan_id).filter(|batch| {
             let package = self.db.packages.get(&(key.chan_id, batch.package));
             self.now_ms.saturating_sub(batch.opened_ms) < u64::from(self.db.settings.commitment_ms)
@@ -76,8 +75,8 @@ impl Core {
         self.append(key, forwarded, batch.package)
     }
 
-    /// The same into a package of a commitment that is signed now.
-    pub(super) fn append(&mut self, key: HtlcKey, forwarded: bool, package: u64) -> Place {
+    /// Appends an HTLC to the given forwarding package.
+    pub(super) fn append(&mut self, key: HtlcKey, forwarded: bool, package: u64) -> PackageRef {
         let entry = self.db.packages.entry((key.chan_id, package)).or_default();
         let position = u16::try_from(entry.adds.len()).unwrap_or(u16::MAX);
         entry.adds.push(key.htlc_id);
@@ -85,18 +84,19 @@ impl Core {
             entry.forwarded.insert(position);
         }
         self.dirty.packages.insert((key.chan_id, package));
-        Place { package, position }
+        PackageRef { package, position }
     }
 
-    /// What comes from now on is locked in by another commitment.
+    /// Closes the current commitment, so that later HTLCs go into a new one.
     pub(super) fn close_batch(&mut self, chan_id: u64) {
         if let Some(batch) = self.mem.batches.remove(&chan_id) {
             self.drop_if_done(chan_id, batch.package);
         }
     }
 
-    /// An answer is durable: its HTLC, or the one that LND takes for it, is left out from now on.
-    pub(super) fn acknowledge(&mut self, chan_id: u64, place: Place) {
+    /// Acknowledges a package entry once its resolution is durable. The HTLC at that position, which may be the wrong
+    /// one, is no longer replayed.
+    pub(super) fn acknowledge(&mut self, chan_id: u64, place: PackageRef) {
         let Some(package) = self.db.packages.get_mut(&(chan_id, place.package)) else { return };
         package.acknowledged.insert(place.position);
         self.dirty.packages.insert((chan_id, place.package));
@@ -117,7 +117,7 @@ impl Core {
         gone.adds.into_iter().for_each(|htlc_id| self.trim(HtlcKey { chan_id, htlc_id }));
     }
 
-    /// The channel is closed, and with it goes what LND knew of its packages.
+    /// Deletes the forwarding packages of a closed channel.
     pub(super) fn drop_packages(&mut self, chan_id: u64) {
         self.mem.batches.remove(&chan_id);
         let numbers: Vec<u64> = self
@@ -129,14 +129,14 @@ impl Core {
         numbers.into_iter().for_each(|number| self.drop_package(chan_id, number));
     }
 
-    /// The link starts: everything that is not acknowledged is taken up again, but for answers that wait in the mailbox.
+    /// Replays all unacknowledged HTLCs when a link starts, except those with a resolution in the mailbox.
     pub(super) fn resolve_packages(&mut self, chan_id: u64) {
         self.close_batch(chan_id);
         let miscounts = self.db.settings.miscounts;
         let mut found = Vec::new();
         for ((_, number), package) in self.db.packages.range((chan_id, 0)..=(chan_id, u64::MAX)) {
             for (htlc_id, position) in package.left(miscounts) {
-                let place = Place { package: *number, position };
+                let place = PackageRef { package: *number, position };
                 found.push((HtlcKey { chan_id, htlc_id }, place, package.forwarded.contains(&position)));
             }
         }
@@ -146,7 +146,7 @@ impl Core {
                 continue;
             }
             match htlc.terms.own_preimage.clone() {
-                // For a payment to the node itself nothing is looked up.
+                // A payment to the node itself does not depend on the forward filter.
                 Some(preimage) if htlc.progress.stage == Stage::Locked => {
                     self.pay_itself(key, place, preimage);
                 }
@@ -160,7 +160,12 @@ impl Core {
     }
 
     /// Settles an invoice of the node itself.
-    pub(super) fn pay_itself(&mut self, key: HtlcKey, place: Place, preimage: mux_raft::types::Preimage) {
+    pub(super) fn pay_itself(
+        &mut self,
+        key: HtlcKey,
+        place: PackageRef,
+        preimage: mux_raft::types::Preimage,
+    ) {
         drop(self.mailbox_add(key, super::memory::Packet::new(Resolution::Settle(preimage), place)));
     }
 }

@@ -1,8 +1,8 @@
-//! Starting, stopping, crashing.
+//! The node's startup, shutdown and crashes.
 
 use super::{
     Core, Rejected, Reply,
-    memory::{Memory, Timer},
+    memory::{Timer, VolatileState},
     output::{Output, StreamError},
 };
 use mux_proto::lndsim::{
@@ -11,13 +11,13 @@ use mux_proto::lndsim::{
 };
 
 impl Core {
-    /// The present start-up state.
+    /// Returns the current startup state.
     #[must_use]
     pub fn power(&self) -> Power {
         self.mem.power
     }
 
-    /// The same as LND tells it; `None` while the node is down.
+    /// Returns the startup state as LND reports it, or `None` while the node is down.
     #[must_use]
     pub fn wallet_state(&self) -> Option<WalletState> {
         match self.mem.power {
@@ -32,7 +32,7 @@ impl Core {
 
     pub(super) fn restart(&mut self, request: &ctl::RestartRequest) -> Result<Reply, Rejected> {
         if request.phases.iter().any(|phase| phase.power() == Power::Unspecified) {
-            return Err(Rejected::Invalid("a phase needs a power".to_owned()));
+            return Err(Rejected::Invalid("every restart phase must set the `power` field".to_owned()));
         }
         if request.graceful
             && let Some(slot) = self.mem.slot.filter(|slot| !slot.broken)
@@ -64,10 +64,10 @@ impl Core {
         }
     }
 
-    /// Into any state from any other; back to an earlier one is a crash.
+    /// Sets the startup state. Moving to an earlier state crashes the node first.
     pub(super) fn set_power(&mut self, power: Power) -> Result<Reply, Rejected> {
         if power == Power::Unspecified {
-            return Err(Rejected::Invalid("no power given".to_owned()));
+            return Err(Rejected::Invalid("the `power` field is required".to_owned()));
         }
         if (power as i32) < (self.mem.power as i32) {
             self.crash(false);
@@ -77,7 +77,7 @@ impl Core {
         Ok(Reply::Done)
     }
 
-    /// What waited for the chain starts once that is there.
+    /// Finishes a startup that was waiting for the chain, once the chain is synced.
     pub(super) fn start_if_synced(&mut self) {
         if self.mem.starting && !self.waits_for_chain() {
             self.enter(Power::ServerActive);
@@ -107,7 +107,7 @@ impl Core {
         }
     }
 
-    /// Memory is lost, connections are cut, what was not signed never happened.
+    /// Drops the volatile state, resets all connections, and rolls back unsigned updates.
     fn crash(&mut self, gracefully: bool) {
         let ids: Vec<u64> = self.db.channels.keys().copied().collect();
         for chan_id in ids {
@@ -118,13 +118,13 @@ impl Core {
         }
         self.outputs.push(Output::ResetConnections { of: None, gracefully });
         let timers_total = self.mem.timers_total;
-        self.mem = Memory::new(Power::Down);
+        self.mem = VolatileState::new(Power::Down);
         self.mem.timers_total = timers_total;
         self.outputs.push(Output::Listening(false));
     }
 
-    /// The event loop runs: outputs on chain are offered, downstream results come in again, and the peers
-    /// that did not leave on purpose reconnect.
+    /// Starts the event loop: replays on-chain HTLCs, redelivers downstream results, and reconnects the peers that were
+    /// not disconnected on purpose.
     fn server_started(&mut self) {
         self.mem.loop_height = self.db.chain.height();
         self.mem.unheld_since_ms = self.now_ms;

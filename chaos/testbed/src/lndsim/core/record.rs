@@ -1,34 +1,34 @@
 use super::{
     chain::Chain,
     channel::Channel,
-    htlc::{HtlcKey, Outcome, Progress, Terms},
+    htlc::{HtlcKey, HtlcProgress, HtlcTerms, Outcome},
     package::Package,
     settings::Settings,
 };
 use mux_raft::types::{PaymentHash, Preimage};
 use serde::{Deserialize, Serialize};
 
-/// A change to the node's database (and to the simulation's ledger), in the order it happened. What is not
-/// here (mailbox, held set, streams) is memory and dies with the process.
+/// A persistent change to the node's database or the simulation's ledger. State without a record (mailbox, held set,
+/// streams) is lost when the process exits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
     /// Flags and identity.
     Settings(Settings),
-    /// Block chain.
+    /// The chain state.
     Chain(Chain),
-    /// A channel, as it is now.
+    /// A channel's current state.
     Channel(Channel),
     /// A new HTLC.
-    HtlcAdded(Terms),
-    /// What became of one.
-    HtlcProgress(HtlcKey, Progress),
-    /// The HTLCs of a commitment, by channel and first index; `None`: forgotten.
+    HtlcAdded(HtlcTerms),
+    /// An HTLC's current state.
+    HtlcProgress(HtlcKey, HtlcProgress),
+    /// A forwarding package, keyed by channel and first HTLC index; `None` deletes it.
     Package((u64, u64), Option<Package>),
-    /// The witness cache learned a preimage.
+    /// A preimage added to the witness cache.
     Witness(Preimage),
-    /// The payer learned something.
+    /// An outcome reported to the payer.
     Outcome(Outcome),
-    /// A client did what no correct client does.
+    /// A description of incorrect client behavior.
     Complaint(String),
     /// An invoice was added with the preimage of this hash.
     Invoice(PaymentHash),

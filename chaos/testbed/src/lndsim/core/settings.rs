@@ -1,16 +1,16 @@
-use super::version::Rules;
+use super::version::VersionRules;
 use serde::{Deserialize, Serialize};
 
-/// Who the node is and how it was started.
+/// The node's identity, flags and injected faults.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Name, as in `GetInfo`.
+    /// The alias that `GetInfo` reports.
     pub alias: String,
-    /// What `GetInfo` says; hexadecimal, 33 bytes.
+    /// The 33-byte public key that `GetInfo` reports, in hex.
     pub identity_pubkey: String,
     /// `mainnet`, `testnet`, `signet`, `regtest` or `simnet`.
     pub network: String,
-    /// As LND writes it, e.g. `0.21.2-beta commit=v0.21.2-beta`.
+    /// The version in LND's format, such as `0.21.2-beta commit=v0.21.2-beta`.
     pub version: String,
     /// `--requireinterceptor`.
     pub require_interceptor: bool,
@@ -18,26 +18,26 @@ pub struct Settings {
     pub store_final_htlc_resolutions: bool,
     /// Replay held HTLCs by key instead of in random order.
     pub ordered_replay: bool,
-    /// Counts what is left of a forwarding package from 0, as LND does.
+    /// Whether to reproduce LND's bug of renumbering a forwarding package's remaining HTLCs from 0.
     pub miscounts: bool,
     /// HTLCs that a peer adds within this time are locked in by one commitment (config.go,
     /// `defaultChannelCommitInterval`).
     pub commitment_ms: u32,
-    /// The interceptor is not read (back-pressure towards the client).
+    /// Whether interceptor responses are left unread, which creates back-pressure on the client.
     pub reads_frozen: bool,
-    /// `ListChannels` does not answer.
+    /// Whether `ListChannels` blocks.
     pub lists_wait: bool,
     /// Final events are recorded but not sent.
     pub final_events_dropped: bool,
 }
 
 impl Settings {
-    /// What LND of this version does.
-    pub(super) fn rules(&self) -> Rules {
-        Rules::of(&self.version)
+    /// Returns the behavior of this LND version.
+    pub(super) fn rules(&self) -> VersionRules {
+        VersionRules::of(&self.version)
     }
 
-    /// A node with the flags the multiplexer demands.
+    /// Creates settings with the flags that the multiplexer requires.
     #[must_use]
     pub fn new(alias: &str, identity_pubkey: &str, network: &str) -> Self {
         Self {

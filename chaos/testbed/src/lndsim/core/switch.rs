@@ -1,8 +1,8 @@
-//! The interceptable switch: one client, the held set, the event loop (htlcswitch/interceptable_switch.go,
+//! The interceptable switch: one client, the held set and the event loop (htlcswitch/interceptable_switch.go,
 //! htlcswitch/held_htlc_set.go).
 //!
-//! The loop takes one input at a time and sends to the client synchronously: while an offer waits for the
-//! client to read, nothing else happens, neither auto-fail nor an answer.
+//! The loop handles one input at a time and sends to the client synchronously. While a send waits for the client to
+//! read, the loop processes neither auto-fails nor responses.
 
 use super::{
     Core, Rejected,
@@ -11,14 +11,14 @@ use super::{
     failure::{Code, Failure},
     htlc::{AnswerEntry, HtlcKey, Resolution, Stage},
     input::StreamId,
-    memory::{Held, LoopInput, Packet, Slot},
+    memory::{HeldHtlc, InterceptorSlot, LoopInput, Packet},
     output::{Output, StreamError},
-    package::Place,
+    package::PackageRef,
 };
 use mux_proto::lndsim::{routerrpc::ForwardHtlcInterceptResponse, v1::Power};
 use rand::seq::SliceRandom as _;
 
-/// So many times without a client are remembered.
+/// Maximum number of interceptor slot vacancies that are recorded.
 const UNHELD_MAX: usize = 1_000;
 
 impl Core {
@@ -32,7 +32,7 @@ impl Core {
             self.mem.unheld_ms.pop_front();
         }
         self.mem.unheld_ms.push_back(self.now_ms.saturating_sub(self.mem.unheld_since_ms));
-        self.mem.slot = Some(Slot { stream, registered: false, broken: false, dead: false });
+        self.mem.slot = Some(InterceptorSlot { stream, registered: false, broken: false, dead: false });
         self.mem.queue.push_back(LoopInput::Register(stream));
         Ok(())
     }
@@ -55,7 +55,7 @@ impl Core {
         }
     }
 
-    /// The stream is over, and the node knows it.
+    /// Marks the stream as closed and queues the release of the slot.
     pub(super) fn break_slot(&mut self, stream: StreamId) {
         let Some(slot) = self.slot_of(stream) else { return };
         if !std::mem::replace(&mut slot.broken, true) {
@@ -64,11 +64,11 @@ impl Core {
         }
     }
 
-    fn slot_of(&mut self, stream: StreamId) -> Option<&mut Slot> {
+    fn slot_of(&mut self, stream: StreamId) -> Option<&mut InterceptorSlot> {
         self.mem.slot.as_mut().filter(|slot| slot.stream == stream)
     }
 
-    /// Lets the event loop go on until it has nothing to do or waits for the client.
+    /// Runs the event loop until it is idle or blocked on the client.
     pub(super) fn run_loop(&mut self) {
         while self.mem.power == Power::ServerActive && !self.mem.sending {
             if let Some(key) = self.mem.to_send.pop_front() {
@@ -110,7 +110,7 @@ impl Core {
         }
     }
 
-    /// Everything held is offered again, in the order of a Go map: none.
+    /// Registers a client and replays all held HTLCs in random order, as iterating a Go map does.
     fn register(&mut self, stream: StreamId) {
         let Some(slot) = self.slot_of(stream) else { return };
         slot.registered = true;
@@ -138,10 +138,10 @@ impl Core {
         }
     }
 
-    /// An HTLC comes up the link. The expiry check comes first, even for one that is held already: a peer
-    /// that reconnects in an HTLC's last blocks fails it behind the client's back, and its entry stays. Whether the HTLC
-    /// still exists is not looked at.
-    fn intercept(&mut self, key: HtlcKey, replay: bool, place: Place) {
+    /// Handles an HTLC from the link. The expiry check comes first, even for an HTLC that is already held. So if the
+    /// peer reconnects shortly before expiry, LND fails the HTLC without notifying the client, and its held entry
+    /// remains. LND does not check whether the HTLC still exists.
+    fn intercept(&mut self, key: HtlcKey, replay: bool, place: PackageRef) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         let (expiry, rules) = (htlc.terms.incoming_expiry, self.rules());
         if i32::try_from(htlc.auto_fail_height(rules)).is_err() {
@@ -154,7 +154,7 @@ impl Core {
             return;
         }
         let connected = self.mem.slot.is_some_and(|slot| slot.registered);
-        let held = Held { on_chain: false, place };
+        let held = HeldHtlc { on_chain: false, place };
         if connected {
             self.mem.held.insert(key, held);
             self.mem.to_send.push_back(key);
@@ -171,33 +171,35 @@ impl Core {
         }
     }
 
-    /// The resolver offers an HTLC output: replaces what is held, without any check.
+    /// Handles an HTLC output from the on-chain resolver. It replaces any off-chain held entry, without an expiry
+    /// check.
     fn intercept_on_chain(&mut self, key: HtlcKey) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         let Stage::OnChain(output) = &htlc.progress.stage else { return };
         if output.claim.is_some() || self.is_held_on_chain(key) {
             return;
         }
-        self.mem.held.insert(key, Held { on_chain: true, place: htlc.terms.place });
+        self.mem.held.insert(key, HeldHtlc { on_chain: true, place: htlc.terms.place });
         if self.mem.slot.is_some_and(|slot| slot.registered) {
             self.mem.to_send.push_back(key);
         }
     }
 
-    /// Fails what comes too close to its expiry, silently, and forgets what expired on chain.
+    /// Handles a new block: silently fails held HTLCs that are too close to expiry, and drops those that expired on
+    /// chain.
     fn loop_block(&mut self, height: u32) {
         self.mem.loop_height = height;
-        let due = |(key, held): (&HtlcKey, &Held)| {
+        let due = |(key, held): (&HtlcKey, &HeldHtlc)| {
             let htlc = self.db.htlcs.get(key)?;
             let deadline =
                 if held.on_chain { htlc.terms.incoming_expiry } else { htlc.auto_fail_height(self.rules()) };
             (deadline <= height).then_some((*key, *held))
         };
-        let due: Vec<(HtlcKey, Held)> = self.mem.held.iter().filter_map(due).collect();
-        for (key, Held { on_chain, place }) in due {
+        let due: Vec<(HtlcKey, HeldHtlc)> = self.mem.held.iter().filter_map(due).collect();
+        for (key, HeldHtlc { on_chain, place }) in due {
             let failure = Failure::FrontNode(Code::TemporaryChannelFailure);
             if !on_chain && self.needs_update(key, &failure).is_err() {
-                // Tried again with the next block.
+                // Retry at the next block.
                 continue;
             }
             self.mem.held.remove(&key);
@@ -243,7 +245,7 @@ impl Core {
     }
 
     fn resolve(&mut self, key: HtlcKey, action: Action) -> Result<(), StreamError> {
-        let Held { on_chain, place } = *self
+        let HeldHtlc { on_chain, place } = *self
             .mem
             .held
             .get(&key)
@@ -277,8 +279,8 @@ impl Core {
         Ok(())
     }
 
-    /// In the node's own name a `temporary_channel_failure` carries the last update of the incoming channel, which the
-    /// graph has only until the channel's funding output is spent (`FailWithCode`).
+    /// Checks that LND can build the failure. Its own `temporary_channel_failure` carries the incoming channel's last
+    /// update, which the graph has only until the funding output is spent (`FailWithCode`).
     fn needs_update(&self, key: HtlcKey, failure: &Failure) -> Result<(), StreamError> {
         let in_graph = self.db.channels.get(&key.chan_id).is_some_and(Channel::in_graph);
         if *failure == Failure::FrontNode(Code::TemporaryChannelFailure) && !in_graph {
@@ -287,9 +289,9 @@ impl Core {
         Ok(())
     }
 
-    /// The node fails an HTLC by itself. A failure that finds an answer in the mailbox already is dropped,
-    /// as LND drops it with a log line.
-    pub(super) fn fail_locally(&mut self, key: HtlcKey, place: Place, code: Code) {
+    /// Fails an HTLC on the node's own initiative. If the mailbox already has a resolution, the failure is dropped; LND
+    /// only logs that.
+    pub(super) fn fail_locally(&mut self, key: HtlcKey, place: PackageRef, code: Code) {
         let resolution = Resolution::Fail(Failure::FrontNode(code));
         drop(self.mailbox_add(key, Packet::new(resolution, place)));
     }
@@ -298,8 +300,8 @@ impl Core {
         self.mem.held.get(&key).is_some_and(|held| held.on_chain)
     }
 
-    /// What a correct client never does: it takes back an answer that may have had an effect. A FAIL or
-    /// RESUME that was lost in a crash had none, and the HTLC may be judged anew; one that is over is past all judgement.
+    /// Records a complaint if the client contradicts a response that may have taken effect. A FAIL or RESUME that was
+    /// lost in a crash had no effect, so the client may decide again. Responses to resolved HTLCs are ignored.
     fn watch_verdict(&mut self, key: HtlcKey, action: &Action) {
         let Some(htlc) = self.db.htlcs.get(&key).filter(|htlc| !htlc.progress.stage.is_over()) else {
             return;

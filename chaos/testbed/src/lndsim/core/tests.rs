@@ -1,4 +1,4 @@
-//! Every behaviour of LND that the multiplexer must live with, provoked on the core.
+//! Tests that the core reproduces every LND behavior that the multiplexer must handle.
 
 mod backend;
 mod chain;
@@ -29,12 +29,12 @@ const CHAN: u64 = (500 << 40) | (1 << 16);
 const OUT_CHAN: u64 = (501 << 40) | (1 << 16);
 const VIRTUAL: u64 = (9_000_000 << 40) | 7;
 
-/// A node with one channel, and everything it ever put out.
-struct Bench {
+/// A node with one channel, and a record of all its outputs.
+struct Fixture {
     core: Core,
     now_ms: u64,
     streams: u64,
-    /// The client reads what it is sent.
+    /// Whether the client reads from its stream.
     reading: bool,
     records: Vec<Record>,
     offers: Vec<ForwardHtlcInterceptRequest>,
@@ -43,13 +43,13 @@ struct Bench {
     others: Vec<Output>,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
-        let mut bench =
+        let mut fixture =
             Self::with(Core::start(Settings::new("a", &"02".repeat(33), "regtest"), HEIGHT, vec![], 1));
-        bench.power(Power::ServerActive);
-        bench.open(CHAN, 0);
-        bench
+        fixture.power(Power::ServerActive);
+        fixture.open(CHAN, 0);
+        fixture
     }
 
     fn with(core: Core) -> Self {
@@ -58,7 +58,7 @@ impl Bench {
         Self { core, now_ms: 1, streams: 0, reading: true, records, offers, events, closed, others }
     }
 
-    /// One input, and then as many offers as the client reads.
+    /// Applies one input, then delivers as many intercepted HTLCs as the client reads.
     fn give(&mut self, input: Input) -> Result<Reply, Rejected> {
         let handled = self.core.handle(input, self.now_ms);
         for output in handled.outputs {
@@ -190,7 +190,7 @@ impl Bench {
         self.command(Command::ForceClose(request));
     }
 
-    /// The process is killed and started again.
+    /// Kills and restarts the node.
     fn kill(&mut self) {
         let settings = Settings::new("a", &"02".repeat(33), "regtest");
         self.core = Core::start(settings, HEIGHT, self.records.clone(), 2);
@@ -213,7 +213,7 @@ impl Bench {
         self.entry(key).stage()
     }
 
-    /// What the payer knows.
+    /// Returns the outcome that was reported to the payer.
     fn outcome(&self, key: HtlcKey) -> Option<Resolution> {
         self.core.db.outcomes.iter().find(|outcome| outcome.key == key).map(|outcome| outcome.result.clone())
     }
@@ -227,7 +227,7 @@ impl Bench {
         }
     }
 
-    /// What the truth is: settled, offchain.
+    /// Returns the HTLC's actual final resolution as `(settled, offchain)`.
     fn truth(&self, key: HtlcKey) -> Option<(bool, bool)> {
         self.entry(key).r#final.map(|fin| (fin.settled, fin.offchain))
     }
@@ -256,7 +256,7 @@ impl Bench {
         channels.into_iter().filter(|channel| channel.chan_id == CHAN).flat_map(|c| c.pending_htlcs).collect()
     }
 
-    /// The text that ended the stream last.
+    /// Returns the error text that last closed the stream.
     fn kill_text(&self) -> &str {
         self.closed.last().map_or("", |(_, error)| error.text.as_str())
     }

@@ -17,7 +17,7 @@ use bitcoin::{
     transaction::Version,
 };
 
-/// How many blocks below the tip the backend keeps.
+/// Number of blocks below the tip that the backend keeps.
 const PRUNE_DEPTH: u32 = 5_000;
 
 impl Core {
@@ -47,7 +47,7 @@ impl Core {
         Some(bitcoin::consensus::serialize(&Block { header, txdata }))
     }
 
-    /// The transactions of a force-closed channel in one block.
+    /// Returns a force-closed channel's transactions in the block at this height.
     fn transactions(&self, channel: &Channel, height: u32) -> Option<Vec<Transaction>> {
         let key = |htlc_id| HtlcKey { chan_id: channel.chan_id, htlc_id };
         let htlcs = (0..channel.next_htlc_id).filter_map(|htlc_id| self.db.htlcs.get(&key(htlc_id)));

@@ -1,31 +1,31 @@
-//! What differs between the versions of LND.
+//! Behavior that differs between LND versions.
 
-/// Satoshi of the largest channel that is not a "wumbo" one (lnwallet/confscale.go).
+/// Capacity in satoshis of the largest non-wumbo channel (lnwallet/confscale.go).
 const CHANNEL_MAX_SAT: u64 = 16_777_215;
 
-/// Most and fewest confirmations before 0.21 acts on a close (lnwallet/confscale.go, confscale_prod.go).
+/// Minimum and maximum confirmations before 0.21 acts on a close (lnwallet/confscale.go, confscale_prod.go).
 const CONFIRMATIONS: (u32, u32) = (3, 6);
 
-/// The rules of a version.
+/// The version-dependent behavior of one LND release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rules {
-    /// Blocks before an incoming HTLC's expiry at which LND goes on chain with a preimage it knows
-    /// (lncfg/config.go, as the next two).
+pub(super) struct VersionRules {
+    /// Blocks before an incoming HTLC's expiry at which LND force-closes if it knows the preimage. All three deltas are
+    /// from lncfg/config.go.
     pub(super) broadcast_delta: u32,
-    /// `CltvRejectDelta`: blocks before an HTLC's expiry at which LND fails it back by itself.
+    /// `CltvRejectDelta`: blocks before an HTLC's expiry at which LND automatically fails it back.
     pub(super) reject_delta: u32,
-    /// `CltvInterceptDelta`: blocks an HTLC must have left to be offered, or kept through a replay.
+    /// `CltvInterceptDelta`: blocks that an HTLC must have left to be intercepted, or to survive a replay.
     pub(super) intercept_delta: u32,
-    /// A channel event comes with each commitment (htlcswitch/link.go, `NotifyChannelUpdate`).
+    /// Whether every commitment emits a channel event (htlcswitch/link.go, `NotifyChannelUpdate`).
     pub(super) commitment_events: bool,
     /// Any spend of an HTLC output that LND is claiming is recorded as settled (lnd#10869, fixed in 0.20.4 and 0.21.3).
     pub(super) any_spend_settles: bool,
-    /// A close is acted on at its first confirmation.
+    /// Whether LND acts on a close at its first confirmation.
     acts_at_once: bool,
 }
 
-impl Rules {
-    /// Of a version as `GetInfo` tells it; what cannot be read is a new one.
+impl VersionRules {
+    /// Returns the rules for a version string from `GetInfo`. An unparsable version counts as the newest.
     pub(super) fn of(version: &str) -> Self {
         let mut numbers = version.split(['.', '-']).map(str::parse::<u32>);
         let release = [(); 3].map(|()| numbers.next().and_then(Result::ok).unwrap_or(u32::MAX));
@@ -41,7 +41,7 @@ impl Rules {
         }
     }
 
-    /// Blocks from the one with the closing transaction, it included, before LND acts on it
+    /// Returns the confirmations that a closing transaction needs before LND acts on it
     /// (contractcourt/chain_watcher.go, `requiredConfsForSpend`).
     pub(super) fn close_confirmations(&self, capacity_sat: u64) -> u32 {
         if self.acts_at_once {
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn the_deltas_are_those_of_the_version() {
         let deltas = |version| {
-            let rules = Rules::of(version);
+            let rules = VersionRules::of(version);
             (rules.broadcast_delta, rules.reject_delta, rules.intercept_delta)
         };
         assert_eq!(deltas("0.21.2-beta commit=v0.21.2-beta"), (16, 19, 22));
@@ -70,9 +70,9 @@ mod tests {
 
     #[test]
     fn a_large_channels_close_needs_more_confirmations() {
-        let new = Rules::of("0.21.0-beta");
+        let new = VersionRules::of("0.21.0-beta");
         let confirmations = [20_000, 8_388_607, 11_184_811, 16_777_215, 1_000_000_000];
         assert_eq!(confirmations.map(|sat| new.close_confirmations(sat)), [3, 3, 4, 6, 6]);
-        assert_eq!(Rules::of("0.20.1-beta").close_confirmations(1_000_000_000), 1);
+        assert_eq!(VersionRules::of("0.20.1-beta").close_confirmations(1_000_000_000), 1);
     }
 }

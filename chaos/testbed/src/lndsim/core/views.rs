@@ -1,4 +1,4 @@
-//! What LND's read-only calls answer.
+//! The responses to LND's read-only RPCs.
 
 use super::{
     Core,
@@ -7,13 +7,13 @@ use super::{
 };
 use mux_proto::lndsim::lnrpc;
 
-/// Why `LookupHtlcResolution` has no answer.
+/// Why `LookupHtlcResolution` fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoResolution {
-    /// The node was started without the flag.
+    /// The node was started without `--store-final-htlc-resolutions`.
     #[error("cannot lookup with flag --store-final-htlc-resolutions=false")]
     NotStored,
-    /// Not final, or never seen.
+    /// The HTLC is unknown or not final.
     #[error("htlc unknown")]
     Unknown,
 }
@@ -51,7 +51,7 @@ impl Core {
         }
     }
 
-    /// `ListChannels`: what is open as far as LND knows, and not what it closes itself.
+    /// `ListChannels`: the channels that LND believes to be open, excluding those that it is closing itself.
     #[must_use]
     pub fn list_channels(&self, request: &lnrpc::ListChannelsRequest) -> lnrpc::ListChannelsResponse {
         let peer = hex::encode(&request.peer);
@@ -70,7 +70,7 @@ impl Core {
         lnrpc::ListChannelsResponse { channels: channels.collect() }
     }
 
-    /// What subscribers of channel events are told of a commitment. LND takes the channel for active (rpcserver.go,
+    /// Builds the channel event for a new commitment. LND always marks the channel as active in it (rpcserver.go,
     /// `SubscribeChannelEvents`).
     #[must_use]
     pub fn commitment_event(&self, chan_id: u64) -> Option<lnrpc::ChannelEventUpdate> {
@@ -81,7 +81,7 @@ impl Core {
         Some(lnrpc::ChannelEventUpdate { r#type: kind, channel })
     }
 
-    /// A channel as LND shows it.
+    /// Returns a channel in LND's RPC format.
     pub(super) fn lnrpc_channel(&self, chan_id: u64) -> Option<lnrpc::Channel> {
         let channel = self.db.channels.get(&chan_id)?;
         let mut pending: Vec<lnrpc::Htlc> = self
@@ -167,7 +167,7 @@ impl Core {
     /// `LookupHtlcResolution`.
     ///
     /// # Errors
-    /// The flag is off, or the HTLC has no record.
+    /// `--store-final-htlc-resolutions` is off, or the HTLC has no record.
     pub fn lookup_resolution(
         &self,
         request: lnrpc::LookupHtlcResolutionRequest,
@@ -230,7 +230,7 @@ impl Core {
         response
     }
 
-    /// `ClosedChannels`: those with nothing left on chain.
+    /// `ClosedChannels`: the channels whose outputs are all resolved.
     #[must_use]
     pub fn closed_channels(&self, request: lnrpc::ClosedChannelsRequest) -> lnrpc::ClosedChannelsResponse {
         let all = !(request.cooperative || request.local_force || request.remote_force);
@@ -278,7 +278,7 @@ impl Core {
         })
     }
 
-    /// Whether a closing channel's transaction is in a block: all that `CloseChannel` waits for.
+    /// Returns whether the closing transaction is in a block, which is all that `CloseChannel` waits for.
     #[must_use]
     pub fn is_close_confirmed(&self, chan_id: u64) -> bool {
         let channel = self.db.channels.get(&chan_id);
@@ -318,7 +318,7 @@ fn sat(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-/// The text form of block and transaction hashes: bytes reversed.
+/// Formats a block or transaction hash for display, with its bytes reversed.
 fn display_hash(mut hash: [u8; 32]) -> String {
     hash.reverse();
     hex::encode(hash)

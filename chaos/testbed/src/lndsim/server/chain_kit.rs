@@ -1,4 +1,4 @@
-use super::{super::core::Question, guard, node::Node};
+use super::{super::core::BlockingQuery, guard, node::Node};
 use mux_proto::lndsim::chainrpc::{
     GetBlockHashRequest, GetBlockHashResponse, GetBlockRequest, GetBlockResponse, chain_kit_server::ChainKit,
 };
@@ -17,7 +17,7 @@ impl ChainKit for ChainKitService {
         request: Request<GetBlockHashRequest>,
     ) -> Result<Response<GetBlockHashResponse>, Status> {
         guard::check(&self.node, &request, "/chainrpc.ChainKit/GetBlockHash")?;
-        self.node.can_answer(Question::BestBlock).await;
+        self.node.can_answer(BlockingQuery::BestBlock).await;
         let height = u32::try_from(request.get_ref().block_height).ok();
         let hash = self.node.read(|core| core.block_hash(height?));
         let hash = hash.ok_or_else(|| Status::unknown("-1: Block number out of range"))?;
@@ -29,7 +29,7 @@ impl ChainKit for ChainKitService {
         request: Request<GetBlockRequest>,
     ) -> Result<Response<GetBlockResponse>, Status> {
         guard::check(&self.node, &request, "/chainrpc.ChainKit/GetBlock")?;
-        self.node.can_answer(Question::BestBlock).await;
+        self.node.can_answer(BlockingQuery::BestBlock).await;
         let hash = <[u8; 32]>::try_from(&request.get_ref().block_hash[..]).ok();
         let block = self.node.read(|core| core.raw_block(&hash?));
         let block = block.ok_or_else(|| Status::unknown("-5: Block not found"))?;

@@ -9,9 +9,9 @@ use tokio_stream::wrappers::BroadcastStream;
 use tonic::{Request, Response, Status};
 
 use super::{
-    super::core::{Input, Question},
+    super::core::{BlockingQuery, Input},
     guard,
-    lazy::{Messages, lazy},
+    lazy_headers::{Messages, lazy},
     node::Node,
 };
 
@@ -34,12 +34,12 @@ impl ChainNotifier for ChainNotifierService {
             return Err(Status::unavailable(text));
         }
         let known = request.into_inner();
-        // Both, or LND takes it for a client that knows none (lnrpc/chainrpc/chain_server.go).
+        // LND uses the starting block only if both hash and height are set (lnrpc/chainrpc/chain_server.go).
         let knows = known.hash.iter().any(|byte| *byte != 0) && known.height != 0;
         if knows {
             drop(self.node.apply(Input::BlocksAsked));
         }
-        let question = if knows { Question::BlocksSince } else { Question::Blocks };
+        let question = if knows { BlockingQuery::BlocksSince } else { BlockingQuery::Blocks };
         self.node.can_answer(question).await;
         let (blocks, backlog) = self.node.watch_blocks(|core| {
             if knows { core.epochs_above(known.height) } else { vec![core.tip_epoch()] }

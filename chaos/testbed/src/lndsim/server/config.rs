@@ -1,42 +1,42 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-/// How a simulated node is started.
+/// The configuration of a simulated node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where key, certificate, macaroons and journal are kept; `None`: a temporary directory.
+    /// The directory for the key, certificate, macaroons and journal. `None` uses a temporary directory.
     pub dir: Option<PathBuf>,
-    /// Name; with the seed it determines a new node's key.
+    /// The node's name. A new node's key is derived from the name and the seed.
     pub alias: String,
-    /// LND's port, TLS. With port 0 a node that was here before takes its old port, if it is free.
+    /// The TLS address for LND's services. With port 0, a restarted node reuses its previous port if that is free.
     pub listen: SocketAddr,
-    /// The controls, plaintext; loopback only.
+    /// The plaintext address for the control API; loopback only.
     pub control: SocketAddr,
-    /// As in `GetInfo`.
+    /// The network that `GetInfo` reports.
     pub network: String,
-    /// Of a new node's chain.
+    /// The initial block height of a new node.
     pub height: u32,
-    /// Of everything random.
+    /// The seed for all randomness.
     pub seed: u64,
-    /// Channels that a new node is given, all money on the peer's side.
+    /// Number of channels that a new node starts with. The peer holds the whole balance.
     pub channels: u32,
-    /// Size of each, in satoshi.
+    /// Capacity of each channel.
     pub channel_capacity_sat: u64,
-    /// HTLCs each can carry at a time.
+    /// Maximum number of concurrent HTLCs per channel.
     pub max_accepted_htlcs: u32,
     /// `--grpc.server-ping-time`: a connection idle for this long is pinged.
     pub ping_interval: Duration,
-    /// `--grpc.server-ping-timeout`: one that does not answer for this long is dead.
+    /// `--grpc.server-ping-timeout`: a connection that does not respond to a ping within this time is closed.
     pub ping_timeout: Duration,
-    /// Do not start the node's services yet: it stays in WAITING_TO_START until a control changes that.
+    /// Whether the node stays in WAITING_TO_START until a control command changes its state.
     pub standby: bool,
-    /// Write no journal: for load. A node that is killed comes back without its channels and HTLCs.
+    /// Whether to skip the journal, for load tests. A killed node then loses its channels and HTLCs.
     pub ephemeral: bool,
     /// `--no-macaroons`
     pub no_macaroons: bool,
 }
 
 impl Config {
-    /// A regtest node with one channel, on free ports.
+    /// Returns the configuration of a regtest node with one channel, on free ports.
     #[must_use]
     pub fn new(alias: &str) -> Self {
         Self {

@@ -1,5 +1,5 @@
-//! Connections that a fault can reset or stall: real ones byte by byte, those that only calls say they belong to call
-//! by call (see `hosted`).
+//! Connections that a fault can reset or stall. Real connections are affected at the byte level, and simulated ones per
+//! call (see `in_process`).
 
 use std::{
     collections::BTreeMap,
@@ -21,27 +21,27 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-/// Number of a connection, never given twice.
+/// A unique connection ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub u64);
 
-/// What can be done to a connection.
-pub(super) struct Handle {
+/// A handle for resetting or stalling a connection.
+pub(super) struct ConnHandle {
     cut: CancellationToken,
     stalled: AtomicBool,
 }
 
-impl Handle {
+impl ConnHandle {
     fn new() -> Arc<Self> {
         Arc::new(Self { cut: CancellationToken::new(), stalled: AtomicBool::new(false) })
     }
 
-    /// Cancelled: the connection is reset.
+    /// Returns the token that is cancelled when the connection is reset.
     pub(super) fn cut(&self) -> &CancellationToken {
         &self.cut
     }
 
-    /// Whether nothing passes any more.
+    /// Returns whether the connection is stalled.
     pub(super) fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
     }
@@ -50,36 +50,36 @@ impl Handle {
 /// All connections of a node.
 #[derive(Clone, Default)]
 pub(super) struct Connections {
-    open: Arc<Mutex<BTreeMap<ConnId, Weak<Handle>>>>,
+    open: Arc<Mutex<BTreeMap<ConnId, Weak<ConnHandle>>>>,
     total: Arc<AtomicU64>,
 }
 
 impl Connections {
-    /// Takes a new connection under control.
+    /// Registers a new TLS connection.
     pub(super) fn add(&self, io: TlsStream<TcpStream>) -> Conn {
         let id = ConnId(self.total.fetch_add(1, Ordering::Relaxed));
-        let handle = Handle::new();
+        let handle = ConnHandle::new();
         self.open.lock().insert(id, Arc::downgrade(&handle));
         let cut = Box::pin(handle.cut.clone().cancelled_owned());
         Conn { io, id, handle, cut, connections: self.clone() }
     }
 
-    /// The connection that a call says it belongs to. One that was reset is a new one from then on, as is one without
-    /// any calls: nobody could tell the difference.
-    pub(super) fn join(&self, id: ConnId) -> Arc<Handle> {
+    /// Returns the simulated connection with this ID. Creates a new one if the previous one was reset or has no calls
+    /// left, which clients cannot distinguish from reuse.
+    pub(super) fn join(&self, id: ConnId) -> Arc<ConnHandle> {
         let mut open = self.open.lock();
         open.retain(|_, handle| handle.strong_count() > 0);
         let known = open.get(&id).and_then(Weak::upgrade).filter(|handle| !handle.cut.is_cancelled());
         known.unwrap_or_else(|| {
-            let handle = Handle::new();
+            let handle = ConnHandle::new();
             open.insert(id, Arc::downgrade(&handle));
             handle
         })
     }
 
-    /// A connection for a call that names none.
-    pub(super) fn lone(&self) -> (ConnId, Arc<Handle>) {
-        // From the other end, so as not to be one that somebody names.
+    /// Creates a simulated connection for a call that has no connection ID.
+    pub(super) fn lone(&self) -> (ConnId, Arc<ConnHandle>) {
+        // Count down from the maximum to avoid IDs that callers choose.
         let id = ConnId(u64::MAX - self.total.fetch_add(1, Ordering::Relaxed));
         (id, self.join(id))
     }
@@ -89,36 +89,36 @@ impl Connections {
         self.each(which, |handle| handle.cut.cancel());
     }
 
-    /// Resets later what is open now.
+    /// Returns a closure that resets the selected connections that are open now.
     pub(super) fn cutter(&self, which: Option<ConnId>) -> impl FnOnce() + Send + use<> {
         let mut tokens = Vec::new();
         self.each(which, |handle| tokens.push(handle.cut.clone()));
         move || tokens.iter().for_each(CancellationToken::cancel)
     }
 
-    /// Lets nothing pass any more on one connection, or all.
+    /// Stalls one connection, or all.
     pub(super) fn stall(&self, which: Option<ConnId>) {
         self.each(which, |handle| handle.stalled.store(true, Ordering::Relaxed));
     }
 
-    fn each(&self, which: Option<ConnId>, mut act: impl FnMut(&Handle)) {
+    fn each(&self, which: Option<ConnId>, mut act: impl FnMut(&ConnHandle)) {
         let open = self.open.lock();
         let chosen = open.iter().filter(|(id, _)| which.is_none_or(|which| which == **id));
         chosen.filter_map(|(_, handle)| handle.upgrade()).for_each(|handle| act(&handle));
     }
 }
 
-/// A connection of a client.
+/// A client's TLS connection, with fault injection.
 pub(super) struct Conn {
     io: TlsStream<TcpStream>,
     id: ConnId,
-    handle: Arc<Handle>,
+    handle: Arc<ConnHandle>,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     connections: Connections,
 }
 
 impl Conn {
-    /// Ready with an error once it is cut, pending while it is stalled, `None` when it works.
+    /// Returns an error if the connection is reset, pending if it is stalled, and `None` otherwise.
     fn poll_fault(&mut self, cx: &mut Context<'_>) -> Option<Poll<io::Error>> {
         if self.cut.as_mut().poll(cx).is_ready() {
             return Some(Poll::Ready(io::ErrorKind::ConnectionReset.into()));
@@ -130,7 +130,7 @@ impl Conn {
 impl Drop for Conn {
     fn drop(&mut self) {
         if self.handle.cut.is_cancelled() {
-            // A reset rather than an orderly end; failing to ask for one changes nothing that matters.
+            // Send a TCP reset instead of closing gracefully. It is harmless if setting the option fails.
             let _ = self.io.get_ref().0.set_zero_linger();
         }
         self.connections.open.lock().remove(&self.id);

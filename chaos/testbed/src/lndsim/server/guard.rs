@@ -3,8 +3,8 @@ use tonic::{Request, Status};
 
 use super::node::Node;
 
-/// What LND checks before any call but those of the State service: its start-up state
-/// (rpcperms/interceptor.go), then the macaroon.
+/// Runs LND's checks for every call outside the State service: first the startup state (rpcperms/interceptor.go), then
+/// the macaroon.
 #[allow(clippy::result_large_err)] // tonic's own error type
 pub(super) fn check<T>(node: &Node, request: &Request<T>, uri: &str) -> Result<(), Status> {
     match node.read(|core| core.power()) {

@@ -7,12 +7,12 @@ use super::running::StartError;
 
 const KEY_FILE: &str = "node.key";
 
-/// The public key (hexadecimal) of a new node.
+/// Returns the public key of a new node, in hex.
 pub(super) fn new_pubkey(alias: &str, seed: u64) -> Result<String, StartError> {
     pubkey(&new_secret(alias, seed))
 }
 
-/// Hexadecimal; follows from alias and seed.
+/// Derives a secret key from the alias and the seed, in hex.
 fn new_secret(alias: &str, seed: u64) -> String {
     let mut hasher = Sha256::new();
     hasher.update(b"lndsim node key");
@@ -26,7 +26,7 @@ fn pubkey(secret: &str) -> Result<String, StartError> {
     Ok(PublicKey::from_secret_key(SECP256K1, &secret).to_string())
 }
 
-/// The node's public key (hexadecimal), from the key in `dir` or a new one that follows from alias and seed.
+/// Loads the key in `dir`, or derives and stores a new one. Returns the public key in hex.
 pub(super) fn load_or_create(dir: &Path, alias: &str, seed: u64) -> Result<String, StartError> {
     let path = dir.join(KEY_FILE);
     if !path.exists() {

@@ -1,4 +1,4 @@
-//! One interceptor stream: the client's answers in, one at a time; offers out, one at a time.
+//! Serves one interceptor stream: reads responses and sends intercepted HTLCs, each one at a time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,13 +9,13 @@ use tonic::{Status, Streaming};
 
 use super::{
     super::core::{Input, StreamId},
-    node::{Node, StreamPort, ToStream},
+    node::{Node, StreamMessage, StreamPort},
 };
 
-/// How long the error that ends a stream may take to fit behind unread offers.
+/// Timeout for queueing a stream's final error behind messages that the client has not read.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the stream is over, then frees the slot.
+/// Serves the stream until it closes, then frees the interceptor slot.
 pub(super) async fn run(
     node: Arc<Node>,
     port: StreamPort,
@@ -27,7 +27,7 @@ pub(super) async fn run(
     let reader = async {
         let half_closed = read(&node, id, inbound, &taken, &over).await;
         if half_closed {
-            // LND's handler returns what Recv gave it.
+            // LND's handler returns the error from `Recv`.
             drop(body.send_timeout(Err(Status::unknown("EOF")), END_TIMEOUT).await);
         }
         node.close_stream(id);
@@ -41,7 +41,7 @@ pub(super) async fn run(
     tokio::join!(reader, writer);
 }
 
-/// Reads answers; each waits for the event loop. `true` if the client closed its side in order.
+/// Reads responses, waiting for the event loop after each. Returns `true` if the client half-closed the stream.
 async fn read(
     node: &Node,
     id: StreamId,
@@ -82,7 +82,7 @@ async fn thawed(node: &Node) {
 async fn write(
     node: &Node,
     id: StreamId,
-    mut outbound: mpsc::Receiver<ToStream>,
+    mut outbound: mpsc::Receiver<StreamMessage>,
     body: &mpsc::Sender<Result<ForwardHtlcInterceptRequest, Status>>,
     over: &CancellationToken,
 ) {
@@ -94,7 +94,7 @@ async fn write(
             () = body.closed() => return,
         };
         match message {
-            Some(ToStream::Offer(offer)) => {
+            Some(StreamMessage::Offer(offer)) => {
                 let sent = tokio::select! {
                     sent = body.send(Ok(*offer)) => sent,
                     () = over.cancelled() => return,
@@ -104,7 +104,7 @@ async fn write(
                 }
                 drop(node.apply(Input::StreamSent(id)));
             }
-            Some(ToStream::End(status)) => {
+            Some(StreamMessage::End(status)) => {
                 drop(body.send_timeout(Err(status), END_TIMEOUT).await);
                 return;
             }

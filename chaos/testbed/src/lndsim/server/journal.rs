@@ -1,7 +1,7 @@
-//! The node's database: records appended as they happen, compacted at each start.
+//! The node's database: an append-only journal that is compacted at each start.
 //!
-//! On disk it is written with one `write` per step and never synced: it has to survive the death of the process, not of
-//! the machine. A torn last record is dropped.
+//! Each step is one `write` without fsync, because the journal must survive a process crash but not a machine crash. A
+//! torn last record is dropped.
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,18 +17,19 @@ use super::{super::core::Record, running::StartError};
 const FILE: &str = "journal.bin";
 const LEN_BYTES: usize = 4;
 
-/// The journal of a node without a disk. It belongs to whoever starts the node, and survives it; clones share it.
+/// An in-memory journal for a node without a disk. The caller owns it, so it outlives the node. Clones share the same
+/// records.
 #[derive(Clone, Default)]
 pub struct MemoryJournal(Arc<Mutex<Vec<Record>>>);
 
 /// Where a node keeps its journal.
-pub(super) enum Place {
+pub(super) enum JournalLocation {
     Dir(PathBuf),
     Memory(MemoryJournal),
 }
 
-impl Place {
-    /// All records.
+impl JournalLocation {
+    /// Reads all records.
     pub(super) fn read(&self) -> Result<Vec<Record>, StartError> {
         match self {
             Self::Dir(dir) => read(dir),
@@ -36,7 +37,7 @@ impl Place {
         }
     }
 
-    /// Replaces what is there by `records` and opens it for more.
+    /// Replaces the journal's contents with `records` and opens it for appending.
     pub(super) fn create(self, records: Vec<Record>) -> Result<Journal, StartError> {
         match self {
             Self::Dir(dir) => create(&dir, &records).map(Journal::File),
@@ -74,14 +75,14 @@ fn create(dir: &Path, records: &[Record]) -> Result<File, StartError> {
 
 /// An open journal.
 pub(super) enum Journal {
-    /// Keeps nothing: the node cannot be killed and come back.
+    /// Stores nothing, so the node cannot recover after being killed.
     None,
     File(File),
     Memory(MemoryJournal),
 }
 
 impl Journal {
-    /// Adds records, all or (at the death of the process) the first ones.
+    /// Appends records. If the process dies meanwhile, only a prefix is stored.
     pub(super) fn append(&mut self, records: &[Record]) -> std::io::Result<()> {
         match self {
             Self::File(file) if !records.is_empty() => file.write_all(&encode(records)),
@@ -97,7 +98,7 @@ impl Journal {
 fn encode(records: &[Record]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for record in records {
-        let record = postcard::to_stdvec(record).expect("plain data always has a postcard form");
+        let record = postcard::to_stdvec(record).expect("records can always be serialized");
         let len = u32::try_from(record.len()).expect("a record is a few kilobytes");
         bytes.extend(len.to_le_bytes());
         bytes.extend(record);

@@ -15,13 +15,13 @@ use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
 use tonic::{Request, Response, Status};
 
 use super::{
-    super::core::{Input, NoResolution, Question, Reply},
+    super::core::{BlockingQuery, Input, NoResolution, Reply},
     guard,
-    lazy::{Messages, lazy},
+    lazy_headers::{Messages, lazy},
     node::Node,
 };
 
-/// A closing has two messages.
+/// Number of messages on a `CloseChannel` stream.
 const CLOSE_CAPACITY: usize = 2;
 
 /// `lnrpc.Lightning`.
@@ -36,7 +36,7 @@ impl Lightning for LightningService {
 
     async fn get_info(&self, request: Request<GetInfoRequest>) -> Result<Response<GetInfoResponse>, Status> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetInfo")?;
-        self.node.can_answer(Question::BestBlock).await;
+        self.node.can_answer(BlockingQuery::BestBlock).await;
         Ok(Response::new(self.node.read(|core| core.get_info())))
     }
 
@@ -45,7 +45,7 @@ impl Lightning for LightningService {
         request: Request<ListChannelsRequest>,
     ) -> Result<Response<ListChannelsResponse>, Status> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/ListChannels")?;
-        self.node.can_answer(Question::Channels).await;
+        self.node.can_answer(BlockingQuery::Channels).await;
         Ok(Response::new(self.node.read(|core| core.list_channels(request.get_ref()))))
     }
 
@@ -85,7 +85,7 @@ impl Lightning for LightningService {
         request: Request<PendingChannelsRequest>,
     ) -> Result<Response<PendingChannelsResponse>, Status> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/PendingChannels")?;
-        self.node.can_answer(Question::BestBlock).await;
+        self.node.can_answer(BlockingQuery::BestBlock).await;
         Ok(Response::new(self.node.read(|core| core.pending_channels())))
     }
 
@@ -103,7 +103,7 @@ impl Lightning for LightningService {
     ) -> Result<Response<CheckMacPermResponse>, Status> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/CheckMacaroonPermissions")?;
         if self.node.macaroons.are_off() {
-            // Some versions of LND end with a nil pointer here.
+            // Some LND versions panic with a nil pointer dereference here.
             self.node.kill();
             return Err(Status::unavailable("the node has panicked"));
         }
@@ -140,7 +140,7 @@ impl Lightning for LightningService {
         request: Request<CloseChannelRequest>,
     ) -> Result<Response<Self::CloseChannelStream>, Status> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/CloseChannel")?;
-        self.node.can_answer(Question::BestBlock).await;
+        self.node.can_answer(BlockingQuery::BestBlock).await;
         let reply = self.node.apply(Input::CloseChannel(request.into_inner()));
         let reply = reply.map_err(|rejected| Status::unknown(rejected.to_string()))?;
         let Reply::Closing(chan_id, txid) = reply else {
@@ -152,7 +152,7 @@ impl Lightning for LightningService {
     }
 }
 
-/// Announces the closing transaction, and again when it is confirmed.
+/// Sends one update when the closing transaction is broadcast, and another when it confirms.
 async fn follow_close(
     node: Arc<Node>,
     chan_id: u64,

@@ -1,4 +1,4 @@
-//! Accepts connections: TLS, then under control of [`Connections`](super::conn::Connections).
+//! Accepts TLS connections and registers them with [`Connections`](super::conn::Connections).
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,12 +10,12 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{conn::Conn, node::Node, tls::Tls};
 
-/// How long a client may take to shake hands.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after an error of accept (out of file descriptors and the like).
+/// Delay after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Until the server stops. While the node is down, connections are dropped at once.
+/// Accepts connections until the server stops. While the node is down, resets them immediately.
 pub(super) async fn accept(
     node: Arc<Node>,
     tls: Arc<Tls>,
@@ -48,7 +48,7 @@ async fn handshake(
 ) {
     drop(tcp.set_nodelay(true));
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
-        // A node that went down during the handshake has no connections.
+        // Drop the connection if the node went down during the handshake.
         Ok(Ok(tls)) if *node.listening.borrow() => {
             drop(connections.send(Ok(node.connections.add(tls))).await);
         }

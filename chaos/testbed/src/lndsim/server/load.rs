@@ -1,12 +1,12 @@
-//! HTLCs in bulk, and how long each waited: for benchmarks.
+//! Adds HTLCs in bulk and measures their latency, for benchmarks.
 //!
-//! Times are taken where they happen: when the node hands an offer to the interceptor's stream, and when the
-//! answer is carried out. Whoever waits for a verdict has its place in the queue of verdicts reserved before
-//! the HTLC is locked in, so none is lost and none blocks the node.
+//! Timestamps are taken inside the node: when it passes an HTLC to the interceptor stream, and when it applies the
+//! response. A queue slot for each result is reserved before the HTLC is locked in, so results are never lost and never
+//! block the node.
 
 use super::{
     super::core::{Command, Core, HtlcKey, Input, Output, Rejected, Resolution},
-    lazy::Messages,
+    lazy_headers::Messages,
     node::Node,
 };
 use crate::lndsim::core::Failure;
@@ -17,33 +17,33 @@ use tokio::sync::mpsc::{self, OwnedPermit};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// HTLCs without a verdict, and verdicts not sent, of one client.
+/// Maximum number of pending HTLCs plus unsent results per client.
 const VERDICTS_MAX: usize = 65_536;
 
-/// Verdicts in one message.
+/// Maximum number of results per message.
 const BATCH_MAX: usize = 256;
 
-/// Somebody who waits for a verdict.
-pub(super) struct Tracked {
+/// An HTLC's result so far, and the queue slot reserved for it.
+pub(super) struct TrackedHtlc {
     verdict: ctl::Verdict,
     place: OwnedPermit<ctl::Verdict>,
 }
 
-/// All HTLCs whose verdict somebody waits for.
+/// The HTLCs whose results a client is waiting for.
 #[derive(Default)]
-pub(super) struct Load {
-    tracked: HashMap<HtlcKey, Tracked>,
-    /// Outcomes of the core that were looked at.
+pub(super) struct LatencyTracker {
+    tracked: HashMap<HtlcKey, TrackedHtlc>,
+    /// Number of the core's outcomes already processed.
     seen: usize,
 }
 
-impl Load {
-    /// From now on this HTLC's verdict is told.
-    pub(super) fn track(&mut self, key: HtlcKey, tracked: Tracked) {
+impl LatencyTracker {
+    /// Starts tracking an HTLC, so that its result is reported.
+    pub(super) fn track(&mut self, key: HtlcKey, tracked: TrackedHtlc) {
         self.tracked.insert(key, tracked);
     }
 
-    /// After every step of the core. `unix_us`: now.
+    /// Updates the tracked HTLCs after a step of the core. `unix_us` is the current time.
     pub(super) fn observe(&mut self, outputs: &[Output], core: &Core, unix_us: u64) {
         let news = core.outcomes_since(self.seen);
         self.seen = self.seen.saturating_add(news.len());
@@ -61,7 +61,9 @@ impl Load {
             }
         }
         for outcome in news {
-            let Some(Tracked { mut verdict, place }) = self.tracked.remove(&outcome.key) else { continue };
+            let Some(TrackedHtlc { mut verdict, place }) = self.tracked.remove(&outcome.key) else {
+                continue;
+            };
             verdict.ended_unix_us = unix_us;
             let (kind, reason) = match &outcome.result {
                 Resolution::Settle(_) => (Kind::Settled, String::new()),
@@ -77,7 +79,7 @@ impl Load {
     }
 }
 
-/// Takes batches and sends verdicts, until the client ends its side and the last verdict was sent.
+/// Reads HTLC batches and streams their results, until the client half-closes and the last result is sent.
 pub(super) fn serve(node: Arc<Node>, batches: Streaming<ctl::HtlcBatch>) -> Messages<ctl::VerdictBatch> {
     let (verdicts, waiting) = mpsc::channel(VERDICTS_MAX);
     tokio::spawn(take(node, batches, verdicts));
@@ -90,7 +92,7 @@ async fn take(node: Arc<Node>, mut batches: Streaming<ctl::HtlcBatch>, verdicts:
         for ctl::TaggedHtlc { tag, htlc } in batch.htlcs {
             let Ok(place) = verdicts.clone().reserve_owned().await else { return };
             let verdict = ctl::Verdict { tag, added_unix_us: node.now_us(), ..ctl::Verdict::default() };
-            let mut tracked = Some(Tracked { verdict, place });
+            let mut tracked = Some(TrackedHtlc { verdict, place });
             let add = Input::Command(Box::new(Command::AddHtlc(htlc.unwrap_or_default())));
             let taken = node.apply_tracked(add, &mut tracked);
             if let (Err(rejected), Some(tracked)) = (taken, tracked) {
@@ -100,7 +102,7 @@ async fn take(node: Arc<Node>, mut batches: Streaming<ctl::HtlcBatch>, verdicts:
     }
 }
 
-fn refuse(Tracked { mut verdict, place }: Tracked, rejected: &Rejected, unix_us: u64) {
+fn refuse(TrackedHtlc { mut verdict, place }: TrackedHtlc, rejected: &Rejected, unix_us: u64) {
     verdict.kind = Kind::Refused.into();
     verdict.reason = rejected.to_string();
     verdict.ended_unix_us = unix_us;

@@ -1,4 +1,4 @@
-//! Macaroons, as far as a client can tell: opaque bytes that are right, wrong, or not enough.
+//! Macaroons as a client sees them: opaque bytes that are valid, invalid, or lack a permission.
 
 use std::path::Path;
 
@@ -10,22 +10,22 @@ use super::running::StartError;
 
 const ADMIN_FILE: &str = "admin.macaroon";
 const LIMITED_FILE: &str = "multiplexer.macaroon";
-/// First byte of a macaroon of LND.
+/// The first byte of an LND macaroon.
 const VERSION: u8 = 2;
-/// What the limited one does not permit.
+/// The only call that the limited macaroon does not permit.
 const ADMIN_ONLY: &str = "/lnrpc.Lightning/CloseChannel";
 
 /// The macaroons a node accepts.
 pub(super) struct Macaroons {
     admin: Vec<u8>,
     limited: Vec<u8>,
-    /// `--no-macaroons`: nobody needs one.
+    /// `--no-macaroons`: authentication is disabled.
     are_off: bool,
 }
 
 impl Macaroons {
-    /// Those in `dir`, or new ones: `admin.macaroon` for everything, `multiplexer.macaroon` for everything
-    /// but closing channels.
+    /// Loads or creates the macaroons in `dir`: `admin.macaroon` permits everything, and `multiplexer.macaroon`
+    /// everything except closing channels.
     pub(super) fn load_or_create(dir: &Path) -> Result<Self, StartError> {
         let load = |name: &str| {
             let path = dir.join(name);
@@ -37,7 +37,7 @@ impl Macaroons {
         Ok(Self { admin: load(ADMIN_FILE)?, limited: load(LIMITED_FILE)?, are_off: false })
     }
 
-    /// New ones that follow from a seed.
+    /// Derives new macaroons from a seed.
     pub(super) fn of_seed(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         Self { admin: new(&mut random), limited: new(&mut random), are_off: false }
@@ -51,12 +51,13 @@ impl Macaroons {
         self.are_off
     }
 
-    /// The one that permits everything.
+    /// Returns the admin macaroon.
     pub(super) fn admin(&self) -> &[u8] {
         &self.admin
     }
 
-    /// LND's check (macaroons/service.go, and the libraries it uses). Its errors are plain Go errors: code Unknown.
+    /// Checks a request's macaroon as LND does (macaroons/service.go and its libraries). The errors are plain Go
+    /// errors, with the code Unknown.
     #[allow(clippy::result_large_err)] // tonic's own error type
     pub(super) fn check(&self, metadata: &MetadataMap, uri: &str) -> Result<(), Status> {
         if self.are_off {
@@ -70,7 +71,7 @@ impl Macaroons {
         self.judge(&bytes, uri).map_err(Status::unknown)
     }
 
-    /// Whether a macaroon permits a call; why not, in LND's words.
+    /// Checks that a macaroon permits a call. Returns LND's error text if it does not.
     pub(super) fn judge(&self, bytes: &[u8], uri: &str) -> Result<(), &'static str> {
         if let Some(text) = unreadable(bytes) {
             return Err(text);
@@ -85,18 +86,18 @@ impl Macaroons {
     }
 }
 
-/// What is wrong with something that is no macaroon of LND's kind (gopkg.in/macaroon.v2, `UnmarshalBinary`).
+/// Returns the parse error for bytes that are not an LND macaroon (gopkg.in/macaroon.v2, `UnmarshalBinary`).
 fn unreadable(bytes: &[u8]) -> Option<&'static str> {
     match bytes.first() {
         None => Some("empty macaroon data"),
         Some(&VERSION) => None,
-        // Taken for the length of the first packet of the old format; most often a macaroon in hexadecimal.
+        // LND reads this as the first packet length of the v1 format. The usual cause is a hex-encoded macaroon.
         Some(b'0'..=b'9' | b'a'..=b'f') => Some("unmarshal v1: packet size too big"),
         Some(_) => Some("cannot determine data format of binary-encoded macaroon"),
     }
 }
 
-/// The words of Go's encoding/hex.
+/// Returns the error text of Go's encoding/hex.
 fn not_hex(error: FromHexError) -> String {
     match error {
         FromHexError::InvalidHexCharacter { c, .. } => {
@@ -116,7 +117,7 @@ fn new(random: &mut impl Rng) -> Vec<u8> {
     bytes
 }
 
-/// Name of the file that permits everything.
+/// Returns the admin macaroon's file name.
 pub(super) const fn admin_file() -> &'static str {
     ADMIN_FILE
 }

@@ -23,53 +23,53 @@ use tonic::Status;
 
 use super::{
     super::core::{
-        Core, Input, Output, Question, Record, Rejected, Reply, StreamError, StreamErrorCode, StreamId,
+        BlockingQuery, Core, Input, Output, Record, Rejected, Reply, StreamError, StreamErrorCode, StreamId,
     },
     conn::{ConnId, Connections},
     journal::Journal,
-    load::{Load, Tracked},
+    load::{LatencyTracker, TrackedHtlc},
     macaroon::Macaroons,
     tls::Tls,
 };
 
-/// Events a subscriber may be behind by; LND queues without bound.
+/// Maximum number of events that a subscriber may lag behind. LND's queue is unbounded.
 pub(super) const EVENTS_MAX: usize = 65_536;
-/// The same for a node without ports of its own, one of many that are started again and again.
+/// A smaller event limit for in-process nodes, which simulations start in large numbers.
 pub(super) const EVENTS_FEW: usize = 2_048;
-/// What the core hands to a stream before it waits: one offer, one end.
+/// Capacity of a stream's outbound queue. The core sends at most one HTLC and one error before it waits.
 const STREAM_CAPACITY: usize = 4;
-/// How long after a graceful stop connections are cut.
+/// Delay between a graceful stop and resetting the connections.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// What the core says to one interceptor stream.
-pub(super) enum ToStream {
+/// A message from the core to one interceptor stream.
+pub(super) enum StreamMessage {
     Offer(Box<ForwardHtlcInterceptRequest>),
     End(Status),
 }
 
-/// An interceptor stream, as the node knows it.
+/// The node's end of an interceptor stream.
 struct StreamHandle {
     conn: Option<ConnId>,
-    outbound: mpsc::Sender<ToStream>,
+    outbound: mpsc::Sender<StreamMessage>,
     taken: Arc<Notify>,
 }
 
-/// The other end of it.
+/// The stream task's end of an interceptor stream.
 pub(super) struct StreamPort {
     pub(super) id: StreamId,
-    pub(super) outbound: mpsc::Receiver<ToStream>,
+    pub(super) outbound: mpsc::Receiver<StreamMessage>,
     pub(super) taken: Arc<Notify>,
 }
 
 struct Inner {
     core: Core,
     journal: Journal,
-    load: Load,
-    /// Nothing happens any more, whatever tasks are still around.
+    load: LatencyTracker,
+    /// Whether the node was killed. It then rejects all input, even from tasks that are still running.
     killed: bool,
 }
 
-/// The core with everything it acts on.
+/// The core together with its journal, streams, connections and subscribers.
 pub(super) struct Node {
     inner: Mutex<Inner>,
     streams: Mutex<HashMap<StreamId, StreamHandle>>,
@@ -83,14 +83,14 @@ pub(super) struct Node {
     /// Counts steps that changed something.
     pub(super) changed: watch::Sender<u64>,
     pub(super) macaroons: Macaroons,
-    /// `None`: nobody could see a certificate.
+    /// `None` for an in-process node, which has no TLS.
     tls: Option<Arc<Tls>>,
-    /// After how long a stalled connection is dead, where nothing else finds out.
+    /// Time after which a stalled connection is reset, for connections without a real keepalive.
     keepalive: Option<Duration>,
     timer: Notify,
-    /// When the node started, and what the wall clock said then, in microseconds since the Unix epoch.
+    /// The node's start time, as an instant and in Unix microseconds.
     started: (Instant, u64),
-    /// Ends the whole server.
+    /// Cancelling this token stops the whole server.
     pub(super) stop: CancellationToken,
 }
 
@@ -104,7 +104,7 @@ impl Node {
         events_max: usize,
     ) -> Self {
         Self {
-            inner: Mutex::new(Inner { core, journal, load: Load::default(), killed: false }),
+            inner: Mutex::new(Inner { core, journal, load: LatencyTracker::default(), killed: false }),
             streams: Mutex::default(),
             streams_total: AtomicU64::new(0),
             connections: Connections::default(),
@@ -123,43 +123,43 @@ impl Node {
         }
     }
 
-    /// For connections that have no keepalive themselves.
+    /// Enables the simulated keepalive, for in-process connections.
     pub(super) fn with_keepalive(self, keepalive: Duration) -> Self {
         Self { keepalive: Some(keepalive), ..self }
     }
 
-    /// Milliseconds since the Unix epoch, never backwards.
+    /// Returns the monotonic current time in Unix milliseconds.
     pub(super) fn now_ms(&self) -> u64 {
         self.now_us() / 1_000
     }
 
-    /// The same in microseconds.
+    /// Returns the monotonic current time in Unix microseconds.
     pub(super) fn now_us(&self) -> u64 {
         let (start, unix_us) = self.started;
         let elapsed = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
         unix_us.saturating_add(elapsed)
     }
 
-    /// Looks at the core.
+    /// Runs a read-only function on the core.
     pub(super) fn read<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
         look(&self.inner.lock().core)
     }
 
-    /// Carries out one input: journal first, then everything else.
+    /// Applies one input: writes the journal first, then performs the other effects.
     pub(super) fn apply(&self, input: Input) -> Result<Reply, Rejected> {
         self.step(input, &mut None)
     }
 
-    /// The same for an HTLC whose verdict somebody waits for; `tracked` is left if it was not locked in.
+    /// Applies an input that adds an HTLC, and tracks its result. Takes `tracked` only if the HTLC was locked in.
     pub(super) fn apply_tracked(
         &self,
         input: Input,
-        tracked: &mut Option<Tracked>,
+        tracked: &mut Option<TrackedHtlc>,
     ) -> Result<Reply, Rejected> {
         self.step(input, tracked)
     }
 
-    fn step(&self, input: Input, tracked: &mut Option<Tracked>) -> Result<Reply, Rejected> {
+    fn step(&self, input: Input, tracked: &mut Option<TrackedHtlc>) -> Result<Reply, Rejected> {
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         if inner.killed {
@@ -189,12 +189,12 @@ impl Node {
         handled.reply
     }
 
-    /// Whether anybody would take a connection.
+    /// Returns whether the node accepts connections.
     pub(super) fn is_up(&self) -> bool {
         *self.listening.borrow() && !self.stop.is_cancelled()
     }
 
-    /// The end, without any ceremony: no input is taken and nothing is written any more.
+    /// Stops the node abruptly: it accepts no more input and writes nothing more.
     pub(super) fn kill(&self) {
         self.inner.lock().killed = true;
         self.stop.cancel();
@@ -202,18 +202,18 @@ impl Node {
     }
 
     fn route(&self, output: Output, core: &Core) {
-        // Sending to nobody is not an error: events without subscribers are gone, as in LND.
+        // Events without subscribers are dropped, as in LND.
         match output {
             Output::Persist(_) => {}
-            Output::Offer(stream, offer) => self.to_stream(stream, ToStream::Offer(offer)),
+            Output::Offer(stream, offer) => self.to_stream(stream, StreamMessage::Offer(offer)),
             Output::AnswerTaken(stream) => {
                 if let Some(handle) = self.streams.lock().get(&stream) {
                     handle.taken.notify_one();
                 }
             }
             Output::CloseStream(stream, error) => {
-                tracing::info!(error = %error.text, "interceptor stream ends");
-                self.to_stream(stream, ToStream::End(status(error)));
+                tracing::info!(error = %error.text, "closing the interceptor stream");
+                self.to_stream(stream, StreamMessage::End(status(error)));
             }
             Output::ResetConnections { of, gracefully } => self.reset(of, gracefully),
             Output::StallConnections(of) => {
@@ -228,7 +228,7 @@ impl Node {
             Output::HtlcEvent(event) => drop(self.htlc_events.send(event)),
             Output::Block(epoch) => drop(self.blocks.send(epoch)),
             Output::ChannelEvent(event) => drop(self.channel_events.send(event)),
-            // Not worth telling it to nobody: there are many.
+            // These events are frequent, so build them only if there is a subscriber.
             Output::Commitment(chan_id) if self.channel_events.receiver_count() > 0 => {
                 if let Some(event) = core.commitment_event(chan_id) {
                     drop(self.channel_events.send(event));
@@ -238,18 +238,18 @@ impl Node {
             Output::WalletState(state) => drop(self.wallet.send_replace(state)),
             Output::RotateTlsCert => {
                 if let Some(Err(error)) = self.tls.as_ref().map(|tls| tls.rotate()) {
-                    tracing::error!(%error, "no new certificate");
+                    tracing::error!(%error, "could not rotate the TLS certificate");
                 }
             }
             Output::Changed => self.changed.send_modify(|count| *count = count.wrapping_add(1)),
         }
     }
 
-    fn to_stream(&self, stream: StreamId, message: ToStream) {
+    fn to_stream(&self, stream: StreamId, message: StreamMessage) {
         if let Some(handle) = self.streams.lock().get(&stream)
             && handle.outbound.try_send(message).is_err()
         {
-            tracing::debug!(?stream, "the interceptor stream is gone already");
+            tracing::debug!(?stream, "dropping a message: the interceptor stream is already closed");
         }
     }
 
@@ -262,7 +262,7 @@ impl Node {
         }
     }
 
-    /// What is open now.
+    /// Resets the selected connections that are open now, after a delay.
     fn reset_after(&self, which: Option<ConnId>, pause: Duration) {
         let now_open = self.connections.cutter(which);
         tokio::spawn(async move {
@@ -271,7 +271,7 @@ impl Node {
         });
     }
 
-    /// `Some(None)`: all; `None`: that stream has none.
+    /// Returns a stream's connection: `Some(None)` selects all connections, and `None` means that the stream has none.
     fn connection_of(&self, stream: Option<StreamId>) -> Option<Option<ConnId>> {
         match stream {
             None => Some(None),
@@ -279,7 +279,7 @@ impl Node {
         }
     }
 
-    /// Takes the interceptor slot, or says that it is taken.
+    /// Takes the interceptor slot, or fails if it is occupied.
     pub(super) fn open_stream(&self, conn: Option<ConnId>) -> Result<StreamPort, Rejected> {
         let id = StreamId(self.streams_total.fetch_add(1, Ordering::Relaxed));
         let (sender, outbound) = mpsc::channel(STREAM_CAPACITY);
@@ -295,13 +295,13 @@ impl Node {
         }
     }
 
-    /// The stream is over, whatever the core knows about it.
+    /// Closes a stream, whether or not the core still knows it.
     pub(super) fn close_stream(&self, stream: StreamId) {
         drop(self.apply(Input::StreamClosed(stream)));
         self.streams.lock().remove(&stream);
     }
 
-    /// Returns when the condition is true.
+    /// Waits until the condition holds for the core.
     pub(super) async fn wait_for(&self, mut condition: impl FnMut(&Core) -> bool) {
         let mut changed = self.changed.subscribe();
         while !self.read(&mut condition) {
@@ -311,18 +311,18 @@ impl Node {
         }
     }
 
-    /// Returns when LND can answer.
-    pub(super) async fn can_answer(&self, question: Question) {
+    /// Waits until this kind of query no longer blocks.
+    pub(super) async fn can_answer(&self, question: BlockingQuery) {
         self.wait_for(|core| core.answers(question)).await;
     }
 
-    /// Returns when LND's subsystems run: whoever subscribes to their events in RPC_ACTIVE waits for that
+    /// Waits until LND's subsystems are running. In LND, an event subscription made in RPC_ACTIVE blocks until then
     /// (subscribe/subscribe.go).
     pub(super) async fn started(&self) {
         self.wait_for(|core| core.power() == Power::ServerActive).await;
     }
 
-    /// Blocks from now on, with what `look` sees at this very moment.
+    /// Subscribes to blocks and runs `look` on the core atomically, so that no block is missed.
     pub(super) fn watch_blocks<T>(
         &self,
         look: impl FnOnce(&Core) -> T,
@@ -331,7 +331,7 @@ impl Node {
         (self.blocks.subscribe(), look(&inner.core))
     }
 
-    /// Lets the core's timers fire, until the server stops.
+    /// Fires the core's timers until the server stops.
     pub(super) async fn run_timers(self: Arc<Self>) {
         loop {
             let due = self.read(Core::next_deadline_ms);

@@ -12,12 +12,12 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{
     conn::ConnId,
     guard, interceptor,
-    lazy::{Messages, lazy},
+    lazy_headers::{Messages, lazy},
     node::Node,
 };
 
-/// Offers between the core and the connection; with HTTP/2's window this is all that a client which does
-/// not read leaves to LND.
+/// Number of HTLCs buffered between the core and the connection. Once this buffer and the HTTP/2 window are full, a
+/// client that does not read blocks LND.
 const BODY_CAPACITY: usize = 1;
 
 /// `routerrpc.Router`.

@@ -15,36 +15,36 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use super::{
     super::core::{Command, Core, Rejected, Reply},
     config::Config,
-    hosted::Hosted,
+    in_process::Hosted,
     listener, macaroon,
     tls::Tls,
 };
 
 const READY_FILE: &str = "ready.json";
-/// Connections between TLS and HTTP/2.
+/// Maximum number of connections queued between the TLS handshake and the HTTP/2 server.
 const ACCEPT_CAPACITY: usize = 64;
-/// How long an orderly stop may take.
+/// Timeout for a graceful stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a simulated node did not start. All of it is for the operator.
+/// Why a simulated node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A file or directory.
-    #[error("file system: {0}")]
+    /// A file or directory could not be accessed.
+    #[error("file system error: {0}")]
     Disk(io::Error),
-    /// A port.
+    /// A port could not be bound.
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, io::Error),
-    /// The certificate cannot be made or read.
-    #[error("certificate: {0}")]
+    /// The certificate could not be created or read.
+    #[error("cannot create or load the TLS certificate: {0}")]
     Certificate(String),
-    /// `node.key` is not a key.
+    /// `node.key` does not contain a valid key.
     #[error("node.key is not a secret key in hexadecimal")]
     BadKey,
-    /// Written by another version.
-    #[error("{0} has a record that this version does not know")]
+    /// The journal was written by another version.
+    #[error("{0} has a record that this version cannot decode; delete the file to start with an empty node")]
     BadJournal(PathBuf),
-    /// A channel that was asked for cannot be opened.
+    /// An initial channel could not be opened.
     #[error(transparent)]
     Rejected(#[from] Rejected),
 }
@@ -59,20 +59,20 @@ impl StartError {
     }
 }
 
-/// What `ready.json` says.
+/// The contents of `ready.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Ready {
-    /// LND's services.
+    /// The address of LND's services.
     pub grpc: SocketAddr,
-    /// The controls.
+    /// The address of the control API.
     pub control: SocketAddr,
-    /// Hexadecimal.
+    /// The node's public key, in hex.
     pub identity_pubkey: String,
-    /// To pin.
+    /// The TLS certificate that clients pin.
     pub tls_cert: PathBuf,
-    /// That permits everything.
+    /// The admin macaroon.
     pub macaroon: PathBuf,
-    /// Of the process.
+    /// The process ID.
     pub pid: u32,
 }
 
@@ -80,7 +80,7 @@ pub struct Ready {
 pub struct Server;
 
 impl Server {
-    /// Starts a node; it serves when this returns.
+    /// Starts a node, and returns once it is serving.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -90,7 +90,7 @@ impl Server {
             None => Some(tempfile::tempdir().map_err(StartError::disk)?),
         };
         let dir = config.dir.clone().or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned()));
-        let dir = dir.expect("either given or temporary");
+        let dir = dir.expect("the directory is either configured or temporary");
         std::fs::create_dir_all(&dir).map_err(StartError::disk)?;
         let before = std::fs::read(dir.join(READY_FILE)).ok();
         let before: Option<Ready> = before.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -119,7 +119,7 @@ impl Server {
     }
 }
 
-/// The wanted port; if any will do, the one used before, if it is free.
+/// Binds `wanted`. For port 0, prefers the previously used port if it is free.
 async fn bind(wanted: SocketAddr, before: Option<SocketAddr>) -> Result<TcpListener, StartError> {
     if wanted.port() == 0
         && let Some(before) = before.filter(|before| before.ip() == wanted.ip())
@@ -148,19 +148,19 @@ fn spawn(
     let controls = tonic::transport::Server::builder()
         .add_routes(hosted.control_routes())
         .serve_with_incoming_shutdown(TcpListenerStream::new(control), stop());
-    for (name, server) in [("LND", Box::pin(lnd) as Serving), ("control", Box::pin(controls))] {
+    for (name, server) in [("LND", Box::pin(lnd) as ServerFuture), ("control", Box::pin(controls))] {
         tasks.spawn(async move {
             if let Err(error) = server.await {
-                tracing::error!(%error, name, "server ended");
+                tracing::error!(%error, name, "the gRPC server stopped with an error");
             }
         });
     }
     tasks
 }
 
-type Serving = std::pin::Pin<Box<dyn Future<Output = Result<(), tonic::transport::Error>> + Send>>;
+type ServerFuture = std::pin::Pin<Box<dyn Future<Output = Result<(), tonic::transport::Error>> + Send>>;
 
-/// A running node. Dropping it kills it, as [`Self::kill`] does: what is in the journal stays.
+/// A node that serves on real ports. Dropping it kills it like [`Self::kill`]; the journal survives.
 pub struct Running {
     node: Hosted,
     ready: Ready,
@@ -171,46 +171,46 @@ pub struct Running {
 }
 
 impl Running {
-    /// Addresses, key and files.
+    /// Returns the node's addresses, public key and file paths.
     #[must_use]
     pub fn ready(&self) -> &Ready {
         &self.ready
     }
 
-    /// LND's services (TLS).
+    /// Returns the TLS address of LND's services.
     #[must_use]
     pub fn grpc_addr(&self) -> SocketAddr {
         self.ready.grpc
     }
 
-    /// `http://…` of the controls.
+    /// Returns the `http://…` URL of the control API.
     #[must_use]
     pub fn control_url(&self) -> String {
         format!("http://{}", self.ready.control)
     }
 
-    /// Hexadecimal.
+    /// Returns the node's public key, in hex.
     #[must_use]
     pub fn identity_pubkey(&self) -> &str {
         &self.ready.identity_pubkey
     }
 
-    /// The certificate now in use.
+    /// Returns the current certificate.
     #[must_use]
     pub fn tls_cert_pem(&self) -> String {
         self.tls.pem()
     }
 
-    /// Where everything is.
+    /// Returns the node's data directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// A control, without gRPC.
+    /// Executes a control command directly, without gRPC.
     ///
     /// # Errors
-    /// The request was not carried out.
+    /// The node rejected the command.
     pub fn command(&self, command: Command) -> Result<Reply, Rejected> {
         self.node.command(command)
     }
@@ -227,30 +227,30 @@ impl Running {
         self.node.ledger()
     }
 
-    /// Returns when a control or the core made the condition true.
+    /// Waits until the condition holds for the core.
     pub async fn wait_for(&self, condition: impl FnMut(&Core) -> bool) {
         self.node.wait_for(condition).await;
     }
 
-    /// Returns when the server ended by itself (its journal cannot be written).
+    /// Waits until the server stops on its own because its journal cannot be written.
     pub async fn failed(&self) {
         self.node.node.stop.cancelled().await;
     }
 
-    /// The end of the process, as SIGKILL would bring it; its ports are free when this returns.
+    /// Kills the node, as SIGKILL would. Its ports are free when this returns.
     pub async fn kill(mut self) {
         self.node.kill();
         self.tasks.shutdown().await;
     }
 
-    /// An orderly stop: streams are told, then everything ends.
+    /// Stops the node gracefully: closes streams with an error, then stops the servers.
     pub async fn stop(mut self) {
         let down = ctl::restart_request::Phase { power: Power::Down.into(), duration_ms: u64::MAX };
         let stop = ctl::RestartRequest { phases: vec![down], graceful: true, peers_stay_offline: false };
         drop(self.command(Command::Restart(stop)));
         self.node.node.stop.cancel();
         let ended = async { while self.tasks.join_next().await.is_some() {} };
-        // Connections that do not end are cut by the drop.
+        // Dropping `self` resets any connections that remain.
         drop(tokio::time::timeout(STOP_TIMEOUT, ended).await);
     }
 }

@@ -8,11 +8,11 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
 use super::{
-    lazy::{Messages, lazy},
+    lazy_headers::{Messages, lazy},
     node::Node,
 };
 
-/// `lnrpc.State`: no macaroon, in every state.
+/// `lnrpc.State`, which needs no macaroon and is available in every startup state.
 pub(super) struct StateService {
     pub(super) node: Arc<Node>,
 }

@@ -1,4 +1,4 @@
-//! The certificate LND makes for itself (cert/selfsigned.go): ECDSA P-256, a CA used as a leaf.
+//! A self-signed certificate like LND's (cert/selfsigned.go): ECDSA P-256, with a CA certificate used as the leaf.
 
 use std::{
     fs::Permissions,
@@ -24,7 +24,7 @@ use super::running::StartError;
 const CERT_FILE: &str = "tls.cert";
 const KEY_FILE: &str = "tls.key";
 
-/// The node's certificate, replaceable while it runs.
+/// The node's TLS certificate, which can be rotated at runtime.
 pub(super) struct Tls {
     dir: PathBuf,
     alias: String,
@@ -33,7 +33,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// The certificate in `dir`, or a new one.
+    /// Loads the certificate in `dir`, or creates one.
     pub(super) fn load_or_create(dir: &Path, alias: &str) -> Result<Self, StartError> {
         if !dir.join(CERT_FILE).exists() || !dir.join(KEY_FILE).exists() {
             write_new(dir, alias)?;
@@ -43,7 +43,7 @@ impl Tls {
         Ok(Self { dir, alias, acceptor: RwLock::new(acceptor), pem: RwLock::new(pem) })
     }
 
-    /// Makes and uses a new certificate.
+    /// Creates a new certificate and switches to it.
     pub(super) fn rotate(&self) -> Result<(), StartError> {
         write_new(&self.dir, &self.alias)?;
         let (acceptor, pem) = read(&self.dir)?;
@@ -52,12 +52,12 @@ impl Tls {
         Ok(())
     }
 
-    /// For the next connection.
+    /// Returns the acceptor for the next connection.
     pub(super) fn acceptor(&self) -> TlsAcceptor {
         self.acceptor.read().clone()
     }
 
-    /// The certificate now in use.
+    /// Returns the current certificate.
     pub(super) fn pem(&self) -> String {
         self.pem.read().clone()
     }

@@ -1,4 +1,4 @@
-//! By the figures of LND's own tests (routing/ of 0.21) where there are such, and by those that were measured.
+//! Expected values come from LND's own tests (routing/ in 0.21) where available, and otherwise from measurements.
 
 use super::*;
 
@@ -9,8 +9,8 @@ fn node(number: u8) -> NodePubkey {
     NodePubkey([number; 33])
 }
 
-fn way(front: u8, amount_msat: u64) -> Way {
-    Way { front: node(front), payee: node(99), amount_msat, fee_msat: 0, cltv_delta: 80 }
+fn way(front: u8, amount_msat: u64) -> CandidateRoute {
+    CandidateRoute { front: node(front), payee: node(99), amount_msat, fee_msat: 0, cltv_delta: 80 }
 }
 
 fn failed(source: FailureSource, code: u16) -> PartEnd {
@@ -23,26 +23,26 @@ fn refused() -> PartEnd {
 
 const SETTLED: PartEnd = PartEnd::Settled { preimage_valid: true };
 
-/// From one node to three others, as `estimatorTestContext` has them (probability_apriori_test.go).
-fn from_one_node(results: &[(u8, Known)]) -> MissionControl {
+/// Builds results from one node to up to three others, like `estimatorTestContext` (probability_apriori_test.go).
+fn from_one_node(results: &[(u8, PairResult)]) -> MissionControl {
     let from = Vertex::Node(node(0));
     let pairs = results.iter().map(|(to, known)| ((from, Vertex::Node(node(*to))), *known)).collect();
     MissionControl { pairs, ..MissionControl::default() }
 }
 
-/// `aprioriWeight` and `tolerance` there.
+/// Asserts a probability, with the `aprioriWeight` and `tolerance` of probability_apriori_test.go.
 fn assert_chance(of: &MissionControl, now: Duration, to: u8, amount_msat: u64, expected: f64) {
     let pair = (Vertex::Node(node(0)), Vertex::Node(node(to)));
     let chance = of.pair_chance(now, pair, amount_msat, 0.75);
     assert!((chance - expected).abs() < 0.01, "to {to}: {chance}, not {expected}");
 }
 
-fn success(success_msat: u64) -> Known {
-    Known { success_msat, ..Known::default() }
+fn success(success_msat: u64) -> PairResult {
+    PairResult { success_msat, ..PairResult::default() }
 }
 
-fn failure(failed: Duration, fail_msat: u64) -> Known {
-    Known { failed: Some(failed), fail_msat, ..Known::default() }
+fn failure(failed: Duration, fail_msat: u64) -> PairResult {
+    PairResult { failed: Some(failed), fail_msat, ..PairResult::default() }
 }
 
 #[test]
@@ -83,10 +83,10 @@ fn a_pair_remembers_what_lnds_does() {
     control.failed(now, pair, 999);
     assert_eq!(control.pairs[&pair].fail_msat, 999, "a worse one counts at once");
     control.worked(pair, 1_500);
-    let known = Known { failed: Some(now), fail_msat: 1_501, success_msat: 1_500 };
+    let known = PairResult { failed: Some(now), fail_msat: 1_501, success_msat: 1_500 };
     assert_eq!(control.pairs[&pair], known);
     control.failed(now, pair, 50);
-    assert_eq!(control.pairs[&pair], Known { failed: Some(now), fail_msat: 50, success_msat: 49 });
+    assert_eq!(control.pairs[&pair], PairResult { failed: Some(now), fail_msat: 50, success_msat: 49 });
 }
 
 /// Measured on LND 0.21.2 with payers that are direct peers of the front nodes: two to three minutes.
@@ -94,7 +94,7 @@ fn a_pair_remembers_what_lnds_does() {
 fn one_refusal_bars_a_way_for_three_minutes_for_its_amount_and_above() {
     let mut control = MissionControl::default();
     assert!(control.cost(HOUR, &way(1, 1_000)).is_some());
-    assert_eq!(control.learn(HOUR, &way(1, 1_000), &refused()), Next::TryOn);
+    assert_eq!(control.learn(HOUR, &way(1, 1_000), &refused()), RetryDecision::TryOn);
     let tried = |after, amount| control.cost(HOUR + after, &way(1, amount)).is_some();
     assert!(!tried(Duration::ZERO, 1_000) && !tried(2 * MINUTE, 1_000) && !tried(2 * MINUTE, 5_000));
     assert!(tried(4 * MINUTE, 1_000), "it fades");
@@ -115,26 +115,27 @@ fn what_went_well_is_cheaper_and_clears() {
     assert!(control.cost(HOUR, &way(1, 2_001)).is_none(), "nothing was learnt of more");
 }
 
-/// The column of LND in the table of what payers do with a failure.
+/// Checks how LND reacts to each failure code.
 #[test]
 fn each_failure_has_the_consequences_that_lnd_gives_it() {
     let payee = |code| failed(FailureSource::VirtualNode, code);
     let front = |code| failed(FailureSource::FrontNode, code);
-    // What ended it, whether the payment goes on, and whether the same way is tried again for it and for less.
+    // Columns: the outcome, whether the payment continues, and whether the route is retried for the same and a smaller
+    // amount.
     for (end, next, again, for_less) in [
-        (refused(), Next::TryOn, false, true),
-        (payee(bolt4::MPP_TIMEOUT), Next::TryOn, true, true),
-        (payee(bolt4::INCORRECT_DETAILS), Next::GiveUp, true, true),
-        (payee(bolt4::FINAL_EXPIRY_TOO_SOON), Next::GiveUp, true, true),
-        (payee(bolt4::FINAL_INCORRECT_HTLC_AMOUNT), Next::TryOn, false, false),
+        (refused(), RetryDecision::TryOn, false, true),
+        (payee(bolt4::MPP_TIMEOUT), RetryDecision::TryOn, true, true),
+        (payee(bolt4::INCORRECT_DETAILS), RetryDecision::GiveUp, true, true),
+        (payee(bolt4::FINAL_EXPIRY_TOO_SOON), RetryDecision::GiveUp, true, true),
+        (payee(bolt4::FINAL_INCORRECT_HTLC_AMOUNT), RetryDecision::TryOn, false, false),
         // temporary_node_failure (NODE|2).
-        (payee(0x2002), Next::GiveUp, false, false),
-        (front(0x2002), Next::TryOn, false, false),
-        (front(bolt4::UNKNOWN_NEXT_PEER), Next::TryOn, false, false),
+        (payee(0x2002), RetryDecision::GiveUp, false, false),
+        (front(0x2002), RetryDecision::TryOn, false, false),
+        (front(bolt4::UNKNOWN_NEXT_PEER), RetryDecision::TryOn, false, false),
         // expiry_too_soon (UPDATE|14).
-        (front(0x100e), Next::TryOn, false, false),
-        (failed(FailureSource::Unreadable, 0), Next::TryOn, false, false),
-        (failed(FailureSource::Upstream, bolt4::PERMANENT_CHANNEL_FAILURE), Next::TryOn, true, true),
+        (front(0x100e), RetryDecision::TryOn, false, false),
+        (failed(FailureSource::Unreadable, 0), RetryDecision::TryOn, false, false),
+        (failed(FailureSource::Upstream, bolt4::PERMANENT_CHANNEL_FAILURE), RetryDecision::TryOn, true, true),
     ] {
         let mut control = MissionControl::default();
         assert_eq!(control.learn(HOUR, &way(1, 1_000), &end), next, "{end:?}");

@@ -1,4 +1,4 @@
-//! Whatever happens in whatever order, some things stay true.
+//! Property tests of invariants that hold for any sequence of inputs.
 
 use super::*;
 use proptest::prelude::*;
@@ -18,7 +18,7 @@ enum Step {
     Leave,
     Crash,
     Kill,
-    Limit(i32),
+    StageLimit(i32),
     Close(i32),
     Flags(bool),
     Reading(bool),
@@ -40,7 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Leave),
         1 => Just(Step::Crash),
         1 => Just(Step::Kill),
-        2 => (2_i32..=7).prop_map(Step::Limit),
+        2 => (2_i32..=7).prop_map(Step::StageLimit),
         1 => (1_i32..=3).prop_map(Step::Close),
         1 => any::<bool>().prop_map(Step::Flags),
         2 => any::<bool>().prop_map(Step::Reading),
@@ -49,87 +49,88 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Offers a payment: the first kind by a real channel with its preimage known downstream, the last for too little.
-fn add(bench: &mut Bench, n: u8, keys: &mut Vec<(HtlcKey, u8)>) {
+/// Adds an HTLC of kind `n`. Kind 0 is forwarded over a real channel to a peer that knows the preimage. Kind 5 is
+/// underfunded.
+fn add(fixture: &mut Fixture, n: u8, keys: &mut Vec<(HtlcKey, u8)>) {
     let real = n == 0;
     let request = ctl::AddHtlcRequest {
-        incoming_expiry: bench.core.db.chain.tip() + 10 + u32::from(n) * 12,
+        incoming_expiry: fixture.core.db.chain.tip() + 10 + u32::from(n) * 12,
         outgoing_requested_chan_id: if real { OUT_CHAN } else { VIRTUAL },
         downstream_preimage: if real { vec![n; 32].into() } else { Default::default() },
         incoming_amount_msat: if n == 5 { 1000 } else { 1_001_000 },
-        ..Bench::request(n)
+        ..Fixture::request(n)
     };
-    if let Ok(Reply::Added(key)) = bench.give(Input::Command(Box::new(Command::AddHtlc(request)))) {
+    if let Ok(Reply::Added(key)) = fixture.give(Input::Command(Box::new(Command::AddHtlc(request)))) {
         keys.push((key, n));
     }
 }
 
-fn perform(bench: &mut Bench, step: Step, keys: &mut Vec<(HtlcKey, u8)>) {
-    let stream = StreamId(bench.streams);
-    let try_give = |bench: &mut Bench, command| drop(bench.give(Input::Command(Box::new(command))));
+fn perform(fixture: &mut Fixture, step: Step, keys: &mut Vec<(HtlcKey, u8)>) {
+    let stream = StreamId(fixture.streams);
+    let try_give = |fixture: &mut Fixture, command| drop(fixture.give(Input::Command(Box::new(command))));
     match step {
         Step::Connect => {
-            bench.streams += 1;
-            drop(bench.give(Input::StreamOpened(StreamId(bench.streams))));
+            fixture.streams += 1;
+            drop(fixture.give(Input::StreamOpened(StreamId(fixture.streams))));
         }
-        Step::Disconnect => drop(bench.give(Input::StreamClosed(stream))),
-        Step::Add(n) => add(bench, n, keys),
+        Step::Disconnect => drop(fixture.give(Input::StreamClosed(stream))),
+        Step::Add(n) => add(fixture, n, keys),
         Step::Settle(at) => {
             if let Some((key, n)) = keys.get(at).copied() {
-                bench.settle(stream, key, n);
+                fixture.settle(stream, key, n);
             }
         }
         Step::Fail(at) => {
             if let Some((key, _)) = keys.get(at).copied() {
-                bench.fail(stream, key);
+                fixture.fail(stream, key);
             }
         }
         Step::Resume(at) => {
             if let Some((key, _)) = keys.get(at).copied() {
-                bench.resume(stream, key);
+                fixture.resume(stream, key);
             }
         }
-        Step::Mine(blocks) => bench.mine(blocks),
-        Step::Reorg => drop(bench.command(Command::Reorg(ctl::ReorgRequest { depth: 3, new_blocks: 1 }))),
-        Step::Flap => bench.flap(),
-        Step::Leave => drop(bench.command(Command::PeerDisconnect(ctl::ChannelRef { chan_id: CHAN }))),
-        Step::Crash => bench.crash(),
-        Step::Kill => bench.kill(),
-        Step::Limit(limit) if limit != 6 => {
+        Step::Mine(blocks) => fixture.mine(blocks),
+        Step::Reorg => drop(fixture.command(Command::Reorg(ctl::ReorgRequest { depth: 3, new_blocks: 1 }))),
+        Step::Flap => fixture.flap(),
+        Step::Leave => drop(fixture.command(Command::PeerDisconnect(ctl::ChannelRef { chan_id: CHAN }))),
+        Step::Crash => fixture.crash(),
+        Step::Kill => fixture.kill(),
+        Step::StageLimit(limit) if limit != 6 => {
             let request = ctl::SetStageLimitRequest { chan_id: 0, limit, release_after_ms: 30 };
-            bench.command(Command::SetStageLimit(request));
+            fixture.command(Command::SetStageLimit(request));
         }
-        Step::Limit(_) => {}
+        Step::StageLimit(_) => {}
         Step::Close(commitment) => try_give(
-            bench,
+            fixture,
             Command::ForceClose(ctl::ForceCloseRequest { chan_id: CHAN, commitment, wait_for_block: true }),
         ),
         Step::Flags(on) => {
-            bench.flags(ctl::SetFlagsRequest { require_interceptor: Some(on), ..Default::default() });
+            fixture.flags(ctl::SetFlagsRequest { require_interceptor: Some(on), ..Default::default() });
         }
         Step::Reading(on) => {
-            bench.reading = on;
+            fixture.reading = on;
             if on {
-                drop(bench.give(Input::StreamSent(stream)));
+                drop(fixture.give(Input::StreamSent(stream)));
             }
         }
         Step::Cut(hold_slot_ms) => {
             try_give(
-                bench,
+                fixture,
                 Command::CutStreams(ctl::CutStreamsRequest { hold_slot_ms, ..Default::default() }),
             );
-            drop(bench.give(Input::StreamClosed(stream)));
+            drop(fixture.give(Input::StreamClosed(stream)));
         }
         Step::Wait(ms) => {
-            bench.now_ms += ms;
-            drop(bench.give(Input::Tick));
+            fixture.now_ms += ms;
+            drop(fixture.give(Input::Tick));
         }
     }
 }
 
-/// No millisatoshi comes from nowhere or goes there.
-fn check_money(bench: &Bench) {
-    let db = &bench.core.db;
+/// Checks that money is neither created nor destroyed.
+fn check_money(fixture: &Fixture) {
+    let db = &fixture.core.db;
     let mut expected: BTreeMap<u64, u64> =
         db.channels.values().map(|c| (c.chan_id, c.local_msat + c.remote_msat)).collect();
     for htlc in db.htlcs.values() {
@@ -145,14 +146,14 @@ fn check_money(bench: &Bench) {
     }
 }
 
-fn check(bench: &Bench) {
-    check_money(bench);
-    let db = &bench.core.db;
+fn check(fixture: &Fixture) {
+    check_money(fixture);
+    let db = &fixture.core.db;
     let told: BTreeSet<HtlcKey> = db.outcomes.iter().map(|outcome| outcome.key).collect();
     assert_eq!(told.len(), db.outcomes.len(), "one outcome an HTLC");
     assert!(db.outcomes.iter().enumerate().all(|(at, outcome)| outcome.seq == at as u64 + 1));
     for htlc in db.htlcs.values() {
-        let entry = bench.entry(htlc.terms.key);
+        let entry = fixture.entry(htlc.terms.key);
         assert_eq!(db.live.contains(&htlc.terms.key), !htlc.progress.stage.is_over());
         if entry.node_paid {
             assert!(entry.preimage_revealed, "nobody pays without a preimage");
@@ -161,7 +162,7 @@ fn check(bench: &Bench) {
             assert!(told.contains(&htlc.terms.key), "the payer of {} waits for ever", htlc.terms.key);
         }
         assert!(
-            entry.preimage_revealed == matches!(bench.outcome(htlc.terms.key), Some(Resolution::Settle(_)))
+            entry.preimage_revealed == matches!(fixture.outcome(htlc.terms.key), Some(Resolution::Settle(_)))
         );
     }
 }
@@ -172,29 +173,29 @@ proptest! {
         steps in prop::collection::vec(step(), 1..120),
         miscounts in any::<bool>(),
     ) {
-        let mut bench = Bench::new();
-        bench.flags(ctl::SetFlagsRequest { miscounts_packages: Some(miscounts), ..Default::default() });
-        bench.open(OUT_CHAN, 5_000_000);
+        let mut fixture = Fixture::new();
+        fixture.flags(ctl::SetFlagsRequest { miscounts_packages: Some(miscounts), ..Default::default() });
+        fixture.open(OUT_CHAN, 5_000_000);
         let mut keys = Vec::new();
         for step in steps {
-            perform(&mut bench, step, &mut keys);
-            check(&bench);
+            perform(&mut fixture, step, &mut keys);
+            check(&fixture);
         }
-        // However it went: with the peers back and the last expiry past, everything is over. (With a peer
-        // gone for good between its revocation and its signature, an HTLC stays pending for ever.)
-        bench.reading = true;
-        drop(bench.give(Input::StreamClosed(StreamId(bench.streams))));
-        bench.now_ms += 1_000;
-        bench.give(Input::Tick).unwrap();
+        // Once the peers are back and the last expiry has passed, every HTLC must be resolved. (If a peer disappears
+        // permanently between its revocation and its signature, an HTLC stays pending forever.)
+        fixture.reading = true;
+        drop(fixture.give(Input::StreamClosed(StreamId(fixture.streams))));
+        fixture.now_ms += 1_000;
+        fixture.give(Input::Tick).unwrap();
         let limit = ctl::SetStageLimitRequest::default();
-        bench.command(Command::SetStageLimit(limit));
-        bench.command(Command::PeerReconnect(ctl::ChannelRef { chan_id: 0 }));
-        bench.mine(400);
-        check(&bench);
-        prop_assert!(bench.core.db.live.is_empty());
-        // And a journal tells the whole of it.
-        let before = bench.core.ledger();
-        bench.kill();
-        prop_assert_eq!(bench.core.ledger(), before);
+        fixture.command(Command::SetStageLimit(limit));
+        fixture.command(Command::PeerReconnect(ctl::ChannelRef { chan_id: 0 }));
+        fixture.mine(400);
+        check(&fixture);
+        prop_assert!(fixture.core.db.live.is_empty());
+        // The journal must reproduce the complete state.
+        let before = fixture.core.ledger();
+        fixture.kill();
+        prop_assert_eq!(fixture.core.ledger(), before);
     }
 }

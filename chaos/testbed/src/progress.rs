@@ -1,4 +1,4 @@
-//! Tells what happens while it happens, as a person would want to read it.
+//! Human-readable progress output.
 
 use std::{
     io::Write as _,
@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Prints lines with the time since the beginning. Cheap to clone.
+/// Prints progress lines, prefixed with the elapsed time. Cheap to clone.
 #[derive(Clone)]
 pub struct Story {
     began: Arc<Instant>,
@@ -14,7 +14,7 @@ pub struct Story {
 }
 
 impl Story {
-    /// Begins now.
+    /// Prints the title and starts the clock.
     #[must_use]
     pub fn begin(title: &str) -> Self {
         let story = Self { began: Arc::new(Instant::now()), quiet: false };
@@ -22,28 +22,28 @@ impl Story {
         story
     }
 
-    /// Tells nothing; for tests.
+    /// Creates an instance that prints nothing, for tests.
     #[must_use]
     pub fn quiet() -> Self {
         Self { began: Arc::new(Instant::now()), quiet: true }
     }
 
-    /// Since the beginning.
+    /// Returns the time since this instance was created.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// One thing that happened.
+    /// Prints one line, prefixed with the elapsed time.
     pub fn say(&self, what: impl AsRef<str>) {
         self.print(&format!("{:>6.1} s  {}", self.elapsed().as_secs_f64(), what.as_ref()));
     }
 
-    /// Something without a time: a table, a list.
+    /// Prints text without a timestamp, such as a table or a list.
     pub fn print(&self, text: &str) {
         if !self.quiet {
             let mut out = std::io::stdout().lock();
-            // If nobody reads any more, the story is not worth ending for.
+            // A closed stdout is no reason to abort the run.
             let _ = writeln!(out, "{text}").and_then(|()| out.flush());
         }
     }

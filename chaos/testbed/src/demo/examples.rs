@@ -1,4 +1,4 @@
-//! For a cluster that is kept running: what to try, and a payer to try it with.
+//! Example commands and `demo pay`, for a cluster that `demo --keep` left running.
 
 use super::{DemoError, PayOptions};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 use muxd::macaroon::Standard;
 use std::{process::ExitCode, sync::Arc};
 
-/// Prints commands that work as they stand.
+/// Prints example commands that are ready to copy and paste.
 pub(super) fn commands(story: &Story, cluster: &Cluster) {
     let Some(replica) = cluster.replicas.first() else { return };
     let all: Vec<_> = cluster.replicas.iter().map(|replica| replica.grpc.to_string()).collect();
@@ -19,7 +19,7 @@ pub(super) fn commands(story: &Story, cluster: &Cluster) {
     story.print(&format!("  export MUXCLI_RPC={}", all.join(",")));
     story.print(&format!("  export MUXCLI_TLS_CERT={}", cluster.tls_cert.display()));
     story.print(&format!("  export MUXCLI_MACAROON={}", cluster.macaroon.display()));
-    // As this program was built: another profile would be minutes of compiling.
+    // Suggest the profile that this program was built with: another one would take minutes to compile.
     let run = if cfg!(debug_assertions) { "cargo run --bin" } else { "cargo run --release --bin" };
     story.print(&format!("  {run} muxcli -- status"));
     story.print(&format!("  {run} muxcli -- invoice add 2500sat --description tea"));
@@ -27,14 +27,14 @@ pub(super) fn commands(story: &Story, cluster: &Cluster) {
     story.print(&format!("  curl http://{}/metrics", replica.metrics));
     story.print(&format!("  kill -9 {}    # {}", replica.process.pid(), replica.name));
     story.print(&format!("  tail -f {}", replica.process.log().display()));
-    story.print("\nFor lncli and other applications of LND (docs/connect-your-application.md):");
+    story.print("\nFor lncli and other LND clients (docs/connect-your-application.md):");
     story.print(&format!("  export LNCLI_RPCSERVER={}", replica.grpc));
     story.print(&format!("  export LNCLI_TLSCERTPATH={}", cluster.tls_cert.display()));
     let macaroon = cluster.lnd_macaroon(Standard::Admin);
     story.print(&format!("  export LNCLI_MACAROONPATH={}", macaroon.display()));
 }
 
-/// `demo pay`.
+/// Runs `demo pay`.
 pub(super) async fn pay(options: PayOptions) -> Result<ExitCode, DemoError> {
     let mut peers: Vec<Arc<dyn FrontPeer>> = Vec::new();
     for address in &options.lnd {

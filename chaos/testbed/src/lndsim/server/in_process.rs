@@ -15,9 +15,9 @@ use super::{
     chain_notifier::ChainNotifierService,
     config::Config,
     control::ControlService,
-    faulty::OnConnections,
+    fault_layer::ConnectionFaultLayer,
     identity,
-    journal::{Journal, MemoryJournal, Place},
+    journal::{Journal, JournalLocation, MemoryJournal},
     lightning::LightningService,
     macaroon::Macaroons,
     node::{EVENTS_FEW, EVENTS_MAX, Node},
@@ -27,7 +27,7 @@ use super::{
     tls::Tls,
 };
 
-/// A node without sockets. Dropping it kills it, as [`Self::kill`] does: what is in the journal stays.
+/// An in-process node without sockets. Dropping it kills it like [`Self::kill`]; the journal survives.
 pub struct Hosted {
     pub(super) node: Arc<Node>,
     identity_pubkey: String,
@@ -35,21 +35,21 @@ pub struct Hosted {
 }
 
 impl Hosted {
-    /// Starts a node in the current runtime, whose time it goes by; without threads, files or sockets, and without
-    /// randomness of its own: what the configuration says of those is ignored. `unix_ms`: what the wall clock says now.
+    /// Starts a node on the current runtime and its clock. The node uses no threads, files, sockets or unseeded
+    /// randomness, and ignores the configuration for those. `unix_ms` is the current wall-clock time.
     ///
     /// # Errors
     /// See [`StartError`].
     pub fn start(config: &Config, journal: &MemoryJournal, unix_ms: u64) -> Result<Self, StartError> {
         let macaroons = Macaroons::of_seed(config.seed);
         let pubkey = identity::new_pubkey(&config.alias, config.seed)?;
-        let place = Place::Memory(journal.clone());
+        let place = JournalLocation::Memory(journal.clone());
         let hosted = Self::open(config, pubkey, (macaroons, None), place, unix_ms.saturating_mul(1_000))?;
         hosted.turn_on(config)?;
         Ok(hosted)
     }
 
-    /// With the key, macaroons and certificate in a directory. Nobody is served before [`Self::turn_on`].
+    /// Opens a node whose key, macaroons and certificate are in `dir`. It serves no calls before [`Self::turn_on`].
     pub(super) fn in_dir(
         config: &Config,
         dir: &Path,
@@ -58,21 +58,21 @@ impl Hosted {
     ) -> Result<Self, StartError> {
         let pubkey = identity::load_or_create(dir, &config.alias, config.seed)?;
         let macaroons = Macaroons::load_or_create(dir)?;
-        Self::open(config, pubkey, (macaroons, Some(tls)), Place::Dir(dir.to_owned()), unix_us)
+        Self::open(config, pubkey, (macaroons, Some(tls)), JournalLocation::Dir(dir.to_owned()), unix_us)
     }
 
-    /// The node out of its journal, with the channels a new one gets.
+    /// Restores the node from its journal. A new node gets its initial channels.
     fn open(
         config: &Config,
         identity_pubkey: String,
         (macaroons, tls): (Macaroons, Option<Arc<Tls>>),
-        place: Place,
+        place: JournalLocation,
         unix_us: u64,
     ) -> Result<Self, StartError> {
         let settings = Settings::new(&config.alias, &identity_pubkey, &config.network);
         let records = place.read()?;
         let new = records.is_empty();
-        // Not the same random numbers after every restart.
+        // Vary the seed so that restarts do not repeat the same random numbers.
         let seed = config.seed.wrapping_add(records.len() as u64);
         let core = Core::start(settings, config.height, records, seed);
         let journal = if config.ephemeral { Journal::None } else { place.create(core.dump())? };
@@ -102,17 +102,17 @@ impl Hosted {
         Ok(())
     }
 
-    /// LND's services. A call that has a [`ConnId`](super::ConnId) among its extensions belongs to that connection: it
-    /// ends, or gets no further, with the others of it, when a control resets or stalls the connection. One without is
-    /// a connection of its own. While the node is down all calls are UNAVAILABLE. A stalled connection is reset when
-    /// LND's keepalive would have found out, or when all its calls are dropped.
+    /// Returns LND's services as routes. A call with a [`ConnId`](super::ConnId) extension belongs to that simulated
+    /// connection, and is reset or stalled with it. A call without one gets its own connection. While the node is down,
+    /// all calls return UNAVAILABLE. A stalled connection is reset when LND's keepalive would expire, or when all its
+    /// calls are dropped.
     #[must_use]
     pub fn routes(&self) -> Routes {
-        let on_connections = OnConnections { node: Arc::clone(&self.node) };
+        let on_connections = ConnectionFaultLayer { node: Arc::clone(&self.node) };
         self.services().into_axum_router().layer(on_connections).into()
     }
 
-    /// The same over connections that the node does not have to watch itself.
+    /// Returns LND's services without simulated connections, for use over real sockets.
     pub(super) fn services(&self) -> Routes {
         Routes::new(LightningServer::new(LightningService { node: Arc::clone(&self.node) }))
             .add_service(RouterServer::new(RouterService { node: Arc::clone(&self.node) }))
@@ -121,33 +121,33 @@ impl Hosted {
             .add_service(StateServer::new(StateService { node: Arc::clone(&self.node) }))
     }
 
-    /// The controls (`lndsim.v1.Control`).
+    /// Returns the control API (`lndsim.v1.Control`) as routes.
     #[must_use]
     pub fn control_routes(&self) -> Routes {
         Routes::new(ControlServer::new(ControlService { node: Arc::clone(&self.node) }))
     }
 
-    /// Hexadecimal.
+    /// Returns the node's public key, in hex.
     #[must_use]
     pub fn identity_pubkey(&self) -> &str {
         &self.identity_pubkey
     }
 
-    /// The macaroon that permits everything.
+    /// Returns the admin macaroon.
     #[must_use]
     pub fn macaroon(&self) -> &[u8] {
         self.node.macaroons.admin()
     }
 
-    /// A control, without gRPC.
+    /// Executes a control command directly, without gRPC.
     ///
     /// # Errors
-    /// The request was not carried out.
+    /// The node rejected the command.
     pub fn command(&self, command: Command) -> Result<Reply, Rejected> {
         self.node.apply(Input::Command(Box::new(command)))
     }
 
-    /// Who a node with this configuration is, and the macaroon that permits everything, whether it was started or not.
+    /// Returns the public key and admin macaroon that a node with this configuration has, without starting it.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -156,13 +156,13 @@ impl Hosted {
         Ok((pubkey, Macaroons::of_seed(config.seed).admin().to_vec()))
     }
 
-    /// The outcomes after the first `known` ones.
+    /// Returns the outcomes after the first `known` ones.
     #[must_use]
     pub fn outcomes_since(&self, known: usize) -> Vec<ctl::Outcome> {
         self.node.read(|core| core.outcomes_since(known).iter().map(ctl::Outcome::from).collect())
     }
 
-    /// An HTLC of its books.
+    /// Returns the record of one HTLC.
     #[must_use]
     pub fn htlc(&self, chan_id: u64, htlc_id: u64) -> Option<ctl::HtlcEntry> {
         self.node.read(|core| core.htlc(HtlcKey { chan_id, htlc_id }))
@@ -180,12 +180,12 @@ impl Hosted {
         self.node.read(Core::ledger)
     }
 
-    /// Returns when a control or the core made the condition true.
+    /// Waits until the condition holds for the core.
     pub async fn wait_for(&self, condition: impl FnMut(&Core) -> bool) {
         self.node.wait_for(condition).await;
     }
 
-    /// The end of the process, as SIGKILL would bring it.
+    /// Kills the node, as SIGKILL would.
     pub fn kill(&self) {
         self.node.kill();
     }

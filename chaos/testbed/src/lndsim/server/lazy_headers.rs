@@ -6,8 +6,8 @@ use tonic::{Response, Status};
 /// A server stream.
 pub(super) type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Answers with response headers only once there is a first message, and with trailers alone if there is an
-/// error instead: grpc-go's lazy headers, on which a client that awaits them hangs.
+/// Delays the response headers until the first message, and sends only trailers if an error comes first. This mimics
+/// grpc-go, where a client that waits for headers can hang.
 pub(super) async fn lazy<T: Send + 'static>(
     mut messages: Messages<T>,
 ) -> Result<Response<Messages<T>>, Status> {

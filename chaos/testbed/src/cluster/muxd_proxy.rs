@@ -1,4 +1,4 @@
-//! A `muxd proxy` beside an LND.
+//! Runs a `muxd proxy` next to an LND node.
 
 use super::successor::{STANDBY, Successor, TAKEOVER};
 use super::{ClusterError, Executable, Process, ProcessError, Spot, fetch, ports, until};
@@ -12,46 +12,46 @@ use std::{
 
 const PEER: [&str; 2] = ["--standby", "peer"];
 
-/// A proxy: running, or dead for the moment.
+/// A `muxd proxy`, running or temporarily down.
 pub struct Beside {
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// Where replicas connect.
+    /// The address that replicas connect to.
     pub address: SocketAddr,
-    /// HTTP: metrics and health.
+    /// The HTTP address for metrics and health checks.
     pub metrics: SocketAddr,
-    /// Where interceptors connect, in the order in which they are asked.
+    /// The addresses that other interceptors connect to, in the order in which they receive an HTLC.
     pub interceptors: Vec<SocketAddr>,
-    /// The process that was started here.
+    /// The child process that this harness started.
     pub process: Process,
-    /// And the one that has taken over from it.
+    /// The process that has taken over from `process`, if any.
     successor: Option<Successor>,
     /// The waiting process, after [`Self::restart_as_peers`].
     peer: Option<Process>,
-    /// What it reads when it starts.
+    /// The path of the configuration file.
     pub config: PathBuf,
     executable: Executable,
     logs: PathBuf,
     enter: Vec<OsString>,
 }
 
-/// The node that it is to stand beside.
+/// Connection details of the LND node behind a proxy.
 pub struct Neighbour<'a> {
-    /// For people.
+    /// The node's display name.
     pub alias: &'a str,
-    /// Its gRPC listener.
+    /// The node's gRPC address.
     pub grpc: SocketAddr,
-    /// Its certificate; the key is beside it.
+    /// The node's TLS certificate. The key is in the same directory.
     pub tls_cert: &'a Path,
-    /// That permits everything.
+    /// A macaroon with all permissions.
     pub macaroon: &'a Path,
 }
 
 impl Beside {
-    /// Starts one at a place, with so many required interceptors beside the cluster.
+    /// Starts a proxy with the given number of required interceptors in addition to the cluster.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// [`ClusterError`] if the ports, the configuration file or the process cannot be set up.
     pub fn start(
         executable: &Executable,
         (spot, dir): (&Spot, &Path),
@@ -60,7 +60,7 @@ impl Beside {
     ) -> Result<Self, ClusterError> {
         let free = ports::free(interceptors + 2)?;
         let mut free = free.into_iter().map(|port| SocketAddr::new(spot.ip, port.port()));
-        let mut next = || free.next().expect("as many as were asked for");
+        let mut next = || free.next().expect("enough ports were allocated");
         let (address, metrics) = (next(), next());
         let interceptors: Vec<_> = free.collect();
         let name = format!("proxy-{}", lnd.alias);
@@ -93,16 +93,16 @@ impl Beside {
         })
     }
 
-    /// The process that serves.
+    /// Returns the pid of the active process.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.successor.as_ref().map_or_else(|| self.process.pid(), Successor::pid)
     }
 
-    /// Another process takes over, as when the program was upgraded.
+    /// Triggers a hot restart, as after an upgrade, and waits until the new process has taken over.
     ///
     /// # Errors
-    /// None does within this time.
+    /// No process takes over within `within`.
     pub async fn hand_over(&mut self, within: Duration) -> Result<(), ClusterError> {
         match &self.successor {
             Some(successor) => successor.signal(Signal::HUP),
@@ -114,7 +114,7 @@ impl Beside {
     /// Waits until the proxy holds LND's interceptor slot and has one warm standby.
     ///
     /// # Errors
-    /// It does not within this time.
+    /// The wait takes longer than `within`.
     pub async fn wait_for_standby(&self, within: Duration) -> Result<(), ClusterError> {
         let ready = until("the proxy holds the slot and has a standby", within, || async {
             let page = String::from_utf8(fetch(self.metrics, "/metrics").await.ok()?).ok()?;
@@ -182,7 +182,7 @@ impl Beside {
         if self.process.is_running() {
             self.process.kill().await?;
         }
-        // For a standby that is still starting.
+        // Also stops a standby that is still starting.
         self.process.close_stdin();
         Ok(())
     }
@@ -190,7 +190,7 @@ impl Beside {
     /// Starts one more process with the same configuration, these flags, and its own log file.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The process cannot be started.
     pub fn launch_another(&self, name: &str, flags: &[&str]) -> Result<Process, ProcessError> {
         launch(name, &self.executable, &self.config, flags, (&self.enter, &self.logs))
     }
@@ -203,7 +203,7 @@ impl Beside {
         });
         let next = next.await?;
         if let Some(former) = &self.successor {
-            until("the proxy before has ended", within, || async { (!former.is_running()).then_some(()) })
+            until("the previous proxy has exited", within, || async { (!former.is_running()).then_some(()) })
                 .await?;
         } else {
             self.process.ended(within).await?;
@@ -212,10 +212,10 @@ impl Beside {
         Ok(())
     }
 
-    /// Kills it, if it runs, and starts another one in its place.
+    /// Kills the proxy if it is running, and starts a new one.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The process cannot be started.
     pub async fn restart(&mut self) -> Result<(), ProcessError> {
         self.kill_all().await?;
         self.process = self.launch_another(&self.name, &[])?;

@@ -1,13 +1,13 @@
-//! Rules that compare the books of the LND nodes with the payer's and the cluster's.
+//! Rules that compare the records of the LND nodes with those of the payer and the cluster.
 
-use super::{Books, is_decided_too_late, is_lost_by_lnd, name};
+use super::{CheckContext, is_decided_too_late, is_lost_by_lnd, name};
 use crate::ledger::{HtlcView, PartEnd};
 use mux_proto::mux::v1::InvoiceState;
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeSet;
 
-/// Part by part: what the payer paid, an LND received, and the other way round.
-pub(super) fn money_agrees(books: &mut Books<'_>) {
+/// Checks that an LND received every part that the payer paid, and vice versa.
+pub(super) fn money_agrees(books: &mut CheckContext<'_>) {
     let mut settled_parts: BTreeSet<(NodePubkey, u64, u64)> = BTreeSet::new();
     let mut foreign = BTreeSet::new();
     for payment in books.payments {
@@ -31,27 +31,30 @@ pub(super) fn money_agrees(books: &mut Books<'_>) {
             if htlc.node_paid && !paid {
                 found.push((
                     "received_unpaid",
-                    format!("{}: LND has money the payer did not pay", name(lnd, htlc)),
+                    format!("{}: LND received money that the payer did not pay", name(lnd, htlc)),
                 ));
             }
             if paid && !htlc.node_paid && !is_lost_by_lnd(htlc) {
                 found.push((
                     "paid_unreceived",
-                    format!("{}: the payer paid, LND has nothing", name(lnd, htlc)),
+                    format!("{}: the payer paid, but LND received nothing", name(lnd, htlc)),
                 ));
             }
         }
     }
     for (node, chan_id, htlc_id) in settled_parts {
-        found.push(("paid_unknown_htlc", format!("{} {chan_id}/{htlc_id}: in no LND's books", node.short())));
+        found.push((
+            "paid_unknown_htlc",
+            format!("{} {chan_id}/{htlc_id}: no LND has a record of this HTLC", node.short()),
+        ));
     }
     for (rule, evidence) in found {
         books.report(rule, evidence);
     }
 }
 
-/// Invoice by invoice, and in all: what the LND nodes received is what the cluster says it received.
-pub(super) fn sums_agree(books: &mut Books<'_>) {
+/// Checks that the LND nodes received the amounts that the cluster reports, per invoice and in total.
+pub(super) fn sums_agree(books: &mut CheckContext<'_>) {
     let (mut lnd_sum, mut cluster_sum) = (0_u64, 0_u64);
     for hash in books.hashes() {
         let received: u64 = books
@@ -72,7 +75,7 @@ pub(super) fn sums_agree(books: &mut Books<'_>) {
             books.report(
                 "received_differs",
                 format!(
-                    "hash {hash}: LND nodes have {received} msat, the cluster says {} ({:?})",
+                    "hash {hash}: the LND nodes received {received} msat, but the cluster reports {} ({:?})",
                     invoice.received_msat, invoice.state
                 ),
             );
@@ -89,9 +92,10 @@ pub(super) fn sums_agree(books: &mut Books<'_>) {
     }
 }
 
-/// No HTLC is answered both ways, none failed after a SETTLE, ours never resumed, foreign ones always, and none of them paid on
-/// twice. Answers to HTLCs that had ended have no effect, and no meaning.
-pub(super) fn answers_never_contradict(books: &mut Books<'_>) {
+/// Checks that no HTLC is both settled and failed, that HTLCs for the virtual node are never resumed, that forwarded
+/// HTLCs are never settled or failed, and that none is forwarded twice. Ignores responses to already resolved HTLCs,
+/// which have no effect.
+pub(super) fn answers_never_contradict(books: &mut CheckContext<'_>) {
     let foreign: BTreeSet<_> = books
         .payments
         .iter()
@@ -131,9 +135,9 @@ pub(super) fn answers_never_contradict(books: &mut Books<'_>) {
     }
 }
 
-/// Of the set that the cluster decided to settle, every HTLC brought its money; if LND lost one, the cluster
-/// says PARTIAL.
-pub(super) fn sets_are_whole(books: &mut Books<'_>) {
+/// Checks that every HTLC of a set that the cluster decided to settle was paid, and that the invoice is PARTIAL if LND
+/// lost one.
+pub(super) fn sets_are_whole(books: &mut CheckContext<'_>) {
     for hash in books.hashes() {
         let Some(invoice) = books.invoice(&hash) else { continue };
         let entries = books.htlcs(&hash).to_vec();
@@ -179,8 +183,8 @@ pub(super) fn sets_are_whole(books: &mut Books<'_>) {
     }
 }
 
-/// The LND nodes saw nothing that a correct client never does.
-pub(super) fn no_complaints(books: &mut Books<'_>) {
+/// Checks that the LND nodes recorded no incorrect client behavior.
+pub(super) fn no_complaints(books: &mut CheckContext<'_>) {
     for lnd in &books.view.lnds {
         for complaint in &lnd.complaints {
             books.violations.push(super::Violation {

@@ -1,4 +1,4 @@
-//! A way between one replica and one LND node that can be cut: a TCP relay on loopback.
+//! A TCP relay on loopback between one replica and one LND node, which tests can cut or stall.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::{
@@ -11,28 +11,28 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-/// Bytes relayed at a time.
+/// Size of the relay buffer, in bytes.
 const CHUNK: usize = 16 * 1024;
 
-/// What the way is like.
+/// The state of a relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// Everything gets through.
+    /// All traffic passes.
     Open,
-    /// Nothing gets through, and nobody is told: a dead router.
+    /// No traffic passes, but connections stay open, as with a dead router.
     Stalled,
     /// Connections are reset and refused.
     Cut,
 }
 
-/// A relay in front of one LND, for one replica. Gone when dropped.
-pub struct Proxy {
+/// A TCP relay between one replica and one LND. Stops accepting connections when dropped.
+pub struct TcpRelay {
     address: SocketAddr,
     way: watch::Sender<Way>,
     _relay: AbortOnDropHandle<()>,
 }
 
-impl Proxy {
+impl TcpRelay {
     pub(super) async fn start(target: SocketAddr) -> std::io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
@@ -45,7 +45,7 @@ impl Proxy {
         self.address
     }
 
-    /// Changes the way, for the connections that are there too.
+    /// Sets the relay's state, for both existing and new connections.
     pub fn set(&self, way: Way) {
         self.way.send_replace(way);
     }
@@ -61,10 +61,10 @@ async fn accept(listener: TcpListener, target: SocketAddr, way: watch::Receiver<
     }
 }
 
-/// Ends when either side does, or the way is cut.
+/// Relays one connection until either side closes it or the relay is cut.
 async fn relay(client: TcpStream, target: SocketAddr, mut way: watch::Receiver<Way>) {
     let Ok(server) = TcpStream::connect(target).await else { return };
-    // Latency is what is measured through this.
+    // Disable Nagle's algorithm, because tests measure latency through the relay.
     let _ = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
@@ -123,7 +123,7 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_way_comes_back_and_cut_way_is_noticed() {
-        let proxy = Proxy::start(echo().await).await.unwrap();
+        let proxy = TcpRelay::start(echo().await).await.unwrap();
         let mut stream = TcpStream::connect(proxy.address()).await.unwrap();
         assert!(answers(&mut stream, Duration::from_secs(5)).await);
         proxy.set(Way::Stalled);

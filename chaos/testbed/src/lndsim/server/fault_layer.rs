@@ -1,5 +1,5 @@
-//! Calls that come over no connection of their own: each says by [`ConnId`] to which it belongs, and is reset or stalled
-//! with it.
+//! Fault injection for in-process calls. Each call carries a [`ConnId`], and is reset or stalled together with that
+//! simulated connection.
 
 use std::{
     convert::Infallible,
@@ -16,32 +16,32 @@ use tonic::{Status, body::Body};
 use tower::{Layer, Service};
 
 use super::{
-    conn::{ConnId, Handle},
+    conn::{ConnHandle, ConnId},
     node::Node,
 };
 
-/// Puts a node's services on such connections.
+/// A layer that assigns calls to simulated connections.
 #[derive(Clone)]
-pub(super) struct OnConnections {
+pub(super) struct ConnectionFaultLayer {
     pub(super) node: Arc<Node>,
 }
 
-/// A service that is.
+/// A service whose calls are assigned to simulated connections.
 #[derive(Clone)]
-pub(super) struct OnConnection<S> {
+pub(super) struct ConnectionFaultService<S> {
     inner: S,
     node: Arc<Node>,
 }
 
-impl<S> Layer<S> for OnConnections {
-    type Service = OnConnection<S>;
+impl<S> Layer<S> for ConnectionFaultLayer {
+    type Service = ConnectionFaultService<S>;
 
-    fn layer(&self, inner: S) -> OnConnection<S> {
-        OnConnection { inner, node: Arc::clone(&self.node) }
+    fn layer(&self, inner: S) -> ConnectionFaultService<S> {
+        ConnectionFaultService { inner, node: Arc::clone(&self.node) }
     }
 }
 
-impl<S, In, Out> Service<http::Request<In>> for OnConnection<S>
+impl<S, In, Out> Service<http::Request<In>> for ConnectionFaultService<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Out>, Error = Infallible>,
     S::Future: Send + 'static,
@@ -70,7 +70,7 @@ where
             handle
         });
         if handle.is_stalled() {
-            // It gets nowhere.
+            // The call never reaches the service.
             return Box::pin(async move { reset_of(&handle).await });
         }
         let answer =
@@ -94,21 +94,21 @@ fn reset() -> Status {
     Status::unavailable("connection reset by peer")
 }
 
-/// Waits for it.
-async fn reset_of(handle: &Handle) -> Result<http::Response<Body>, Infallible> {
+/// Waits until the connection is reset, and returns the error response.
+async fn reset_of(handle: &ConnHandle) -> Result<http::Response<Body>, Infallible> {
     handle.cut().cancelled().await;
     Ok(reset().into_http())
 }
 
-/// A body that ends with its connection.
+/// A body that stalls or fails together with its connection.
 struct FaultyBody {
     inner: Body,
-    handle: Arc<Handle>,
+    handle: Arc<ConnHandle>,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl FaultyBody {
-    fn new(inner: Body, handle: &Arc<Handle>) -> Self {
+    fn new(inner: Body, handle: &Arc<ConnHandle>) -> Self {
         let cut = Box::pin(handle.cut().clone().cancelled_owned());
         Self { inner, handle: Arc::clone(handle), cut }
     }

@@ -1,4 +1,4 @@
-//! How HTLCs ended at a simulated LND, for those who wait for it.
+//! Delivers HTLC outcomes from a simulated LND to the tasks that wait for them.
 
 use super::{HtlcKey, HtlcOutcome, NewHtlc};
 use crate::ledger::FailureSource;
@@ -12,21 +12,21 @@ enum Slot {
     Awaited(oneshot::Sender<HtlcOutcome>),
 }
 
-/// One node's. Clones share it.
+/// The HTLC outcomes of one node. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct Ends {
     slots: Arc<Mutex<HashMap<HtlcKey, Slot>>>,
 }
 
 impl Ends {
-    /// An end that the node told. The first one of an HTLC stands: it has one.
+    /// Records an outcome that the node reported. Only the first outcome of an HTLC is kept.
     pub fn deliver(&self, outcome: Outcome) {
         let key = HtlcKey { chan_id: outcome.chan_id, htlc_id: outcome.htlc_id };
         let Some(ended) = read(outcome) else { return };
         let mut slots = self.slots.lock();
         match slots.remove(&key) {
             Some(Slot::Awaited(waiting)) => {
-                // A payer that gave up does not listen any more.
+                // The payer may have timed out and dropped the receiver.
                 let _ = waiting.send(ended.clone());
                 slots.insert(key, Slot::Ended(ended));
             }
@@ -39,7 +39,7 @@ impl Ends {
         }
     }
 
-    /// Waits for an HTLC's end, however long that takes.
+    /// Waits for an HTLC's outcome, without a timeout.
     pub async fn of(&self, key: HtlcKey) -> HtlcOutcome {
         let ended = {
             let mut slots = self.slots.lock();
@@ -52,7 +52,7 @@ impl Ends {
         };
         match ended.await {
             Ok(outcome) => outcome,
-            // Nobody delivers any more; whoever waits has a deadline.
+            // The outcome will never arrive. The caller has its own timeout.
             Err(_) => std::future::pending().await,
         }
     }
