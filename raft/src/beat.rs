@@ -1,43 +1,47 @@
-//! Moments at which a process looks at everything that goes by time.
+//! The shared tick that all periodic tasks of a process wake up on.
 //!
-//! A replica has dozens of tasks that look now and then whether there is something to do. Waking up costs an idle process more than
-//! the looks do, so all look at the same moments.
+//! A replica has dozens of tasks that poll for work. In an idle process the wake-ups cost more than the polling itself,
+//! so all tasks wake up at the same instants.
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// A rhythm. Copies keep it.
+/// A tick source for periodic tasks. Copies tick at the same instants.
 #[derive(Clone, Copy, Debug)]
-pub struct Beat {
+pub struct Ticker {
     began: Instant,
 }
 
-impl Default for Beat {
-    /// Begins now.
+impl Default for Ticker {
+    /// Creates a tick source that starts now.
     fn default() -> Self {
         Self { began: Instant::now() }
     }
 }
 
-impl Beat {
-    /// The last multiple of `period` since the beginning.
+impl Ticker {
+    /// Returns the most recent multiple of `period` since the start.
     fn last(&self, now: Instant, period: Duration) -> Instant {
         let over_ns = now.saturating_duration_since(self.began).as_nanos() % period.as_nanos().max(1);
         let over = Duration::from_nanos(u64::try_from(over_ns).unwrap_or(u64::MAX));
         now.checked_sub(over).unwrap_or(now)
     }
 
-    /// The next multiple of `period`: never further away than that.
+    /// Returns the next multiple of `period` since the start, which is at most `period` from now.
     #[must_use]
     pub fn upcoming(&self, period: Duration) -> Instant {
         self.last(Instant::now(), period) + period
     }
 
-    /// Waits for [`Self::upcoming`].
+    /// Sleeps until [`Self::upcoming`].
     pub async fn next(&self, period: Duration) {
         sleep_until(self.upcoming(period)).await;
     }
 }
+
+/// The former name of [`Ticker`].
+#[deprecated(since = "0.7.0", note = "renamed to `Ticker`")]
+pub type Beat = Ticker;
 
 #[cfg(test)]
 mod tests {
@@ -46,7 +50,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn all_wake_up_together_and_never_later_than_after_a_period() {
-        let beat = Beat::default();
+        let beat = Ticker::default();
         let since = || beat.began.elapsed().as_millis();
         for (asleep, period, next) in [(0, 50, 50), (1, 50, 100), (0, 50, 150), (7, 100, 200), (49, 500, 500)]
         {

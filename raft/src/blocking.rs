@@ -1,7 +1,7 @@
-//! Where blocking work is done: disks, and whatever waits for them.
+//! Runs blocking work, such as disk I/O.
 //!
-//! In production on threads, so that no task waits for a disk. In a simulation, which has one thread and its own
-//! time, in the task that asks for it; how long it takes is then the simulation's to say.
+//! In production the work runs on threads, so that no async task waits for a disk. A simulation has one thread and
+//! simulated time, so there the work runs inline in the calling task and the simulation decides how long it takes.
 
 use futures::FutureExt as _;
 use std::fmt;
@@ -9,56 +9,58 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What blocks.
+/// A kind of blocking work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Work {
-    /// Opening everything there is on disk.
+    /// Opening the files in the data directory.
     Open,
-    /// The log makes a batch durable. Between [`Engine::write`](crate::store::Engine::write) and
-    /// [`Engine::sync`](crate::store::Engine::sync).
+    /// Syncing a batch of the Raft log. The simulated delay falls between
+    /// [`Engine::write`](crate::store::Engine::write) and [`Engine::sync`](crate::store::Engine::sync).
     LogSync,
-    /// The archive is read for another replica or a client, takes records of others, or has to make room.
+    /// Reading the archive for a replica or a client, appending fetched records, or waiting for space in its write
+    /// queue.
     Archive,
-    /// A snapshot is made, installed or read.
+    /// Building, installing or reading a snapshot.
     Snapshot,
-    /// A part of a snapshot was received and is written.
+    /// Writing one chunk of a received snapshot.
     SnapshotPart,
-    /// The archive is closed.
+    /// Closing the archive.
     Close,
-    /// HTLCs are judged, or failures encrypted: elliptic curves. The archive may be read for it.
+    /// Validating HTLCs or encrypting failure messages (elliptic-curve operations). May read the archive.
     Screen,
 }
 
-type Takes = Arc<dyn Fn(Work) -> Duration + Send + Sync>;
+type DurationFn = Arc<dyn Fn(Work) -> Duration + Send + Sync>;
 
-/// How a replica runs what blocks.
+/// The strategy by which a replica runs blocking work: on threads or inline.
 #[derive(Clone, Default)]
 pub struct Blocking {
-    /// How long it takes, inline.
-    inline: Option<Takes>,
+    /// The simulated duration of each kind of work. `None` if work runs on threads.
+    inline: Option<DurationFn>,
 }
 
 impl Blocking {
-    /// On threads, as in production: the log has its own, all else is given to the runtime's.
+    /// Runs work on threads, as in production. The Raft log has its own thread; all other work uses tokio's blocking
+    /// pool.
     #[must_use]
     pub fn on_threads() -> Self {
         Self::default()
     }
 
-    /// In the task that asks, after sleeping for as long as `takes` says (by tokio's clock, which counts in whole
-    /// milliseconds). The log's writer becomes a task. For simulations on one thread.
+    /// Runs work in the calling task, after sleeping for the duration that `takes` returns (on tokio's clock, which has
+    /// millisecond resolution). The Raft log writer becomes a task. For single-threaded simulations.
     #[must_use]
     pub fn inline(takes: impl Fn(Work) -> Duration + Send + Sync + 'static) -> Self {
         Self { inline: Some(Arc::new(takes)) }
     }
 
-    /// Whether nothing may be given to a thread.
+    /// Returns whether all work must run inline, without threads.
     pub(crate) fn is_inline(&self) -> bool {
         self.inline.is_some()
     }
 
-    /// Lets simulated time pass before work that is done right after, in the same task. Nothing on threads, where work
-    /// takes the time it takes.
+    /// Sleeps for the simulated duration of work that the caller runs next in the same task. Does nothing when work
+    /// runs on threads.
     pub(crate) async fn pass(&self, work: Work) {
         if let Some(takes) = &self.inline {
             let time = takes(work);
@@ -68,8 +70,8 @@ impl Blocking {
         }
     }
 
-    /// Runs a job to its end, even if nobody waits for it any more (on threads; inline it is dropped if it has not
-    /// begun).
+    /// Runs a job. On threads, the job completes even if the caller drops the future. Inline, a job that has not
+    /// started is dropped with the future.
     ///
     /// # Errors
     /// See [`WorkFailed`].
@@ -83,7 +85,7 @@ impl Blocking {
         }
         self.pass(work).await;
         let job = AssertUnwindSafe(async move { job() });
-        job.catch_unwind().await.map_err(|_| WorkFailed("it panicked".into()))
+        job.catch_unwind().await.map_err(|_| WorkFailed("the blocking job panicked".into()))
     }
 }
 
@@ -93,7 +95,7 @@ impl fmt::Debug for Blocking {
     }
 }
 
-/// The job panicked, or the runtime has ended.
+/// A blocking job panicked, or the runtime has shut down.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct WorkFailed(String);

@@ -1,23 +1,22 @@
-//! Clocks, and the log clock that turns them into log time.
+//! System clocks, and the log clock that derives log time (the timestamps of Raft entries) from them.
 //!
-//! [`Clock`] is where wall and monotonic time enter a replica; nothing else asks the operating system for the
-//! time of day. [`LogClock`] is what the leader stamps entries with: last log time plus elapsed monotonic
-//! time, drawn gently towards the wall clock, with steps only when a majority of wall clocks agree. It is a
-//! pure struct: time is an argument.
+//! A replica reads wall and monotonic time only through [`Clock`]. The leader stamps entries with [`LogClock`]: the
+//! last log time plus the elapsed monotonic time, slewed towards the wall clock. Log time steps only when a majority of
+//! the wall clocks agree. [`LogClock`] is pure: the caller passes in the current time.
 
 mod log_clock;
 mod offset_clock;
 
-pub use log_clock::{Agreement, Judgement, LogClock};
+pub use log_clock::{Agreement, ClockComparison, LogClock};
 pub use offset_clock::OffsetClock;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Where time comes from.
+/// A source of wall-clock and monotonic time.
 pub trait Clock: Send + Sync + 'static {
-    /// The wall clock: milliseconds since the Unix epoch. May jump.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch. The value may jump.
     fn wall_ms(&self) -> u64;
-    /// Time since some fixed moment. Never jumps.
+    /// Returns the time since an arbitrary fixed instant. The value never jumps.
     fn monotonic(&self) -> Duration;
 }
 
@@ -28,7 +27,7 @@ pub struct SystemClock {
 }
 
 impl SystemClock {
-    /// Monotonic time counts from now on.
+    /// Creates a clock whose monotonic time starts now.
     #[must_use]
     pub fn new() -> Self {
         Self { started: Instant::now() }
@@ -51,3 +50,7 @@ impl Clock for SystemClock {
         self.started.elapsed()
     }
 }
+
+/// The former name of [`ClockComparison`].
+#[deprecated(since = "0.7.0", note = "renamed to `ClockComparison`")]
+pub type Judgement = ClockComparison;

@@ -1,12 +1,12 @@
-//! What the rest of a replica asks of consensus.
+//! The consensus interface that the rest of a replica uses.
 //!
-//! Links and APIs propose commands, wait for read barriers, and read the *applied* state of their own
-//! replica. They never see entries that are not committed, which is what "durable before reveal" rests on.
+//! Links and APIs propose commands, wait for read barriers, and read the *applied* state of their own replica. They
+//! never see uncommitted entries. This guarantees that a decision is durable before a preimage is revealed.
 
 mod recent_hashes;
 
 use crate::archive::{Archive, MemoryArchive};
-use crate::beat::Beat;
+use crate::beat::Ticker;
 use crate::machine::{Command, LogPosition, Reply, RequestId, State};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView, Refusal, RefusalKind};
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
@@ -17,13 +17,13 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Consensus as seen from one replica. Any replica takes any proposal and forwards it to the leader.
+/// One replica's interface to consensus. Every replica accepts proposals and forwards them to the leader.
 #[async_trait::async_trait]
 pub trait Consensus: Send + Sync + 'static {
-    /// Proposes a command and waits until it is committed **and applied here**.
+    /// Proposes a command and waits until it is committed **and applied on this replica**.
     ///
     /// # Errors
-    /// See [`ProposeError`]; every call ends within the configured proposal deadline.
+    /// See [`ProposeError`]. Every call returns within the configured proposal deadline.
     async fn propose(
         &self,
         command: Command,
@@ -36,93 +36,99 @@ pub trait Consensus: Send + Sync + 'static {
     /// [`ProposeError::Unavailable`] without a quorum.
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError>;
 
-    /// The highest commit index that a leader has returned to a [`Consensus::read_barrier`] here. While the applied index is
-    /// lower, this replica is known to be behind.
+    /// Returns the highest commit index that a leader has returned to a [`Consensus::read_barrier`] on this replica.
+    /// While the applied index is lower, this replica is known to be behind.
     fn last_read_index(&self) -> LogIndex {
         0
     }
 
-    /// This replica's applied state.
+    /// Returns this replica's applied state.
     fn state(&self) -> &StateCell;
 
-    /// What this replica knows of the cluster.
+    /// Subscribes to this replica's view of the cluster.
     fn status(&self) -> watch::Receiver<RaftStatus>;
 
-    /// Hands leadership to another voter (`None`: any whose log is at the tip) and waits until it leads.
+    /// Transfers leadership to `target` (`None`: any voter with an up-to-date log) and waits until that voter is the
+    /// leader.
     ///
     /// # Errors
-    /// [`ProposeError::Unavailable`] with the reason, e.g. that the one asked for does not answer, or that another
-    /// took over; leadership may still move afterwards.
+    /// [`ProposeError::Unavailable`] with the reason, e.g. that the target does not respond or that a different replica
+    /// became the leader. Leadership may still move afterwards.
     async fn transfer_leader(&self, target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError>;
 
-    /// The members as the leader sees them.
+    /// Lists the members as the leader sees them.
     ///
     /// # Errors
     /// [`ProposeError::Unavailable`] without a leader.
     async fn members(&self) -> Result<Vec<MemberView>, ProposeError>;
 
-    /// Adds, promotes or removes a replica, by way of the leader; see [`crate::members`]. May be repeated.
+    /// Adds, promotes or removes a replica through the leader; see [`crate::members`]. The call is safe to repeat.
     ///
     /// # Errors
-    /// [`MemberError`].
+    /// See [`MemberError`].
     async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError>;
 
-    /// Founds the cluster by an operator's word that it is new: a majority of the first members suffices then, if nobody who
-    /// answers has ever written anything. To be asked of a replica that belongs to no cluster yet.
+    /// Bootstraps the cluster after an operator has confirmed that it is new. A majority of the initial members is then
+    /// enough, provided that no responding replica has ever written anything. Call this on a replica that is not part
+    /// of a cluster yet.
     ///
     /// # Errors
-    /// [`MemberError::Refused`]: the cluster is there already, or something is still waited for.
+    /// [`MemberError::Refused`] if the cluster already exists or the bootstrap is still waiting for something.
     async fn found(&self) -> Result<(), MemberError> {
-        Err(Refusal::new(RefusalKind::Exists, "the cluster is founded already").into())
+        Err(Refusal::new(RefusalKind::Exists, "the cluster is already bootstrapped").into())
     }
 
-    /// Replicas that were connected to this one and are not any more: the first sign that a process has died, and no
-    /// proof. Nobody is in it who was never connected, or whose program is too old to stay so.
+    /// Subscribes to the set of replicas that have lost their connection to this one. That is the first sign of a dead
+    /// process, but no proof. The set omits replicas that never connected and versions that are too old to keep a
+    /// connection open.
     fn gone(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
         watch::channel(BTreeSet::new()).1
     }
 
-    /// This replica could take this front node's stream from now on, or could not any more. Others hear of it within seconds.
+    /// Records whether this replica can reach a front node and could take over its interceptor stream. The other
+    /// replicas learn of the change within seconds.
     fn reaches(&self, _node: NodePubkey, _reached: bool) {}
 
-    /// Tells the replica that has a front node's stream that this one waits for it. It may not hear it.
+    /// Notifies the replica that holds a front node's stream that this replica is waiting to take it over. Delivery is
+    /// best effort.
     async fn await_stream(&self, _holder: ReplicaId, _node: NodePubkey) {}
 
-    /// Streams for which others wait, by their own word.
-    fn awaited(&self) -> watch::Receiver<Awaited> {
-        watch::channel(Awaited::default()).1
+    /// Subscribes to the streams that other replicas have reported they are waiting to take over.
+    fn awaited(&self) -> watch::Receiver<TakeoverRequests> {
+        watch::channel(TakeoverRequests::default()).1
     }
 
-    /// When this replica looks at what goes by time. Who looks then, too, wakes nobody up.
-    fn beat(&self) -> Beat {
-        Beat::default()
+    /// Returns the tick source of this replica's periodic tasks. A task that shares it causes no additional wake-ups.
+    fn beat(&self) -> Ticker {
+        Ticker::default()
     }
 
-    /// This replica is about to stop: from now on the leader is told again and again, so that links and leadership
-    /// go elsewhere.
+    /// Announces that this replica is about to shut down. The replica keeps notifying the leader from now on, so that
+    /// its links and leadership move to other replicas.
     fn leave(&self);
 }
 
-/// Who waits for a front node's stream, and when he last said so.
-pub type Awaited = BTreeMap<NodePubkey, (ReplicaId, Instant)>;
+/// For each front node, the replica that is waiting to take over its stream and the time of that replica's last
+/// request.
+pub type TakeoverRequests = BTreeMap<NodePubkey, (ReplicaId, Instant)>;
 
-/// A command that is in the log for good.
+/// The result of a command that was committed to the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Where.
+    /// The position of the entry in the Raft log.
     pub at: LogPosition,
-    /// What the state machine answered.
+    /// The state machine's reply.
     pub reply: Reply,
 }
 
-/// Why a proposal has no reply. Grouped by who must act.
+/// The reason why a proposal has no reply. The variants differ in what the caller should do next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Certainly not in the log: try again later, or elsewhere.
+    /// The command is definitely not in the Raft log. Retry later or on another replica.
     #[error("unavailable: {0}")]
     Unavailable(String),
-    /// It may or may not be, or get, in the log: propose again under the same request id, or an idempotent
-    /// command, to find out.
+    /// The command may have been committed, or may still be. To find out, propose it again with the same request id (or
+    /// simply again, if it is idempotent).
     #[error("outcome unknown: {0}")]
     Unknown(String),
     /// This replica has stopped.
@@ -130,45 +136,46 @@ pub enum ProposeError {
     Fatal(String),
 }
 
-/// What a replica knows of the cluster.
+/// A replica's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// This replica.
+    /// This replica's id.
     pub id: ReplicaId,
     /// Current term.
     pub term: u64,
     /// The leader, if known.
     pub leader: Option<ReplicaId>,
-    /// This replica leads, and a quorum has acknowledged it lately.
+    /// Whether this replica is the leader and a quorum has acknowledged it recently.
     pub leads: bool,
-    /// Whether a quorum is in contact as far as this replica can tell: as leader by acknowledgements, as
-    /// follower by a leader heard from within the election timeout.
+    /// Whether this replica is in contact with a quorum. A leader goes by acknowledgements; a follower must have heard
+    /// from the leader within the election timeout.
     pub quorum: bool,
-    /// Last entry in the log here.
+    /// Index of the last entry in the local Raft log.
     pub last_log_index: LogIndex,
-    /// Committed, as far as known here.
+    /// Highest index that this replica knows to be committed.
     pub committed: LogIndex,
-    /// Applied here.
+    /// Highest index applied on this replica.
     pub applied: LogIndex,
-    /// Last snapshot here.
+    /// Index of the last entry in the latest local snapshot.
     pub snapshot: LogIndex,
-    /// Entries up to here are in the snapshot only.
+    /// Highest purged index. Entries up to this index exist only in the snapshot.
     pub purged: LogIndex,
-    /// Members: id → (address, is a voter).
+    /// The cluster members, by id.
     pub members: BTreeMap<ReplicaId, Member>,
-    /// As leader: the index each follower has acknowledged.
+    /// The highest index that each follower has acknowledged. Set only on the leader.
     pub matched: BTreeMap<ReplicaId, LogIndex>,
-    /// The cluster's feature level, as far as applied here.
+    /// The cluster's feature level in this replica's applied state.
     pub feature_level: u16,
-    /// Members that said that they are about to stop, as far as is known here.
+    /// Members that this replica knows are about to shut down.
     pub leaving: BTreeSet<ReplicaId>,
-    /// As leader: members that answer nothing any more, although nothing says that their process has ended.
+    /// Members that have stopped responding, although there is no sign that their process exited. Set only on the
+    /// leader.
     pub silent: BTreeSet<ReplicaId>,
-    /// Why others refuse to speak with this replica, the last word of each.
+    /// The latest error of each member that rejects this replica's requests.
     pub refusals: BTreeMap<ReplicaId, String>,
-    /// Why this replica does not take part in the cluster yet, and what to do.
+    /// The reason why this replica has not joined the cluster yet, with advice for the operator.
     pub waits: Option<String>,
-    /// This replica was removed from the cluster: what to do.
+    /// Advice for the operator, set if this replica was removed from the cluster.
     pub removed: Option<String>,
     /// Why this replica stopped, if it did.
     pub fatal: Option<String>,
@@ -179,42 +186,42 @@ pub struct RaftStatus {
 pub struct Member {
     /// `host:port` of its Raft listener.
     pub address: String,
-    /// Votes, or only learns.
+    /// Whether the member is a voter (`false`: a learner).
     pub voter: bool,
-    /// Its program, as it told this replica last.
+    /// The software version that the member last reported to this replica.
     pub program: Option<Program>,
-    /// The front nodes whose streams it could take, by the same word. `None`: it has not said, or is too old to; who says it also
-    /// says when it waits for a stream ([`Consensus::await_stream`]).
+    /// The front nodes that the member last reported it can reach. `None` if it has not reported yet or its version is
+    /// too old. A member that reports this also supports [`Consensus::await_stream`].
     pub reached: Option<BTreeSet<NodePubkey>>,
 }
 
 impl Member {
-    /// Whether it reaches a front node, if it is known.
+    /// Returns whether the member can reach a front node, or `None` if that is unknown.
     #[must_use]
     pub fn reaches(&self, node: &NodePubkey) -> Option<bool> {
         self.reached.as_ref().map(|reached| reached.contains(node))
     }
 }
 
-/// What a replica runs.
+/// The software version that a replica runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// Of `muxd`; empty for one that is too old to tell.
+    /// The `muxd` version. Empty if the replica is too old to report it.
     pub version: String,
-    /// The highest feature level that it knows.
+    /// The highest feature level that the replica supports.
     pub feature_level_max: u16,
 }
 
 impl std::fmt::Display for Program {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.version.as_str() {
-            "" => f.write_str("a muxd before 0.2.0"),
+            "" => f.write_str("muxd older than 0.2.0"),
             version => write!(f, "muxd {version}"),
         }
     }
 }
 
-/// The applied state with its readers and its wake-ups.
+/// The applied state behind a lock, with its archive and change notifications.
 #[derive(Debug)]
 pub struct StateCell {
     state: RwLock<State>,
@@ -230,36 +237,38 @@ impl Default for StateCell {
 }
 
 impl StateCell {
-    /// Around a state, e.g. one recovered from a snapshot, and the archive it goes with.
+    /// Wraps a state, e.g. one recovered from a snapshot, and its matching archive.
     #[must_use]
     pub fn new(state: State, archive: Arc<dyn Archive>) -> Self {
         let (applied, _) = watch::channel(state.applied().index);
         Self { state: RwLock::new(state), archive, applied, hashes: RecentHashes::default() }
     }
 
-    /// Reads the applied state. Keep it short: apply waits meanwhile.
+    /// Reads the applied state. Keep `reader` short, because it blocks the application of entries.
     pub fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
         reader(&self.state.read())
     }
 
-    /// What has left the state. Readers pass it the tip of the state that they looked at.
+    /// Returns the archive of records that were moved out of the state. Readers pass it the archive tip of the state
+    /// they read.
     #[must_use]
     pub fn archive(&self) -> &Arc<dyn Archive> {
         &self.archive
     }
 
-    /// The state's hashes after the last entries, to compare with other replicas'.
+    /// Returns the state hashes after recent entries, for comparison with other replicas.
     pub(crate) fn hashes(&self) -> &RecentHashes {
         &self.hashes
     }
 
-    /// Wakes whenever something was applied or a snapshot was installed. Only a hint: read the state.
+    /// Subscribes to a notification after each applied batch or installed snapshot. The value is only a hint: read the
+    /// state.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()
     }
 
-    /// For the state machine's owner: changes the state and wakes the watchers.
+    /// Modifies the state and notifies the watchers. Only the owner of the state machine may call this.
     pub fn write<T>(&self, writer: impl FnOnce(&mut State) -> T) -> T {
         let (result, index) = {
             let mut state = self.state.write();
@@ -270,3 +279,7 @@ impl StateCell {
         result
     }
 }
+
+/// The former name of [`TakeoverRequests`].
+#[deprecated(since = "0.7.0", note = "renamed to `TakeoverRequests`")]
+pub type Awaited = TakeoverRequests;

@@ -1,39 +1,40 @@
-//! What to do about a disk that fails, and what was being done when an engine gave up.
+//! Operator advice for disk failures, and context for panics in the storage engines.
 
 use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// For failures that may pass.
-pub(crate) const CHECK_DISK: &str = "check the disk (space, mount, permissions, health), then start again: what was \
-                                     acknowledged is on the other replicas";
+/// Advice for failures that may be temporary.
+pub(crate) const CHECK_DISK: &str = "check the disk (space, mount, permissions, health), then start again: all \
+                                     acknowledged data is on the other replicas";
 
-/// For content that cannot be trusted any more.
-pub(crate) const JOIN_ANEW: &str = "do not repair it or put back a copy: this replica must join under a new id with an \
+/// Advice for data that can no longer be trusted.
+pub(crate) const JOIN_ANEW: &str = "do not repair the data or replace it with a copy: this replica must join under a new id with an \
                                     empty data directory";
 
-/// For a file that is damaged for certain.
+/// Returns the error message for a file that is definitely damaged.
 pub(crate) fn damaged(file: &Path) -> String {
     let file = file.display();
     format!(
-        "{file} is damaged, starting again will not help: {JOIN_ANEW} (a cluster of one: restore a backup)"
+        "{file} is damaged, and starting again will not help: {JOIN_ANEW} (in a single-replica cluster, restore a backup)"
     )
 }
 
 static OPENING: Mutex<Option<PathBuf>> = Mutex::new(None);
 
-/// While it lives, a panic is blamed on the files in this directory: storage engines panic on some damage.
-pub(crate) struct Opening(());
+/// A guard that attributes any panic to the files in a directory while they are opened. Storage engines panic on some
+/// kinds of corruption.
+pub(crate) struct OpenPanicContext(());
 
-impl Opening {
+impl OpenPanicContext {
     pub(crate) fn begin(dir: &Path) -> Self {
         *OPENING.lock() = Some(dir.to_owned());
         Self(())
     }
 }
 
-impl Drop for Opening {
+impl Drop for OpenPanicContext {
     fn drop(&mut self) {
         *OPENING.lock() = None;
     }
@@ -43,7 +44,7 @@ thread_local! {
     static READING: RefCell<Option<Arc<Path>>> = const { RefCell::new(None) };
 }
 
-/// While it lives, a panic of this thread is blamed on this file.
+/// A guard that attributes a panic on the current thread to a file.
 pub(crate) struct Reading(());
 
 impl Reading {
@@ -59,18 +60,19 @@ impl Drop for Reading {
     }
 }
 
-/// For the last words of a process that panicked: what is probably the reason, and what to do.
+/// Returns the likely cause of a panic and advice for the operator, if the panic happened while storage files were in
+/// use.
 #[must_use]
 pub fn blame() -> Option<String> {
     let reading = READING.try_with(|reading| reading.try_borrow().ok()?.clone());
     if let Some(file) = reading.ok().flatten() {
         let file = file.display();
         return Some(format!(
-            "while {file} was used: it is probably damaged; unless other replicas say the same, {JOIN_ANEW}"
+            "while using {file}: the file is probably damaged; unless other replicas report the same error, {JOIN_ANEW}"
         ));
     }
     let dir = OPENING.try_lock()?.clone()?;
-    Some(format!("while a replica opened {}: a file in it is damaged; {JOIN_ANEW}", dir.display()))
+    Some(format!("while opening {}: a file in this directory is damaged; {JOIN_ANEW}", dir.display()))
 }
 
 #[cfg(test)]
@@ -83,7 +85,7 @@ mod tests {
         let reading = Reading::begin(&file);
         let blamed = blame().unwrap();
         assert!(
-            blamed.starts_with("while archive/records.redb was used: it is probably damaged"),
+            blamed.starts_with("while using archive/records.redb: the file is probably damaged"),
             "{blamed}"
         );
         let elsewhere = std::thread::spawn(|| READING.with_borrow(Option::is_none)).join().unwrap();

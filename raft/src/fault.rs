@@ -1,45 +1,45 @@
-//! Named moments at which a simulation or a crash test may step in.
+//! Named fault points, at which a simulation or crash test can inject a failure.
 //!
-//! Without the feature `faults` [`point`] is nothing at all. Only `chaos` and tests turn it on: `cargo build -p muxd`, as
-//! docs/getting-started.md says, makes a `muxd` without it. With it a hook is called: it may end the process (`abort`), or
-//! panic to end what is being done. A panic ends only the task or thread that met the point, and may be reported as an
-//! ordinary failure: whoever means the whole replica to be gone must cut it off from its disk and its network in the same
-//! moment.
+//! Without the `faults` feature, [`point`] compiles to nothing. Only `chaos` and tests enable the feature; `cargo build
+//! -p muxd` (see docs/getting-started.md) builds without it. With the feature, [`point`] calls a hook, which can abort
+//! the process or panic to interrupt the current operation. A panic ends only the task or thread that reached the
+//! point, and may be reported as an ordinary error. To simulate a crash of the whole replica, the hook must also cut
+//! off its disk and network at the same moment.
 //!
-//! [`POINTS`] is the list.
+//! [`POINTS`] lists all fault points.
 
-/// Every point there is, with what has happened when it is met.
+/// All fault points: the name, and the progress of the operation when the point is reached.
 pub const POINTS: [(&str, &str); 27] = [
     ("apply.begin", "entries are decoded and about to be applied"),
-    ("apply.applied", "the state has changed, and the archive took what left it; nobody was answered"),
-    ("apply.answered", "those who proposed the entries were answered"),
+    ("apply.applied", "the state and the archive are updated; no reply has been sent"),
+    ("apply.answered", "the replies were sent to the proposers"),
     ("archive.sync", "before the archive is made durable for a snapshot"),
-    ("archive.synced", "the archive is durable; the snapshot has not got its name"),
-    ("archive.write", "the archive on disk: before a write"),
-    ("archive.written", "the archive on disk: after a write; it still counts as waiting"),
-    ("archive.delete", "the archive on disk: before forgotten records are deleted"),
+    ("archive.synced", "the archive is durable; the snapshot does not have its final name yet"),
+    ("archive.write", "before a write to the on-disk archive"),
+    ("archive.written", "after a write to the on-disk archive; the records still count as queued"),
+    ("archive.delete", "before pruned records are deleted from the on-disk archive"),
     ("fetch.appended", "some fetched records are in the archive"),
-    ("fetch.complete", "the archive has all that a received snapshot names"),
-    ("install.part", "a part of a received snapshot is in its file"),
-    ("install.received", "a received snapshot is whole, synced and checked"),
-    ("install.kept", "a received snapshot has its name; the state is still the old one"),
-    ("install.done", "the state is the snapshot's"),
+    ("fetch.complete", "the archive has all records that a received snapshot references"),
+    ("install.part", "one chunk of a received snapshot is written to its file"),
+    ("install.received", "a received snapshot is complete, synced and verified"),
+    ("install.kept", "a received snapshot has its final name; the state is still the old one"),
+    ("install.done", "the snapshot has replaced the state"),
     ("log.write", "before a batch is written"),
     ("log.written", "a batch is written, not synced"),
-    ("log.synced", "a batch is synced; nobody was told"),
-    ("log.told", "those who waited for a batch were told"),
+    ("log.synced", "a batch is synced; no caller has been notified"),
+    ("log.told", "the callers waiting for a batch were notified"),
     ("log.garbage", "before purged entries are deleted"),
-    ("snapshot.begin", "before a snapshot is made"),
-    ("snapshot.half", "its header is in its file, its body is not"),
-    ("snapshot.written", "its file is complete and synced, under a temporary name"),
-    ("snapshot.rename", "before it gets its name"),
-    ("snapshot.renamed", "it has its name; the directory is not synced"),
+    ("snapshot.begin", "before a snapshot is built"),
+    ("snapshot.half", "the snapshot's header is written, but its body is not"),
+    ("snapshot.written", "the snapshot file is complete and synced, under a temporary name"),
+    ("snapshot.rename", "before the snapshot file is renamed to its final name"),
+    ("snapshot.renamed", "the snapshot file is renamed; the directory is not synced"),
     (
         "snapshot.kept",
-        "the directory is synced, older ones are removed, the archive has not forgotten anything yet",
+        "the directory is synced and older snapshots are removed; the archive is not pruned yet",
     ),
-    ("snapshot.forgotten", "the archive has forgotten what the snapshot says is forgotten"),
-    ("vote.saved", "a vote is durable; nobody was told"),
+    ("snapshot.forgotten", "the archive has pruned the records that the snapshot no longer references"),
+    ("vote.saved", "a vote is durable; it has not been acknowledged"),
 ];
 
 #[cfg(feature = "faults")]
@@ -53,24 +53,24 @@ mod hooks {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    type Local = Rc<dyn Fn(&'static str)>;
-    type Global = Arc<dyn Fn(&'static str) + Send + Sync>;
+    type ThreadHook = Rc<dyn Fn(&'static str)>;
+    type GlobalHook = Arc<dyn Fn(&'static str) + Send + Sync>;
 
     thread_local! {
-        static LOCAL: RefCell<Option<Local>> = const { RefCell::new(None) };
+        static LOCAL: RefCell<Option<ThreadHook>> = const { RefCell::new(None) };
     }
-    /// Whether there ever was a hook, so that a program without any pays next to nothing.
+    /// Whether a hook was ever installed. Keeps fault points nearly free in a program without hooks.
     static HOOKED: AtomicBool = AtomicBool::new(false);
-    static GLOBAL: RwLock<Option<Global>> = RwLock::new(None);
+    static GLOBAL: RwLock<Option<GlobalHook>> = RwLock::new(None);
 
-    /// Calls this at every point that this thread meets, until it is replaced.
-    pub fn on_this_thread(hook: Option<Local>) {
+    /// Sets the hook that is called at every fault point on the current thread.
+    pub fn on_this_thread(hook: Option<ThreadHook>) {
         HOOKED.store(true, Ordering::Release);
         LOCAL.with(|local| *local.borrow_mut() = hook);
     }
 
-    /// Calls this at every point that a thread without a hook of its own meets, until it is replaced.
-    pub fn on_threads_without(hook: Option<Global>) {
+    /// Sets the hook that is called at every fault point on threads that have no hook of their own.
+    pub fn on_threads_without(hook: Option<GlobalHook>) {
         HOOKED.store(true, Ordering::Release);
         *GLOBAL.write() = hook;
     }
@@ -79,7 +79,7 @@ mod hooks {
         if !HOOKED.load(Ordering::Relaxed) {
             return;
         }
-        // Called without the borrow or the lock: the hook may panic, or meet a point itself.
+        // Release the borrow and the lock before the call: the hook may panic or reach a fault point itself.
         let local = LOCAL.with(|local| local.borrow().clone());
         if let Some(hook) = local {
             return hook(name);
@@ -91,14 +91,14 @@ mod hooks {
     }
 }
 
-/// This moment is now.
+/// Marks a fault point and calls the installed hook, if any.
 #[cfg(feature = "faults")]
 #[inline]
 pub fn point(name: &'static str) {
     hooks::call(name);
 }
 
-/// This moment is now.
+/// Marks a fault point. Does nothing without the `faults` feature.
 #[cfg(not(feature = "faults"))]
 #[inline(always)]
 pub fn point(_name: &'static str) {}

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Remembers why the replica cannot go on. The first reason stays; everybody who holds a clone sees it.
+/// Records the fatal error that stops the replica. Only the first error is kept, and all clones share it.
 #[derive(Clone, Debug)]
 pub struct Latch {
     reason: Arc<watch::Sender<Option<String>>>,
@@ -12,25 +12,25 @@ impl Latch {
         Self { reason: Arc::new(watch::channel(None).0) }
     }
 
-    /// Stops the replica, unless it has stopped already.
+    /// Stops the replica with this reason, unless it has already stopped.
     pub fn trip(&self, reason: impl Into<String>) {
         let reason = reason.into();
         self.reason.send_if_modified(|current| {
             let first = current.is_none();
             if first {
-                tracing::error!(%reason, "the replica stops: it cannot go on safely");
+                tracing::error!(%reason, "stopping the replica: it cannot continue safely");
                 *current = Some(reason);
             }
             first
         });
     }
 
-    /// Why the replica stopped, if it did.
+    /// Returns the reason why the replica stopped, if it did.
     pub(crate) fn reason(&self) -> Option<String> {
         self.reason.borrow().clone()
     }
 
-    /// Waits until the replica stops, and says why.
+    /// Waits until the replica stops and returns the reason.
     pub(crate) async fn tripped(&self) -> String {
         let mut receiver = self.reason.subscribe();
         let reason = receiver.wait_for(Option::is_some).await.map(|reason| reason.clone());

@@ -1,20 +1,19 @@
-//! The replicated half of the multiplexer: the pure state machine of invoices and HTLC sets, and the Raft
-//! log, storage and network that replicate it.
+//! The replicated half of the multiplexer: the pure state machine of invoices and HTLC sets, and the Raft log, storage
+//! and network that replicate it.
 //!
-//! * [`types`]: the words of the domain (hashes, amounts, circuit keys), shared by every crate.
-//! * [`consensus`]: what the rest of a replica asks of consensus: propose, read, watch.
-//! * `local`: the same without consensus, one process and no disk, for tests of what stands above. Only with the feature
-//!   `faults`.
-//! * [`archive`], [`backup`]: what has left the state, and files to begin anew from.
-//! * [`replica`]: consensus for real, with [`store`], [`network`] and [`clock`] below it.
-//! * [`blocking`]: where blocking work is done. [`beat`]: when periodic work is. [`fault`]: named moments at which a simulation
-//!   may step in.
-//! * [`mutant`]: deliberate bugs, by which tests are tried.
-//! * [`trace`]: which call something was done for. [`text_file`]: files as editors and shells leave them.
-//! * [`members`]: who belongs to the cluster, and which changes of that are allowed.
+//! * [`types`]: domain types (hashes, amounts, circuit keys), shared by every crate.
 //! * [`machine`]: commands, state and `apply`. Pure: no IO, no clock, no randomness, no tokio.
-//! * `raft_types`: openraft with this crate's types. `latch`: why a replica stopped. `damage`: what to do about a disk that
-//!   fails.
+//! * [`consensus`]: the interface that the rest of a replica uses to propose, read and watch.
+//! * [`replica`]: the Raft implementation of that interface, built on [`store`], [`network`] and [`clock`].
+//! * `local`: an in-memory, single-process implementation for tests of the higher layers. Requires the `faults`
+//!   feature.
+//! * [`archive`]: records that were moved out of the state. [`backup`]: backup files and restore.
+//! * [`members`]: cluster membership and the rules for changing it.
+//! * [`blocking`]: runs blocking work. [`beat`]: the shared tick of periodic tasks.
+//! * [`fault`]: fault injection points. [`mutant`]: deliberate bugs for mutation testing.
+//! * [`trace`]: trace context propagation. [`text_file`]: decoding of UTF-8 and UTF-16 text files.
+//! * `raft_types`: openraft's types for this crate. `latch`: the fatal error that stops a replica. `damage`: operator
+//!   advice for disk failures.
 
 pub mod archive;
 pub mod backup;

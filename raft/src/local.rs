@@ -1,7 +1,8 @@
-//! Consensus of one: commands are applied at once, in memory, by the real state machine.
+//! Single-process consensus for tests of links and APIs. The real state machine applies each command immediately, in
+//! memory.
 //!
-//! For tests of links and APIs. Failures of the real thing can be switched on: no quorum, and outcomes
-//! that stay unknown although the entry was committed.
+//! Tests can simulate the failures of a real cluster: loss of quorum, and an unknown outcome for an entry that was
+//! committed.
 
 use crate::consensus::{Committed, Consensus, Member, Program, ProposeError, RaftStatus, StateCell};
 use crate::machine::command::COMMAND_FORMAT;
@@ -12,23 +13,23 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
-/// Why applying cannot be fatal here.
-const IN_ORDER: &str = "entries are made here, of this version's format and in order";
+/// The `expect` message for errors that cannot occur when applying local entries.
+const IN_ORDER: &str = "local entries are created in order and in the current format";
 
-/// How proposals end for now.
+/// The simulated outcome of proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Weather {
-    /// Committed and answered.
+pub enum SimulatedOutcome {
+    /// Proposals are committed and return their reply.
     Fair,
-    /// Refused: no quorum.
+    /// Proposals are rejected because there is no quorum.
     NoQuorum,
-    /// Committed, but the proposer hears "unknown".
+    /// Proposals are committed, but return [`ProposeError::Unknown`].
     AnswerLost,
-    /// Committed, but the proposer hears of it only when the weather changes.
+    /// Proposals are committed, but do not return until the test selects another mode.
     AnswerLate,
 }
 
-/// See the module.
+/// An in-memory [`Consensus`] for tests, which commits and applies each command immediately.
 #[derive(Debug)]
 pub struct LocalConsensus {
     cell: StateCell,
@@ -39,13 +40,13 @@ pub struct LocalConsensus {
 
 #[derive(Debug)]
 struct Inner {
-    weather: Weather,
+    weather: SimulatedOutcome,
     term: u64,
     time_ms: LogTimeMs,
 }
 
 impl LocalConsensus {
-    /// A new cluster of the replica `id`, at this log time.
+    /// Creates a cluster whose only member is `id`, starting at log time `time_ms`.
     #[must_use]
     pub fn new(id: ReplicaId, time_ms: LogTimeMs) -> Self {
         let program =
@@ -62,22 +63,22 @@ impl LocalConsensus {
             feature_level: level::FIRST,
             ..RaftStatus::default()
         });
-        let inner = Mutex::new(Inner { weather: Weather::Fair, term: 1, time_ms });
+        let inner = Mutex::new(Inner { weather: SimulatedOutcome::Fair, term: 1, time_ms });
         Self { cell: StateCell::default(), inner, status, gone: watch::Sender::default() }
     }
 
-    /// From now on these have lost their connection to this one.
+    /// Sets the replicas that [`Consensus::gone`] reports as disconnected.
     pub fn set_gone(&self, gone: impl IntoIterator<Item = ReplicaId>) {
         self.gone.send_replace(gone.into_iter().collect());
     }
 
-    /// Switches failures on or off.
-    pub fn set_weather(&self, weather: Weather) {
+    /// Selects the simulated outcome of subsequent proposals.
+    pub fn set_weather(&self, weather: SimulatedOutcome) {
         self.inner.lock().weather = weather;
-        self.status.send_modify(|status| status.quorum = weather != Weather::NoQuorum);
+        self.status.send_modify(|status| status.quorum = weather != SimulatedOutcome::NoQuorum);
     }
 
-    /// Lets log time pass; [`Command::Tick`] makes the state machine notice.
+    /// Advances log time and commits a [`Command::Tick`], so that the state machine sees the new time.
     pub fn advance(&self, by_ms: LogTimeMs) {
         let mut inner = self.inner.lock();
         inner.time_ms = inner.time_ms.saturating_add(by_ms);
@@ -85,7 +86,7 @@ impl LocalConsensus {
         self.commit(Command::Tick, None);
     }
 
-    /// A new leader's term begins.
+    /// Starts a new term, as after a leader election.
     pub fn next_term(&self) {
         let term = {
             let mut inner = self.inner.lock();
@@ -101,7 +102,7 @@ impl LocalConsensus {
         });
     }
 
-    /// Commits a command whatever the weather.
+    /// Commits a command, ignoring any simulated failure.
     pub fn commit(&self, command: Command, request_id: Option<RequestId>) -> Committed {
         let (term, time_ms) = {
             let inner = self.inner.lock();
@@ -133,16 +134,16 @@ impl Consensus for LocalConsensus {
     ) -> Result<Committed, ProposeError> {
         let weather = self.inner.lock().weather;
         match weather {
-            Weather::Fair => Ok(self.commit(command, request_id)),
-            Weather::NoQuorum => Err(ProposeError::Unavailable("no quorum".into())),
-            Weather::AnswerLost => {
+            SimulatedOutcome::Fair => Ok(self.commit(command, request_id)),
+            SimulatedOutcome::NoQuorum => Err(ProposeError::Unavailable("no quorum".into())),
+            SimulatedOutcome::AnswerLost => {
                 self.commit(command, request_id);
-                Err(ProposeError::Unknown("the answer was lost".into()))
+                Err(ProposeError::Unknown("the response was lost".into()))
             }
-            Weather::AnswerLate => {
+            SimulatedOutcome::AnswerLate => {
                 let mut changes = self.status.subscribe();
                 let committed = self.commit(command, request_id);
-                while self.inner.lock().weather == Weather::AnswerLate {
+                while self.inner.lock().weather == SimulatedOutcome::AnswerLate {
                     // The sender lives as long as `self`.
                     let _ = changes.changed().await;
                 }
@@ -154,8 +155,12 @@ impl Consensus for LocalConsensus {
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError> {
         let weather = self.inner.lock().weather;
         match weather {
-            Weather::Fair | Weather::AnswerLate => Ok(self.cell.read(|state| state.applied().index)),
-            Weather::NoQuorum | Weather::AnswerLost => Err(ProposeError::Unavailable("no quorum".into())),
+            SimulatedOutcome::Fair | SimulatedOutcome::AnswerLate => {
+                Ok(self.cell.read(|state| state.applied().index))
+            }
+            SimulatedOutcome::NoQuorum | SimulatedOutcome::AnswerLost => {
+                Err(ProposeError::Unavailable("no quorum".into()))
+            }
         }
     }
 
@@ -168,11 +173,11 @@ impl Consensus for LocalConsensus {
     }
 
     async fn transfer_leader(&self, _target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError> {
-        Err(ProposeError::Unavailable("there is nobody else".into()))
+        Err(ProposeError::Unavailable("there is no other replica to transfer leadership to".into()))
     }
 
     async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
-        if self.inner.lock().weather == Weather::NoQuorum {
+        if self.inner.lock().weather == SimulatedOutcome::NoQuorum {
             return Err(ProposeError::Unavailable("no leader is known".into()));
         }
         let status = self.status.borrow();
@@ -190,7 +195,7 @@ impl Consensus for LocalConsensus {
         Ok(status.members.iter().map(view).collect())
     }
 
-    /// By the real rules; the others are there in name only.
+    /// Applies the real membership rules. The other members exist only as entries in the status.
     async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError> {
         let (retired, seats) =
             self.cell.read(|state| (state.retired_replicas().clone(), state.seats().clone()));
@@ -199,7 +204,7 @@ impl Consensus for LocalConsensus {
         if let MemberChange::AddLearner { id, address } = &change
             && list.members.iter().any(|member| member.id == *id)
         {
-            return Err(not_there(&list, *id, address, "nobody is anywhere").into());
+            return Err(not_there(&list, *id, address, "local consensus has no network").into());
         }
         match &change {
             MemberChange::Remove { id, .. } => {
@@ -220,7 +225,7 @@ impl Consensus for LocalConsensus {
             MemberChange::Remove { id, .. } => {
                 status.members.remove(&id);
             }
-            // Nobody comes by himself here.
+            // Local consensus has no other processes, so desired members never join.
             MemberChange::Want { .. } => {}
         });
         Ok(MemberChanged { warnings })
@@ -244,3 +249,7 @@ impl Consensus for LocalConsensus {
         });
     }
 }
+
+/// The former name of [`SimulatedOutcome`].
+#[deprecated(since = "0.7.0", note = "renamed to `SimulatedOutcome`")]
+pub type Weather = SimulatedOutcome;

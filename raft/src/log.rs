@@ -1,17 +1,21 @@
-//! The Raft log: in memory for readers, on disk for keeps.
+//! The Raft log: kept in memory for reads and on disk for durability.
 //!
-//! `append` puts entries in memory, where they are readable at once, and returns; one thread (inline: one task) owns the
-//! [engine](crate::store), drains its queue, writes one batch, syncs it and only then completes callbacks, in
-//! the order of the appends. Votes, truncation and purge go through the same queue, so nothing overtakes
-//! anything: a vote is durable before any entry of its term. A truncation reaches the
-//! disk with what takes the place of what it cut: with entries that replace it (of a long one the last entries go before, and
-//! none that this replica may still have to answer for: the leader's log lacks them), or once a snapshot that has it is
-//! durable. When openraft installs a snapshot over a tail of the replica's own, it cuts off everything after what it knows to
-//! be committed, and among that may be what this replica has acknowledged. Any error stops the replica: the thread never calls the engine again.
+//! `append` adds entries to memory, where they are readable immediately, and returns. One thread (a task in inline
+//! mode) owns the [engine](crate::store). It drains its queue, writes one batch, syncs it, and only then completes the
+//! callbacks, in append order. Votes, truncations and purges use the same queue, so writes are never reordered: a vote
+//! is durable before any entry of its term.
 //!
-//! * `memory`: the un-purged tail that serves all reads.
-//! * `writer`: the thread.
-//! * `log_store`: both behind openraft's traits.
+//! A truncation reaches the disk only together with its replacement: either the new entries, or a durable snapshot that
+//! covers the truncated range. (A long truncation deletes its last entries in earlier batches. The leader's log lacks
+//! those entries, so this replica no longer needs them.) The delay matters when openraft installs a snapshot: it first
+//! truncates everything after the last entry that it knows to be committed, which may include entries that this replica
+//! has acknowledged.
+//!
+//! Any error stops the replica, and the thread never calls the engine again.
+//!
+//! * `memory`: the unpurged entries, which serve all reads.
+//! * `writer`: the writer thread.
+//! * `log_store`: implements openraft's storage traits with both.
 
 mod log_store;
 mod memory;

@@ -1,12 +1,11 @@
-//! Who belongs to the cluster, and which changes of that are allowed.
+//! Cluster membership and the rules for changing it.
 //!
-//! A replica joins as a learner, catches up, and is promoted to a voter; it leaves for good by being removed. One
-//! change at a time, decided and made by the leader ([`crate::consensus::Consensus::change_members`] forwards).
-//! What the leader allows is pure ([`judge`], [`judge_drain`]): it follows from whom the leader hears at the
-//! moment.
+//! A replica joins as a learner, catches up and is promoted to a voter. Removal is permanent. The leader validates and
+//! makes one change at a time ([`crate::consensus::Consensus::change_members`] forwards to it). The rules ([`judge`],
+//! [`judge_drain`]) are pure functions of the leader's current view of the members.
 
+mod desired;
 mod rules;
-mod wanting;
 
 use crate::consensus::ProposeError;
 use crate::types::{LogIndex, ReplicaId};
@@ -15,117 +14,117 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use rules::not_there;
 pub use rules::{judge, judge_drain};
 
-/// A learner may be promoted when it is no more than this many entries behind.
+/// Maximum lag, in entries, at which a learner can be promoted.
 pub const PROMOTE_LAG_MAX: LogIndex = 100;
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Adds a replica that copies the log and does not vote. One that is a member already gets another address.
+    /// Adds a learner, which replicates the log but does not vote. For an existing member, changes its address.
     AddLearner {
-        /// Its id; never used before.
+        /// The replica's id. A new member needs an id that was never used.
         id: ReplicaId,
-        /// `host:port` at which the others reach its Raft listener.
+        /// The `host:port` at which the other replicas reach its Raft listener.
         address: String,
     },
-    /// Lets a learner that has caught up vote.
+    /// Promotes a learner that has caught up to a voter.
     Promote {
-        /// The learner.
+        /// The learner's id.
         id: ReplicaId,
     },
-    /// Removes a replica for good: its id never comes back.
+    /// Removes a replica permanently. Its id can never be reused.
     Remove {
-        /// The replica.
+        /// The id of the replica to remove.
         id: ReplicaId,
-        /// Also when the next failure then stops the cluster.
+        /// Whether to proceed even if one more failure would then stop the cluster.
         force: bool,
     },
-    /// Puts into the log which replicas are wanted, if those that are not may go. They are removed afterwards, by
-    /// [`Self::Remove`].
+    /// Records the desired members in the Raft log, provided that all other members can be removed safely. The removals
+    /// themselves follow as separate [`Self::Remove`] changes.
     Want {
-        /// All of them: the id with which the replica of a name begins → the name.
+        /// The names of all desired members, by member slot (the first id that a name had).
         names: BTreeMap<ReplicaId, String>,
-        /// Also when the next failure then stops the cluster.
+        /// Whether to proceed even if one more failure would then stop the cluster.
         force: bool,
     },
 }
 
-/// A change that was made, or had been made before.
+/// The result of a membership change that succeeded or was already in effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberChanged {
-    /// What the operator should know about the cluster as it is now.
+    /// Warnings for the operator about the resulting cluster.
     pub warnings: Vec<String>,
 }
 
 /// A member as the leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberView {
-    /// Its id.
+    /// The member's id.
     pub id: ReplicaId,
-    /// `host:port` of its Raft listener.
+    /// The `host:port` of the member's Raft listener.
     pub address: String,
-    /// Votes, or only learns.
+    /// Whether the member is a voter (`false`: a learner).
     pub voter: bool,
-    /// Leads.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// The last entry that it acknowledged; `None`: none yet.
+    /// Index of the last entry that the member acknowledged, if any.
     pub matched: Option<LogIndex>,
-    /// Entries that it is behind the leader; `None`: it acknowledged none yet.
+    /// Number of entries by which the member is behind the leader. `None` if it has not acknowledged any.
     pub lag: Option<u64>,
-    /// Milliseconds since it last acknowledged anything; `None`: it never did in this term.
+    /// Milliseconds since the member's last acknowledgement. `None` if there was none in this term.
     pub heard_ms: Option<u64>,
-    /// It acknowledged something lately: it counts for a quorum.
+    /// Whether the member has responded recently and so counts towards a quorum.
     pub reachable: bool,
-    /// It hands over and is about to stop.
+    /// Whether the member is draining and about to shut down.
     pub leaving: bool,
 }
 
-/// What the rules go by.
+/// The input of the membership rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberList {
-    /// Everybody, by id.
+    /// All members, ordered by id.
     pub members: Vec<MemberView>,
-    /// Ids that were members once.
+    /// The ids of removed members.
     pub retired: BTreeSet<ReplicaId>,
-    /// Who has or had the place of another replica, and whose: the id with which its name began.
+    /// The member slot (the first id that its name had) of each replica that replaces or has replaced another one.
     pub seats: BTreeMap<ReplicaId, ReplicaId>,
 }
 
-/// Why a change of the members was not made, or is not known to be.
+/// The reason why a membership change failed or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// A rule forbids it; nothing was changed.
+    /// A membership rule forbids the change. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// There is no word on it.
+    /// The change could not be proposed, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
 
-/// A rule that forbids a change, with what to do instead.
+/// The rejection of a membership change, with advice on what to do instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Refusal {
-    /// What kind.
+    /// The category of the rejection.
     pub kind: RefusalKind,
-    /// For the operator.
+    /// The message for the operator.
     pub text: String,
 }
 
-/// Kinds of refusals, by what can be done.
+/// Categories of rejected membership changes, by what the operator can do about them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalKind {
-    /// It makes no sense.
+    /// The request is invalid.
     Invalid,
-    /// No such member.
+    /// The member does not exist.
     NotFound,
-    /// The id or the address is taken, or was.
+    /// The id or address is in use, or the id was used before.
     Exists,
-    /// Not yet: try again.
+    /// The change is not possible yet. Retry later.
     NotYet,
-    /// Not possible as things are.
+    /// The change is not possible in the cluster's current state.
     Impossible,
-    /// Only with force.
+    /// The change is risky and requires `force`.
     NeedsForce,
 }
 

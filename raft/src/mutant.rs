@@ -1,11 +1,11 @@
-//! Deliberate bugs, by which it is shown that the tests would find such.
+//! Deliberate bugs (mutants) for mutation testing: they show that the tests would detect such bugs.
 //!
-//! With the feature `mutants` all of them are built in, and none is in force but the one that the environment variable
-//! [`VARIABLE`] names when the process first asks. Without the feature [`planted`] is constantly false and nothing of them
-//! is left in the program: only `chaos` turns it on, for its program `mutants`, and nothing in production ever does.
+//! The `mutants` feature compiles all of them in. Only the one named by the environment variable [`VARIABLE`], which is
+//! read on first use, is active. Without the feature, [`planted`] is a constant `false` and the compiler removes the
+//! mutants. Only the `mutants` program in `chaos` enables the feature; production builds never do.
 //!
-//! What stands at the places where they are planted is the wrong behaviour, and nothing else. What some of them need to know
-//! for it is kept here, beside the list.
+//! The code at each mutation site contains only the wrong behaviour. Extra state that some mutants need is kept in this
+//! module.
 
 #[cfg(feature = "mutants")]
 mod apply;
@@ -13,11 +13,11 @@ mod apply;
 mod early_answer;
 
 #[cfg(feature = "mutants")]
-pub(crate) use apply::WrongApply;
+pub(crate) use apply::ApplyMutantState;
 #[cfg(feature = "mutants")]
-pub(crate) use early_answer::EarlyAnswer;
+pub(crate) use early_answer::ReplyPredictor;
 
-/// Names the bug that is in force.
+/// The environment variable that selects the active mutant.
 pub const VARIABLE: &str = "MUX_MUTANT";
 
 macro_rules! mutants {
@@ -29,16 +29,16 @@ macro_rules! mutants {
         }
 
         impl Mutant {
-            /// All there are.
+            /// All mutants.
             pub const ALL: &[Self] = &[$(Self::$mutant,)*];
 
-            /// What [`VARIABLE`] calls it.
+            /// Returns the name that selects this mutant in [`VARIABLE`].
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$mutant => $name,)* }
             }
 
-            /// What is wrong.
+            /// Returns a description of the bug.
             #[must_use]
             pub const fn what(self) -> &'static str {
                 match self { $(Self::$mutant => $what,)* }
@@ -50,65 +50,65 @@ macro_rules! mutants {
 mutants! {
     AckBeforeSync "ack-before-fsync" "Entries and votes are acknowledged when they are written, before they are synced.",
     VoteNotPersisted "vote-not-persisted" "A vote is acknowledged and never written.",
-    TruncateNotPersisted "truncate-not-persisted" "Entries that the leader's replace are cut off in memory and stay on disk.",
-    CutAtOnce "cut-off-before-snapshot" "What a snapshot's installation cuts off leaves the disk before the snapshot is there.",
-    OpenUnsynced "open-without-sync" "What a killed process wrote and did not sync is acknowledged by the next one, which does not sync it either.",
-    PurgeTooFar "purge-one-too-far" "A purge deletes one entry more than the snapshot has.",
-    SkipEntry "apply-skips-an-entry" "The last of several entries that are applied together is not.",
-    SnapshotLacksLast "snapshot-drops-last" "A snapshot names its last entry and holds the state before it.",
-    ArchiveNotSynced "archive-not-synced" "A snapshot gets its name before the archive that it names is durable.",
+    TruncateNotPersisted "truncate-not-persisted" "Entries that conflict with the leader's are truncated in memory but stay on disk.",
+    CutAtOnce "cut-off-before-snapshot" "Entries truncated for a snapshot installation are deleted from disk before the snapshot is durable.",
+    OpenUnsynced "open-without-sync" "A restarted replica acknowledges the unsynced writes of its killed predecessor without syncing them.",
+    PurgeTooFar "purge-one-too-far" "A purge deletes one entry more than the snapshot covers.",
+    SkipEntry "apply-skips-an-entry" "The last entry of an apply batch is skipped.",
+    SnapshotLacksLast "snapshot-drops-last" "A snapshot contains the state from before the last entry that it claims to cover.",
+    ArchiveNotSynced "archive-not-synced" "A snapshot is finalized before the archive records that it references are durable.",
     ForgetDedupe "forget-dedupe" "A repeated request is executed again.",
-    DedupeNotInSnapshot "dedupe-not-in-snapshot" "Snapshots lack the requests that were answered.",
-    LocalClock "local-clock-in-apply" "Entries are applied at the time of the replica's own clock.",
-    StaleRead "stale-read" "A linearizable read is answered from the applied state as it is.",
-    AnswerBeforeCommit "answer-before-commit" "The leader answers what the entry will do when it is committed, before it is.",
-    AnswerBeforeApply "answer-before-apply" "A proposer is answered before the entry is applied at its replica.",
-    WipedReplicaVotes "wiped-replica-votes" "A replica that lost its disk goes on under its old id as if it founded the cluster, and no message is refused for the disk it comes from.",
-    LevelTooEarly "level-raised-too-early" "The feature level rises before every member knows it.",
-    CancelAfterDecision "cancel-after-decision" "An invoice is cancelled although it was decided to settle its set.",
+    DedupeNotInSnapshot "dedupe-not-in-snapshot" "Snapshots omit the table that deduplicates requests.",
+    LocalClock "local-clock-in-apply" "Entries are applied with the replica's local wall-clock time instead of log time.",
+    StaleRead "stale-read" "A linearizable read is served from the local state without a read barrier.",
+    AnswerBeforeCommit "answer-before-commit" "The leader returns an entry's predicted reply before the entry is committed.",
+    AnswerBeforeApply "answer-before-apply" "A proposal returns before its entry is applied on the proposing replica.",
+    WipedReplicaVotes "wiped-replica-votes" "A replica that lost its disk votes under its old id as if the cluster were new, and store ids in messages are not checked.",
+    LevelTooEarly "level-raised-too-early" "The feature level is raised before every member supports it.",
+    CancelAfterDecision "cancel-after-decision" "An invoice is cancelled after the decision to settle its HTLC set.",
     DeadLinkSettles "dead-link-completes-set" "A set is settled although the link of one of its HTLCs is down.",
-    SettleUndecided "settle-before-decision" "A link settles an HTLC that the log knows before its set is decided.",
-    DeadlineAtExpiry "deadline-at-expiry" "Sets are decided, and kept waiting, until their HTLCs expire, as if LND did not fail them before.",
-    WaitsPastDeadline "waits-past-deadline" "A set that was not decided before its deadline is not failed then.",
-    TimeOfOne "time-of-one-clock" "The leader sets log time by its own wall clock, whatever those of the others show.",
-    MppTimeoutEarly "mpp-timeout-early" "A set that is incomplete is failed after half of the time that its payer has.",
-    RefusesInTime "refuses-with-blocks-left" "HTLCs with all the blocks that their invoice asks for are refused as if they had too few.",
-    UnderpaidSettles "underpaid-settles" "A set is complete when half of what its payer announced is there.",
-    FailsWithoutQuorum "fails-without-quorum" "A link without a quorum fails what it cannot propose, and does not hold it.",
-    ForwardsWait "forwards-wait-for-log" "HTLCs for others pass only over a stream that the log knows already.",
+    SettleUndecided "settle-before-decision" "A link settles a recorded HTLC before the decision to settle its set.",
+    DeadlineAtExpiry "deadline-at-expiry" "Sets are held and can be settled until their HTLCs expire, ignoring LND's earlier auto-fail height.",
+    WaitsPastDeadline "waits-past-deadline" "An undecided set is not failed at its deadline.",
+    TimeOfOne "time-of-one-clock" "The leader sets log time by its own wall clock, ignoring the clocks of the other replicas.",
+    MppTimeoutEarly "mpp-timeout-early" "An incomplete set is failed after half of the MPP timeout.",
+    RefusesInTime "refuses-with-blocks-left" "HTLCs that meet the invoice's final CLTV delta are rejected as expiring too soon.",
+    UnderpaidSettles "underpaid-settles" "A set counts as complete when half of the announced total amount has arrived.",
+    FailsWithoutQuorum "fails-without-quorum" "A link without a quorum fails the HTLCs that it cannot propose instead of holding them.",
+    ForwardsWait "forwards-wait-for-log" "Forwarded HTLCs are resumed only after the stream is recorded in the Raft log.",
     PartOfSetSettles "settle-part-of-set" "The decision settles all HTLCs of the set but the first.",
-    SettledUnconfirmed "settled-without-lnd" "An invoice is called settled when it is decided, before LND confirmed anything.",
+    SettledUnconfirmed "settled-without-lnd" "An invoice is reported as settled at the settle decision, before LND has confirmed it.",
     TrustsOnChainRecord "trusts-on-chain-record" "An HTLC counts as received because LND records it as settled on chain, although the peer timed it out.",
-    GhostsCount "ghosts-count" "HTLCs that LND offers count though they ended long ago.",
-    CountsUnlisted "counts-unlisted" "HTLCs that may have ended long ago count while LND does not say whether they are there.",
-    BadWords "refuses-in-bad-words" "What is refused for a trouble of the cluster's is failed as if the virtual node were broken.",
-    InfoIsLife "get-info-is-life" "An LND node that does not tell its tip is taken for dead.",
-    WaitsForLog "waits-for-assignment" "The stream of an owner that has died is taken only by whom the log names.",
-    ElectsAlone "elects-alone" "Whoever loses its connection to the leader calls an election, whatever the others see.",
-    LateClaimTakes "late-claim-takes" "A claim of a link takes it from whoever had the stream after the claimant looked.",
-    OldTipIsPresent "old-tip-is-present" "A set is decided by an old height as if no block had been found since.",
-    FailsByGuess "fails-by-guess" "Sets fail for their deadline by blocks that may have been found, not by those that were.",
-    RefusesWithoutHeight "refuses-without-height" "HTLCs are refused while no height is known to judge them by.",
-    ReplayUnbarred "replay-without-barrier" "A link answers HTLCs from the state that it has, however far it lags behind.",
-    RefusesAtOnce "refuses-at-once" "What is refused for a trouble of the cluster's is given back at once, to payers who try again at once.",
-    BuriesAtOnce "buries-at-once" "HTLCs that ended long ago are answered while others wait in their channels.",
-    AllClose "all-close-channels" "Every replica closes the channel of an endangered HTLC, not the owner of its link alone.",
-    LinksPileUp "links-pile-up" "Links are given to replicas however many these have.",
-    GivesAllAtOnce "gives-all-at-once" "A replica that stops gives all its links away at the same time.",
-    RestingUnknown "resting-is-unknown" "An open invoice that rests in the archive is taken for unknown when somebody pays it.",
-    RestsForEver "rests-for-ever" "An open invoice that rests in the archive never expires.",
-    ForgetsUndelivered "forgets-undelivered" "What a webhook's receiver has not taken when the leader dies is not delivered by the next one.",
-    WakesTwice "wakes-twice" "An invoice that came back from its rest comes back once more when its time is over.",
-    ProxyShowsOurs "proxy-shows-ours" "A proxy offers the cluster's HTLCs to other interceptors first.",
-    ProxyKeepsStreams "proxy-keeps-streams" "A proxy keeps its clients' streams when LND has ended its own.",
-    ProxyPassesLate "proxy-passes-late" "A proxy passes refusals on that LND hears too late.",
-    ProxyHearsReplaced "proxy-hears-replaced" "A proxy takes refusals from a replica in whose place another one is served.",
-    ProxyFailsAgain "proxy-fails-again" "A proxy lets an interceptor fail what LND has sent on before.",
-    ProxyForgetsShown "proxy-forgets-shown" "A proxy gives back what replicas have seen, too, and soon, while none is there.",
-    ProxyServesFirst "proxy-serves-first" "A proxy goes on with the replica that came first, whatever the others claim.",
-    ProxyAsksNoMore "proxy-asks-no-more" "A proxy asks nobody else about an HTLC that comes again once an interceptor has refused it.",
-    ProxyAnswersGhosts "proxy-answers-ghosts" "A proxy answers HTLCs that LND offers again though they ended long ago.",
-    PassesProxyOver "passes-proxy-over" "While a proxy is away replicas call LND itself, whoever else intercepts there.",
+    GhostsCount "ghosts-count" "HTLCs that LND replays count towards a set although they were resolved long ago.",
+    CountsUnlisted "counts-unlisted" "Possibly stale HTLCs count towards a set before LND has confirmed that they are pending.",
+    BadWords "refuses-in-bad-words" "HTLCs rejected because of a cluster problem get a failure code that blames the virtual node.",
+    InfoIsLife "get-info-is-life" "An LND node that does not report its chain tip is treated as down.",
+    WaitsForLog "waits-for-assignment" "When a link owner dies, standbys wait for an assignment in the Raft log before taking its stream.",
+    ElectsAlone "elects-alone" "A replica that loses its connection to the leader starts an election without confirmation from a majority.",
+    LateClaimTakes "late-claim-takes" "A stale link claim takes the link from a replica that acquired the stream in the meantime.",
+    OldTipIsPresent "old-tip-is-present" "A set is decided with a stale block height, as if no block had been found since.",
+    FailsByGuess "fails-by-guess" "Sets are failed for their deadline based on the estimated block height instead of the confirmed one.",
+    RefusesWithoutHeight "refuses-without-height" "HTLCs are rejected while no block height is known to validate them against.",
+    ReplayUnbarred "replay-without-barrier" "A link resolves HTLCs from its local state without a read barrier, however far behind it is.",
+    RefusesAtOnce "refuses-at-once" "HTLCs rejected because of a cluster problem are failed back without delay, so payers retry immediately.",
+    BuriesAtOnce "buries-at-once" "A link responds to stale HTLC replays while other HTLCs are still pending on the same channel.",
+    AllClose "all-close-channels" "Every replica force-closes the channel of an at-risk HTLC, instead of only the link owner.",
+    LinksPileUp "links-pile-up" "Links are assigned without regard to how many each replica already owns.",
+    GivesAllAtOnce "gives-all-at-once" "A replica that shuts down hands over all its links at the same time.",
+    RestingUnknown "resting-is-unknown" "An archived unpaid invoice is treated as unknown when a payment for it arrives.",
+    RestsForEver "rests-for-ever" "An archived unpaid invoice never expires.",
+    ForgetsUndelivered "forgets-undelivered" "A new leader does not deliver the webhook events that were still undelivered when the old leader died.",
+    WakesTwice "wakes-twice" "An unpaid invoice that was already loaded from the archive is loaded again when it expires.",
+    ProxyShowsOurs "proxy-shows-ours" "A proxy delivers the cluster's HTLCs to other interceptors first.",
+    ProxyKeepsStreams "proxy-keeps-streams" "A proxy keeps its clients' streams open after LND has closed the upstream one.",
+    ProxyPassesLate "proxy-passes-late" "A proxy forwards fail responses that reach LND too late.",
+    ProxyHearsReplaced "proxy-hears-replaced" "A proxy accepts fail responses from a replica that another one has replaced.",
+    ProxyFailsAgain "proxy-fails-again" "A proxy lets an interceptor fail an HTLC that LND has already forwarded.",
+    ProxyForgetsShown "proxy-forgets-shown" "While no replica is attached, a proxy quickly fails back even the HTLCs that a replica has already seen.",
+    ProxyServesFirst "proxy-serves-first" "A proxy keeps serving the replica that attached first, ignoring the claims of the others.",
+    ProxyAsksNoMore "proxy-asks-no-more" "A proxy does not pass a replayed HTLC to further interceptors once one interceptor has rejected it.",
+    ProxyAnswersGhosts "proxy-answers-ghosts" "A proxy responds to HTLCs that LND replays although they were resolved long ago.",
+    PassesProxyOver "passes-proxy-over" "While a proxy is down, replicas connect to LND directly, even if other interceptors use that node.",
     HoldFailsOnChain "hold-fails-on-chain" "An accepted hold invoice is failed when one of its parts goes on chain.",
     HoldWaitsForChannels "hold-waits-for-channels" "The preimage of an accepted hold invoice is not decided until its links and channels are up.",
     HoldDropsLostPart "hold-drops-lost-part" "An accepted hold invoice returns to OPEN when one of its parts is lost.",
@@ -121,14 +121,14 @@ mutants! {
 }
 
 impl Mutant {
-    /// By its name.
+    /// Looks up a mutant by its name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|mutant| mutant.name() == name)
     }
 }
 
-/// Whether this bug is in force.
+/// Returns whether this mutant is active, which is never the case without the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
 #[inline(always)]
 #[must_use]
@@ -136,17 +136,17 @@ pub const fn planted(_mutant: Mutant) -> bool {
     false
 }
 
-/// Whether this bug is in force.
+/// Returns whether this mutant is active.
 ///
 /// # Panics
-/// [`VARIABLE`] names none.
+/// If [`VARIABLE`] is set to an unknown name.
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn planted(mutant: Mutant) -> bool {
     static PLANTED: std::sync::OnceLock<Option<Mutant>> = std::sync::OnceLock::new();
     let named = || {
         let name = std::env::var(VARIABLE).ok()?;
-        Some(Mutant::named(&name).expect("the variable names a mutant: whoever set it knows them"))
+        Some(Mutant::named(&name).expect("MUX_MUTANT must be the name of a mutant"))
     };
     *PLANTED.get_or_init(named) == Some(mutant)
 }
@@ -159,7 +159,7 @@ mod tests {
     #[cfg(not(feature = "mutants"))]
     #[test]
     fn without_the_feature_none_can_be_planted() {
-        // A constant, so that the compiler removes what stands behind it.
+        // `planted` must be a constant, so that the compiler removes the code that it guards.
         const { assert!(!planted(Mutant::AckBeforeSync) && !planted(Mutant::ReplayUnbarred)) };
         assert!(Mutant::ALL.iter().all(|mutant| !planted(*mutant)));
     }

@@ -1,35 +1,35 @@
 //! The network between replicas: gRPC over mutual TLS.
 //!
-//! Every call says which cluster it is for, who sends it and whom it addresses; the receiver checks all three,
-//! the sender's certificate among them, before it does anything. Two connections lead to each peer, one for
-//! snapshots and one for everything else; they stay open. All deadlines are this module's own: openraft sets
-//! none.
+//! Every request carries the cluster id, the sender and the recipient. The receiver checks all three, including the
+//! sender's certificate, before it does anything else. A replica keeps two connections open to each peer: one for
+//! snapshots and one for everything else. This module sets all deadlines, because openraft sets none.
 //!
-//! * `guests`: how many may connect, and stay. `tls_listener`: lets them in.
-//! * `net`: how others are reached, so that a simulation can bring its own network; `tls_net`: over TCP and TLS.
-//! * `tls`: certificates and names.
-//! * `peers`: connections.
-//! * `peer_client`: openraft's view of a peer.
-//! * `append_stream`: pipelined replication, the sending end; `pulse`: heartbeats over such a stream.
-//! * `stores`: which data directory is which replica's. `guard`: who may call; `clearance`: what this replica may answer.
-//! * `transport`: Raft's service.
+//! * `inbound`: connection limits and idle timeouts. `tls_listener`: accepts TLS connections.
+//! * `net`: the transport abstraction, which a simulation can replace. `tls_net`: its implementation over TCP and TLS.
+//! * `tls`: certificates and name checks.
+//! * `peers`: outbound connections.
+//! * `peer_client`: openraft's client for one peer.
+//! * `append_stream`: the sending side of pipelined replication. `heartbeat_stream`: heartbeats over such a stream.
+//! * `identity`: checks that each replica id uses its registered data directory. `guard`: authenticates callers.
+//!   `participation`: whether this replica may accept entries and vote.
+//! * `transport`: the Raft gRPC service.
 //! * `incoming_snapshot`: receives a snapshot into a file.
-//! * `archive_fetch`: brings the records that a snapshot names; `archive_source`: gives them to others.
-//! * `partitions`: a switch for the traffic between two replicas, for tests.
+//! * `archive_fetch`: fetches the archive records that a snapshot references. `archive_source`: serves them.
+//! * `partitions`: simulated network partitions, for tests.
 
 mod append_stream;
 mod archive_fetch;
 mod archive_source;
-mod clearance;
 mod guard;
-mod guests;
+mod heartbeat_stream;
+mod identity;
+mod inbound;
 mod incoming_snapshot;
 mod net;
+mod participation;
 mod partitions;
 mod peer_client;
 mod peers;
-mod pulse;
-mod stores;
 mod tls;
 mod tls_listener;
 mod tls_net;
@@ -37,17 +37,29 @@ mod transport;
 
 pub(crate) use archive_fetch::ArchiveFetch;
 pub(crate) use archive_source::ArchiveSource;
-pub(crate) use clearance::{Clearance, May};
-pub(crate) use guard::{Callers, Guard};
-pub use guests::{Call, Calls, Guest, GuestInfo, Guests};
+pub(crate) use guard::{CallerAuth, PeerGuard};
+pub(crate) use identity::StoreRegistry;
+pub use inbound::{Call, Calls, ConnectionLimiter, InboundConnection, InboundConnectionInfo};
 pub use net::{CallerId, ChannelError, Lane, Net, PeerChannel};
+pub(crate) use participation::{Participation, ParticipationGate};
 pub use partitions::Partitions;
 pub(crate) use peers::Peers;
-pub(crate) use stores::Stores;
 pub(crate) use tls::{HANDSHAKE_TIMEOUT, TlsMaterial};
 pub use tls_listener::{ServerTls, tls_incoming, tls_incoming_until};
 pub(crate) use tls_net::TlsNet;
-pub(crate) use transport::{Heard, Transport};
+pub(crate) use transport::{LeaderContact, Transport};
 
-/// The largest message that is sent or taken. A batch of entries is cut at 1 MiB by the log.
+/// Maximum size of a sent or received message, in bytes. The Raft log limits a batch of entries to 1 MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
+
+/// The former name of [`ConnectionLimiter`].
+#[deprecated(since = "0.7.0", note = "renamed to `ConnectionLimiter`")]
+pub type Guests = ConnectionLimiter;
+
+/// The former name of [`InboundConnection`].
+#[deprecated(since = "0.7.0", note = "renamed to `InboundConnection`")]
+pub type Guest = InboundConnection;
+
+/// The former name of [`InboundConnectionInfo`].
+#[deprecated(since = "0.7.0", note = "renamed to `InboundConnectionInfo`")]
+pub type GuestInfo = InboundConnectionInfo;

@@ -1,7 +1,7 @@
-//! openraft with this crate's types.
+//! openraft's generic types, instantiated for this crate.
 //!
-//! Leader ids are the textbook's (`leader_id_std`, one leader per term): the state machine takes a new term
-//! for a new leader, which the default, several leaders per term, would break.
+//! Leader ids follow standard Raft (`leader_id_std`, one leader per term). The state machine detects a new leader by a
+//! new term, which would not work with openraft's default of several leaders per term.
 
 use crate::codec::LoggedCommand;
 use crate::machine::{LogPosition, Reply};
@@ -27,17 +27,17 @@ pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershi
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
-/// The log id of an entry.
+/// Builds the log id of an entry.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(openraft::vote::leader_id_std::CommittedLeaderId::new(term), index)
 }
 
-/// Where an entry stands, in this crate's own terms.
+/// Converts an openraft log id to a [`LogPosition`].
 pub(crate) fn position(id: LogId) -> LogPosition {
     LogPosition { term: id.leader_id.term, index: id.index }
 }
 
-/// A vote for a replica; `committed`: a quorum granted it.
+/// Builds a vote for a replica. `committed` means that a quorum granted it.
 pub(crate) fn vote(term: u64, replica: u64, committed: bool) -> Vote {
     Vote { leader_id: leader_id_std::LeaderId { term, voted_for: replica }, committed }
 }

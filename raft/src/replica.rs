@@ -1,20 +1,22 @@
-//! One replica: consensus, storage and its network, behind [`Consensus`].
+//! One replica: Raft, its storage and its network, behind the [`Consensus`] trait.
 //!
-//! [`Replica::start`] opens the data directory, serves the Raft listener and takes part in the cluster until
-//! [`Replica::shutdown`]. Any I/O error of log, vote, snapshot or archive, and any committed command this program does
-//! not know, stops the replica for good ([`Replica::stopped`]): there is no retry, since what the disk holds
-//! is then unknown. The process is expected to exit (70) and be restarted.
+//! [`Replica::start`] opens the data directory, serves the Raft listener and participates in the cluster until
+//! [`Replica::shutdown`]. Any I/O error in the log, vote, snapshot or archive stops the replica permanently
+//! ([`Replica::stopped`]), as does a committed command that this version does not know. There is no retry, because the
+//! contents of the disk are then unknown. The process is expected to exit with code 70 and be restarted.
 //!
-//! * `startup`: opens and recovers, what is in the `directory`, or was there and is `set_aside`; `config`: what it is given. `core`: what all parts share.
-//! * `admission`: whether this replica may take part, asked before it votes; founds a new cluster.
-//! * `members`: who belongs to the cluster, who is about to leave it, who was removed.
-//! * `leadership`: who leads, and what a leader does; `failure_detector`: whose process has just ended.
-//! * `awaited`: whose streams are waited for. `propose`, `read`: what [`Consensus`] promises; `gateway`: what replicas ask of each other beside Raft.
-//! * `peer_status`: what the others say of themselves; `status_keeper`: status and gauges of this one.
-//! * `upgrade`: when the cluster's feature level rises. `divergence`: whether all replicas have the same state.
+//! * `config`: the startup settings. `startup`: opens the storage and recovers the state. `core`: shared state.
+//! * `directory`: the data directory. `quarantine`: moves the data of a removed replica out of the way.
+//! * `admission`: checks that this replica may vote, and bootstraps a new cluster.
+//! * `members`: membership changes, draining and removal.
+//! * `leadership`: failover, leadership transfer and the leader's periodic tasks.
+//! * `failure_detector`: detects peers whose process has exited.
+//! * `propose`, `read`, `read_rounds`: proposals and read barriers.
+//! * `gateway`: the RPCs between replicas that are not part of Raft. `stream_takeover`: requests to take over a stream.
+//! * `peer_status`: the status that peers report. `status_keeper`: this replica's status and gauges.
+//! * `upgrade`: raises the cluster's feature level. `divergence`: checks that all replicas have the same state.
 
 mod admission;
-mod awaited;
 mod config;
 mod core;
 pub(crate) mod directory;
@@ -25,29 +27,30 @@ mod leadership;
 mod members;
 mod peer_status;
 mod propose;
+mod quarantine;
 mod read;
 mod read_rounds;
-mod set_aside;
 mod startup;
 mod status_keeper;
+mod stream_takeover;
 mod upgrade;
 
-use crate::beat::Beat;
-use crate::consensus::{Awaited, Committed, Consensus, ProposeError, RaftStatus, StateCell};
+use crate::beat::Ticker;
+use crate::consensus::{Committed, Consensus, ProposeError, RaftStatus, StateCell, TakeoverRequests};
 pub use crate::damage::blame;
 pub use crate::latch::Latch;
 use crate::log::LogStore;
 use crate::machine::{Command, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView};
-use crate::network::{May, TlsMaterial};
+use crate::network::{Participation, TlsMaterial};
 use crate::snapshot::SnapshotDirectory;
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
 pub use config::{
-    Founding, FoundingOrder, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
+    BootstrapMarker, BootstrapPolicy, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
 };
 use core::Core;
 use futures::future::BoxFuture;
-use startup::Started;
+use startup::StartedReplica;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -58,12 +61,12 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-/// openraft gets this long to end its tasks.
+/// Maximum time to wait for openraft's tasks to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Calls under way get this long to end.
+/// Maximum time to wait for in-flight calls at shutdown.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A running replica. Dropping it stops it, as [`Replica::shutdown`] does, without waiting for it.
+/// A running replica. Dropping it triggers the same shutdown as [`Replica::shutdown`], but does not wait for it.
 #[derive(Debug)]
 pub struct Replica {
     core: Arc<Core>,
@@ -74,8 +77,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Opens the data directory, binds the listener and joins (or, with the other first members, founds) the cluster.
-    /// Returns once the recovered state is readable; a leader may not be known yet.
+    /// Opens the data directory, binds the listener and joins the cluster, or bootstraps it with the other initial
+    /// members. Returns once the recovered state is readable; a leader may not be known yet.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -83,32 +86,32 @@ impl Replica {
         Self::start_with(config, Wiring::default()).await
     }
 
-    /// The replica had an empty disk, and the cluster has given it the place of its former self. It stops then, and is to be
-    /// started again: it is this replica from now on.
+    /// Returns the new id that the cluster assigned, if this replica started with an empty disk and took over its
+    /// earlier member slot. The replica then stops, and must be restarted to run under the new id.
     #[must_use]
     pub fn comes_back_as(&self) -> Option<ReplicaId> {
         self.core.comes_back_as.get().copied()
     }
 
-    /// The replica stops, and is to be started again at once: it comes back as another one, or has to, because it was removed and
-    /// another one is wanted in its place.
+    /// Returns whether the replica is stopping in order to be restarted immediately. That happens when it was assigned
+    /// a new id, or when it was removed and its name is a desired member again.
     #[must_use]
     pub fn starts_anew(&self) -> bool {
         self.core.comes_back_as.get().is_some() || self.core.set_aside.get().is_some()
     }
 
-    /// Whether the archive has been looked at since the start, all of it, and was whole.
+    /// Returns whether the whole archive has been verified since startup and found intact.
     #[must_use]
     pub fn archive_is_checked(&self) -> bool {
         self.core.cell.archive().is_checked()
     }
 
-    /// [`Replica::start`] with parts replaced, for tests and fault injection.
+    /// Starts a replica like [`Replica::start`], with components replaced for tests and fault injection.
     ///
     /// # Errors
     /// See [`StartError`].
-    // No `async fn`: the code of one is made in every crate that awaits it, with all that it calls and spawns. Here that
-    // is the whole replica and openraft.
+    // Not an `async fn`, because its code, with everything that it calls and spawns, would be compiled again in every
+    // crate that awaits it. Here that is the whole replica and openraft.
     pub fn start_with(
         config: ReplicaConfig,
         wiring: Wiring,
@@ -124,49 +127,50 @@ impl Replica {
         })
     }
 
-    /// Stops taking part, writes what is queued, closes the store. Idempotent.
+    /// Stops participating in the cluster, writes the queued entries and closes the store. Idempotent.
     pub async fn shutdown(&self) {
         self.stop.cancel();
         let mut closed = self.closed.clone();
         let _ = closed.wait_for(|closed| *closed).await;
     }
 
-    /// Waits until the replica has stopped because it cannot go on (I/O error, unknown command), and says
-    /// why. Never returns after a mere [`Replica::shutdown`].
+    /// Waits until the replica stops with a fatal error (I/O error, unknown command) and returns the reason. Never
+    /// returns after a normal [`Replica::shutdown`].
     pub async fn stopped(&self) -> String {
         self.core.latch.tripped().await
     }
 
-    /// Reads certificate, key and CA again; new connections between replicas use them. False: nothing has changed.
-    /// Blocks for as long as it takes to read three small files.
+    /// Reloads the certificate, key and CA for new connections between replicas. Returns `false` if they have not
+    /// changed. Blocks while it reads the three small files.
     ///
     /// # Errors
-    /// A text: they cannot be used. What was used before still is.
+    /// A message if the files cannot be used. The previous certificates stay in use.
     pub fn reload_certificates(&self) -> Result<bool, String> {
         self.tls.as_ref().map_or(Ok(false), |tls| tls.reload().map_err(|error| error.to_string()))
     }
 
-    /// What other replicas may ask of this one, for whoever runs [`Wiring::net`]: each request must say who calls, by
-    /// [`CallerId`](crate::network::CallerId). It keeps the replica's parts alive: to be dropped, and not called any
-    /// more, when the replica stops.
+    /// Returns the gRPC services for other replicas, to be served by a custom [`Wiring::net`]. Each request must carry
+    /// a [`CallerId`](crate::network::CallerId). The routes keep the replica's components alive, so stop calling them
+    /// and drop them when the replica stops.
     #[must_use]
     pub fn routes(&self) -> Routes {
         self.routes.clone()
     }
 
-    /// Records of the archive that were taken from other replicas since the start, to go with a snapshot.
+    /// Returns the number of archive records fetched from other replicas for snapshots since startup.
     #[must_use]
     pub fn archive_records_fetched(&self) -> u64 {
         self.core.archive_fetched.load(Ordering::Acquire)
     }
 
-    /// The members whose end this replica would notice at once, see [`Consensus::gone`].
+    /// Subscribes to the set of connected members, whose exit this replica would detect immediately; see
+    /// [`Consensus::gone`].
     #[must_use]
     pub fn connected(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
         self.core.detector.connected()
     }
 
-    /// The applied state, shareable.
+    /// Returns a shared handle to the applied state.
     #[must_use]
     pub fn cell(&self) -> Arc<StateCell> {
         Arc::clone(&self.core.cell)
@@ -179,11 +183,20 @@ impl Drop for Replica {
     }
 }
 
-/// Runs the replica's tasks until it is stopped or cannot go on, then closes everything in order: first the
-/// listener, so that nobody is promised anything any more; then consensus; then the log; then the archive, which snapshots wait for; then the lock.
-async fn supervise(started: Started, stop: CancellationToken, closed: watch::Sender<bool>) {
-    let Started {
-        core, log, directory, snapshots, archive, blocking, clearance, server, stop_serving, ..
+/// Runs the replica's tasks until shutdown or a fatal error. Then closes, in this order: the listener (so that nothing
+/// more is acknowledged), Raft, the log, the archive (once no snapshot is being written) and the directory lock.
+async fn supervise(started: StartedReplica, stop: CancellationToken, closed: watch::Sender<bool>) {
+    let StartedReplica {
+        core,
+        log,
+        directory,
+        snapshots,
+        archive,
+        blocking,
+        clearance,
+        server,
+        stop_serving,
+        ..
     } = started;
     let mut tasks = JoinSet::new();
     tasks.spawn(status_keeper::keep_status(Arc::clone(&core), stop.clone()));
@@ -197,7 +210,7 @@ async fn supervise(started: Started, stop: CancellationToken, closed: watch::Sen
     tasks.spawn(members::welcome_wanted(Arc::clone(&core), stop.clone()));
     tasks.spawn(failure_detector::stay_with_others(Arc::clone(&core), stop.clone()));
     tasks.spawn(leadership::replace_dead_leader(Arc::clone(&core), stop.clone()));
-    if clearance.get() != May::Vote {
+    if clearance.get() != Participation::Vote {
         tasks.spawn(admission::bootstrap_or_join(Arc::clone(&core), log.clone(), clearance, stop.clone()));
     }
     let reason = tokio::select! {
@@ -215,7 +228,7 @@ async fn supervise(started: Started, stop: CancellationToken, closed: watch::Sen
     stop_serving.cancel();
     close(&core, log, server).await;
     if timeout(SHUTDOWN_TIMEOUT, idle(&snapshots)).await.is_err() {
-        tracing::error!("a snapshot is still being written");
+        tracing::error!("timed out at shutdown waiting for a snapshot to be written");
     }
     startup::close(archive, &blocking).await;
     drop(directory);
@@ -233,10 +246,10 @@ async fn idle(snapshots: &SnapshotDirectory) {
 async fn close(core: &Core, log: LogStore, server: Option<JoinHandle<()>>) {
     match timeout(SHUTDOWN_TIMEOUT, core.raft.shutdown()).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::error!(%error, "consensus ended badly"),
-        Err(_) => tracing::error!("consensus did not end in time"),
+        Ok(Err(error)) => tracing::error!(%error, "Raft shut down with an error"),
+        Err(_) => tracing::error!("timed out waiting for Raft to shut down"),
     }
-    // Not before: whoever sees that this replica is gone takes its place.
+    // Signal the exit only after Raft has stopped, because peers take over as soon as they see this replica as gone.
     core.detector.end();
     if let Some(server) = server {
         let server_handle = server.abort_handle();
@@ -301,11 +314,11 @@ impl Consensus for Replica {
         self.core.await_stream(holder, node).await;
     }
 
-    fn awaited(&self) -> watch::Receiver<Awaited> {
+    fn awaited(&self) -> watch::Receiver<TakeoverRequests> {
         self.core.awaited.subscribe()
     }
 
-    fn beat(&self) -> Beat {
+    fn beat(&self) -> Ticker {
         self.core.beat
     }
 
@@ -313,3 +326,11 @@ impl Consensus for Replica {
         self.core.leaving.leave();
     }
 }
+
+/// The former name of [`BootstrapPolicy`].
+#[deprecated(since = "0.7.0", note = "renamed to `BootstrapPolicy`")]
+pub type Founding = BootstrapPolicy;
+
+/// The former name of [`BootstrapMarker`].
+#[deprecated(since = "0.7.0", note = "renamed to `BootstrapMarker`")]
+pub type FoundingOrder = BootstrapMarker;

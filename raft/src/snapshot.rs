@@ -1,14 +1,15 @@
-//! Snapshots as plain files, and the state machine behind openraft's traits.
+//! Snapshot files, and the adapter between the state machine and openraft's traits.
 //!
-//! The state lives in memory only. A restart installs the last snapshot and re-applies the log up to the last
-//! entry known to be committed; a lost tail of that knowledge is learnt again from the leader.
+//! The state lives in memory only. A restart installs the latest snapshot and re-applies the log up to the last entry
+//! known to be committed. If the stored commit index is outdated, the leader sends the current one.
 //!
-//! A snapshot file appears under its name only when it is complete: written under a temporary name, synced,
-//! renamed, the directory synced, and only then the others deleted. Header and body carry checksums.
+//! A snapshot file gets its final name only when it is complete. It is written under a temporary name, synced and
+//! renamed; then the directory is synced, and only then are older snapshots deleted. Header and body have checksums.
 //!
-//! * `file`: the format.
-//! * `directory`: which files there are.
-//! * `machine`: apply, build, install.
+//! * `file`: the file format.
+//! * `directory`: manages the snapshot files.
+//! * `machine`: applies entries, and builds and installs snapshots.
+//! * `journal`: log output for applied entries.
 
 mod directory;
 mod file;

@@ -1,8 +1,8 @@
-//! The engine below the log: where entries, votes and marks are durable.
+//! The storage engine of the Raft log, which makes entries, votes and marks durable.
 //!
-//! * `engine`: what the log asks of an engine.
-//! * `sled`: the engine in use.
-//! * `inspect`: what is in a store, for simulations.
+//! * `engine`: the interface that the log requires of an engine.
+//! * `sled`: the production engine.
+//! * `inspect`: decodes a store's contents, for simulations.
 
 mod engine;
 #[cfg(any(test, feature = "faults"))]
@@ -10,6 +10,15 @@ mod inspect;
 mod sled;
 
 pub use self::sled::SledEngine;
-pub use engine::{Change, Engine, EngineError, Identity, Loaded, Mark, OpenEngine, Record};
+pub use engine::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
 #[cfg(any(test, feature = "faults"))]
-pub use inspect::{Inspected, InspectedMark, InspectedVote, written};
+pub use inspect::{InspectedEntry, InspectedMark, InspectedVote, written};
+
+/// The former name of [`StoreContents`].
+#[deprecated(since = "0.7.0", note = "renamed to `StoreContents`")]
+pub type Loaded = StoreContents;
+
+/// The former name of [`InspectedEntry`].
+#[cfg(any(test, feature = "faults"))]
+#[deprecated(since = "0.7.0", note = "renamed to `InspectedEntry`")]
+pub type Inspected = InspectedEntry;

@@ -1,7 +1,7 @@
-//! Text files as editors and shells leave them: UTF-8 or UTF-16, with or without a byte-order mark.
+//! Decodes text files as editors and shells write them: UTF-8 or UTF-16, with or without a byte-order mark.
 //!
-//! Notepad puts a mark before the first character, and `>` of Windows PowerShell writes UTF-16. Both look like any other text to
-//! whoever made them.
+//! Notepad writes a byte-order mark, and `>` in Windows PowerShell writes UTF-16. Both look like ordinary text to the
+//! user.
 
 use rustls::pki_types::pem;
 use std::borrow::Cow;
@@ -10,30 +10,31 @@ use std::path::Path;
 
 const UTF_8_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 
-/// Why a file cannot be read as text.
+/// The error for a file that is neither UTF-8 nor UTF-16 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is neither UTF-8 nor UTF-16 text")]
 pub struct NotText {
-    /// The first line that is not, from 1 on.
+    /// The number of the first invalid line, starting at 1.
     pub line: usize,
 }
 
-/// What the file says, without a mark.
+/// Decodes a file's contents and removes any byte-order mark.
 ///
 /// # Errors
-/// [`NotText`]: it is in another encoding, or no text at all.
+/// [`NotText`] if the file has another encoding or is binary.
 pub fn text(file: &[u8]) -> Result<Cow<'_, str>, NotText> {
     match file {
         [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        // Every other byte of plain text in UTF-16 is zero, and no byte of it in UTF-8.
+        // ASCII text in UTF-16 has a zero in every other byte, whereas UTF-8 text has no zero bytes.
         [first, 0, ..] if *first != 0 => utf_16(file, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => utf_16(file, u16::from_be_bytes),
         _ => utf_8(file.strip_prefix(UTF_8_MARK).unwrap_or(file)),
     }
 }
 
-/// A file of certificates or keys as their readers take it. What is no text stays as it is, for them to refuse. Blocks.
+/// Reads a certificate or key file and normalizes it for PEM parsers. Binary data is returned unchanged, for the parser
+/// to reject. Blocks.
 ///
 /// # Errors
 /// The file cannot be read.
@@ -41,7 +42,7 @@ pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(path).map(|file| pem(&file).into_owned())
 }
 
-/// As [`read_pem`], of what was read.
+/// Normalizes file contents that are already in memory, like [`read_pem`].
 #[must_use]
 pub fn pem(file: &[u8]) -> Cow<'_, [u8]> {
     let Ok(text) = text(file) else { return Cow::Borrowed(file) };
@@ -52,19 +53,19 @@ pub fn pem(file: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// What is wrong with a file of certificates or keys. The error itself shows what is in the file, which may be the key.
+/// Describes a PEM error safely. The original error quotes the file's contents, which may be a private key.
 #[must_use]
 pub fn why_no_pem(error: &pem::Error) -> &'static str {
     match error {
-        pem::Error::MissingSectionEnd { .. } => "its last line (-----END ...) is missing",
-        pem::Error::IllegalSectionStart { .. } => "its first line (-----BEGIN ...) is damaged",
-        pem::Error::NoItemsFound => "it holds none",
-        _ => "it is damaged",
+        pem::Error::MissingSectionEnd { .. } => "the PEM end line (-----END ...) is missing",
+        pem::Error::IllegalSectionStart { .. } => "the PEM start line (-----BEGIN ...) is malformed",
+        pem::Error::NoItemsFound => "no PEM block of the expected type was found",
+        _ => "the PEM data is malformed",
     }
 }
 
-/// The blocks of PEM, each with its lines. In YAML they are indented; forms and variables make one line of them, with blanks
-/// or `\n` where lines ended. `None`: there is none, or one is not whole.
+/// Restores the line structure of PEM blocks. YAML indents them, and forms and environment variables join them into one
+/// line with spaces or a literal backslash-n. Returns `None` if there is no block or a block is incomplete.
 fn in_lines(text: &str) -> Option<String> {
     let mut blocks = String::new();
     let mut rest = text;
@@ -142,7 +143,7 @@ mod tests {
         }
     }
 
-    /// In UTF-8, and in UTF-16 of both byte orders.
+    /// Encodes the text as UTF-8 and as UTF-16 in both byte orders.
     fn forms(text: &str) -> [Vec<u8>; 3] {
         let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();

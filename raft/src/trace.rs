@@ -1,40 +1,40 @@
-//! Which call something was done for: W3C trace context, from an API call through the replicas to the log.
+//! Propagates W3C trace context from an API call through the replicas to the Raft log.
 //!
-//! The context travels with the task ([`scope`], [`current`]) and, where a follower hands a command to the
-//! leader, as the metadata `traceparent`. Log lines carry its trace id, so that one call can be found in
-//! the logs of all replicas that had to do with it. An exporter of spans plugs itself in as [`Exporter`].
+//! The context is task-local ([`scope`], [`current`]). When a follower forwards a command to the leader, it sends the
+//! context as `traceparent` metadata. Log lines carry the trace id, so one call can be found in the log output of all
+//! replicas involved. A span exporter plugs in by implementing [`Exporter`].
 
 use std::fmt;
 use std::future::Future;
 use std::sync::OnceLock;
 use tracing::Span;
 
-/// Name of the header, and of the metadata between replicas.
+/// The name of the HTTP header, and of the gRPC metadata between replicas.
 pub const HEADER: &str = "traceparent";
 
-/// The flag with which a caller asks that a call be recorded.
+/// The trace flag with which a caller requests that a call be recorded.
 const SAMPLED: u8 = 1;
 
 /// A position in a trace (W3C Trace Context, version 00).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct TraceContext {
-    /// Never all zero.
+    /// The trace id. Never all zero.
     pub trace_id: [u8; 16],
-    /// The span that what follows belongs to. Never all zero.
+    /// The id of the parent span of subsequent work. Never all zero.
     pub span_id: [u8; 8],
-    /// The caller wants it recorded.
+    /// Whether the caller requests that the trace be recorded.
     pub sampled: bool,
 }
 
-/// Hands spans to where they are looked at.
+/// Exports spans to a tracing backend.
 pub trait Exporter: Send + Sync {
-    /// `span` continues what happened elsewhere.
+    /// Makes `span` a child of the remote span `parent`.
     fn set_parent(&self, span: &Span, parent: &TraceContext);
-    /// Where `span` stands; `None` if it is not recorded.
+    /// Returns the trace context of `span`, or `None` if the span is not recorded.
     fn context_of(&self, span: &Span) -> Option<TraceContext>;
-    /// Who looks at `span` is shown the way to another trace.
+    /// Adds a link from `span` to another trace.
     fn link(&self, span: &Span, to: &TraceContext);
-    /// Whether this payment is one of those that are recorded.
+    /// Returns whether the payment with this hash is sampled.
     fn samples_payment(&self, hash: &[u8; 32]) -> bool;
 }
 
@@ -44,18 +44,18 @@ tokio::task_local! {
     static CURRENT: TraceContext;
 }
 
-/// Sets the exporter, once in a process; a second one is not taken.
+/// Installs the process-wide exporter. Later calls are ignored.
 pub fn install(exporter: Box<dyn Exporter>) {
     let _ = EXPORTER.set(exporter);
 }
 
-/// What is being done here is done for this.
+/// Returns the trace context of the current task, if any.
 #[must_use]
 pub fn current() -> Option<TraceContext> {
     CURRENT.try_with(|context| *context).ok()
 }
 
-/// Does something for `context`.
+/// Runs a future with `context` as its trace context.
 pub async fn scope<F: Future>(context: Option<TraceContext>, what: F) -> F::Output {
     match context {
         Some(context) => CURRENT.scope(context, what).await,
@@ -63,7 +63,7 @@ pub async fn scope<F: Future>(context: Option<TraceContext>, what: F) -> F::Outp
     }
 }
 
-/// The context inside a new span: that of the exporter, or else a new place in the caller's trace.
+/// Returns the context of a new span: the exporter's, or else a new span id within the caller's trace.
 #[must_use]
 pub fn begin(span: &Span, caller: Option<TraceContext>) -> TraceContext {
     if let Some(exporter) = EXPORTER.get() {
@@ -77,13 +77,13 @@ pub fn begin(span: &Span, caller: Option<TraceContext>) -> TraceContext {
     TraceContext { span_id: rand::random(), ..caller.unwrap_or_else(TraceContext::fresh) }
 }
 
-/// Whether somebody will look at this span.
+/// Returns whether the span is sampled and exported.
 #[must_use]
 pub fn is_recorded(span: &Span) -> bool {
     EXPORTER.get().and_then(|exporter| exporter.context_of(span)).is_some_and(|context| context.sampled)
 }
 
-/// What a call does concerns a payment, whose HTLCs have a trace of their own.
+/// Links a call's span to the separate trace of a payment's HTLCs.
 pub fn link_payment(span: &Span, hash: &[u8; 32]) {
     if let Some(exporter) = EXPORTER.get() {
         exporter.link(span, &TraceContext::of_payment(hash));
@@ -91,13 +91,14 @@ pub fn link_payment(span: &Span, hash: &[u8; 32]) {
 }
 
 impl TraceContext {
-    /// Of a call whose caller said nothing.
+    /// Creates a new, unsampled context for a call that came without one.
     #[must_use]
     pub fn fresh() -> Self {
         Self { trace_id: rand::random(), span_id: rand::random(), sampled: false }
     }
 
-    /// Of a payment: the same at every replica, so that its HTLCs at several front nodes meet in one trace.
+    /// Derives a payment's context from its hash. Every replica derives the same one, so HTLCs at different front nodes
+    /// share a trace.
     #[must_use]
     pub fn of_payment(hash: &[u8; 32]) -> Self {
         let sampled = EXPORTER.get().is_some_and(|exporter| exporter.samples_payment(hash));
@@ -108,15 +109,16 @@ impl TraceContext {
         Self { trace_id, span_id, sampled }
     }
 
-    /// From the header; `None` if it does not follow the specification.
+    /// Parses a `traceparent` header. Returns `None` if it violates the specification.
     ///
-    /// (opentelemetry's propagator also takes ids of other lengths, and would be this crate's only use of its SDK.)
+    /// opentelemetry's propagator is not used, because it accepts ids of other lengths and would be this crate's only
+    /// use of that SDK.
     #[must_use]
     pub fn parse(header: &str) -> Option<Self> {
         let mut fields = header.trim().split('-');
         let (version, trace, span, flags) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
         let [version] = lower_hex(version)?;
-        // Later versions may append fields, this one may not.
+        // Later versions may append fields, but version 00 may not.
         if version == 0xff || (version == 0 && fields.next().is_some()) {
             return None;
         }
@@ -125,21 +127,21 @@ impl TraceContext {
         (trace_id != [0; 16] && span_id != [0; 8]).then_some(context)
     }
 
-    /// For the header.
+    /// Formats the context as a `traceparent` header value.
     #[must_use]
     pub fn header(&self) -> String {
         let flags = if self.sampled { SAMPLED } else { 0 };
         format!("00-{}-{}-{flags:02x}", hex::encode(self.trace_id), hex::encode(self.span_id))
     }
 
-    /// The trace's name, for log lines.
+    /// Returns the trace id in hexadecimal, for log lines.
     #[must_use]
     pub fn id(&self) -> String {
         hex::encode(self.trace_id)
     }
 
-    /// Whether the steps of this call belong into the ordinary log: the caller asks that they be recorded, and
-    /// nobody else does it.
+    /// Returns whether the steps of this call are logged at info level: the caller requested sampling and no exporter
+    /// is installed.
     #[must_use]
     pub fn is_told(&self) -> bool {
         self.sampled && EXPORTER.get().is_none()
@@ -152,14 +154,15 @@ impl fmt::Debug for TraceContext {
     }
 }
 
-/// Exactly so many bytes in lower-case hexadecimal.
+/// Decodes exactly `N` bytes of lower-case hexadecimal.
 fn lower_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes).ok()?;
     (!text.bytes().any(|byte| byte.is_ascii_uppercase())).then_some(bytes)
 }
 
-/// Writes a log line for a step of a call: at level info if its caller asked for it, at level debug otherwise.
+/// Logs a step of a call: at info level if the caller requested sampling and no exporter is installed, otherwise at
+/// debug level.
 #[macro_export]
 macro_rules! trace_step {
     ($context:expr, $($line:tt)+) => {

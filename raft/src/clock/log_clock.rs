@@ -3,22 +3,23 @@ use crate::types::{LogTimeMs, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Wall clocks within this of each other agree.
+/// Maximum difference, in milliseconds, at which two wall clocks count as agreeing.
 const AGREE_MS: u64 = 10_000;
-/// A greater difference between log time and wall clock is closed only if a majority of wall clocks agree.
+/// Difference between log time and the wall clock, in milliseconds, above which a correction needs a majority of
+/// agreeing wall clocks.
 const STEP_MS: u64 = 30_000;
-/// A small difference is closed over about this time ...
+/// Approximate time, in milliseconds, over which a small difference is slewed away.
 const SLEW_OVER_MS: i64 = 10_000;
-/// ... but log time never runs faster or slower than real time by more than this.
+/// Maximum deviation of the log clock's rate from real time while slewing, in parts per million.
 const SLEW_MAX_PPM: i64 = 50_000;
-/// Log time cannot run back. When it is far ahead of clocks that agree, it runs at half speed until they have
-/// caught up; if it stood still, no timer would fire.
+/// Rate adjustment, in parts per million, while log time is far ahead of a majority of wall clocks. Log time cannot go
+/// backwards, and no timer would fire if it stopped, so it runs at half speed until the wall clocks catch up.
 const WAIT_PPM: i64 = -500_000;
 const MILLION: i64 = 1_000_000;
-/// Before this (September 2001) log time is none yet: the log is new.
+/// The earliest plausible log time (September 2001). A lower value means that the Raft log is new and has no time yet.
 const PLAUSIBLE_MS: LogTimeMs = 1_000_000_000_000;
 
-/// The leader's log time. One is made for each term it leads.
+/// The clock that the leader stamps entries with. The leader creates a new one for each term.
 #[derive(Clone, Debug)]
 pub struct LogClock {
     anchor_ms: LogTimeMs,
@@ -28,30 +29,31 @@ pub struct LogClock {
     judged: bool,
 }
 
-/// How this replica's wall clock stands among all voters'.
+/// How this replica's wall clock compares with the wall clocks of all voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Agreement {
-    /// A majority of the voters, this one among them, agree.
+    /// A majority of the voters' clocks agree, including this replica's.
     Majority,
-    /// A majority agree, without this one: its clock is wrong, and it should not lead.
+    /// A majority of the clocks agree with each other but not with this replica's. Its clock is wrong and it should not
+    /// be the leader.
     Outvoted,
     /// Too few clocks are known, or no majority agrees.
     Unknown,
 }
 
-/// What a comparison of the clocks gave.
+/// The result of comparing the voters' wall clocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Judgement {
-    /// How this replica's clock stands.
+pub struct ClockComparison {
+    /// Whether this replica's clock agrees with a majority.
     pub agreement: Agreement,
-    /// Log time was set forward by this much at once.
+    /// The size of the step in milliseconds, if log time was stepped forward.
     pub stepped_ms: Option<u64>,
-    /// Replicas whose clocks differ from this one's.
+    /// Replicas whose wall clocks differ from this replica's.
     pub differ: Vec<ReplicaId>,
 }
 
 impl LogClock {
-    /// Goes on from the last log time that is known.
+    /// Creates a clock that continues from the last known log time.
     #[must_use]
     pub fn new(last_log_time_ms: LogTimeMs, now: Duration) -> Self {
         Self {
@@ -63,7 +65,7 @@ impl LogClock {
         }
     }
 
-    /// Takes note of a log time that was applied: log time is at least that.
+    /// Records the time of an applied entry. The clock never returns an earlier time afterwards.
     pub fn observe(&mut self, log_time_ms: LogTimeMs, now: Duration) {
         if log_time_ms > self.at(now) {
             self.anchor(log_time_ms, now);
@@ -71,7 +73,7 @@ impl LogClock {
         self.last_stamp_ms = self.last_stamp_ms.max(log_time_ms);
     }
 
-    /// Log time, without stamping anything.
+    /// Returns the current log time without stamping an entry.
     #[must_use]
     pub fn at(&self, now: Duration) -> LogTimeMs {
         let elapsed = now.saturating_sub(self.anchored_at);
@@ -83,8 +85,8 @@ impl LogClock {
         self.anchor_ms.saturating_add(advanced_ms).max(self.last_stamp_ms)
     }
 
-    /// The time for the next entry, or `None` as long as there is no telling: log time and this wall clock
-    /// are far apart and the others have not been heard, or the log is new and no majority agrees.
+    /// Returns the timestamp for the next entry. Returns `None` if log time and the local wall clock are far apart and
+    /// either the clocks have not been compared yet, or the Raft log is new and no majority of clocks agrees.
     pub fn stamp(&mut self, now: Duration, own_wall_ms: u64) -> Option<LogTimeMs> {
         let time_ms = self.at(now);
         let near = own_wall_ms.abs_diff(time_ms) <= STEP_MS;
@@ -95,14 +97,14 @@ impl LogClock {
         Some(time_ms)
     }
 
-    /// Compares this replica's wall clock with those of the other voters (`None`: not known), and sets the
-    /// pace, or the time, accordingly.
+    /// Compares this replica's wall clock with those of the other voters (`None` if unknown), then adjusts the rate of
+    /// log time or steps it forward.
     pub fn judge(
         &mut self,
         now: Duration,
         own_wall_ms: u64,
         others: &BTreeMap<ReplicaId, Option<u64>>,
-    ) -> Judgement {
+    ) -> ClockComparison {
         let agreement =
             if planted(Mutant::TimeOfOne) { Agreement::Majority } else { agreement(own_wall_ms, others) };
         let log_ms = self.at(now);
@@ -128,7 +130,7 @@ impl LogClock {
             .filter(|(_, wall)| wall.is_some_and(|wall| !agree(wall, own_wall_ms)))
             .map(|(id, _)| *id)
             .collect();
-        Judgement { agreement, stepped_ms, differ }
+        ClockComparison { agreement, stepped_ms, differ }
     }
 
     fn anchor(&mut self, log_ms: LogTimeMs, now: Duration) {
@@ -155,7 +157,7 @@ fn agreement(own_ms: u64, others: &BTreeMap<ReplicaId, Option<u64>>) -> Agreemen
     }
 }
 
-/// The pace that closes a small difference.
+/// Returns the rate adjustment that corrects a small difference, in parts per million.
 fn slew_ppm(behind_ms: u64, ahead_ms: u64) -> i64 {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX / MILLION);
     let error_ms = signed(behind_ms).saturating_sub(signed(ahead_ms));

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// A clock whose wall time can be set wrong, to see what a wrong clock does. Clones share the offset.
+/// A clock that adds an offset to wall-clock time, for testing clock skew. Clones share the offset.
 #[derive(Clone)]
 pub struct OffsetClock {
     inner: Arc<dyn Clock>,
@@ -11,13 +11,13 @@ pub struct OffsetClock {
 }
 
 impl OffsetClock {
-    /// Another clock, off by this much.
+    /// Wraps `inner` and shifts its wall-clock time by `offset_ms`.
     #[must_use]
     pub fn new(inner: Arc<dyn Clock>, offset_ms: i64) -> Self {
         Self { inner, offset_ms: Arc::new(AtomicI64::new(offset_ms)) }
     }
 
-    /// Sets the wall clock off by this much from now on.
+    /// Changes the wall-clock offset.
     pub fn set_offset_ms(&self, offset_ms: i64) {
         self.offset_ms.store(offset_ms, Ordering::Relaxed);
     }

@@ -2,49 +2,50 @@ use crate::types::LogIndex;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-/// See `State::chain_hash`.
+/// The rolling hash of the state; see `State::chain_hash`.
 pub(crate) type StateHash = [u8; 32];
 
-/// Entries whose hashes are remembered: whoever is asked about one has often applied some more.
+/// Number of entries whose hashes are kept. A replica has often applied further entries by the time the leader queries
+/// it.
 const RECENT_MAX: usize = 8_192;
-/// Hashes that were told to a leader, remembered until he has heard everybody.
-const TOLD_MAX: usize = 16;
+/// Number of reported hashes that are kept while the leader collects the other replicas' responses.
+const REPORTED_MAX: usize = 16;
 
-/// The state's hashes after the last entries, filled as entries are applied.
+/// The state hashes after the most recently applied entries.
 #[derive(Debug, Default)]
 pub(crate) struct RecentHashes {
-    inner: Mutex<Recent>,
+    inner: Mutex<HashQueues>,
 }
 
 #[derive(Debug, Default)]
-struct Recent {
-    /// By entry, ascending.
+struct HashQueues {
+    /// Hashes in ascending order of entry index.
     hashes: VecDeque<(LogIndex, StateHash)>,
     told: VecDeque<(LogIndex, StateHash)>,
 }
 
 impl RecentHashes {
-    /// An entry was applied.
+    /// Records the state hash after an applied entry.
     pub(crate) fn note(&self, index: LogIndex, hash: StateHash) {
         let mut recent = self.inner.lock();
         push(&mut recent.hashes, (index, hash), RECENT_MAX);
     }
 
-    /// The state is another one: what is known of the former one says nothing about it.
-    pub(crate) fn begin_anew(&self, index: LogIndex, hash: StateHash) {
-        *self.inner.lock() = Recent { hashes: VecDeque::from([(index, hash)]), told: VecDeque::new() };
+    /// Discards all hashes and records this one, after a snapshot has replaced the state.
+    pub(crate) fn reset(&self, index: LogIndex, hash: StateHash) {
+        *self.inner.lock() = HashQueues { hashes: VecDeque::from([(index, hash)]), told: VecDeque::new() };
     }
 
     pub(crate) fn newest(&self) -> Option<(LogIndex, StateHash)> {
         self.inner.lock().hashes.back().copied()
     }
 
-    /// The hash after this entry, if it is remembered; it stays so until the leader has judged.
+    /// Returns the hash after entry `index`, if it is still stored, and retains it for the leader's follow-up request.
     pub(crate) fn tell(&self, index: LogIndex) -> Option<StateHash> {
         let mut recent = self.inner.lock();
         let at = recent.hashes.binary_search_by_key(&index, |(index, _)| *index).ok()?;
         let (index, hash) = *recent.hashes.get(at)?;
-        push(&mut recent.told, (index, hash), TOLD_MAX);
+        push(&mut recent.told, (index, hash), REPORTED_MAX);
         Some(hash)
     }
 
@@ -80,7 +81,7 @@ mod tests {
         assert_eq!(hashes.newest(), Some((entries, B)));
         assert_eq!((hashes.tell(10), hashes.tell(11), hashes.tell(entries)), (None, Some(A), Some(B)));
         assert_eq!((hashes.told(11), hashes.told(12)), (Some(A), None), "told only");
-        hashes.begin_anew(entries + 5, C);
+        hashes.reset(entries + 5, C);
         assert_eq!((hashes.tell(entries), hashes.told(11)), (None, None), "of a former state");
         assert_eq!(hashes.tell(entries + 5), Some(C));
     }

@@ -1,5 +1,5 @@
 use super::memory::LogMemory;
-use super::writer::{Job, Urgent, Writer};
+use super::writer::{Job, PendingMarks, Writer};
 use crate::blocking::Blocking;
 use crate::codec::{entry, marks};
 use crate::fault;
@@ -19,23 +19,22 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Jobs waiting for the writing thread; a full queue slows the proposers down.
+/// Number of jobs that can be queued for the writer thread. A full queue applies backpressure to proposers.
 const QUEUE_CAPACITY: usize = 4096;
-/// Entries sent to a follower in one message, at most.
+/// Maximum size of the entries sent to a follower in one message, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// The log behind openraft's traits. Clones share it.
+/// The Raft log, implementing openraft's storage traits. Clones share the same log.
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     memory: Arc<RwLock<LogMemory>>,
     jobs: mpsc::Sender<Job>,
-    urgent: Urgent,
+    urgent: PendingMarks,
     id: StoreId,
 }
 
 impl LogStore {
-    /// Opens the store in a directory, checks all of it and starts the writing thread, or, inline, the writing task.
-    /// Blocks.
+    /// Opens the store in `dir`, verifies its contents and starts the writer thread (a task in inline mode). Blocks.
     pub(crate) fn open(
         opener: &dyn OpenEngine,
         dir: &Path,
@@ -44,8 +43,8 @@ impl LogStore {
         blocking: &Blocking,
     ) -> Result<Self, EngineError> {
         let (mut engine, loaded) = opener.open(dir, identity)?;
-        // A process that was killed may have written what it did not sync. It is read like everything else, and would be
-        // acknowledged: no power cut may take it after that.
+        // A killed process may have left writes that it never synced. This process reads them like any other data and
+        // may acknowledge them, so sync them now: a later power cut must not lose them.
         let is_new = loaded.records.is_empty() && loaded.marks.is_empty();
         if !is_new && !planted(Mutant::OpenUnsynced) {
             engine.sync()?;
@@ -53,8 +52,8 @@ impl LogStore {
         let id = StoreId(loaded.store_id);
         let (memory, garbage) =
             LogMemory::load(loaded).map_err(|error| EngineError::Damaged(error.to_string()))?;
-        tracing::info!(store = %id, last = ?memory.last(), purged = ?memory.purged, "opened the log");
-        let ((jobs, receiver), urgent) = (mpsc::channel(QUEUE_CAPACITY), Urgent::default());
+        tracing::info!(store = %id, last = ?memory.last(), purged = ?memory.purged, "opened the Raft log");
+        let ((jobs, receiver), urgent) = (mpsc::channel(QUEUE_CAPACITY), PendingMarks::default());
         let (queue, place) = ((receiver, urgent.clone()), (latch, dir.to_path_buf()));
         let writer = Writer::new(engine, queue, garbage, place, blocking.clone()).run();
         if blocking.is_inline() {
@@ -62,40 +61,40 @@ impl LogStore {
         } else {
             let thread = std::thread::Builder::new().name("mux-log".into());
             thread.spawn(move || futures::executor::block_on(writer)).map_err(|error| EngineError::Io {
-                doing: "starting the log's thread",
+                doing: "starting the Raft log writer thread",
                 reason: error.to_string(),
             })?;
         }
         Ok(Self { memory: Arc::new(RwLock::new(memory)), jobs, urgent, id })
     }
 
-    /// Whether nothing was ever written.
+    /// Returns whether nothing has ever been written to the store.
     pub(crate) fn is_pristine(&self) -> bool {
         let memory = self.memory.read();
         memory.last().is_none() && memory.vote.is_none() && memory.probation.is_none()
     }
 
-    /// Names the store.
+    /// Returns the store's unique id.
     pub(crate) fn id(&self) -> StoreId {
         self.id
     }
 
-    /// The last entry that was written, or purged.
+    /// Returns the position of the last entry, which may have been purged.
     pub(crate) fn end(&self) -> Option<LogPosition> {
         self.memory.read().last().map(position)
     }
 
-    /// Goes on from a snapshot, which is durable: unless the log has its last entry, it has nothing that is needed. A crash may
-    /// have come between the two.
+    /// Makes the log continue from a durable snapshot. If the log lacks the snapshot's last entry, all its entries are
+    /// obsolete and are discarded. This happens after a crash between saving a snapshot and purging the log.
     pub(crate) async fn go_on_from(&self, snapshot: LogId) -> io::Result<()> {
         let cut = self.memory.write().go_on_from(snapshot);
         let Some(cut) = cut else { return Ok(()) };
-        tracing::warn!(%snapshot, entries = cut.len(), "the log goes on from a snapshot that was not made of it");
+        tracing::warn!(%snapshot, entries = cut.len(), "discarding Raft log entries that the latest snapshot supersedes");
         self.send(Job::Truncate(cut)).await?;
         self.send(Job::Purge { upto: snapshot, removed: Vec::new() }).await
     }
 
-    /// Writes what is queued and closes the store.
+    /// Writes all queued jobs and closes the store.
     pub(crate) async fn close(&self) {
         let (done, closed) = oneshot::channel();
         if self.jobs.send(Job::Stop { done }).await.is_ok() {
@@ -103,12 +102,12 @@ impl LogStore {
         }
     }
 
-    /// The entry that must be applied here before this replica votes.
+    /// Returns the index that this replica must apply before it may vote, if any.
     pub(crate) fn probation(&self) -> Option<LogIndex> {
         self.memory.read().probation
     }
 
-    /// See [`LogStore::probation`]. Durable when it returns.
+    /// Sets the value of [`LogStore::probation`] and waits until it is durable.
     pub(crate) async fn set_probation(&self, until: Option<LogIndex>) -> io::Result<()> {
         self.save_mark(Mark::Probation, marks::encode_index(until)).await?;
         self.memory.write().probation = until;
@@ -118,11 +117,11 @@ impl LogStore {
     async fn save_mark(&self, mark: Mark, bytes: Vec<u8>) -> io::Result<()> {
         let (done, durable) = oneshot::channel();
         self.send(Job::Mark { mark, bytes, done, urgent: self.urgent.begin() }).await?;
-        durable.await.map_err(|_| io::Error::other("the log's thread has ended"))?
+        durable.await.map_err(|_| io::Error::other("the Raft log writer has stopped"))?
     }
 
     async fn send(&self, job: Job) -> io::Result<()> {
-        self.jobs.send(job).await.map_err(|_| io::Error::other("the log's thread has ended"))
+        self.jobs.send(job).await.map_err(|_| io::Error::other("the Raft log writer has stopped"))
     }
 }
 
@@ -140,7 +139,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.memory.read().first_of_range(start..end, READ_BYTES_MAX);
-        // What was purged a moment ago is for a snapshot to bring. Whoever was sent what follows it would have a hole in his log.
+        // If the first requested entry was just purged, return nothing, so that the follower gets a snapshot. Sending
+        // only the later entries would leave a gap in its log.
         let begins = entries.first().is_some_and(|first| first.log_id.index == start);
         Ok(if begins { entries } else { Vec::new() })
     }
@@ -166,7 +166,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // Written with the next batch: it only saves re-applying less at a restart.
+        // Written with the next batch, without a sync of its own: the mark only affects how many entries are re-applied
+        // at a restart.
         self.memory.write().committed = committed;
         self.send(Job::Committed(committed)).await
     }

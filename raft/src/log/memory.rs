@@ -1,11 +1,11 @@
 use crate::codec::{CodecError, entry, marks};
 use crate::raft_types::{Entry, LogId, Vote};
-use crate::store::{Loaded, Mark};
+use crate::store::{Mark, StoreContents};
 use crate::types::LogIndex;
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
-/// The part of the log that is not purged, without holes, with the marks beside it.
+/// The unpurged, contiguous entries of the Raft log, together with its marks (vote, committed, purged, probation).
 #[derive(Debug, Default)]
 pub(super) struct LogMemory {
     slots: VecDeque<Slot>,
@@ -21,23 +21,24 @@ struct Slot {
     bytes: usize,
 }
 
-/// An entry that left memory and has to leave the disk: its index, and its length there in bytes.
-pub(super) type Removed = (LogIndex, usize);
+/// The index and on-disk size in bytes of an entry that was removed from memory and must still be deleted from disk.
+pub(super) type RemovedEntry = (LogIndex, usize);
 
-/// Why a store's content is no log.
+/// The reason why a store's contents are not a valid Raft log.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LoadError {
     #[error("entry {0}: {1}")]
     Entry(LogIndex, CodecError),
     #[error("{0:?} mark: {1}")]
     Mark(Mark, CodecError),
-    #[error("entry {expected} is missing, {found} follows")]
+    #[error("entry {expected} is missing: the next entry is {found}")]
     Hole { expected: LogIndex, found: LogIndex },
 }
 
 impl LogMemory {
-    /// Checks every entry and mark that a store held. Also returns what an interrupted purge left behind.
-    pub(super) fn load(loaded: Loaded) -> Result<(Self, Vec<Removed>), LoadError> {
+    /// Verifies and loads every entry and mark of a store. Also returns the entries that an interrupted purge left on
+    /// disk.
+    pub(super) fn load(loaded: StoreContents) -> Result<(Self, Vec<RemovedEntry>), LoadError> {
         let mut memory = Self::default();
         for (mark, bytes) in &loaded.marks {
             let wrong = |error| LoadError::Mark(*mark, error);
@@ -67,8 +68,9 @@ impl LogMemory {
         Ok((memory, leftovers))
     }
 
-    /// Whether this very entry is here, or was purged. A mark that names another is worthless: what stands at
-    /// its index may be a tail that was never committed, and must not be applied. A leader tells again.
+    /// Returns whether the entry with exactly this log id is present or was purged. A committed mark that refers to any
+    /// other entry must be ignored: the entry at its index may belong to an uncommitted tail and must not be applied.
+    /// The leader will send the commit index again.
     pub(super) fn has(&self, id: LogId) -> bool {
         if self.purged.is_some_and(|purged| id.index <= purged.index) {
             return self.purged >= Some(id);
@@ -76,12 +78,12 @@ impl LogMemory {
         self.slots_in(id.index..=id.index).any(|slot| slot.entry.log_id == id)
     }
 
-    /// The last entry, or the last that was purged.
+    /// Returns the log id of the last entry, or of the last purged entry if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
         self.slots.back().map(|slot| slot.entry.log_id).or(self.purged)
     }
 
-    /// Adds an entry, which is `bytes` long on disk, after the last.
+    /// Appends an entry whose size on disk is `bytes`.
     pub(super) fn push(&mut self, entry: Entry, bytes: usize) -> Result<(), LoadError> {
         if let Some(slot) = self.slots.back() {
             let expected = slot.entry.log_id.index.saturating_add(1);
@@ -93,8 +95,8 @@ impl LogMemory {
         Ok(())
     }
 
-    /// Cuts off everything after an entry; the last one first.
-    pub(super) fn truncate_after(&mut self, last: Option<LogId>) -> Vec<Removed> {
+    /// Removes all entries after `last` and returns them in descending order.
+    pub(super) fn truncate_after(&mut self, last: Option<LogId>) -> Vec<RemovedEntry> {
         let mut removed = Vec::new();
         while let Some(slot) = self.slots.back() {
             if last.is_some_and(|last| slot.entry.log_id.index <= last.index) {
@@ -106,8 +108,8 @@ impl LogMemory {
         removed
     }
 
-    /// Drops everything up to an entry; the first one first.
-    pub(super) fn purge(&mut self, upto: LogId) -> Vec<Removed> {
+    /// Removes all entries up to and including `upto` and returns them in ascending order.
+    pub(super) fn purge(&mut self, upto: LogId) -> Vec<RemovedEntry> {
         let mut removed = Vec::new();
         while let Some(slot) = self.slots.front() {
             if slot.entry.log_id.index > upto.index {
@@ -120,8 +122,9 @@ impl LogMemory {
         removed
     }
 
-    /// Drops everything, as if it had been purged up to this entry, unless that is here or was purged; the last one first.
-    pub(super) fn go_on_from(&mut self, snapshot: LogId) -> Option<Vec<Removed>> {
+    /// Removes all entries and marks the log as purged up to `snapshot`, unless that entry is present or already
+    /// purged. Returns the removed entries in descending order.
+    pub(super) fn go_on_from(&mut self, snapshot: LogId) -> Option<Vec<RemovedEntry>> {
         let purged = self.purged.is_some_and(|purged| snapshot.index <= purged.index);
         if self.slots.is_empty() || purged || self.has(snapshot) {
             return None;
@@ -132,12 +135,12 @@ impl LogMemory {
         Some(removed)
     }
 
-    /// The entries of a range that are here.
+    /// Returns the stored entries in `range`.
     pub(super) fn range(&self, range: impl RangeBounds<LogIndex>) -> Vec<Entry> {
         self.slots_in(range).map(|slot| slot.entry.clone()).collect()
     }
 
-    /// The first entries of a range that together are at most this long, but at least one.
+    /// Returns the first entries in `range` up to a total size of `bytes_max`, but at least one.
     pub(super) fn first_of_range(&self, range: impl RangeBounds<LogIndex>, bytes_max: usize) -> Vec<Entry> {
         let mut bytes: usize = 0;
         self.slots_in(range)

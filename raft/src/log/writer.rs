@@ -1,4 +1,4 @@
-use super::memory::Removed;
+use super::memory::RemovedEntry;
 use crate::blocking::{Blocking, Work};
 use crate::codec::marks;
 use crate::damage::CHECK_DISK;
@@ -19,33 +19,35 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use tokio::sync::{mpsc, oneshot};
 
-/// More entries in a batch gain nothing, they only add latency.
+/// Maximum number of entries in a batch. Larger batches only add latency.
 const BATCH_ENTRIES_MAX: usize = 256;
-/// Nor more bytes.
+/// Maximum size of a batch, in bytes. Larger batches only add latency.
 const BATCH_BYTES_MAX: usize = 384 << 10;
-/// Of what was purged, in one piece: so many entries,
+/// Maximum number of purged entries in one deletion batch.
 const DELETES_PER_BATCH: usize = 64;
-/// or of so many bytes, which an engine deletes without a sync in between, and has room left for a vote.
+/// Maximum size of the purged entries in one deletion batch, in bytes. The engine can delete this much and still write
+/// a vote without an intermediate sync.
 const DELETED_BYTES_PER_BATCH: usize = 28 << 10;
-/// While more entries than this wait to be deleted ...
+/// Number of purged entries awaiting deletion above which the writer deletes faster; see [`PIECES_PER_BATCH`].
 const GARBAGE_MAX: usize = 8_192;
-/// ... so many pieces follow each batch, more than the batch can have brought: else one. Entries wait for them, or under load
-/// there would be ever more to delete. Votes do not, they are few: see [`Urgent`].
+/// Number of deletion batches (instead of one) after each write batch while the backlog exceeds [`GARBAGE_MAX`]. They
+/// delete more entries than a write batch can add. Appends wait for them, because the backlog would otherwise grow
+/// without limit under load. Votes are rare and do not wait; see [`PendingMarks`].
 const PIECES_PER_BATCH: usize = 16;
 
-/// Counts the marks that somebody waits for and the writer has not begun with, wherever they are in the queue. As long as there
-/// are some, nothing is deleted, so that none of them waits for more than the piece that is under way.
+/// Counts the queued mark writes (such as votes) that a caller is waiting for. The writer pauses deletions while the
+/// count is not zero, so a mark waits at most for the deletion batch in progress.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Urgent(Arc<AtomicUsize>);
+pub(super) struct PendingMarks(Arc<AtomicUsize>);
 
-/// One of those marks.
+/// A guard that counts one queued mark write until it is dropped.
 #[derive(Debug)]
-pub(super) struct UrgentMark(Urgent);
+pub(super) struct PendingMarkGuard(PendingMarks);
 
-impl Urgent {
-    pub(super) fn begin(&self) -> UrgentMark {
+impl PendingMarks {
+    pub(super) fn begin(&self) -> PendingMarkGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
-        UrgentMark(self.clone())
+        PendingMarkGuard(self.clone())
     }
 
     fn waits(&self) -> bool {
@@ -53,13 +55,13 @@ impl Urgent {
     }
 }
 
-impl Drop for UrgentMark {
+impl Drop for PendingMarkGuard {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// What the log asks the writing thread to do, in this order.
+/// A request to the writer thread. Jobs run in queue order.
 pub(super) enum Job {
     Append {
         records: Vec<Record>,
@@ -69,57 +71,57 @@ pub(super) enum Job {
         mark: Mark,
         bytes: Vec<u8>,
         done: oneshot::Sender<io::Result<()>>,
-        /// Until it is taken out of the queue.
-        urgent: UrgentMark,
+        /// Pauses deletions until the writer dequeues this job.
+        urgent: PendingMarkGuard,
     },
-    Truncate(Vec<Removed>),
+    Truncate(Vec<RemovedEntry>),
     Purge {
         upto: LogId,
-        removed: Vec<Removed>,
+        removed: Vec<RemovedEntry>,
     },
-    /// The last committed entry. Written with whatever batch comes next, never with one before it in the queue:
-    /// the disk must not call entries committed while it still holds those that they replaced.
+    /// The last committed entry. It is written with the next batch and never with an earlier one: the disk must not
+    /// mark entries as committed while it still holds the entries that they replaced.
     Committed(Option<LogId>),
     Stop {
         done: oneshot::Sender<()>,
     },
 }
 
-/// The only user of the engine. See the module above. It has a thread to itself, where the engine may block; inline it is
-/// a task, which waits for nothing but jobs and the time that a sync takes.
+/// The only user of the storage engine; see the parent module. It runs on its own thread, where the engine may block.
+/// In inline mode it is a task that waits only for jobs and for the simulated sync time.
 pub(super) struct Writer {
     engine: Option<Box<dyn Engine>>,
     jobs: mpsc::Receiver<Job>,
-    urgent: Urgent,
-    /// See [`Job::Committed`].
+    urgent: PendingMarks,
+    /// The committed mark that is not written yet; see [`Job::Committed`].
     committed: Option<LogId>,
     latch: Latch,
     blocking: Blocking,
-    /// For messages.
+    /// The log directory, for error messages.
     dir: PathBuf,
     batch: Batch,
-    /// Entries that were cut off and are still on disk, the last one first. They leave it with what takes their place: cut
-    /// off for a snapshot, there may be some among them that were acknowledged, and until it is durable they are
-    /// nowhere else.
-    cut: VecDeque<Removed>,
-    /// Purged entries that are still on disk. They no longer count, so there is no hurry.
-    garbage: VecDeque<Removed>,
+    /// Truncated entries that are still on disk, in descending order. They are deleted only together with their
+    /// replacement. A truncation for a snapshot may include acknowledged entries, and this is their only local copy
+    /// until the snapshot is durable.
+    cut: VecDeque<RemovedEntry>,
+    /// Purged entries that are still on disk. They are ignored on load, so deleting them is not urgent.
+    garbage: VecDeque<RemovedEntry>,
 }
 
 #[derive(Default)]
 struct Batch {
     changes: Vec<Change>,
     bytes: usize,
-    waiting: Vec<Waiting>,
+    waiting: Vec<Waiter>,
 }
 
-/// Who is to be told when the batch is durable.
-enum Waiting {
+/// A caller to notify when the batch is durable.
+enum Waiter {
     Append(IOFlushed<TypeConfig>),
     Mark(oneshot::Sender<io::Result<()>>),
 }
 
-impl Waiting {
+impl Waiter {
     fn tell(self, result: io::Result<()>) {
         match self {
             Self::Append(callback) => callback.io_completed(result),
@@ -138,8 +140,8 @@ impl Batch {
 impl Writer {
     pub(super) fn new(
         engine: Box<dyn Engine>,
-        (jobs, urgent): (mpsc::Receiver<Job>, Urgent),
-        garbage: Vec<Removed>,
+        (jobs, urgent): (mpsc::Receiver<Job>, PendingMarks),
+        garbage: Vec<RemovedEntry>,
         (latch, dir): (Latch, PathBuf),
         blocking: Blocking,
     ) -> Self {
@@ -148,21 +150,21 @@ impl Writer {
         Self { engine, jobs, urgent, committed: None, latch, blocking, dir, batch, cut, garbage }
     }
 
-    /// Works until it is told to stop, nobody is left to ask, or something fails; then fails whatever else is
-    /// asked.
+    /// Processes jobs until a stop job arrives, all senders are dropped or an error occurs. Then fails all further
+    /// jobs.
     pub(super) async fn run(mut self) {
         let ended = AssertUnwindSafe(self.work()).catch_unwind().await;
         let reason = match ended {
             Ok(Ok(stopped)) => {
-                // Closes the database before the answer, so that it can be opened again after it.
+                // Close the database before replying, so that the caller can reopen it immediately.
                 self.engine = None;
                 if let Some(done) = stopped {
                     let _ = done.send(());
                 }
-                "the log is closed".to_owned()
+                "the Raft log is closed".to_owned()
             }
             Ok(Err(error)) => self.fail(&error.to_string()),
-            Err(_) => self.fail("the log engine panicked"),
+            Err(_) => self.fail("the storage engine panicked"),
         };
         for waiting in std::mem::take(&mut self.batch.waiting) {
             waiting.tell(Err(io::Error::other(reason.clone())));
@@ -178,9 +180,10 @@ impl Writer {
     }
 
     fn fail(&mut self, reason: &str) -> String {
-        let reason = format!("the log in {}: {reason}: {CHECK_DISK}", self.dir.display());
+        let reason =
+            format!("failed to write the Raft log in {}: {reason}: {CHECK_DISK}", self.dir.display());
         self.latch.trip(reason.clone());
-        // Closing may panic as well; the reason that is reported stays the first.
+        // Closing the engine may panic too. Ignore that and report the original error.
         let engine = self.engine.take();
         let _ = catch_unwind(AssertUnwindSafe(|| drop(engine)));
         reason
@@ -211,7 +214,7 @@ impl Writer {
                     Err(_) => break,
                 }
             }
-            // A mark alone is not worth a sync: it waits for the next entries, or for the end.
+            // A committed mark alone is not worth a sync. It is written with the next entries or at shutdown.
             if stopped.is_some() || !self.batch.changes.is_empty() {
                 self.commit().await?;
             }
@@ -239,15 +242,15 @@ impl Writer {
                     self.batch.bytes = self.batch.bytes.saturating_add(record.bytes.len());
                     self.batch.changes.push(Change::Put(record));
                 }
-                self.batch.waiting.push(Waiting::Append(done));
+                self.batch.waiting.push(Waiter::Append(done));
             }
             Job::Mark { mark: Mark::Vote, done, .. } if planted(Mutant::VoteNotPersisted) => {
-                Waiting::Mark(done).tell(Ok(()));
+                Waiter::Mark(done).tell(Ok(()));
             }
             Job::Mark { mark, bytes, done, urgent } => {
                 drop(urgent);
                 self.batch.changes.push(Change::Mark(mark, bytes));
-                self.batch.waiting.push(Waiting::Mark(done));
+                self.batch.waiting.push(Waiter::Mark(done));
             }
             Job::Truncate(_) if planted(Mutant::TruncateNotPersisted) => {}
             Job::Truncate(removed) => {
@@ -259,10 +262,11 @@ impl Writer {
             Job::Purge { upto, removed } => {
                 let replaces = self.cut.back().is_some_and(|(first, _)| *first <= upto.index);
                 if replaces {
-                    // What was cut off behind it would follow it otherwise.
+                    // Delete the truncated entries after `upto` first, or they would appear to continue the log.
                     self.delete_cut(upto.index.saturating_add(1)).await?;
                 }
-                // The mark goes first: from then on the entries do not count, wherever a crash stops this.
+                // Write the purge mark first. The purged entries are then ignored even if a crash interrupts their
+                // deletion.
                 self.batch.changes.push(Change::Mark(Mark::Purged, marks::encode_log_id(Some(upto))));
                 self.garbage.extend(removed);
                 if replaces {
@@ -278,7 +282,7 @@ impl Writer {
         Ok(None)
     }
 
-    /// Takes entries from this one on that were cut off into the batch.
+    /// Adds the deletion of all truncated entries from index `first` onwards to the batch.
     async fn delete_cut(&mut self, first: LogIndex) -> Result<(), EngineError> {
         while let Some((index, bytes)) = self.cut.pop_front_if(|(index, _)| *index >= first) {
             self.batch.changes.push(Change::Delete { index, bytes });
@@ -289,9 +293,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes the batch durable, then tells those who wait for it, in order.
+    /// Makes the batch durable, then notifies the waiting callers in order.
     async fn commit(&mut self) -> Result<(), EngineError> {
-        // Not while the disk may hold another entry there.
+        // Delay the committed mark while the disk may still hold a truncated entry at that index.
         if self.cut.is_empty()
             && let Some(committed) = self.committed.take()
         {
@@ -302,7 +306,7 @@ impl Writer {
             return Ok(());
         };
         fault::point("log.write");
-        // Of a long batch an engine syncs parts while it writes.
+        // Time the write too, because the engine syncs parts of a long batch while writing it.
         let writing = Instant::now();
         engine.write(&self.batch.changes)?;
         let written = writing.elapsed();
@@ -326,7 +330,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Deletes some purged entries. Made durable by the next batch; if it is lost, they are deleted again.
+    /// Deletes some purged entries. The next sync makes the deletion durable; if a crash loses it, it is repeated.
     fn collect_garbage(&mut self) -> Result<(), EngineError> {
         let Some(engine) = self.engine.as_mut().filter(|_| !self.garbage.is_empty()) else {
             return Ok(());

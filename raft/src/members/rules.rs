@@ -1,13 +1,13 @@
-use super::wanting::judge_wanted;
+use super::desired::judge_wanted;
 use super::{MemberChange, MemberList, MemberView, PROMOTE_LAG_MAX, Refusal, RefusalKind};
 use crate::types::ReplicaId;
 use std::collections::BTreeSet;
 
-/// Whether the leader makes a change, seeing this. `Ok(None)`: nothing is left to do. Otherwise what to say about
-/// the cluster as it will be.
+/// Decides whether the leader may make a membership change. Returns `Ok(None)` if the change is already in effect, and
+/// otherwise warnings about the resulting cluster.
 ///
 /// # Errors
-/// [`Refusal`], with what to do instead.
+/// A [`Refusal`] with advice on what to do instead.
 pub fn judge(list: &MemberList, change: &MemberChange) -> Result<Option<Vec<String>>, Refusal> {
     match change {
         MemberChange::AddLearner { id, address } => judge_add(list, *id, address),
@@ -17,29 +17,29 @@ pub fn judge(list: &MemberList, change: &MemberChange) -> Result<Option<Vec<Stri
     }
 }
 
-/// Whether a member may stop for a while, seeing this: what to say about the time without it.
+/// Decides whether a member may shut down temporarily. Returns warnings about the cluster while the member is down.
 ///
 /// # Errors
-/// [`Refusal`], unless `force`.
+/// A [`Refusal`] if the cluster would lose its quorum and `force` is not set.
 pub fn judge_drain(members: &[MemberView], id: ReplicaId, force: bool) -> Result<Vec<String>, Refusal> {
     let voters = voters(members);
     if !voters.contains(&id) {
         return Ok(Vec::new());
     }
-    // Who drains already is there only for a while.
+    // A member that is already draining will be down soon, so do not count it.
     let leaves = |other: &ReplicaId| members.iter().any(|member| member.id == *other && member.leaving);
     let staying: BTreeSet<_> =
         reachable(members).into_iter().filter(|other| *other != id && !leaves(other)).collect();
-    let without = Outlook::of(&voters, &staying);
+    let without = QuorumHealth::of(&voters, &staying);
     match without.spare() {
         Some(0) => {
-            let back = format!("until replica {id} is back one more failure stops the cluster");
+            let back = format!("until replica {id} is back, one more failure stops the cluster");
             Ok(vec![format!("{}: {back}", without.text())])
         }
         Some(_) => Ok(Vec::new()),
         None => {
             let risk = format!(
-                "without replica {id} the cluster has no quorum ({}): no payment is decided until it is back",
+                "without replica {id} the cluster has no quorum ({}): no payment can be settled or failed until it is back",
                 without.text()
             );
             let remedy = format!("{}, or repeat with --force", without.remedy(members, id));
@@ -53,7 +53,7 @@ fn judge_add(list: &MemberList, id: ReplicaId, address: &str) -> Result<Option<V
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0));
     if id == 0 || !sound {
-        let text = "a member needs an id from 1 on, and the host:port of its Raft listener";
+        let text = "a member needs an id of 1 or higher and the host:port of its Raft listener";
         return Err(Refusal::new(RefusalKind::Invalid, text));
     }
     if list.get(id).is_some_and(|known| known.address == address) {
@@ -61,23 +61,24 @@ fn judge_add(list: &MemberList, id: ReplicaId, address: &str) -> Result<Option<V
     }
     if list.retired.contains(&id) {
         let text = format!(
-            "replica {id} was removed, and an id never comes back; give the new one another id, such as {}",
+            "replica {id} was removed, and its id cannot be reused; give the new replica another id, such as {}",
             list.free_id()
         );
         return Err(Refusal::new(RefusalKind::Exists, text));
     }
     if let Some(other) = list.members.iter().find(|member| member.address == address) {
-        let text = format!("{address} is the address of replica {}; every replica has its own", other.id);
+        let text =
+            format!("{address} is the address of replica {}; every replica needs its own address", other.id);
         return Err(Refusal::new(RefusalKind::Exists, text));
     }
     Ok(Some(Vec::new()))
 }
 
-/// A member is to get another address, and is not there.
+/// Builds the rejection for an address change when the member does not respond at the new address.
 pub(crate) fn not_there(list: &MemberList, id: ReplicaId, address: &str, why: &str) -> Refusal {
     let text = format!(
-        "replica {id} is a member already, and does not answer at {address} ({why}): to move it, start it there first; if this \
-         is a new one, give the new one another id, such as {}",
+        "replica {id} is already a member and does not answer at {address} ({why}): to move it, start it there first; if this \
+         is a new replica, give it another id, such as {}",
         list.free_id()
     );
     Refusal::new(RefusalKind::Exists, text)
@@ -89,13 +90,13 @@ fn judge_promotion(list: &MemberList, id: ReplicaId) -> Result<Option<Vec<String
         Refusal::new(RefusalKind::NotFound, text)
     })?;
     let mut after = voters(&list.members);
-    let before = Outlook::of(&after, &reachable(&list.members));
+    let before = QuorumHealth::of(&after, &reachable(&list.members));
     if member.voter {
         return Ok(None);
     }
     if !member.reachable {
         let text = format!(
-            "replica {id} does not answer at {}; see that it runs and is reached there, then promote it",
+            "replica {id} does not answer at {}; check that it is running and reachable there, then promote it",
             member.address
         );
         return Err(Refusal::new(RefusalKind::NotYet, text));
@@ -104,11 +105,12 @@ fn judge_promotion(list: &MemberList, id: ReplicaId) -> Result<Option<Vec<String
     if lag > PROMOTE_LAG_MAX {
         let behind =
             member.lag.map_or_else(|| "has no log yet".into(), |lag| format!("is {lag} entries behind"));
-        let text = format!("replica {id} {behind}; wait until it is at most {PROMOTE_LAG_MAX} behind");
+        let text =
+            format!("replica {id} {behind}; wait until it is at most {PROMOTE_LAG_MAX} entries behind");
         return Err(Refusal::new(RefusalKind::NotYet, text));
     }
     after.insert(id);
-    let outlook = Outlook::of(&after, &reachable(&list.members));
+    let outlook = QuorumHealth::of(&after, &reachable(&list.members));
     judge_outlook(&before, &outlook, &list.members, id, true).map(Some)
 }
 
@@ -127,28 +129,28 @@ pub(super) fn judge_removal(
         return Ok(Some(Vec::new()));
     }
     let mut after = voters(&list.members);
-    let before = Outlook::of(&after, &reachable(&list.members));
+    let before = QuorumHealth::of(&after, &reachable(&list.members));
     after.remove(&id);
     if after.is_empty() {
         let text = format!("replica {id} is the last voter; add another one first, or shut the cluster down");
         return Err(Refusal::new(RefusalKind::Impossible, text));
     }
-    let outlook = Outlook::of(&after, &reachable(&list.members));
+    let outlook = QuorumHealth::of(&after, &reachable(&list.members));
     judge_outlook(&before, &outlook, &list.members, id, force).map(Some)
 }
 
-/// The change itself must be acknowledged by a quorum of the new voters; and it should not use up what failures
-/// the cluster can still bear.
+/// Checks that a quorum of the new voters can acknowledge the change, and that the cluster still tolerates a failure
+/// afterwards.
 fn judge_outlook(
-    before: &Outlook,
-    after: &Outlook,
+    before: &QuorumHealth,
+    after: &QuorumHealth,
     members: &[MemberView],
     id: ReplicaId,
     force: bool,
 ) -> Result<Vec<String>, Refusal> {
     let Some(spare) = after.spare() else {
         let text = format!(
-            "the cluster would lose its quorum ({}), and without one the change itself cannot be made, not even \
+            "the cluster would lose its quorum ({}), so the change could not be committed, not even \
              with --force; {}",
             after.text(),
             after.remedy(members, id)
@@ -158,7 +160,8 @@ fn judge_outlook(
     let mut warnings = Vec::new();
     if spare == 0 {
         let risk = format!("{}: the next failure stops the cluster", after.text());
-        // Taking out one that is gone makes nothing worse; neither does a further voter (`force`).
+        // Removing an unreachable member makes nothing worse. Neither does adding a voter, for which the caller passes
+        // `force`.
         if !before.silent.contains(&id) && !force {
             let remedy = "add another replica first, or repeat with --force";
             return Err(needs_force(format!("{risk}; {remedy}")));
@@ -168,23 +171,25 @@ fn judge_outlook(
     let count = after.voters.len();
     if count > 1 && count.is_multiple_of(2) {
         let fewer = count.saturating_sub(1);
-        warnings.push(format!("{count} voters survive no more failures than {fewer}: have an odd number"));
+        warnings.push(format!(
+            "{count} voters tolerate no more failures than {fewer}: use an odd number of voters"
+        ));
     }
     Ok(warnings)
 }
 
-/// Who votes, and who of them answers.
-struct Outlook {
+/// A set of voters and the subset that is unreachable.
+struct QuorumHealth {
     voters: BTreeSet<ReplicaId>,
     silent: BTreeSet<ReplicaId>,
 }
 
-impl Outlook {
+impl QuorumHealth {
     fn of(voters: &BTreeSet<ReplicaId>, reachable: &BTreeSet<ReplicaId>) -> Self {
         Self { voters: voters.clone(), silent: voters.difference(reachable).copied().collect() }
     }
 
-    /// How many of those that answer may fail; `None`: they are too few already.
+    /// Returns how many more voters can fail without loss of quorum, or `None` if there is no quorum already.
     fn spare(&self) -> Option<usize> {
         let quorum = self.voters.len() / 2 + 1;
         self.voters.len().checked_sub(self.silent.len())?.checked_sub(quorum)
@@ -193,10 +198,10 @@ impl Outlook {
     fn text(&self) -> String {
         let count = self.voters.len();
         let answering = count.saturating_sub(self.silent.len());
-        format!("{answering} of {count} voters answer, {} are needed", count / 2 + 1)
+        format!("{answering} of {count} voters are reachable, quorum is {}", count / 2 + 1)
     }
 
-    /// Those that are asked to stop are not to blame.
+    /// Returns advice for the operator. It never names `id`, the replica that is being stopped or removed.
     fn remedy(&self, members: &[MemberView], id: ReplicaId) -> String {
         let which = |is_it: fn(&MemberView) -> bool| {
             let found = members.iter().filter(|member| member.voter && member.id != id && is_it(member));
@@ -205,8 +210,10 @@ impl Outlook {
         let (down, leaving) = (which(|member| !member.reachable), which(|member| member.leaving));
         match (down.is_empty(), leaving.is_empty()) {
             (false, _) => format!("first bring back, or remove, replica {down}"),
-            // The mark of one that was started again expires within seconds.
-            (true, false) => format!("wait until replica {leaving}, which drains, is back for some seconds"),
+            // The draining flag of a restarted replica expires within seconds.
+            (true, false) => {
+                format!("replica {leaving} is draining: wait until it has been back for a few seconds")
+            }
             (true, true) => "add another replica first".to_owned(),
         }
     }
@@ -217,7 +224,7 @@ impl MemberList {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// The least id that is greater than all that were ever used.
+    /// Returns the lowest id above all ids that were ever used.
     fn free_id(&self) -> ReplicaId {
         let used = self.members.iter().map(|member| member.id).chain(self.retired.iter().copied());
         used.max().unwrap_or(0).saturating_add(1)

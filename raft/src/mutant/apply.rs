@@ -3,21 +3,21 @@ use crate::clock::Clock;
 use crate::machine::{Envelope, State};
 use std::sync::Arc;
 
-/// What mutants of the state machine know that it does not.
+/// Extra state that the state machine mutants need.
 #[derive(Default)]
-pub(crate) struct WrongApply {
-    /// The replica's own.
+pub(crate) struct ApplyMutantState {
+    /// The replica's local clock.
     clock: Option<Arc<dyn Clock>>,
     /// The state before the last entry.
     before_last: Option<State>,
 }
 
-impl WrongApply {
+impl ApplyMutantState {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock: Some(clock), before_last: None }
     }
 
-    /// For [`Mutant::LocalClock`]: an entry at the time of this replica.
+    /// Replaces an entry's timestamp with the local wall-clock time if [`Mutant::LocalClock`] is active.
     pub(crate) fn at_own_time(&self, envelope: Arc<Envelope>) -> Arc<Envelope> {
         match &self.clock {
             Some(clock) if planted(Mutant::LocalClock) => {
@@ -27,21 +27,21 @@ impl WrongApply {
         }
     }
 
-    /// For [`Mutant::SnapshotLacksLast`]: an entry is about to be applied.
+    /// Saves the state before an entry is applied if [`Mutant::SnapshotLacksLast`] is active.
     pub(crate) fn remember(&mut self, state: &State) {
         if planted(Mutant::SnapshotLacksLast) {
             self.before_last = Some(state.clone());
         }
     }
 
-    /// For [`Mutant::SnapshotLacksLast`]: what a snapshot is made of.
+    /// Returns the state to snapshot: the saved older state if [`Mutant::SnapshotLacksLast`] is active.
     pub(crate) fn in_snapshot(&mut self, state: Arc<State>) -> Arc<State> {
         self.before_last.take().map_or(state, Arc::new)
     }
 }
 
-impl std::fmt::Debug for WrongApply {
+impl std::fmt::Debug for ApplyMutantState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WrongApply").finish_non_exhaustive()
+        f.debug_struct("ApplyMutantState").finish_non_exhaustive()
     }
 }

@@ -4,13 +4,13 @@ use crate::machine::{Envelope, LogPosition, Reply, State};
 use crate::types::LogIndex;
 use parking_lot::Mutex;
 
-/// The state as it will be when everything that was proposed in this term is committed: for
-/// [`Mutant::AnswerBeforeCommit`].
+/// The predicted state after all proposals of this term are committed. Used by [`Mutant::AnswerBeforeCommit`].
 #[derive(Debug, Default)]
-pub(crate) struct EarlyAnswer(Mutex<Option<State>>);
+pub(crate) struct ReplyPredictor(Mutex<Option<State>>);
 
-impl EarlyAnswer {
-    /// What a command will be answered that is proposed now, if nothing goes wrong. `last`: the end of the leader's log.
+impl ReplyPredictor {
+    /// Predicts the reply to a command that is proposed now, assuming that it commits. `last` is the leader's last log
+    /// index.
     pub(crate) fn foretell(
         &self,
         cell: &StateCell,

@@ -13,28 +13,28 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-/// A stream that answers nothing for this long, although it owes an answer, is given up and opened again.
-/// Generous: an answer waits for the peer's disk.
+/// Time without a response, while one is outstanding, after which the stream is closed and reopened. The value is
+/// generous because a response waits for the peer's disk.
 const STALL: Duration = Duration::from_secs(2);
 
-/// The sending end of pipelined replication: requests go out as openraft produces them, answers come back in
-/// order. Gives up when the peer owes an answer for too long.
+/// The sending side of pipelined replication. Requests are sent as openraft produces them, and responses arrive in
+/// order. The stream fails if a response is outstanding for too long.
 #[derive(Debug)]
 pub(super) struct AppendStream {
     peers: Peers,
     target: ReplicaId,
-    owed: Arc<Mutex<Owed>>,
+    owed: Arc<Mutex<OutstandingResponses>>,
 }
 
-/// Answers that the peer owes.
+/// The responses that are outstanding on a stream.
 #[derive(Debug, Default)]
-struct Owed {
+struct OutstandingResponses {
     count: u64,
-    /// When the peer began to owe, or last answered.
+    /// The time of the last response or, if later, of the first request that is still outstanding.
     since: Option<Instant>,
 }
 
-impl Owed {
+impl OutstandingResponses {
     fn sent(&mut self) {
         self.count = self.count.saturating_add(1);
         self.since.get_or_insert_with(Instant::now);
@@ -59,8 +59,8 @@ impl AppendStream {
         STALL
     }
 
-    /// Opens the stream. The answers end when the input does, with the first answer that is not a success,
-    /// or with an error.
+    /// Opens the stream. The response stream ends when the input ends, after the first unsuccessful response, or on an
+    /// error.
     pub(super) async fn open<S>(
         self,
         mut client: RaftTransportClient<PeerChannel>,
@@ -79,7 +79,7 @@ impl AppendStream {
             }
             message
         });
-        // An entry that cannot be encoded cannot have been appended either; the stream just ends there.
+        // An entry that cannot be encoded could not have been appended locally either, so simply end the stream there.
         let requests = requests.take_while(|message| std::future::ready(message.is_ok()));
         let requests = requests.filter_map(|message| std::future::ready(message.ok()));
         let answers = client.stream_append(requests).await?.into_inner();
@@ -108,7 +108,9 @@ impl AppendStream {
                 }
                 Ok(Err(status)) => return Some(Err(status)),
                 Err(_) if self.owed.lock().stalled() => {
-                    return Some(Err(Status::deadline_exceeded("the peer owes an answer")));
+                    return Some(Err(Status::deadline_exceeded(
+                        "timed out waiting for the peer to acknowledge entries",
+                    )));
                 }
                 Err(_) => {}
             }

@@ -17,26 +17,27 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tonic::{Status, Streaming};
 
-/// The next chunk must arrive within this time.
+/// Maximum time to wait for the next chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Completes the archive before a snapshot is installed.
+/// Fetches the missing archive records before a snapshot is installed.
 ///
-/// What was fetched stays, whatever happens next: readers do not see records beyond their state, and a transfer
-/// that is broken off, by the sender's deadline for the snapshot as well, goes on from there.
+/// Fetched records are always kept, because readers do not see records beyond the archive tip of their state. An
+/// interrupted transfer (e.g. after the sender's snapshot deadline) resumes where it stopped.
 #[derive(Clone, Debug)]
 pub(crate) struct ArchiveFetch {
     cell: Arc<StateCell>,
     peers: Peers,
-    /// Records taken from others since the start.
+    /// Number of records fetched from other replicas since startup.
     fetched: Arc<AtomicU64>,
-    /// The sender may try again before it is noticed that it gave up.
+    /// Allows one fetch at a time. The sender may retry before this replica notices that the previous attempt was
+    /// cancelled.
     one: Arc<Mutex<()>>,
 }
 
-/// How far the archive is: the next record, and the rolling hash before it.
+/// The end of the archive: the number of the next record and the rolling hash before it.
 #[derive(Clone, Copy, Debug)]
-struct Position {
+struct ArchivePosition {
     number: u64,
     hash: [u8; 32],
 }
@@ -46,8 +47,8 @@ impl ArchiveFetch {
         Self { cell, peers, fetched, one: Arc::default() }
     }
 
-    /// Fetches what is missing of the archive that a snapshot of the state at `index` names, from the first of
-    /// these replicas that can give it.
+    /// Fetches the missing archive records for a snapshot at `index`, from the first replica in `sources` that has
+    /// them.
     pub(super) async fn complete(
         &self,
         index: LogIndex,
@@ -55,7 +56,7 @@ impl ArchiveFetch {
         sources: impl IntoIterator<Item = (ReplicaId, String)>,
     ) -> Result<(), Status> {
         let _one = self.one.lock().await;
-        // A snapshot that comes too late changes nothing.
+        // An outdated snapshot is not installed, so it needs no records.
         let late = self.cell.read(|state| state.applied().index) >= index;
         if late || self.blocking(move |archive| archive.check(&tip)).await.is_ok() {
             return Ok(());
@@ -68,39 +69,40 @@ impl ArchiveFetch {
                     return checked.map_err(|error| {
                         let reason = error.message();
                         Status::data_loss(format!(
-                            "the archive here is not the snapshot's ({reason}): this replica must join again \
-                             under a new id with an empty directory"
+                            "the local archive does not match the snapshot ({reason}): this replica must join again \
+                             under a new id with an empty data directory"
                         ))
                     });
                 }
                 Err(status) => {
                     let reason = status.message();
-                    tracing::warn!(source, reason, "fetching records of the archive");
+                    tracing::warn!(source, reason, "failed to fetch archive records");
                     failures.push(format!("replica {source}: {reason}"));
                 }
             }
         }
         Err(Status::unavailable(format!(
-            "the archive that goes with the snapshot is not here yet: {}",
+            "could not fetch the archive records for the snapshot: {}",
             failures.join("; ")
         )))
     }
 
     async fn fetch_from(&self, source: ReplicaId, address: &str, tip: ArchiveTip) -> Result<(), Status> {
         let (number, hash) = self.blocking(move |archive| archive.end()).await?;
-        let mut position = Position { number, hash };
+        let mut position = ArchivePosition { number, hash };
         let skips = number < tip.first;
         if skips {
-            position = Position { number: tip.first, hash: tip.first_hash };
+            position = ArchivePosition { number: tip.first, hash: tip.first_hash };
         }
         if position.number >= tip.next {
             return self.blocking(move |archive| archive.start_at(position.number, position.hash)).await;
         }
         let mut chunks = self.open(source, address, position, tip.next).await?;
-        tracing::info!(source, from = position.number, until = tip.next, "fetches records of the archive");
+        tracing::info!(source, from = position.number, until = tip.next, "fetching archive records");
         while position.number < tip.next {
             let chunk = in_time(chunks.message()).await?;
-            let chunk = chunk.ok_or_else(|| Status::aborted("the records ended before the last one"))?;
+            let chunk =
+                chunk.ok_or_else(|| Status::aborted("the archive stream ended before its last record"))?;
             self.peers.check_link(source)?;
             let fetched = Arc::clone(&self.fetched);
             position = self
@@ -126,7 +128,7 @@ impl ArchiveFetch {
         &self,
         source: ReplicaId,
         address: &str,
-        position: Position,
+        position: ArchivePosition,
         until: u64,
     ) -> Result<Streaming<pb::ArchiveChunk>, Status> {
         self.peers.check_link(source)?;
@@ -141,7 +143,7 @@ impl ArchiveFetch {
         Ok(in_time(client.fetch(request)).await?.into_inner())
     }
 
-    /// Uses the archive where it may block.
+    /// Runs an operation on the archive as blocking work.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Archive) -> Result<T, ArchiveUnreadable> + Send + 'static,
@@ -157,19 +159,24 @@ impl ArchiveFetch {
 }
 
 async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let late = |_| Status::deadline_exceeded("the next records did not come");
+    let late = |_| Status::deadline_exceeded("timed out waiting for the next archive records");
     tokio::time::timeout(CHUNK_TIMEOUT, call).await.map_err(late)?
 }
 
-/// The records of a chunk, if it is undamaged and goes on where the archive ends.
-fn check(chunk: pb::ArchiveChunk, from: Position) -> Result<(Vec<NewRecord>, Position), ArchiveUnreadable> {
-    let wrong = |reason: &str| ArchiveUnreadable(format!("records from {} on: {reason}", chunk.first));
+/// Verifies that a chunk is intact and starts where the local archive ends, and returns its records.
+fn check(
+    chunk: pb::ArchiveChunk,
+    from: ArchivePosition,
+) -> Result<(Vec<NewRecord>, ArchivePosition), ArchiveUnreadable> {
+    let wrong = |reason: &str| {
+        ArchiveUnreadable(format!("invalid archive chunk starting at record {}: {reason}", chunk.first))
+    };
     let crc = chunk.records.iter().fold(0, |crc, record| crc32c::crc32c_append(crc, record));
     if crc != chunk.crc {
-        return Err(wrong("they arrived damaged"));
+        return Err(wrong("checksum mismatch"));
     }
     if chunk.first != from.number || chunk.records.is_empty() {
-        return Err(wrong("others were asked for"));
+        return Err(wrong("it does not contain the requested records"));
     }
     let mut position = from;
     let mut records = Vec::with_capacity(chunk.records.len());
@@ -177,10 +184,10 @@ fn check(chunk: pb::ArchiveChunk, from: Position) -> Result<(Vec<NewRecord>, Pos
         let record: ArchiveRecord = postcard::from_bytes(bytes).map_err(|error| wrong(&error.to_string()))?;
         let hash_after = roll(&position.hash, bytes);
         records.push(NewRecord { number: position.number, bytes: bytes.to_vec(), hash_after, record });
-        position = Position { number: position.number.saturating_add(1), hash: hash_after };
+        position = ArchivePosition { number: position.number.saturating_add(1), hash: hash_after };
     }
     if chunk.hash_after.as_ref() != position.hash {
-        return Err(wrong("they are not those that the sender has"));
+        return Err(wrong("the rolling hash differs from the sender's"));
     }
     Ok((records, position))
 }

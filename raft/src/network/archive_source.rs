@@ -1,4 +1,4 @@
-use super::guard::Guard;
+use super::guard::PeerGuard;
 use crate::archive::Archive;
 use crate::blocking::{Blocking, Work};
 use crate::machine::ArchiveUnreadable;
@@ -10,18 +10,18 @@ use mux_proto::mux::raft::v1::archive_transfer_server::ArchiveTransfer;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// Records in one message, in bytes.
+/// Target size of the records in one message, in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Gives records of this replica's archive to others.
+/// Serves this replica's archive records to other replicas.
 #[derive(Clone, Debug)]
 pub(crate) struct ArchiveSource {
     pub(crate) archive: Arc<dyn Archive>,
-    pub(crate) guard: Guard,
+    pub(crate) guard: PeerGuard,
     pub(crate) blocking: Blocking,
 }
 
-/// A transfer under way. Every chunk is read when the receiver has room for it.
+/// An archive transfer in progress. Each chunk is read only when the receiver is ready for it.
 struct Transfer {
     source: ArchiveSource,
     receiver: ReplicaId,
@@ -55,7 +55,7 @@ impl Transfer {
 }
 
 fn absent(error: &ArchiveUnreadable) -> Status {
-    Status::out_of_range(format!("this archive does not hold what is asked for: {}", error.0))
+    Status::out_of_range(format!("the requested records are not in this replica's archive: {}", error.0))
 }
 
 #[tonic::async_trait]
@@ -79,7 +79,7 @@ impl ArchiveTransfer for ArchiveSource {
         if message.hash_before.as_ref() != known {
             return Err(Status::data_loss(format!("the archives differ before record {from}")));
         }
-        tracing::info!(receiver, from, until = message.until, "sends records of the archive");
+        tracing::info!(receiver, from, until = message.until, "sending archive records");
         let until = message.until;
         let transfer = Transfer { source: self.clone(), receiver, begins: true, next: from, until };
         Ok(Response::new(futures::stream::try_unfold(transfer, Transfer::chunk).into_stream().boxed()))

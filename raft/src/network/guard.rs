@@ -1,7 +1,7 @@
-use super::guests::GuestInfo;
+use super::identity::StoreRegistry;
+use super::inbound::InboundConnectionInfo;
 use super::net::CallerId;
 use super::partitions::Partitions;
-use super::stores::Stores;
 use super::tls::TlsMaterial;
 use crate::types::{ReplicaId, StoreId, differ_in_name_only};
 use mux_proto::mux::raft::v1 as pb;
@@ -9,26 +9,26 @@ use std::sync::Arc;
 use tonic::transport::server::TlsConnectInfo;
 use tonic::{Request, Status};
 
-/// Decides who may call this replica.
+/// Authenticates and authorizes requests from other replicas.
 #[derive(Clone, Debug)]
-pub(crate) struct Guard {
+pub(crate) struct PeerGuard {
     id: ReplicaId,
     cluster_id: [u8; 32],
-    callers: Callers,
+    callers: CallerAuth,
     partitions: Partitions,
-    stores: Stores,
+    stores: StoreRegistry,
 }
 
-/// How callers are told apart.
+/// The method of identifying callers.
 #[derive(Clone, Debug)]
-pub(crate) enum Callers {
-    /// By the certificate of their connection.
+pub(crate) enum CallerAuth {
+    /// By the client certificate of the connection.
     ByCertificate(Arc<TlsMaterial>),
-    /// The network says so: see [`CallerId`].
+    /// By the [`CallerId`] that a custom network attaches to the request.
     ByNet,
 }
 
-/// Who is at the other end of the connection, as far as that is known before a message is read.
+/// The caller's identity as known from the connection, before any message is read.
 #[derive(Debug)]
 pub(crate) enum Caller {
     /// The end-entity certificate (DER). TLS has verified it against the cluster's CA.
@@ -37,38 +37,38 @@ pub(crate) enum Caller {
     Unknown,
 }
 
-impl Guard {
+impl PeerGuard {
     pub(crate) fn new(
         id: ReplicaId,
         cluster_id: [u8; 32],
-        callers: Callers,
+        callers: CallerAuth,
         partitions: Partitions,
-        stores: Stores,
+        stores: StoreRegistry,
     ) -> Self {
         Self { id, cluster_id, callers, partitions, stores }
     }
 
-    /// Who calls.
+    /// Returns the identity of the caller of `request`.
     pub(crate) fn caller<T>(&self, request: &Request<T>) -> Caller {
         match self.callers {
-            Callers::ByCertificate(_) => {
-                let connection = request.extensions().get::<TlsConnectInfo<GuestInfo>>();
+            CallerAuth::ByCertificate(_) => {
+                let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
                 let chain = connection.and_then(TlsConnectInfo::peer_certs);
                 let first = chain.as_ref().and_then(|chain| chain.first());
                 first.map_or(Caller::Unknown, |certificate| Caller::Certificate(certificate.to_vec()))
             }
-            Callers::ByNet => {
+            CallerAuth::ByNet => {
                 let named = request.extensions().get::<CallerId>();
                 named.map_or(Caller::Unknown, |CallerId(id)| Caller::Replica(*id))
             }
         }
     }
 
-    /// Checks that a message is for this replica, from a replica of this cluster, that the connection belongs to
-    /// the replica it claims to come from, and that both have the data directories that the log knows.
+    /// Checks that a message is addressed to this replica and comes from this cluster, that the connection belongs to
+    /// the claimed sender, and that both replicas use the data directories registered in the Raft log.
     pub(crate) fn check(&self, header: Option<&pb::Header>, caller: &Caller) -> Result<ReplicaId, Status> {
         let header = self.check_cluster(header)?;
-        // One with an empty log does not know who is where.
+        // Target 0 matches any replica: a sender with an empty log does not know which id is at which address.
         if header.target != self.id && header.target != 0 {
             return Err(Status::failed_precondition(format!(
                 "this is replica {}; the message is for replica {}",
@@ -81,8 +81,8 @@ impl Guard {
         Ok(header.source)
     }
 
-    /// Checks a message of a replica of this cluster that does not know yet who it is, and says whose certificate it has, and
-    /// its data directory. `None`: it knows.
+    /// Checks a message from a replica of this cluster that does not know its id yet. Returns the member slot that its
+    /// certificate is for and its store id, or `None` if the sender does have an id.
     pub(crate) fn check_nameless(
         &self,
         header: Option<&pb::Header>,
@@ -92,12 +92,12 @@ impl Guard {
         if header.source != 0 {
             return Ok(None);
         }
-        if !matches!((&self.callers, caller), (Callers::ByNet, Caller::Replica(_))) {
+        if !matches!((&self.callers, caller), (CallerAuth::ByNet, Caller::Replica(_))) {
             self.check_caller(caller, header.source_seat, header.source_seat)?;
         }
         self.check_link(header.source_seat)?;
         let store = StoreId::try_from(header.source_store.as_ref());
-        let store = store.map_err(|_| Status::invalid_argument("a store's id has 16 bytes"))?;
+        let store = store.map_err(|_| Status::invalid_argument("invalid store id: expected 16 bytes"))?;
         Ok(Some((header.source_seat, store)))
     }
 
@@ -107,14 +107,14 @@ impl Guard {
         if header.cluster_id.as_ref() != self.cluster_id {
             if differ_in_name_only(&header.cluster_id, &self.cluster_id) {
                 return Err(Status::permission_denied(format!(
-                    "this is replica {} of cluster {}; the caller is of a cluster with the same seed but another name \
+                    "this is replica {} of cluster {}; the caller belongs to a cluster with the same seed but another name \
                      (cluster.name) or network (cluster.network)",
                     self.id,
                     short(&self.cluster_id),
                 )));
             }
             return Err(Status::permission_denied(format!(
-                "this is replica {} of cluster {}; the caller is of cluster {}, which has another seed \
+                "this is replica {} of cluster {}; the caller belongs to cluster {}, which has another seed \
                  (cluster.seed_file)",
                 self.id,
                 short(&self.cluster_id),
@@ -124,29 +124,33 @@ impl Guard {
         Ok(header)
     }
 
-    /// Waits while transfers to a peer are held open.
+    /// Waits while a test has paused archive transfers to the peer.
     pub(super) async fn transfers_go_on(&self, to: ReplicaId) {
         self.partitions.transfers_go_on(to).await;
     }
 
     fn check_caller(&self, caller: &Caller, source: ReplicaId, seat: ReplicaId) -> Result<(), Status> {
         match (&self.callers, caller) {
-            (Callers::ByCertificate(tls), Caller::Certificate(certificate)) => {
+            (CallerAuth::ByCertificate(tls), Caller::Certificate(certificate)) => {
                 tls.check_name(certificate, seat).map_err(|reason| {
                     Status::permission_denied(format!("certificate of replica {source}: {reason}"))
                 })
             }
-            (Callers::ByNet, Caller::Replica(caller)) if *caller == source => Ok(()),
-            (Callers::ByNet, Caller::Replica(caller)) => {
-                Err(Status::permission_denied(format!("replica {caller} calls as replica {source}")))
+            (CallerAuth::ByNet, Caller::Replica(caller)) if *caller == source => Ok(()),
+            (CallerAuth::ByNet, Caller::Replica(caller)) => {
+                Err(Status::permission_denied(format!("replica {caller} claims to be replica {source}")))
             }
             _ => Err(Status::unauthenticated("no client certificate")),
         }
     }
 
-    /// Whether messages from a peer pass at the moment.
+    /// Fails if a simulated partition blocks messages from the peer.
     pub(crate) fn check_link(&self, source: ReplicaId) -> Result<(), Status> {
-        if self.partitions.pass(source, self.id) { Ok(()) } else { Err(Status::unavailable("link blocked")) }
+        if self.partitions.pass(source, self.id) {
+            Ok(())
+        } else {
+            Err(Status::unavailable("blocked by a simulated network partition"))
+        }
     }
 }
 
@@ -160,13 +164,13 @@ mod tests {
 
     const CLUSTER: [u8; 32] = [7; 32];
 
-    fn stores(id: ReplicaId) -> Stores {
-        Stores::new((id, id), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new()).unwrap()
+    fn stores(id: ReplicaId) -> StoreRegistry {
+        StoreRegistry::new((id, id), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new()).unwrap()
     }
 
-    /// What replica 1 says to a message that claims to come from replica 2, over a network that names this caller.
-    fn verdict(callers: Callers, named: Option<CallerId>) -> Result<ReplicaId, Code> {
-        let guard = Guard::new(1, CLUSTER, callers, Partitions::default(), stores(1));
+    /// Returns replica 1's result for a message that claims to come from replica 2 and carries the caller id `named`.
+    fn verdict(callers: CallerAuth, named: Option<CallerId>) -> Result<ReplicaId, Code> {
+        let guard = PeerGuard::new(1, CLUSTER, callers, Partitions::default(), stores(1));
         let mut request = Request::new(());
         if let Some(named) = named {
             request.extensions_mut().insert(named);
@@ -177,15 +181,15 @@ mod tests {
 
     #[test]
     fn a_network_that_names_callers_is_believed_and_nothing_else_on_it() {
-        assert_eq!(verdict(Callers::ByNet, Some(CallerId(2))), Ok(2));
-        assert_eq!(verdict(Callers::ByNet, Some(CallerId(3))), Err(Code::PermissionDenied));
-        assert_eq!(verdict(Callers::ByNet, None), Err(Code::Unauthenticated));
+        assert_eq!(verdict(CallerAuth::ByNet, Some(CallerId(2))), Ok(2));
+        assert_eq!(verdict(CallerAuth::ByNet, Some(CallerId(3))), Err(Code::PermissionDenied));
+        assert_eq!(verdict(CallerAuth::ByNet, None), Err(Code::Unauthenticated));
     }
 
     #[test]
     fn where_certificates_count_a_name_without_one_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let tls = Arc::new(TlsMaterial::load(&test_files::write(dir.path()), 1).unwrap());
-        assert_eq!(verdict(Callers::ByCertificate(tls), Some(CallerId(2))), Err(Code::Unauthenticated));
+        assert_eq!(verdict(CallerAuth::ByCertificate(tls), Some(CallerId(2))), Err(Code::Unauthenticated));
     }
 }

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Status, Streaming};
 
-/// The next chunk must arrive within this time.
+/// Maximum time to wait for the next chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A snapshot on its way into a file. The file is removed unless the snapshot is taken.
+/// A snapshot that is being received into a file. The file is deleted on drop unless `taken` was called.
 #[derive(Debug)]
 pub(super) struct IncomingSnapshot {
     path: PathBuf,
@@ -39,7 +39,7 @@ impl IncomingSnapshot {
         Ok(Self { path, taken: false, file: Arc::new(file), blocking, latch })
     }
 
-    /// Does something to the file.
+    /// Runs a blocking operation on the file.
     async fn with_file(
         &self,
         work: impl FnOnce(&File) -> io::Result<()> + Send + 'static,
@@ -48,7 +48,7 @@ impl IncomingSnapshot {
         on_disk(&self.blocking, (&self.latch, &self.path), move || work(&file)).await
     }
 
-    /// Takes this and all further chunks and makes the file durable.
+    /// Writes `first` and all remaining chunks, then syncs the file.
     pub(super) async fn receive(
         &mut self,
         first: pb::SnapshotChunk,
@@ -58,7 +58,7 @@ impl IncomingSnapshot {
         loop {
             let found = crc32c::crc32c(&chunk.data);
             if found != chunk.crc {
-                return Err(Status::data_loss("a snapshot chunk arrived damaged"));
+                return Err(Status::data_loss("checksum mismatch in a snapshot chunk"));
             }
             let (data, last) = (chunk.data, chunk.last);
             self.with_file(move |mut file| file.write_all(&data)).await?;
@@ -68,14 +68,14 @@ impl IncomingSnapshot {
             }
             let next = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await;
             chunk = next
-                .map_err(|_| Status::deadline_exceeded("the next snapshot chunk did not come"))??
-                .ok_or_else(|| Status::aborted("the snapshot ended before its last chunk"))?;
+                .map_err(|_| Status::deadline_exceeded("timed out waiting for the next snapshot chunk"))??
+                .ok_or_else(|| Status::aborted("the snapshot stream ended before its last chunk"))?;
         }
         self.with_file(File::sync_all).await?;
         SnapshotFile::open(&self.path).map_err(|error| stop(&self.latch, error))
     }
 
-    /// The file is somebody else's from now on.
+    /// Passes ownership of the file to the caller, so that it is not deleted on drop.
     pub(super) fn taken(mut self) {
         self.taken = true;
     }
@@ -84,7 +84,7 @@ impl IncomingSnapshot {
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         if !self.taken {
-            // What stays is removed at the next start.
+            // If the deletion fails, the next startup removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -99,13 +99,13 @@ async fn on_disk<T: Send + 'static>(
     done.map_err(io::Error::other).flatten().map_err(|error| failed(latch, path, &error))
 }
 
-/// The disk failed: that stops the replica.
+/// Stops the replica because of a disk error.
 fn failed(latch: &Latch, path: &Path, error: &io::Error) -> Status {
     stop(latch, format!("{}: {error}: {CHECK_DISK}", path.display()))
 }
 
 fn stop(latch: &Latch, reason: impl std::fmt::Display) -> Status {
-    let reason = format!("storing a received snapshot: {reason}");
+    let reason = format!("failed to store a received snapshot: {reason}");
     latch.trip(reason.clone());
     Status::internal(reason)
 }

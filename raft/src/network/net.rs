@@ -9,53 +9,53 @@ use tower::util::BoxCloneSyncService;
 /// share it.
 pub type PeerChannel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, ChannelError>;
 
-/// A call failed before there was an answer. It wraps what tonic makes a [`Status`] of, which may be a [`Status`]
-/// itself. One that says [`tonic::ConnectError`] means that the request certainly never reached the other side; with any
-/// other the caller does not know.
+/// The error of a call that failed before a response arrived. It wraps an error that tonic converts to a [`Status`], or
+/// a [`Status`] itself. A [`tonic::ConnectError`] means that the request definitely never reached the peer. With any
+/// other error, the caller cannot know.
 #[derive(Debug)]
 pub struct ChannelError(Box<dyn Error + Send + Sync>);
 
 impl ChannelError {
-    /// For this reason.
+    /// Wraps the cause of the failure.
     pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self(reason.into())
     }
 }
 
-// Not an error by itself, so that tonic sees the reason and no wrapping. (The bare box will not do: the compiler cannot
-// tell that calls on it may move between threads.)
+// `ChannelError` does not implement `Error`, so that tonic sees the cause rather than a wrapper. A bare box would not
+// work: the compiler cannot prove that futures which use it are `Send`.
 impl From<ChannelError> for Box<dyn Error + Send + Sync> {
     fn from(error: ChannelError) -> Self {
         error.0
     }
 }
 
-/// What a connection is for: bulk transfer must not delay heartbeats.
+/// The traffic class of a connection. Bulk transfers use their own connection so that they do not delay heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Everything but snapshots.
     Main,
-    /// Snapshots, and records of the archive.
+    /// Snapshots and archive records.
     Snapshot,
 }
 
-/// How one replica reaches the others. In production TCP with mutual TLS; a simulation brings its own
-/// ([`Wiring::net`](crate::replica::Wiring::net)).
+/// The transport that a replica uses to reach its peers. Production uses TCP with mutual TLS; a simulation provides its
+/// own ([`Wiring::net`](crate::replica::Wiring::net)).
 pub trait Net: fmt::Debug + Send + Sync + 'static {
-    /// A connection to a replica at this address, which need not be open yet: it is opened, and opened again, as
-    /// needed. Kept and used for ever, until the address or [`Net::generation`] changes.
+    /// Returns a channel to the replica at `address`. The channel connects and reconnects on demand. The caller keeps
+    /// using it until the address or [`Net::generation`] changes.
     ///
     /// # Errors
-    /// UNAVAILABLE: the address is none.
+    /// UNAVAILABLE if the address is invalid.
     fn channel(&self, target: ReplicaId, address: &str, lane: Lane) -> Result<PeerChannel, Status>;
 
-    /// Changes whenever connections have to be made anew.
+    /// Returns a counter that changes whenever existing channels must be replaced.
     fn generation(&self) -> u64 {
         0
     }
 }
 
-/// Who called, as an extension of the request ([`http::Request::extensions_mut`]). A replica with a
-/// [`Net`] of its own believes it in place of a certificate; a listener with TLS never looks at it.
+/// The caller's replica id, as a request extension ([`http::Request::extensions_mut`]). A replica with a custom [`Net`]
+/// trusts it instead of a certificate. A TLS listener ignores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallerId(pub ReplicaId);

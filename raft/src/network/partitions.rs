@@ -4,28 +4,28 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Which replicas cannot reach which, for partitions in one process. Everything is open at first. Shared by
-/// the replicas of a test; both ends look before they send and before they take what came.
+/// Simulated network partitions between replicas in one process. Nothing is blocked initially. The replicas of a test
+/// share one instance and check it before they send a message and before they accept one.
 #[derive(Clone, Debug, Default)]
 pub struct Partitions {
     blocked: Arc<RwLock<BTreeSet<(ReplicaId, ReplicaId)>>>,
-    /// Receivers of transfers that are held open.
+    /// The replicas whose incoming archive transfers are paused.
     held: Arc<watch::Sender<BTreeSet<ReplicaId>>>,
 }
 
 impl Partitions {
-    /// Whether messages from one to the other pass.
+    /// Returns whether messages from `from` reach `to`.
     #[must_use]
     pub fn pass(&self, from: ReplicaId, to: ReplicaId) -> bool {
         !self.blocked.read().contains(&(from, to))
     }
 
-    /// Blocks one direction.
+    /// Blocks messages from `from` to `to`, in that direction only.
     pub fn block(&self, from: ReplicaId, to: ReplicaId) {
         self.blocked.write().insert((from, to));
     }
 
-    /// Cuts a replica off from the others, both ways.
+    /// Blocks all messages between `id` and `others`, in both directions.
     pub fn isolate(&self, id: ReplicaId, others: impl IntoIterator<Item = ReplicaId>) {
         let mut blocked = self.blocked.write();
         for other in others {
@@ -34,21 +34,20 @@ impl Partitions {
         }
     }
 
-    /// From now on every transfer of the archive to this replica stays open after its first chunk, without giving
-    /// any more.
+    /// Pauses every archive transfer to this replica after its first chunk, leaving the stream open.
     pub fn hold_transfers(&self, to: ReplicaId) {
         self.held.send_modify(|held| {
             held.insert(to);
         });
     }
 
-    /// Waits until transfers to this replica go on.
+    /// Waits until archive transfers to this replica are no longer paused.
     pub(super) async fn transfers_go_on(&self, to: ReplicaId) {
         // The sender lives as long as `self`.
         let _ = self.held.subscribe().wait_for(|held| !held.contains(&to)).await;
     }
 
-    /// Opens everything.
+    /// Removes all partitions and resumes all transfers.
     pub fn heal(&self) {
         self.blocked.write().clear();
         self.held.send_modify(BTreeSet::clear);

@@ -1,8 +1,8 @@
 use super::MESSAGE_BYTES_MAX;
 use super::append_stream::AppendStream;
+use super::heartbeat_stream::HeartbeatStream;
 use super::net::{Lane, PeerChannel};
 use super::peers::Peers;
-use super::pulse::Pulse;
 use crate::blocking::Work;
 use crate::codec::{CodecError, wire};
 use crate::raft_types::{Snapshot, TypeConfig, Vote};
@@ -25,16 +25,16 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// A part of a snapshot in one message.
+/// Size of one snapshot chunk, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Between two tries to open the append stream to a peer that cannot be reached. Short: a peer that comes back
-/// should hear from its leader within a heartbeat or two.
+/// Delay between attempts to open the append stream to an unreachable peer. It is short so that a recovered peer hears
+/// from the leader within one or two heartbeats.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 type Error = RPCError<TypeConfig>;
 
-/// One peer, as openraft calls it.
+/// The client through which openraft calls one peer.
 #[derive(Debug)]
 pub(crate) struct PeerClient {
     peers: Peers,
@@ -42,8 +42,8 @@ pub(crate) struct PeerClient {
     address: String,
     lane: Lane,
     heartbeats: bool,
-    /// For heartbeats, between two of them.
-    pulse: Option<Pulse>,
+    /// The open heartbeat stream, kept between heartbeats.
+    pulse: Option<HeartbeatStream>,
 }
 
 impl PeerClient {
@@ -51,7 +51,7 @@ impl PeerClient {
         Self { peers, target, address, lane, heartbeats: false, pulse: None }
     }
 
-    /// Sends one request after the other: a heartbeat needs no pipeline.
+    /// Configures the client for heartbeats, which are sent one at a time without pipelining.
     pub(super) fn for_heartbeats(self) -> Self {
         Self { heartbeats: true, ..self }
     }
@@ -105,7 +105,7 @@ impl PeerClient {
         NetworkError::from_string(format!("replica {}: {error}", self.target)).into()
     }
 
-    /// Sends a heartbeat over the open call, or, if there is none any more, over a new one.
+    /// Sends a heartbeat on the open stream, or on a new stream if the old one has closed.
     async fn beat(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -121,12 +121,12 @@ impl PeerClient {
             {
                 return Ok((answer, pulse));
             }
-            let mut pulse = Pulse::open(stream, client).await?;
+            let mut pulse = HeartbeatStream::open(stream, client).await?;
             Ok((pulse.beat(request).await?, pulse))
         };
         let (answer, pulse) = self.call(RPCTypes::AppendEntries, deadline, beating).await?;
         let result = wire::appended_from_pb(answer).map_err(|error| self.malformed(&error))?;
-        // With anything else the peer ends the call.
+        // The peer closes the stream after any unsuccessful response.
         self.pulse = result.is_ok().then_some(pulse);
         Ok(result)
     }
@@ -210,8 +210,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let answers = match opened {
                 Ok(answers) => answers,
                 Err(error) => {
-                    // openraft backs off while it makes requests, which never happens on a stream that
-                    // does not open: without a pause a dead peer is called thousands of times a second.
+                    // openraft backs off only when it produces requests, which never happens if the stream fails to
+                    // open. Without this delay, a dead peer would be called thousands of times per second.
                     tokio::time::sleep(REOPEN_PAUSE).await;
                     return Err(error);
                 }

@@ -1,7 +1,7 @@
+use super::identity::StoreRegistry;
 use super::net::{Lane, Net, PeerChannel};
 use super::partitions::Partitions;
 use super::peer_client::PeerClient;
-use super::stores::Stores;
 use crate::blocking::Blocking;
 use crate::raft_types::TypeConfig;
 use crate::types::ReplicaId;
@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tonic::Status;
 
-/// Reasons that are told of one peer before it has answered again: there are only a few, unless their texts vary.
+/// Maximum number of distinct errors logged for one peer until it responds again. Only errors with varying text reach
+/// it.
 const REASONS_MAX: usize = 8;
 
 /// Connections to the other replicas, opened on first use and kept. Clones share them.
@@ -21,11 +22,11 @@ pub(crate) struct Peers {
     inner: Arc<Inner>,
 }
 
-/// A connection, and what it was made with.
+/// A cached channel, with the parameters that it was created for.
 #[derive(Debug)]
-struct Made {
+struct CachedChannel {
     address: String,
-    /// Of the network.
+    /// The value of [`Net::generation`] when the channel was created.
     generation: u64,
     channel: PeerChannel,
 }
@@ -37,21 +38,22 @@ struct Inner {
     net: Arc<dyn Net>,
     blocking: Blocking,
     partitions: Partitions,
-    stores: Stores,
-    channels: Mutex<BTreeMap<(ReplicaId, Lane), Made>>,
-    /// Why calls to a peer have failed since it last answered; the log tells each once.
+    stores: StoreRegistry,
+    channels: Mutex<BTreeMap<(ReplicaId, Lane), CachedChannel>>,
+    /// The errors of each peer since its last response. Each is logged only once.
     troubles: Mutex<BTreeMap<ReplicaId, BTreeSet<String>>>,
-    /// Where this replica is reached, empty as long as that is not known; and whether its configuration says so, or the log.
+    /// This replica's address (empty while unknown), and whether it comes from the configuration rather than the Raft
+    /// log.
     address: Mutex<(String, bool)>,
-    places: Mutex<Places>,
+    places: Mutex<MemberAddresses>,
 }
 
-/// Where members are reached.
+/// The known addresses of the members.
 #[derive(Debug, Default)]
-struct Places {
-    /// By the log.
+struct MemberAddresses {
+    /// The addresses in the Raft membership.
     logged: BTreeMap<ReplicaId, String>,
-    /// Where they answered, although the log named another address.
+    /// Addresses at which members responded although the Raft membership lists another one.
     found: BTreeMap<ReplicaId, String>,
 }
 
@@ -61,7 +63,7 @@ impl Peers {
         cluster_id: [u8; 32],
         net: Arc<dyn Net>,
         blocking: Blocking,
-        (partitions, stores): (Partitions, Stores),
+        (partitions, stores): (Partitions, StoreRegistry),
     ) -> Self {
         Self {
             inner: Arc::new(Inner {
@@ -83,12 +85,14 @@ impl Peers {
         self.inner.id
     }
 
-    /// Where the members are, by the log. It counts for connections that were asked for with an older address, too.
+    /// Sets the member addresses from the Raft membership. They also apply to clients that were created with an older
+    /// address.
     pub(crate) fn set_logged(&self, members: BTreeMap<ReplicaId, String>) {
         self.inner.places.lock().logged = members;
     }
 
-    /// A member answers here. False: that was known, or the log says so.
+    /// Records that a member responds at `address`. Returns `false` if that was already known or matches the Raft
+    /// membership.
     pub(crate) fn set_found(&self, target: ReplicaId, address: &str) -> bool {
         let mut places = self.inner.places.lock();
         if places.logged.get(&target).is_some_and(|logged| logged == address) {
@@ -98,19 +102,19 @@ impl Peers {
         places.found.insert(target, address.to_owned()).is_none_or(|former| former != address)
     }
 
-    /// Where to look for a peer that is said to be at this address.
+    /// Returns the best known address of a peer, falling back to `address`.
     fn place_of(&self, target: ReplicaId, address: &str) -> String {
         let places = self.inner.places.lock();
         let known = places.found.get(&target).or_else(|| places.logged.get(&target));
         known.map_or_else(|| address.to_owned(), Clone::clone)
     }
 
-    /// A connection to exactly this address, to see whether the peer is there. It is not kept.
+    /// Creates an uncached channel to exactly this address, to probe whether the peer is there.
     pub(crate) fn trial(&self, target: ReplicaId, address: &str) -> Result<PeerChannel, Status> {
         self.inner.net.channel(self.inner.stores.seat_of(target), address, Lane::Main)
     }
 
-    /// Where this replica is reached.
+    /// Sets the address that this replica advertises.
     pub(crate) fn set_address(&self, address: &str, configured: bool) {
         let mut known = self.inner.address.lock();
         if known.0 != address {
@@ -119,12 +123,12 @@ impl Peers {
         known.1 = configured;
     }
 
-    /// Where what blocks is done.
+    /// Returns the executor for blocking work.
     pub(crate) fn blocking(&self) -> &Blocking {
         &self.inner.blocking
     }
 
-    /// Says who sends to whom.
+    /// Builds the header of a message to `target`.
     pub(crate) fn header(&self, target: ReplicaId) -> pb::Header {
         let (source_address, address_configured) = self.inner.address.lock().clone();
         pb::Header {
@@ -134,21 +138,22 @@ impl Peers {
         }
     }
 
-    /// Which data directory is which replica's.
-    pub(crate) fn stores(&self) -> &Stores {
+    /// Returns the mapping between replicas and their data directories.
+    pub(crate) fn stores(&self) -> &StoreRegistry {
         &self.inner.stores
     }
 
-    /// Whether messages to a peer pass at the moment.
+    /// Fails if a simulated partition blocks messages to the peer.
     pub(crate) fn check_link(&self, target: ReplicaId) -> Result<(), Status> {
         if self.inner.partitions.pass(self.inner.id, target) {
             Ok(())
         } else {
-            Err(Status::unavailable("link blocked"))
+            Err(Status::unavailable("blocked by a simulated network partition"))
         }
     }
 
-    /// The connection to a peer, at this address unless a better one is known; it is opened, and opened again, as needed.
+    /// Returns the channel to a peer, using `address` unless a better one is known. The channel connects and reconnects
+    /// on demand.
     pub(crate) fn channel(
         &self,
         target: ReplicaId,
@@ -165,12 +170,12 @@ impl Peers {
             return Ok(made.channel.clone());
         }
         let channel = self.inner.net.channel(self.inner.stores.seat_of(target), &address, lane)?;
-        let made = Made { address, generation, channel: channel.clone() };
+        let made = CachedChannel { address, generation, channel: channel.clone() };
         channels.insert((target, lane), made);
         Ok(channel)
     }
 
-    /// Tells the operator that a peer cannot be reached, once for each reason; never at each of the many attempts.
+    /// Logs that a peer is unreachable, once per distinct error rather than on every attempt.
     pub(crate) fn not_reached(&self, target: ReplicaId, address: &str, status: &Status) {
         let reason = trouble(status);
         if self.is_news(target, &reason) {
@@ -178,15 +183,19 @@ impl Peers {
                 replica = target,
                 address,
                 reason,
-                "a replica is not reached: trying again for ever"
+                "a replica is unreachable: retrying indefinitely"
             );
         }
     }
 
-    /// Tells the operator that a peer will have nothing to do with this replica, once for each reason.
+    /// Logs that a peer rejects this replica's requests, once per distinct error.
     pub(super) fn refused(&self, target: ReplicaId, status: &Status) {
         if self.is_news(target, status.message()) {
-            tracing::warn!(replica = target, reason = status.message(), "refused by a peer");
+            tracing::warn!(
+                replica = target,
+                reason = status.message(),
+                "a peer refused this replica's request"
+            );
         }
     }
 
@@ -196,20 +205,21 @@ impl Peers {
         told.len() < REASONS_MAX && told.insert(kind_of(reason))
     }
 
-    /// The peer has answered.
+    /// Records that the peer responded, and logs its recovery.
     pub(crate) fn reached(&self, target: ReplicaId) {
         if self.inner.troubles.lock().remove(&target).is_some() {
-            tracing::info!(replica = target, "a replica is reached again");
+            tracing::info!(replica = target, "a replica is reachable again");
         }
     }
 }
 
-/// A reason without what changes from second to second: a certificate that has ended is said to have ended so many seconds ago.
+/// Removes the digits from an error text so that repetitions compare equal. For example, the error for an expired
+/// certificate includes the seconds since expiry.
 fn kind_of(reason: &str) -> String {
     reason.chars().filter(|letter| !letter.is_ascii_digit()).collect()
 }
 
-/// The causes, of which the last says what matters, and what to do where that is known.
+/// Formats the chain of causes (the last one is the most specific) and appends advice if there is any.
 fn trouble(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);
@@ -226,11 +236,12 @@ fn trouble(status: &Status) -> String {
     text
 }
 
-/// What rustls's words mean here: of the peer's certificate it tells in words, of ours the peer tells by an alert.
+/// Translates a rustls error into advice for the operator. rustls describes a problem with the peer's certificate in
+/// words; a problem with this replica's certificate arrives as a TLS alert.
 fn meaning(reason: &str) -> Option<&'static str> {
     let known = [
-        ("CertificateExpired", "this replica's certificate, raft.tls_cert, has ended: issue a new one"),
-        ("expired", "the other replica's certificate, its raft.tls_cert, has ended: issue a new one"),
+        ("CertificateExpired", "this replica's certificate (raft.tls_cert) has expired: issue a new one"),
+        ("expired", "the other replica's certificate (its raft.tls_cert) has expired: issue a new one"),
         ("alert: UnknownCA", OTHER_AUTHORITY),
         ("alert: DecryptError", OTHER_AUTHORITY),
         ("certificate: UnknownIssuer", OTHER_AUTHORITY),
@@ -239,9 +250,10 @@ fn meaning(reason: &str) -> Option<&'static str> {
     known.into_iter().find(|(words, _)| reason.contains(words)).map(|(_, meaning)| meaning)
 }
 
-/// Whose was exchanged the log cannot know: each side only sees that the other's is not its own.
-const OTHER_AUTHORITY: &str = "the certificates of the two replicas are not of one authority: raft.tls_ca must hold the same on all \
-                               replicas, and raft.tls_cert be issued by it";
+/// Advice for a CA mismatch. It names neither replica, because each side only sees that the other's CA differs from its
+/// own.
+const OTHER_AUTHORITY: &str = "the certificates of the two replicas were not issued by the same CA: raft.tls_ca must be the same on all \
+                               replicas, and raft.tls_cert must be issued by that CA";
 
 impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = PeerClient;
@@ -264,7 +276,7 @@ mod tests {
     use super::*;
     use crate::consensus::StateCell;
     use crate::latch::Latch;
-    use crate::network::Guests;
+    use crate::network::ConnectionLimiter;
     use crate::network::tls::{TlsMaterial, test_files};
     use crate::network::tls_listener::tls_incoming;
     use crate::network::tls_net::TlsNet;
@@ -277,23 +289,24 @@ mod tests {
     use tokio::sync::mpsc;
     use tokio_stream::StreamExt as _;
 
-    /// Longer than anything here takes, unless it hangs.
+    /// A timeout that is reached only if the test hangs.
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// An HTTP/2 SETTINGS frame without any setting: whoever gets it confirms it.
+    /// An empty HTTP/2 SETTINGS frame, which the receiver must acknowledge.
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 
-    /// So.
+    /// The acknowledgement of a SETTINGS frame.
     const CONFIRMED: [u8; 9] = [0, 0, 0, 4, 1, 0, 0, 0, 0];
 
-    /// Ends every connection as soon as the client has read something, and tells how it began.
+    /// Closes every connection as soon as the client has read from it, and reports the kind of its TLS handshake.
     fn serve(listener: TcpListener, tls: &TlsMaterial) -> mpsc::Receiver<HandshakeKind> {
         let (to, kinds) = mpsc::channel(1);
-        let mut incoming = tls_incoming(listener, tls.server(), Guests::new("test", 8, PATIENCE), PATIENCE);
+        let mut incoming =
+            tls_incoming(listener, tls.server(), ConnectionLimiter::new("test", 8, PATIENCE), PATIENCE);
         tokio::spawn(async move {
             while let Some(Ok(mut stream)) = incoming.next().await {
                 let kind = stream.get_ref().1.handshake_kind().unwrap();
-                // When the client confirms the settings, it has read the session too, which came before them.
+                // The session ticket precedes the settings, so the client has read it once it acknowledges them.
                 if stream.write_all(&SETTINGS).await.is_ok() && stream.flush().await.is_ok() {
                     let mut said = Vec::new();
                     while !said.windows(CONFIRMED.len()).any(|part| part == CONFIRMED)
@@ -328,7 +341,7 @@ mod tests {
             Error::AlertReceived(AlertDescription::DecryptError),
         ] {
             let said = trouble(&Status::from_error(Box::new(error)));
-            assert!(said.contains("raft.tls_ca must hold the same"), "{said}");
+            assert!(said.contains("raft.tls_ca must be the same"), "{said}");
         }
         let said = trouble(&Status::unavailable("connection refused"));
         assert_eq!(said, "connection refused");
@@ -342,7 +355,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let mut kinds = serve(listener, &tls);
         let stores =
-            Stores::new((1, 1), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new()).unwrap();
+            StoreRegistry::new((1, 1), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new())
+                .unwrap();
         let net = Arc::new(TlsNet::new(Arc::clone(&tls)));
         let peers = Peers::new(1, [0; 32], net, Blocking::on_threads(), (Partitions::default(), stores));
         let next = async |kinds: &mut mpsc::Receiver<HandshakeKind>| {
@@ -350,7 +364,7 @@ mod tests {
             loop {
                 let channel = peers.channel(1, &address, Lane::Main).unwrap();
                 let call = tokio::spawn(async move {
-                    // It fails: the connection ends.
+                    // The call fails because the server closes the connection.
                     let _ = RaftTransportClient::new(channel).append(pb::AppendRequest::default()).await;
                 });
                 let kind = tokio::time::timeout(Duration::from_secs(1), kinds.recv()).await;

@@ -11,22 +11,23 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// How long a handshake may take.
+/// Maximum duration of a TLS handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// This replica's certificate and key, and the CA it trusts. Can be read again while it is used.
+/// This replica's certificate and key, and the CA that it trusts. They can be reloaded while in use.
 pub(crate) struct TlsMaterial {
     paths: TlsPaths,
     id: ReplicaId,
     current: RwLock<Pem>,
-    /// Counts how often `current` was exchanged.
+    /// Number of times that `current` was replaced.
     generation: AtomicU64,
     server: ServerTls,
-    /// The certificate that named each replica last: it comes with every message, and is read once.
+    /// The last verified certificate of each replica. Every message comes with a certificate, and this avoids parsing
+    /// it again.
     named: Mutex<BTreeMap<ReplicaId, Vec<u8>>>,
 }
 
-/// What the files hold.
+/// The contents of the PEM files.
 #[derive(PartialEq, Eq)]
 struct Pem {
     ca: Vec<u8>,
@@ -35,13 +36,13 @@ struct Pem {
 }
 
 impl std::fmt::Debug for TlsMaterial {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("TlsMaterial").field("paths", &self.paths).finish_non_exhaustive()
     }
 }
 
-/// Why certificates cannot be used.
+/// The reason why the TLS files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
     #[error("cannot read {path}: {source}")]
@@ -51,7 +52,7 @@ pub(crate) enum TlsError {
 }
 
 impl TlsMaterial {
-    /// Reads the files and checks that the certificate names this replica. Blocks.
+    /// Reads the files and checks that the certificate has this replica's DNS name. Blocks.
     pub(crate) fn load(paths: &TlsPaths, id: ReplicaId) -> Result<Self, TlsError> {
         let pem = Pem::read(paths)?;
         check_own_name(paths, &pem, id)?;
@@ -61,10 +62,10 @@ impl TlsMaterial {
         Ok(Self { paths: paths.clone(), id, current, generation, server, named: Mutex::default() })
     }
 
-    /// Reads the files again; new connections use what they hold. False: nothing has changed. Blocks.
+    /// Reloads the files for use by new connections. Returns `false` if they have not changed. Blocks.
     ///
     /// # Errors
-    /// They cannot be used; what was used before still is.
+    /// The files cannot be used. The previous certificates stay in use.
     pub(crate) fn reload(&self) -> Result<bool, TlsError> {
         let pem = Pem::read(&self.paths)?;
         if *self.current.read() == pem {
@@ -79,7 +80,7 @@ impl TlsMaterial {
         Ok(true)
     }
 
-    /// Changes whenever connections have to be made anew to use what was read last.
+    /// Returns a counter that changes on every reload, after which channels must be recreated.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
@@ -88,7 +89,8 @@ impl TlsMaterial {
         self.server.clone()
     }
 
-    /// To talk to one replica: only a certificate with its name is taken.
+    /// Returns the client TLS configuration for `target`, which accepts only a certificate with that replica's DNS
+    /// name.
     pub(crate) fn client(&self, target: ReplicaId) -> ClientTlsConfig {
         let pem = self.current.read();
         ClientTlsConfig::new()
@@ -98,7 +100,7 @@ impl TlsMaterial {
             .timeout(HANDSHAKE_TIMEOUT)
     }
 
-    /// Whether a certificate (DER, already verified against the CA) names this replica.
+    /// Checks that a certificate (DER, already verified against the CA) has the DNS name of replica `id`.
     pub(crate) fn check_name(&self, der: &[u8], id: ReplicaId) -> Result<(), String> {
         if self.named.lock().get(&id).is_some_and(|known| known == der) {
             return Ok(());
@@ -126,8 +128,10 @@ fn check_own_name(paths: &TlsPaths, pem: &Pem, id: ReplicaId) -> Result<(), TlsE
 }
 
 fn check_name(paths: &TlsPaths, der: &[u8], id: ReplicaId) -> Result<(), String> {
-    let (_, certificate) = X509Certificate::from_der(der).map_err(|error| format!("malformed: {error}"))?;
-    let names = certificate.subject_alternative_name().map_err(|error| format!("malformed: {error}"))?;
+    let (_, certificate) =
+        X509Certificate::from_der(der).map_err(|error| format!("malformed certificate: {error}"))?;
+    let names =
+        certificate.subject_alternative_name().map_err(|error| format!("malformed certificate: {error}"))?;
     let names: Vec<&str> = names
         .iter()
         .flat_map(|extension| &extension.value.general_names)
@@ -140,7 +144,7 @@ fn check_name(paths: &TlsPaths, der: &[u8], id: ReplicaId) -> Result<(), String>
     if names.iter().any(|name| name.eq_ignore_ascii_case(&wanted)) {
         Ok(())
     } else {
-        Err(format!("it must carry the DNS name {wanted:?}, but has {names:?}"))
+        Err(format!("the certificate must have the DNS name {wanted:?}, but has {names:?}"))
     }
 }
 
@@ -150,7 +154,7 @@ pub(super) mod test_files {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     use std::path::Path;
 
-    /// Certificates of replica 1, issued by an authority of its own.
+    /// Writes a certificate for replica 1, issued by a newly generated CA.
     pub(in crate::network) fn write(dir: &Path) -> TlsPaths {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,8 +1,8 @@
-//! A TLS listener whose certificate can be exchanged while it runs.
+//! A TLS listener whose certificate can be replaced while it runs.
 //!
-//! Connections that are up keep what they were made with; new ones use what is current.
+//! Existing connections keep their certificate; new connections use the current one.
 
-use super::guests::{Guest, Guests};
+use super::inbound::{ConnectionLimiter, InboundConnection};
 use crate::text_file::why_no_pem;
 use futures::FutureExt as _;
 use parking_lot::RwLock;
@@ -24,37 +24,38 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Connections whose handshake is done and that were not taken yet.
+/// Maximum number of connections that have completed the handshake and wait for the server to take them.
 const READY_MAX: usize = 64;
 
-/// Handshakes that are done are forgotten when so many are remembered.
+/// Length of the list of handshake tasks at which finished tasks are removed from it.
 const PENDING_KEPT: usize = 256;
 
-/// Who has just been let in gets this long for a first call before the stream of connections can end. Then a server says goodbye
-/// to all, and a client that hears it before he has called loses that call.
+/// Time that a new connection gets to make its first call before the connection stream can end. When the stream ends,
+/// the server sends GOAWAY to all clients, and a client that receives it before its first call loses that call.
 const FIRST_CALL: Duration = Duration::from_millis(100);
 
-/// What a listener shows and asks for. Clones share it.
+/// A listener's TLS configuration: its certificate and its requirements for clients. Clones share it.
 #[derive(Clone)]
 pub struct ServerTls(Arc<RwLock<Arc<ServerConfig>>>);
 
 impl fmt::Debug for ServerTls {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ServerTls")
     }
 }
 
 impl ServerTls {
-    /// From PEM: a certificate chain, its key and, if clients must show a certificate, the authority that issued it.
+    /// Builds the configuration from PEM data: a certificate chain, its key and, to require client certificates, their
+    /// CA.
     ///
     /// # Errors
-    /// A text: what cannot be used, and why.
+    /// A message that explains which input is unusable and why.
     pub fn new(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<Self, String> {
         Ok(Self(Arc::new(RwLock::new(Arc::new(config(cert, key, client_ca)?)))))
     }
 
-    /// Lets clients speak HTTP/1.1, too; HTTP/2 is preferred.
+    /// Also accepts HTTP/1.1 clients. HTTP/2 is still preferred.
     #[must_use]
     pub fn with_http1(self) -> Self {
         let mut config = ServerConfig::clone(&self.current());
@@ -63,10 +64,10 @@ impl ServerTls {
         self
     }
 
-    /// New connections use this from now on.
+    /// Replaces the certificate, key and client CA for new connections.
     ///
     /// # Errors
-    /// As [`ServerTls::new`]; then nothing has changed.
+    /// As for [`ServerTls::new`]. The previous configuration then stays in use.
     pub fn replace(&self, cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<(), String> {
         let mut config = config(cert, key, client_ca)?;
         config.alpn_protocols.clone_from(&self.current().alpn_protocols);
@@ -90,11 +91,11 @@ fn config(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<ServerCon
         None => builder.with_no_client_auth(),
         Some(ca) => {
             let mut roots = RootCertStore::empty();
-            for certificate in certificates(ca).map_err(|error| format!("authority: {error}"))? {
-                roots.add(certificate).map_err(|error| format!("authority: {error}"))?;
+            for certificate in certificates(ca).map_err(|error| format!("CA certificate: {error}"))? {
+                roots.add(certificate).map_err(|error| format!("CA certificate: {error}"))?;
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            builder.with_client_cert_verifier(verifier.map_err(|error| format!("authority: {error}"))?)
+            builder.with_client_cert_verifier(verifier.map_err(|error| format!("CA certificate: {error}"))?)
         }
     };
     let mut config = builder.with_single_cert(chain, key).map_err(|error| error.to_string())?;
@@ -105,35 +106,36 @@ fn config(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<ServerCon
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match chain {
-        Ok(chain) if chain.is_empty() => Err("there is none".to_owned()),
+        Ok(chain) if chain.is_empty() => Err("no PEM certificate found".to_owned()),
         Ok(chain) => Ok(chain),
         Err(error) => Err(why_no_pem(&error).to_owned()),
     }
 }
 
-/// Connections that have done their handshake and said a first word within `handshake`. Ends, and closes the listener, when it
-/// is dropped.
+/// Returns a stream of the connections that complete the TLS handshake and send their first bytes within `handshake`.
+/// Dropping the stream closes the listener.
 #[must_use]
 pub fn tls_incoming(
     listener: TcpListener,
     tls: ServerTls,
-    guests: Guests,
+    guests: ConnectionLimiter,
     handshake: Duration,
-) -> ReceiverStream<io::Result<TlsStream<Guest>>> {
+) -> ReceiverStream<io::Result<TlsStream<InboundConnection>>> {
     tls_incoming_until(listener, tls, guests, handshake, std::future::pending(), Duration::ZERO)
 }
 
-/// The same until `stopped`. Then the listener closes, but who had connected has `latecomers` to end his handshake: a call may
-/// follow it at once, and would be lost. The stream ends when all of them are in.
+/// Accepts connections like [`tls_incoming`] until `stopped` completes, then closes the listener. Clients that have
+/// already connected get `latecomers` to finish their handshake, because a call that follows it would otherwise be
+/// lost. The stream ends when these handshakes are done.
 #[must_use]
 pub fn tls_incoming_until(
     listener: TcpListener,
     tls: ServerTls,
-    guests: Guests,
+    guests: ConnectionLimiter,
     handshake: Duration,
     stopped: impl Future<Output = ()> + Send + 'static,
     latecomers: Duration,
-) -> ReceiverStream<io::Result<TlsStream<Guest>>> {
+) -> ReceiverStream<io::Result<TlsStream<InboundConnection>>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     tokio::spawn(async move {
         let pending = accept(listener, tls, guests, handshake, ready, stopped).await;
@@ -143,20 +145,20 @@ pub fn tls_incoming_until(
     ReceiverStream::new(taken)
 }
 
-/// Whoever connects and says nothing must not keep others out: who has had the most time gives way, if there is anybody.
+/// Aborts the oldest pending handshake, so that idle clients cannot lock others out. Returns whether there was one.
 fn make_room(pending: &mut VecDeque<AbortHandle>) -> bool {
     pending.retain(|task| !task.is_finished());
     let oldest = pending.pop_front();
     oldest.inspect(AbortHandle::abort).is_some()
 }
 
-/// Returns the handshakes that go on.
+/// Accepts connections until stopped, and returns the handshakes that are still in progress.
 async fn accept(
     listener: TcpListener,
     tls: ServerTls,
-    guests: Guests,
+    guests: ConnectionLimiter,
     handshake: Duration,
-    ready: mpsc::Sender<io::Result<TlsStream<Guest>>>,
+    ready: mpsc::Sender<io::Result<TlsStream<InboundConnection>>>,
     stopped: impl Future<Output = ()>,
 ) -> VecDeque<AbortHandle> {
     let mut pending: VecDeque<AbortHandle> = VecDeque::new();
@@ -176,7 +178,7 @@ async fn accept(
         }
         pending.push_back(let_in(guest));
     }
-    // The operating system has accepted these already.
+    // Also serve the connections that the operating system has already accepted.
     while let Some(guest) = guests.next(&listener, || false).now_or_never() {
         pending.push_back(let_in(guest));
     }
@@ -184,21 +186,21 @@ async fn accept(
 }
 
 async fn shake_hands(
-    guest: Guest,
+    guest: InboundConnection,
     acceptor: TlsAcceptor,
     within: Duration,
-    ready: mpsc::Sender<io::Result<TlsStream<Guest>>>,
+    ready: mpsc::Sender<io::Result<TlsStream<InboundConnection>>>,
 ) {
     let first_word = async {
         let mut stream = acceptor.accept(guest).await?;
-        // HTTP/2 lets the client speak first. It stays to be read.
+        // In HTTP/2 the client sends first. `fill_buf` leaves the bytes in the buffer for the server.
         let said = stream.fill_buf().await?.len();
         Ok::<_, io::Error>((said > 0).then_some(stream))
     };
     match tokio::time::timeout(within, first_word).await {
         Ok(Ok(None)) => {}
         Ok(Ok(Some(stream))) => {
-            // If nobody takes it any more, the server has stopped.
+            // If the receiver is gone, the server has stopped.
             if ready.send(Ok(stream)).await.is_ok() {
                 tokio::spawn(async move {
                     tokio::time::sleep(FIRST_CALL).await;
@@ -207,7 +209,7 @@ async fn shake_hands(
             }
         }
         Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
-        Err(_) => tracing::debug!("TLS handshake and first word took too long"),
+        Err(_) => tracing::debug!("timed out waiting for the TLS handshake and the client's first bytes"),
     }
 }
 
@@ -219,7 +221,7 @@ mod tests {
     use tokio_stream::StreamExt as _;
     use tokio_util::sync::CancellationToken;
 
-    /// Nothing here takes that long unless it hangs.
+    /// A timeout that is reached only if the test hangs.
     const SOON: Duration = Duration::from_secs(20);
 
     #[tokio::test]
@@ -232,7 +234,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
-        let guests = Guests::new("test", 2, SOON);
+        let guests = ConnectionLimiter::new("test", 2, SOON);
         let mut incoming = tls_incoming_until(listener, tls, guests, SOON, stopped, SOON);
 
         let early = TcpStream::connect(address).await.unwrap();

@@ -8,14 +8,15 @@ use tonic::transport::Endpoint;
 use tower::ServiceExt as _;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A peer that vanished without a word is noticed after the sum of these.
+/// Interval between HTTP/2 pings. A peer that vanishes without closing the connection is detected after this interval
+/// plus [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// What one stream may send ahead of the receiver.
+/// HTTP/2 flow-control window of one stream, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
-/// TCP with mutual TLS.
+/// The production transport: TCP with mutual TLS.
 #[derive(Debug)]
 pub(crate) struct TlsNet {
     tls: Arc<TlsMaterial>,
@@ -28,7 +29,7 @@ impl TlsNet {
 }
 
 impl Net for TlsNet {
-    /// The lanes are different connections because each is asked for once.
+    /// Creates a new connection on every call. The caller requests one per lane, so the lanes never share a connection.
     fn channel(&self, target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
         let wrong = |error: tonic::transport::Error| {
             Status::unavailable(format!("replica {target} at {address:?}: {error}"))

@@ -1,7 +1,7 @@
 use super::archive_fetch::ArchiveFetch;
-use super::clearance::Clearance;
-use super::guard::{Caller, Guard};
+use super::guard::{Caller, PeerGuard};
 use super::incoming_snapshot::IncomingSnapshot;
+use super::participation::ParticipationGate;
 use crate::blocking::{Blocking, Work};
 use crate::codec::{CodecError, wire};
 use crate::fault;
@@ -21,22 +21,23 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Who is remembered of those that were turned away.
+/// Maximum number of rejected callers that are remembered.
 const CALLERS_MAX: usize = 16;
 
-/// When the leader was last heard from, and who led or wanted to when this replica could not take part yet.
+/// The time of the last message from the leader, and the leaders and candidates that called before this replica was
+/// admitted.
 #[derive(Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct LeaderContact {
     last: Mutex<Option<(ReplicaId, Instant)>>,
     turned_away: Mutex<BTreeMap<ReplicaId, String>>,
 }
 
-impl Heard {
+impl LeaderContact {
     fn from(&self, leader: ReplicaId) {
         *self.last.lock() = Some((leader, Instant::now()));
     }
 
-    /// Whether this replica spoke as leader within this time.
+    /// Returns whether a message from `leader`, acting as the leader, arrived within `time`.
     pub(crate) fn within(&self, leader: ReplicaId, time: Duration) -> bool {
         self.last.lock().is_some_and(|(who, when)| who == leader && when.elapsed() <= time)
     }
@@ -49,28 +50,28 @@ impl Heard {
         }
     }
 
-    /// Who led, or wanted to, when this replica could not take part yet, and where they are reached: members, perhaps, that
-    /// joined while it was away.
+    /// Returns the ids and addresses of the leaders and candidates that called before this replica was admitted. They
+    /// may be members that joined while this replica was down.
     pub(crate) fn callers(&self) -> BTreeMap<ReplicaId, String> {
         self.turned_away.lock().clone()
     }
 }
 
-/// Raft's service.
+/// The Raft gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     pub(crate) raft: Raft,
-    pub(crate) guard: Guard,
+    pub(crate) guard: PeerGuard,
     pub(crate) snapshots: SnapshotDirectory,
     pub(crate) blocking: Blocking,
     pub(crate) archives: ArchiveFetch,
-    pub(crate) heard: Arc<Heard>,
-    pub(crate) clearance: Clearance,
+    pub(crate) heard: Arc<LeaderContact>,
+    pub(crate) clearance: ParticipationGate,
     pub(crate) latch: Latch,
 }
 
-/// The receiving end of a replication stream: hands requests to openraft, and keeps why it ended.
-struct Requests {
+/// The receiving side of a replication stream. Passes requests to openraft and records the error that ended the stream.
+struct AppendRequests {
     messages: Streaming<pb::AppendRequest>,
     first: Option<AppendEntriesRequest<TypeConfig>>,
     source: ReplicaId,
@@ -78,7 +79,7 @@ struct Requests {
     ended_by: Arc<Mutex<Option<Status>>>,
 }
 
-impl Requests {
+impl AppendRequests {
     async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
         if let Some(first) = self.first.take() {
             return Some(first);
@@ -106,7 +107,7 @@ fn malformed(error: CodecError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// A snapshot that is not what its sender made. Nothing was changed here, and it is sent again.
+/// Logs and rejects a snapshot that fails verification. The local state is unchanged, and the sender will retry.
 fn refused(source: ReplicaId, error: SnapshotError) -> Status {
     let reason = match error {
         SnapshotError::Damaged { reason, .. } => reason,
@@ -115,10 +116,10 @@ fn refused(source: ReplicaId, error: SnapshotError) -> Status {
     tracing::error!(
         source,
         reason,
-        "a received snapshot is refused; it was damaged on its way, or at its sender"
+        "rejected a received snapshot: it was corrupted in transit or on the sender"
     );
     metrics::counter!("mux_snapshots_refused_total").increment(1);
-    Status::data_loss(format!("the snapshot is refused: {reason}"))
+    Status::data_loss(format!("snapshot rejected: {reason}"))
 }
 
 fn stopped(error: impl std::fmt::Display) -> Status {
@@ -126,14 +127,14 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 impl Transport {
-    /// Who sends entries, if they may be taken.
+    /// Checks the sender and that this replica may accept entries. Returns the sender's id.
     fn check_append(&self, header: Option<&pb::Header>, caller: &Caller) -> Result<ReplicaId, Status> {
         let source = self.guard.check(header, caller)?;
         self.clearance.check_append().inspect_err(|_| self.heard.turned_away(header))?;
         Ok(source)
     }
 
-    /// Who calls an election, if this replica may take part in it.
+    /// Checks the sender and that this replica may vote.
     fn check_vote(&self, header: Option<&pb::Header>, caller: &Caller) -> Result<(), Status> {
         self.guard.check(header, caller)?;
         self.clearance.check_vote().inspect_err(|_| self.heard.turned_away(header))
@@ -150,7 +151,7 @@ impl RaftTransport for Transport {
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         let caller = self.guard.caller(&request);
         let transport = self.clone();
-        // Headers go out at once; the first message may come later.
+        // Return the response headers immediately, because the first request may arrive later.
         let answers = async_stream(transport, caller, request.into_inner());
         Ok(Response::new(answers.boxed()))
     }
@@ -230,7 +231,8 @@ impl RaftTransport for Transport {
         tracing::info!(last = ?meta.last_log_id, from = source, "received a snapshot");
         let members = meta.last_membership.membership();
         let address = |id: ReplicaId| members.get_node(&id).map(|node| (id, node.addr.clone()));
-        // The snapshot may be older than the sender's membership, and all whom it names may be gone.
+        // Try the sender's advertised address first: the snapshot may predate the sender's membership, and all members
+        // that it lists may be gone.
         let sender = sender.filter(|address| !address.is_empty()).map(|address| (source, address));
         let others = members.nodes().map(|(id, _)| *id).filter(|id| *id != source).filter_map(address);
         let sources = sender.or_else(|| address(source)).into_iter().chain(others);
@@ -245,7 +247,8 @@ impl RaftTransport for Transport {
     }
 }
 
-/// Answers to a replication stream, in order; the last one is a failure, or says why the stream ended.
+/// Returns the responses to a replication stream, in order. The stream ends with a failed append or the error that
+/// closed it.
 fn async_stream(
     transport: Transport,
     caller: Caller,
@@ -257,7 +260,7 @@ fn async_stream(
         let first = Some(wire::append_from_pb(first).map_err(malformed)?);
         let ended_by = Arc::new(Mutex::new(None));
         let (raft, heard) = (transport.raft.clone(), Arc::clone(&transport.heard));
-        let requests = Requests { messages, first, source, transport, ended_by: Arc::clone(&ended_by) };
+        let requests = AppendRequests { messages, first, source, transport, ended_by: Arc::clone(&ended_by) };
         let answers = raft.stream_append(requests.into_stream()).map(move |answer| match answer {
             Ok(result) => {
                 if !matches!(result, Err(StreamAppendError::HigherVote(_))) {

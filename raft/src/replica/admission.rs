@@ -1,22 +1,24 @@
-//! Whether this replica may take part in the cluster, asked before it votes.
+//! Checks that this replica may participate in the cluster, before it votes.
 //!
-//! What is on its disk does not tell: the disk may be new because the old one was lost, or an older copy of what the replica
-//! once had. With either it could vote away what was committed by its own word. The others know.
+//! The local disk alone cannot show that: it may be empty because the old disk was lost, or it may be an outdated copy.
+//! In both cases the replica's vote could elect a leader that lacks entries which were committed with this replica's
+//! acknowledgement. The replica therefore checks with its peers first.
 //!
-//! * `bootstrap`: an empty store: new, lost, or one of the first of a new cluster.
-//! * `founding`: how a new cluster begins.
-//! * `stale_log`: a store that is not empty: whether it has all that this replica ever confirmed.
-//! * `confirmed`: what this replica knows of the others, for when they ask. `reminder`: when a wait is told of.
+//! * `bootstrap`: handles an empty store, which means a new replica, a lost disk or a new cluster.
+//! * `new_cluster`: the rules for bootstrapping a new cluster.
+//! * `stale_log`: checks that a non-empty store has every entry that this replica ever acknowledged.
+//! * `acknowledged`: tracks what the other replicas have acknowledged, to answer their checks.
+//! * `reminder`: limits how often a wait is logged.
 //!
-//! What it may do meanwhile is its `Clearance`, and which data directory may speak as which replica is checked with every
-//! message: both in `crate::network`, which turns away what is not allowed.
+//! `crate::network` enforces the result. Its `ParticipationGate` limits what the replica may do in the meantime, and it
+//! checks on every message that the replica id matches the data directory.
 
+mod acknowledged;
 mod bootstrap;
-mod confirmed;
-mod founding;
+mod new_cluster;
 mod reminder;
 mod stale_log;
 
+pub(crate) use acknowledged::AcknowledgedPositions;
 pub(crate) use bootstrap::bootstrap_or_join;
-pub(crate) use confirmed::Confirmed;
-pub(crate) use founding::FoundingState;
+pub(crate) use new_cluster::BootstrapState;

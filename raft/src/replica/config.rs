@@ -1,6 +1,6 @@
-//! What a replica is started with.
+//! The settings that a replica is started with.
 //!
-//! [`ReplicaConfig`] is plain data that the binary fills from its configuration; [`Wiring`] carries parts that
+//! [`ReplicaConfig`] is plain data that the binary fills from its configuration. [`Wiring`] holds the components that
 //! tests and simulations replace (listener, network, clocks, partitions, disks).
 
 use crate::archive::{DiskArchives, OpenArchive};
@@ -16,69 +16,72 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What one replica is, where it keeps its data and whom it talks to.
+/// A replica's identity, data directory, peers and timing.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// Names the cluster; a fingerprint of the cluster's seed is part of it. Replicas of another cluster, and
-    /// stores of another cluster, are refused.
+    /// The cluster's id, which includes a fingerprint of the cluster's seed. Replicas and stores of other clusters are
+    /// rejected.
     pub cluster_id: [u8; 32],
-    /// This replica. Unique in the cluster for ever: a wiped replica comes back under a new id.
+    /// This replica's id. Ids are never reused within a cluster: a replica whose disk was wiped rejoins under a new id.
     pub id: ReplicaId,
-    /// It has a name, and with that its place for ever: with an empty disk it comes back by itself as another replica, see
-    /// [`Replica::comes_back_as`](super::Replica::comes_back_as).
+    /// Whether the replica is configured by name and so has a permanent member slot. With an empty disk, it then
+    /// rejoins automatically under a new id; see [`Replica::comes_back_as`](super::Replica::comes_back_as).
     pub comes_back: bool,
-    /// Log, votes and snapshots. Created if absent; one process at a time.
+    /// The directory for the Raft log, votes and snapshots. It is created if absent, and only one process can use it at
+    /// a time.
     pub data_dir: PathBuf,
-    /// Where the Raft listener binds.
+    /// The address that the Raft listener binds to.
     pub listen: SocketAddr,
-    /// The members a new cluster is founded with: id → `host:port` at which the others reach its Raft listener. A
-    /// replica with an empty store, also one that is to be added and is none of them, asks them who it is before it
-    /// votes. Empty: it is taken to be new, on the operator's word.
+    /// The members that a new cluster is bootstrapped with: id → `host:port` of the Raft listener. A replica with an
+    /// empty store verifies its identity with them before it votes, even if it is not in the list. If the list is
+    /// empty, the replica is assumed to be new.
     pub initial_members: BTreeMap<ReplicaId, String>,
-    /// When they may found it.
-    pub founding: Founding,
-    /// Mutual TLS between replicas.
+    /// The condition under which the initial members may bootstrap the cluster.
+    pub founding: BootstrapPolicy,
+    /// The files for mutual TLS between replicas.
     pub tls: TlsPaths,
     /// Timers and deadlines.
     pub timing: Timing,
-    /// When snapshots are made and how much log is kept.
+    /// Snapshot frequency and log retention.
     pub snapshot: SnapshotConfig,
-    /// Added to the wall clock, to see what a wrong clock does. Zero in production.
+    /// Offset added to the wall clock, in milliseconds, for testing clock skew. Zero in production.
     pub wall_offset_ms: i64,
 }
 
-/// When first members with empty stores may found a cluster. Never if one that answers has written anything.
+/// The condition under which initial members with empty stores bootstrap a cluster. They never do if a responding
+/// member has written anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Founding {
-    /// When all of them answer.
+pub enum BootstrapPolicy {
+    /// Bootstrap when all initial members respond.
     #[default]
     WhenAllAnswer,
-    /// When a majority of them answers, until the order ends; then by an operator's word ([`Consensus::found`]).
+    /// Bootstrap when a majority responds, until the bootstrap marker expires. After that, an operator must confirm the
+    /// bootstrap ([`Consensus::found`]).
     ///
     /// [`Consensus::found`]: crate::consensus::Consensus::found
-    Ordered(FoundingOrder),
+    Ordered(BootstrapMarker),
 }
 
-/// An operator's word that a cluster is new.
+/// A bootstrap marker: an operator's time-limited confirmation that the cluster is new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FoundingOrder {
-    /// Random: tells it from others in the log.
+pub struct BootstrapMarker {
+    /// A random id that identifies the marker in the log output.
     pub id: [u8; 16],
-    /// Milliseconds since the Unix epoch.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub valid_until_ms: u64,
 }
 
 /// PEM files for mutual TLS between replicas.
 ///
-/// The certificate must be issued by the CA, be good for server and client use, and carry the DNS name
-/// `replica-<id>.<domain>`: a replica is addressed, and believed, by that name only.
+/// The certificate must be issued by the CA, be valid for both server and client authentication, and have the DNS name
+/// `replica-<id>.<domain>`. Replicas authenticate each other by that name only.
 #[derive(Clone, Debug)]
 pub struct TlsPaths {
     /// The cluster's CA.
     pub ca: PathBuf,
     /// This replica's certificate chain.
     pub cert: PathBuf,
-    /// Its private key.
+    /// This replica's private key.
     pub key: PathBuf,
     /// The part of the DNS names after `replica-<id>.`.
     pub domain: String,
@@ -88,7 +91,7 @@ impl TlsPaths {
     /// The domain that is used unless another is configured.
     pub const DEFAULT_DOMAIN: &'static str = "mux";
 
-    /// The DNS name that the certificate of a replica must carry.
+    /// Returns the DNS name that the certificate of replica `id` must have.
     #[must_use]
     pub fn name_of(&self, id: ReplicaId) -> String {
         format!("replica-{id}.{}", self.domain)
@@ -98,15 +101,15 @@ impl TlsPaths {
 /// Timers and deadlines. Failover takes about `election_max + U(election_min, election_max)`.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between two heartbeats of the leader.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Least election timeout.
+    /// Minimum election timeout.
     pub election_min: Duration,
-    /// Greatest election timeout; also the leader's lease.
+    /// Maximum election timeout, which is also the duration of the leader's lease.
     pub election_max: Duration,
-    /// How long a proposal or a read barrier may take in all.
+    /// Total deadline of a proposal or a read barrier.
     pub propose: Duration,
-    /// How long sending and installing a snapshot may take.
+    /// Deadline for sending and installing a snapshot.
     pub install_snapshot: Duration,
 }
 
@@ -122,45 +125,47 @@ impl Default for Timing {
     }
 }
 
-/// When snapshots are made and how much log is kept.
+/// Snapshot frequency and log retention.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotConfig {
-    /// A snapshot is made after this many entries since the last.
+    /// Number of entries after which a new snapshot is built.
     pub logs_since_last: u64,
-    /// Entries kept although a snapshot contains them: must cover what is written while a snapshot is sent.
+    /// Number of entries kept in the log although a snapshot covers them. Must exceed what is written during a snapshot
+    /// transfer.
     pub keep_logs: u64,
-    /// Least number of entries purged at a time.
+    /// Minimum number of entries purged at a time.
     pub purge_batch: u64,
 }
 
 impl Default for SnapshotConfig {
     fn default() -> Self {
-        // Under load an entry carries a dozen payments and 4 KiB: a restart applies up to 5,000 of them again,
-        // and up to 15,000 are in memory. A snapshot has only what is not finished, so it costs little.
+        // Under load, an entry holds about a dozen payments in 4 KiB. A restart re-applies up to 5,000 entries, and up
+        // to 15,000 are in memory. Snapshots are cheap because they contain only unfinished payments.
         Self { logs_since_last: 5_000, keep_logs: 10_000, purge_batch: 512 }
     }
 }
 
-/// Parts that tests and simulations replace. With [`Wiring::net`], [`Wiring::blocking`] inline, an engine and an archive
-/// in memory, and a clock that follows tokio's, a whole replica runs on one thread of a paused runtime.
+/// The components that tests and simulations replace. A whole replica runs on one thread of a paused runtime if it has
+/// a custom [`Wiring::net`], inline [`Wiring::blocking`], an in-memory engine and archive, and a clock that follows
+/// tokio's.
 pub struct Wiring {
     /// An already bound listener instead of [`ReplicaConfig::listen`].
     pub listener: Option<std::net::TcpListener>,
-    /// How this replica reaches the others, instead of TCP with TLS. Then no listener is bound and no certificate is
-    /// read: whoever runs the network gives what arrives to [`Replica::routes`](super::Replica::routes).
+    /// A custom transport instead of TCP with TLS. If set, the replica binds no listener and reads no certificates, and
+    /// the transport must pass incoming requests to [`Replica::routes`](super::Replica::routes).
     pub net: Option<Arc<dyn Net>>,
-    /// How what blocks is run.
+    /// The strategy for running blocking work.
     pub blocking: Blocking,
     /// Wall clock and monotonic clock; [`ReplicaConfig::wall_offset_ms`] is added to the wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Blocks traffic between replicas.
+    /// Simulated network partitions between replicas.
     pub partitions: Partitions,
-    /// Opens the engine below the log.
+    /// The factory for the Raft log's storage engine.
     pub engine: Arc<dyn OpenEngine>,
-    /// Opens the archive.
+    /// The factory for the archive.
     pub archive: Arc<dyn OpenArchive>,
-    /// The highest feature level that this replica says it knows: lower than [`COMMAND_FORMAT`] to be an older
-    /// version's stand-in.
+    /// The highest feature level that this replica advertises. Set it below [`COMMAND_FORMAT`] to simulate an older
+    /// version.
     pub feature_level_max: u16,
 }
 
@@ -179,7 +184,7 @@ impl Default for Wiring {
     }
 }
 
-/// Why a replica does not start.
+/// The reason why a replica failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The configuration is wrong: the operator must act.
@@ -191,9 +196,9 @@ pub enum StartError {
     /// The data directory belongs to another cluster or replica, or must not be used again.
     #[error("data directory {path}: {reason}")]
     WrongStore {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
-        /// What it is instead.
+        /// The reason why the directory cannot be used.
         reason: String,
     },
     /// The data directory cannot be read or written, or its content is damaged.
@@ -202,9 +207,9 @@ pub enum StartError {
     /// The listener could not be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
-        /// Why not.
+        /// The error from the operating system.
         source: std::io::Error,
     },
 }

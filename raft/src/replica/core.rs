@@ -1,16 +1,16 @@
-use super::admission::{Confirmed, FoundingState};
-use super::config::{Founding, SnapshotConfig, Timing};
+use super::admission::{AcknowledgedPositions, BootstrapState};
+use super::config::{BootstrapPolicy, SnapshotConfig, Timing};
 use super::failure_detector::FailureDetector;
 use super::leadership::TimeKeeper;
-use super::members::{Addresses, Leaving};
+use super::members::{AdvertisedAddresses, LeavingReplicas};
 use super::peer_status::KnownPeers;
-use super::read::NoReadIndex;
-use super::read_rounds::Rounds;
-use crate::beat::Beat;
-use crate::consensus::{Awaited, ProposeError, RaftStatus, StateCell};
+use super::read::ReadIndexError;
+use super::read_rounds::ReadBatcher;
+use crate::beat::Ticker;
+use crate::consensus::{ProposeError, RaftStatus, StateCell, TakeoverRequests};
 use crate::latch::Latch;
 use crate::log::LogStore;
-use crate::network::{Clearance, Heard, Peers};
+use crate::network::{LeaderContact, ParticipationGate, Peers};
 use crate::raft_types::{Raft, TypeConfig};
 use crate::types::{LogIndex, ReplicaId};
 use openraft::RaftMetrics;
@@ -21,79 +21,82 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
-/// What the parts of a running replica share.
+/// The state that all components of a running replica share.
 pub(crate) struct Core {
     pub(crate) id: ReplicaId,
     pub(crate) timing: Timing,
-    /// When everything that goes by time is looked at.
-    pub(crate) beat: Beat,
+    /// The tick source of all periodic tasks.
+    pub(crate) beat: Ticker,
     pub(crate) initial_members: BTreeMap<ReplicaId, String>,
-    pub(crate) founding: FoundingState,
-    /// Its place in the configurations: its id, unless it came back with an empty disk.
+    pub(crate) founding: BootstrapState,
+    /// This replica's member slot, which is its id in the configuration. Equals `id` unless it rejoined with an empty
+    /// disk.
     pub(crate) seat: ReplicaId,
     pub(crate) data_dir: PathBuf,
-    /// Who it is from its next start on.
+    /// The new id that this replica will use after its next start.
     pub(crate) comes_back_as: OnceLock<ReplicaId>,
-    /// It has a name, which others may want again after its removal.
+    /// Whether this replica is configured by name, so that it can become a desired member again after its removal.
     pub(crate) comes_back: bool,
-    /// From its next start on it begins with an empty data directory.
+    /// Set once the data directory is marked to be quarantined at the next start.
     pub(crate) set_aside: OnceLock<()>,
-    /// Replicas that do not answer this leader, whose places are asked for, and since when.
+    /// Unresponsive replicas whose member slots a replacement has requested from this leader, with the time of the
+    /// first request.
     pub(crate) missed: parking_lot::Mutex<BTreeMap<ReplicaId, Instant>>,
     pub(crate) raft: Raft,
-    /// To look at; openraft writes it.
+    /// The Raft log, for reading only. openraft writes it.
     pub(crate) log: LogStore,
     pub(crate) cell: Arc<StateCell>,
     pub(crate) peers: Peers,
-    pub(crate) heard: Arc<Heard>,
-    pub(crate) clearance: Clearance,
+    pub(crate) heard: Arc<LeaderContact>,
+    pub(crate) clearance: ParticipationGate,
     pub(crate) latch: Latch,
     pub(crate) time: TimeKeeper,
     pub(crate) known_peers: KnownPeers,
-    pub(crate) confirmed: Confirmed,
+    pub(crate) confirmed: AcknowledgedPositions,
     pub(crate) status: watch::Sender<RaftStatus>,
     pub(crate) proposals: Semaphore,
-    /// Questions of this replica to whoever leads.
-    pub(crate) barriers: Rounds<ProposeError>,
-    /// Questions to a quorum, if this replica leads.
-    pub(crate) read_indices: Rounds<NoReadIndex>,
-    pub(crate) leaving: Leaving,
-    /// Members that answer this leader no more; see `leadership::silence`.
+    /// This replica's batched read barrier requests to the leader.
+    pub(crate) barriers: ReadBatcher<ProposeError>,
+    /// The leader's batched ReadIndex checks with a quorum.
+    pub(crate) read_indices: ReadBatcher<ReadIndexError>,
+    pub(crate) leaving: LeavingReplicas,
+    /// Members that have stopped responding to this leader; see `leadership::unresponsive`.
     pub(crate) silent: watch::Sender<BTreeSet<ReplicaId>>,
-    pub(crate) addresses: Addresses,
+    pub(crate) addresses: AdvertisedAddresses,
     pub(crate) detector: FailureDetector,
-    /// See `awaited`.
-    pub(crate) awaited: watch::Sender<Awaited>,
-    /// Records of the archive taken from other replicas since the start.
+    /// Streams that other replicas are waiting to take over; see `stream_takeover`.
+    pub(crate) awaited: watch::Sender<TakeoverRequests>,
+    /// Number of archive records fetched from other replicas since startup.
     pub(crate) archive_fetched: Arc<AtomicU64>,
-    /// Why this replica is no member any more.
+    /// The message for the operator, set once this replica learns that it was removed.
     pub(crate) removed: OnceLock<String>,
-    /// Held while members change.
+    /// Held during a membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// Held while the feature level must stand, since a replica that knows it joins; and while it is written that it rises. That
-    /// may be applied later: whoever joins waits for what is in the log before.
+    /// Held while a replica joins, so that the feature level that it was checked against does not change, and while a
+    /// level increase is proposed. The increase may be applied later, so a join first waits for all earlier entries to
+    /// be applied.
     pub(crate) joining: tokio::sync::Mutex<()>,
     #[cfg(feature = "mutants")]
-    pub(crate) early_answer: crate::mutant::EarlyAnswer,
+    pub(crate) early_answer: crate::mutant::ReplyPredictor,
     handing_over: AtomicBool,
     /// See [`crate::consensus::Consensus::last_read_index`].
     pub(crate) last_read_index: AtomicU64,
 }
 
-/// Taken while leadership is handed over: no new proposals meanwhile. Released when dropped.
-pub(crate) struct HandingOver<'core>(&'core AtomicBool);
+/// A guard that blocks new proposals during a leadership transfer, until it is dropped.
+pub(crate) struct TransferGuard<'core>(&'core AtomicBool);
 
-impl Drop for HandingOver<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
 }
 
-/// The parts of [`Core`] that are made before it.
+/// The components that [`Core`] is built from.
 pub(crate) struct CoreParts {
     pub(crate) timing: Timing,
     pub(crate) initial_members: BTreeMap<ReplicaId, String>,
-    pub(crate) founding: Founding,
+    pub(crate) founding: BootstrapPolicy,
     pub(crate) seat: ReplicaId,
     pub(crate) comes_back: bool,
     pub(crate) data_dir: PathBuf,
@@ -101,7 +104,7 @@ pub(crate) struct CoreParts {
     pub(crate) log: LogStore,
     pub(crate) cell: Arc<StateCell>,
     pub(crate) peers: Peers,
-    pub(crate) clearance: Clearance,
+    pub(crate) clearance: ParticipationGate,
     pub(crate) latch: Latch,
     pub(crate) time: TimeKeeper,
     pub(crate) feature_level_max: u16,
@@ -113,7 +116,7 @@ impl std::fmt::Debug for Core {
     }
 }
 
-/// Proposals under way at this replica; more wait for a place.
+/// Maximum number of proposals in flight on this replica. Further proposals wait.
 const PROPOSALS_MAX: usize = 8_192;
 
 impl Core {
@@ -123,9 +126,9 @@ impl Core {
         Self {
             id,
             timing: parts.timing,
-            beat: Beat::default(),
+            beat: Ticker::default(),
             initial_members: parts.initial_members,
-            founding: FoundingState::new(parts.founding),
+            founding: BootstrapState::new(parts.founding),
             seat: parts.seat,
             data_dir: parts.data_dir,
             comes_back_as: OnceLock::new(),
@@ -141,14 +144,14 @@ impl Core {
             latch: parts.latch,
             time: parts.time,
             known_peers: KnownPeers::new(id, parts.feature_level_max),
-            confirmed: Confirmed::default(),
+            confirmed: AcknowledgedPositions::default(),
             status,
             proposals: Semaphore::new(PROPOSALS_MAX),
-            barriers: Rounds::default(),
-            read_indices: Rounds::default(),
-            leaving: Leaving::default(),
+            barriers: ReadBatcher::default(),
+            read_indices: ReadBatcher::default(),
+            leaving: LeavingReplicas::default(),
             silent: watch::Sender::default(),
-            addresses: Addresses::default(),
+            addresses: AdvertisedAddresses::default(),
             detector: FailureDetector::default(),
             awaited: watch::Sender::default(),
             archive_fetched: Arc::default(),
@@ -162,37 +165,37 @@ impl Core {
         }
     }
 
-    /// openraft's view at this moment.
+    /// Returns a copy of openraft's current metrics.
     pub(crate) fn metrics(&self) -> RaftMetrics<TypeConfig> {
         self.look(Clone::clone)
     }
 
-    /// Looks at openraft's view without copying it. Keep it short: openraft waits meanwhile.
+    /// Reads openraft's metrics without copying them. Keep the closure short, because it blocks openraft.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&RaftMetrics<TypeConfig>) -> T) -> T {
         use openraft::async_runtime::watch::WatchReceiver as _;
         look(&self.raft.metrics().borrow_watched())
     }
 
-    /// Who leads, as far as known here.
+    /// Returns the leader that this replica currently knows of.
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
         self.look(|metrics| metrics.current_leader)
     }
 
-    /// Whom the configuration names, each place with who has it now.
+    /// Returns the configured addresses, keyed by the id of the replica that currently holds each member slot.
     pub(crate) fn configured(&self) -> BTreeMap<ReplicaId, String> {
         let places = self.initial_members.iter();
         self.cell
             .read(|state| places.map(|(seat, address)| (state.holder_of(*seat), address.clone())).collect())
     }
 
-    /// Where a replica is reached.
+    /// Returns a replica's address from the Raft membership, or else from the configuration.
     pub(crate) fn address_of(&self, id: ReplicaId) -> Option<String> {
         let member =
             self.look(|metrics| metrics.membership_config.get_node(&id).map(|node| node.addr.clone()));
         member.or_else(|| self.configured().remove(&id))
     }
 
-    /// The other voters, with their addresses.
+    /// Returns the other voters with their addresses.
     pub(crate) fn other_voters(&self) -> Vec<(ReplicaId, String)> {
         let membership = self.metrics().membership_config;
         let address = |id: &ReplicaId| membership.get_node(id).map(|node| node.addr.clone());
@@ -203,14 +206,14 @@ impl Core {
             .collect()
     }
 
-    /// All other members, learners too, with their addresses.
+    /// Returns all other members, including learners, with their addresses.
     pub(crate) fn other_members(&self) -> Vec<(ReplicaId, String)> {
         let membership = self.metrics().membership_config;
         let others = membership.nodes().filter(|(id, _)| **id != self.id);
         others.map(|(id, node)| (*id, node.addr.clone())).collect()
     }
 
-    /// Waits until an entry is applied here.
+    /// Waits until entry `index` is applied on this replica. Returns `false` if the deadline passes first.
     pub(crate) async fn applied(&self, index: LogIndex, deadline: Instant) -> bool {
         let mut applied = self.cell.watch();
         timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await.is_ok_and(|got| got.is_ok())
@@ -220,32 +223,34 @@ impl Core {
         self.handing_over.load(Ordering::Acquire)
     }
 
-    /// `None` if it is being handed over already.
-    pub(crate) fn hand_over(&self) -> Option<HandingOver<'_>> {
+    /// Marks the start of a leadership transfer. Returns `None` if one is already in progress.
+    pub(crate) fn hand_over(&self) -> Option<TransferGuard<'_>> {
         let busy = self.handing_over.swap(true, Ordering::AcqRel);
-        (!busy).then_some(HandingOver(&self.handing_over))
+        (!busy).then_some(TransferGuard(&self.handing_over))
     }
 }
 
-/// openraft's settings. Failover takes about `election_max` (the lease) plus an election timeout.
+/// Builds openraft's configuration. Failover takes about `election_max` (the lease) plus an election timeout.
 pub(crate) fn raft_config(timing: &Timing, snapshot: &SnapshotConfig) -> openraft::Config {
     let millis = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     openraft::Config {
         cluster_name: "mux".into(),
-        // Heartbeats are among the leader's duties, see `send_heartbeats`. What is left of this for openraft: it looks whether an
-        // election is due five times in such an interval, and gives up a heartbeat that was not answered for so long.
+        // This crate sends the heartbeats itself; see `send_heartbeats`. openraft still uses the interval to check for
+        // an election timeout (five times per interval) and as the deadline of a heartbeat.
         heartbeat_interval: millis(timing.election_min * 4 / 5),
         enable_heartbeat: false,
         election_timeout_min: millis(timing.election_min),
         election_timeout_max: millis(timing.election_max),
         install_snapshot_timeout: millis(timing.install_snapshot),
         enable_pre_vote: Some(true),
-        // On by default. A restarted leader must be elected again: its term is how the state machine knows.
+        // Enabled by default. A restarted leader must be elected again, because the state machine detects the restart
+        // by the new term.
         enable_leader_restore: Some(false),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshot.logs_since_last),
         max_in_snapshot_log_to_keep: snapshot.keep_logs,
         purge_batch_size: snapshot.purge_batch,
-        // A snapshot must bring a lagging replica nearer than the next one is away.
+        // The threshold must exceed the snapshot interval, or a replica could still count as lagging after installing a
+        // snapshot.
         replication_lag_threshold: snapshot.logs_since_last.saturating_mul(2).max(1_000),
         max_payload_entries: 512,
         max_append_entries: Some(1_024),

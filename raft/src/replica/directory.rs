@@ -1,5 +1,5 @@
 use super::config::StartError;
-use super::set_aside::set_aside;
+use super::quarantine::set_aside;
 use crate::backup::is_unfinished;
 use crate::damage::CHECK_DISK;
 use crate::types::ReplicaId;
@@ -7,10 +7,10 @@ use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Says who has the directory, unless it is the configured replica.
+/// The file that holds the id assigned by the cluster, if that differs from the configured id.
 const GIVEN_ID: &str = "replica-id";
 
-/// From its next start on whoever has this directory is another replica. Durable when it returns. Blocks.
+/// Durably stores the id that the replica in this directory uses from its next start. Blocks.
 pub(crate) fn give_id(path: &Path, id: ReplicaId) -> std::io::Result<()> {
     let (new, place) = (path.join("replica-id.new"), path.join(GIVEN_ID));
     fs::write(&new, format!("{id}\n"))?;
@@ -33,8 +33,7 @@ impl DataDirectory {
             StartError::Storage(format!("{doing} {}: {error}: {CHECK_DISK}", path.display()))
         };
         if is_unfinished(path) {
-            let reason =
-                "a restoration from a backup was interrupted here: run the same `muxd restore` again";
+            let reason = "a restore into this directory was interrupted: run the same `muxd restore` again";
             return Err(StartError::WrongStore { path: path.to_path_buf(), reason: reason.into() });
         }
         if !path.exists() {
@@ -56,24 +55,29 @@ impl DataDirectory {
             Err(TryLockError::WouldBlock) => return Err(StartError::Locked(path.to_path_buf())),
             Err(TryLockError::Error(error)) => return Err(failed("locking", error)),
         }
-        let aside = set_aside(path).map_err(|error| failed("setting aside what is in", error))?;
+        let aside = set_aside(path).map_err(|error| failed("quarantining the contents of", error))?;
         if let Some(aside) = aside {
             let aside = aside.display();
             tracing::warn!(
-                "the replica that was here before was removed: its data is set aside in {aside}, and may be deleted"
+                "the replica that used this data directory was removed: its data was moved to {aside} and can be deleted"
             );
         }
         Ok(Self { path: path.to_path_buf(), _lock: lock })
     }
 
-    /// The id that the cluster gave to whoever has this directory, if it is not the configured one. Blocks.
+    /// Reads the id that the cluster assigned to this directory's replica, if it differs from the configured id.
+    /// Blocks.
     pub(crate) fn given_id(&self) -> Result<Option<ReplicaId>, StartError> {
         let path = self.path.join(GIVEN_ID);
         let wrong = |reason: String| {
             StartError::Storage(format!("reading {}: {reason}: {CHECK_DISK}", path.display()))
         };
         match fs::read_to_string(&path) {
-            Ok(text) => text.trim().parse().map(Some).map_err(|_| wrong("it holds no id".into())),
+            Ok(text) => text
+                .trim()
+                .parse()
+                .map(Some)
+                .map_err(|_| wrong("the file does not contain a replica id".into())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(wrong(error.to_string())),
         }

@@ -1,7 +1,7 @@
-//! Whether all replicas have the same state: the leader names an entry and its hash after it, again and again.
+//! Detects state divergence: the leader periodically compares its state hash after one entry with those of all members.
 //!
-//! Hashes are compared at the same entry only. A replica that does not know its own there (it was started, or took a
-//! snapshot, since) or does not know the question (an older version) says nothing, and is asked again.
+//! Hashes are only compared at the same entry. A replica returns no hash if it has none for that entry (it restarted or
+//! installed a snapshot since) or if its version is too old for the request. It is queried again in the next round.
 
 use super::core::Core;
 use crate::consensus::StateHash;
@@ -14,33 +14,34 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// A leader compares this often.
+/// Interval between the leader's comparisons.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
-/// How long a replica may take to apply the entry that it is asked about.
+/// Maximum time that a replica waits to apply the entry whose hash was requested.
 const APPLY_WAIT: Duration = Duration::from_millis(1_000);
-/// How long it may take to answer.
+/// Timeout of a hash request.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(2_000);
 
-/// What a replica does about another hash than its own.
-const ADVICE: &str = "the states of the replicas differ: keep this data directory for whoever finds out why, and let \
-                      the replica join again under a new id with an empty one; if it agrees after a restart, suspect \
-                      its memory";
+/// Operator advice for a replica whose state has diverged.
+const ADVICE: &str = "the replica states have diverged: keep this data directory for investigation, and let \
+                      the replica join again under a new id with an empty one; if the state matches after a restart, suspect \
+                      faulty RAM";
 
-/// Who differs.
+/// The result of a hash comparison: which replicas have diverged.
 #[derive(Debug, PartialEq, Eq)]
-enum Judgement {
-    /// A majority of the voters has this other hash: it is the leader who is wrong.
+enum Divergence {
+    /// The leader has diverged: a majority of the voters has this other hash.
     Leader(StateHash),
-    /// Those that differ from the leader; usually none.
+    /// The replicas whose hash differs from the leader's. Usually empty.
     Others(Vec<ReplicaId>),
 }
 
-/// A majority of the voters is right; without one the leader's word stands, as nothing that differs from it may go on.
+/// Decides which replicas have diverged. The hash of a majority of the voters is correct. Without a majority the
+/// leader's hash wins, because replicas with different states must not keep running.
 fn judge(
     (leader, own): (ReplicaId, StateHash),
     answers: &BTreeMap<ReplicaId, StateHash>,
     voters: &BTreeSet<ReplicaId>,
-) -> Judgement {
+) -> Divergence {
     let mut votes: BTreeMap<StateHash, usize> = BTreeMap::new();
     for (id, hash) in answers.iter().map(|(id, hash)| (*id, *hash)).chain([(leader, own)]) {
         if voters.contains(&id) {
@@ -50,14 +51,16 @@ fn judge(
     }
     let majority = voters.len() / 2 + 1;
     match votes.into_iter().find(|(_, count)| *count >= majority) {
-        Some((hash, _)) if hash != own => Judgement::Leader(hash),
-        _ => Judgement::Others(answers.iter().filter(|(_, hash)| **hash != own).map(|(id, _)| *id).collect()),
+        Some((hash, _)) if hash != own => Divergence::Leader(hash),
+        _ => {
+            Divergence::Others(answers.iter().filter(|(_, hash)| **hash != own).map(|(id, _)| *id).collect())
+        }
     }
 }
 
-/// Compares the members' states while this replica leads.
+/// Compares the members' states while this replica is the leader.
 pub(crate) async fn compare_states(core: Arc<Core>, stop: CancellationToken) {
-    let comparing = Box::pin(compare_for_ever(&core));
+    let comparing = Box::pin(compare_forever(&core));
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
@@ -65,12 +68,12 @@ pub(crate) async fn compare_states(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-async fn compare_for_ever(core: &Core) {
+async fn compare_forever(core: &Core) {
     let mut shown = BTreeSet::new();
     loop {
         core.beat.next(COMPARE_EVERY).await;
         if core.leader() != Some(core.id) {
-            // Somebody else judges now.
+            // This replica is no longer the leader, so reset its divergence gauges.
             shown.iter().for_each(|id| show_difference(*id, false));
             shown.clear();
         } else if let Some((index, own)) = core.cell.hashes().newest() {
@@ -79,7 +82,7 @@ async fn compare_for_ever(core: &Core) {
     }
 }
 
-/// `shown`: members whose difference, or that they have none, is to be seen in the metrics.
+/// Runs one comparison. `shown` holds the members for which the divergence gauge is exported.
 async fn compare_once(core: &Core, (index, own): (LogIndex, StateHash), shown: &mut BTreeSet<ReplicaId>) {
     let membership = core.metrics().membership_config;
     let voters: BTreeSet<ReplicaId> = membership.voter_ids().collect();
@@ -89,17 +92,17 @@ async fn compare_once(core: &Core, (index, own): (LogIndex, StateHash), shown: &
     });
     let answers: BTreeMap<ReplicaId, StateHash> = join_all(asked).await.into_iter().flatten().collect();
     match judge((core.id, own), &answers, &voters) {
-        Judgement::Leader(other) => core.latch.trip(format!(
-            "after entry {index} the state here has hash {}, that of a majority {}: {ADVICE}",
+        Divergence::Leader(other) => core.latch.trip(format!(
+            "after entry {index} the local state hash is {}, but that of a majority is {}: {ADVICE}",
             hex::encode(own),
             hex::encode(other)
         )),
-        Judgement::Others(differ) => {
+        Divergence::Others(differ) => {
             for id in answers.keys() {
                 show_difference(*id, differ.contains(id));
                 shown.insert(*id);
             }
-            // One that was removed, as it should be, is to raise no alarm for ever.
+            // Reset the gauge of a removed member, or its alert would fire forever.
             for id in shown.extract_if(.., |id| !members.iter().any(|(member, _)| member == id)) {
                 show_difference(id, false);
             }
@@ -107,7 +110,7 @@ async fn compare_once(core: &Core, (index, own): (LogIndex, StateHash), shown: &
                 tracing::error!(
                     replica = id,
                     index,
-                    "the state of this replica differs from the leader's: it is told to stop"
+                    "a replica's state has diverged from the leader's: ordering it to stop"
                 );
                 hash_of(core, (*id, address), (index, own), true).await;
             }
@@ -120,7 +123,8 @@ fn show_difference(id: ReplicaId, differs: bool) {
     metrics::gauge!("mux_state_differs", "peer" => id.to_string()).set(value);
 }
 
-/// A member's hash after an entry. `judged`: this one is right.
+/// Requests a member's hash after an entry. With `judged`, the leader's hash is final and a member that differs must
+/// stop.
 async fn hash_of(
     core: &Core,
     (id, address): (ReplicaId, &str),
@@ -135,7 +139,7 @@ async fn hash_of(
 }
 
 impl Core {
-    /// Answers a leader that compares, and stops this replica if he has judged that it differs.
+    /// Handles the leader's hash request, and stops this replica if the leader has determined that it diverged.
     pub(super) async fn compare_here(
         &self,
         leader: ReplicaId,
@@ -152,7 +156,7 @@ impl Core {
         let own = self.cell.hashes().told(index)?;
         if let Some(theirs) = theirs.filter(|theirs| *theirs != own) {
             self.latch.trip(format!(
-                "after entry {index} the state here has hash {}, that of the leader, replica {leader}, {}: {ADVICE}",
+                "after entry {index} the local state hash is {}, but that of the leader (replica {leader}) is {}: {ADVICE}",
                 hex::encode(own),
                 hex::encode(theirs)
             ));
@@ -169,19 +173,19 @@ mod tests {
     const B: StateHash = [0xb; 32];
     const C: StateHash = [0xc; 32];
 
-    fn judged(own: StateHash, answers: &[(ReplicaId, StateHash)], voters: u64) -> Judgement {
+    fn judged(own: StateHash, answers: &[(ReplicaId, StateHash)], voters: u64) -> Divergence {
         judge((1, own), &answers.iter().copied().collect(), &(1..=voters).collect())
     }
 
     #[test]
     fn a_majority_of_the_voters_is_right_and_else_the_leader() {
-        assert_eq!(judged(A, &[(2, A), (3, A)], 3), Judgement::Others(vec![]));
-        assert_eq!(judged(A, &[(2, A), (3, B)], 3), Judgement::Others(vec![3]));
-        assert_eq!(judged(A, &[(2, B), (3, B)], 3), Judgement::Leader(B));
-        assert_eq!(judged(A, &[(2, B)], 3), Judgement::Others(vec![2]), "one is silent: nobody can tell");
-        assert_eq!(judged(A, &[(2, B), (3, C)], 3), Judgement::Others(vec![2, 3]));
-        assert_eq!(judged(A, &[(2, B), (3, B)], 5), Judgement::Others(vec![2, 3]));
-        assert_eq!(judged(A, &[(4, B), (5, B)], 3), Judgement::Others(vec![4, 5]), "learners do not vote");
-        assert_eq!(judged(A, &[], 3), Judgement::Others(vec![]), "silence is no difference");
+        assert_eq!(judged(A, &[(2, A), (3, A)], 3), Divergence::Others(vec![]));
+        assert_eq!(judged(A, &[(2, A), (3, B)], 3), Divergence::Others(vec![3]));
+        assert_eq!(judged(A, &[(2, B), (3, B)], 3), Divergence::Leader(B));
+        assert_eq!(judged(A, &[(2, B)], 3), Divergence::Others(vec![2]), "one is silent: nobody can tell");
+        assert_eq!(judged(A, &[(2, B), (3, C)], 3), Divergence::Others(vec![2, 3]));
+        assert_eq!(judged(A, &[(2, B), (3, B)], 5), Divergence::Others(vec![2, 3]));
+        assert_eq!(judged(A, &[(4, B), (5, B)], 3), Divergence::Others(vec![4, 5]), "learners do not vote");
+        assert_eq!(judged(A, &[], 3), Divergence::Others(vec![]), "silence is no difference");
     }
 }

@@ -1,9 +1,8 @@
-//! Whose process has just ended.
+//! Detects peers whose process has exited.
 //!
-//! The operating system closes a process's connections when it dies, however it dies, and the other end learns of it
-//! within a millisecond; a missing heartbeat tells as much after half a second. So each replica keeps a call open at every
-//! other member, over which nothing is said. (A host that loses its power closes nothing: that takes until HTTP/2's pings
-//! stay unanswered.)
+//! The operating system closes a process's connections however it dies, and the other end notices within a millisecond.
+//! Missing heartbeats take half a second to show the same. Each replica therefore keeps an idle streaming call open to
+//! every other member. A host that loses power closes nothing, and is detected only when HTTP/2 pings time out.
 
 use super::core::Core;
 use crate::types::ReplicaId;
@@ -20,36 +19,36 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, Streaming};
 
-/// How often it is looked who is a member.
-const LOOK: Duration = Duration::from_millis(200);
-/// How long a peer may take to answer. One that stands still takes the connection, and says nothing.
+/// Interval between checks for membership changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum time to wait for a peer's first response. A stalled peer accepts the connection but never responds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two tries to reach one that is gone: twice as long each time.
+/// Minimum and maximum delay between attempts to reconnect to a peer. The delay doubles after each attempt.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
-/// A program that does not know the call is replaced by one that does, some day.
+/// Retry delay for a peer whose version does not implement the call. It may be upgraded later.
 const OLD_PAUSE: Duration = Duration::from_secs(1);
 
-/// What is said to one that stays.
-pub(crate) type Staying = BoxStream<'static, Result<pb::StayResponse, Status>>;
+/// The response stream of the idle `Stay` call.
+pub(crate) type LivenessStream = BoxStream<'static, Result<pb::StayResponse, Status>>;
 
-/// A peer that lives has taken a new connection by then, unless it is far away.
+/// Time within which a live peer accepts a new connection, unless network latency is high.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// The log tells of who is away for longer: a restart takes less.
+/// Time after which an unreachable peer is logged. A restart takes less.
 const AWAY: Duration = Duration::from_secs(5);
 
-/// Who was connected to this replica and is not any more; and the calls by which others see that this one is there.
+/// Tracks which peers have disconnected from this replica, and serves the calls by which peers monitor this replica.
 #[derive(Debug, Default)]
 pub(crate) struct FailureDetector {
     connected: watch::Sender<BTreeSet<ReplicaId>>,
     gone: watch::Sender<BTreeSet<ReplicaId>>,
-    /// Those of them that did not take a new connection at once: more than a connection has broken.
+    /// The disconnected peers that also failed an immediate reconnect, which indicates more than a broken connection.
     unreached: watch::Sender<BTreeSet<ReplicaId>>,
     ended: CancellationToken,
 }
 
 impl FailureDetector {
-    /// Whose end is noticed at once.
+    /// Subscribes to the set of connected peers, whose exit would be detected immediately.
     pub(crate) fn connected(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
         self.connected.subscribe()
     }
@@ -59,20 +58,20 @@ impl FailureDetector {
         self.gone.subscribe()
     }
 
-    /// Who is gone and did not take a new connection at once.
+    /// Subscribes to the set of disconnected peers that also failed an immediate reconnect.
     pub(crate) fn unreached(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
         self.unreached.subscribe()
     }
 
-    /// From now on this replica looks dead to the others.
+    /// Closes all monitoring calls, so that the peers see this replica as dead.
     pub(crate) fn end(&self) {
         self.ended.cancel();
     }
 
-    /// Lasts until this replica ends.
-    pub(crate) fn stay(&self) -> Result<Staying, Status> {
+    /// Returns a stream that stays open until this replica shuts down.
+    pub(crate) fn stay(&self) -> Result<LivenessStream, Status> {
         if self.ended.is_cancelled() {
-            return Err(Status::unavailable("this replica has ended"));
+            return Err(Status::unavailable("this replica has shut down"));
         }
         let first = futures::stream::iter([Ok(pb::StayResponse {})]);
         let silence = self.ended.clone().cancelled_owned().into_stream();
@@ -85,7 +84,7 @@ impl FailureDetector {
     }
 
     fn not_reached(&self, id: ReplicaId) {
-        // Who was never there is not missed.
+        // A peer that was never connected does not count as failed.
         let gone = self.gone.borrow().contains(&id);
         self.unreached.send_if_modified(|unreached| gone && unreached.insert(id));
     }
@@ -95,7 +94,7 @@ impl FailureDetector {
         self.gone.send_if_modified(|gone| gone.remove(&id));
     }
 
-    /// Who is no member any more is not missed either.
+    /// Forgets the peers that are no longer members.
     fn keep(&self, members: &BTreeMap<ReplicaId, String>) {
         for known in [&self.unreached, &self.gone, &self.connected] {
             known.send_if_modified(|known| {
@@ -107,7 +106,7 @@ impl FailureDetector {
     }
 }
 
-/// Keeps a call open at every other member, until told to stop.
+/// Keeps a monitoring call open to every other member until `stop` is cancelled.
 pub(crate) async fn stay_with_others(core: Arc<Core>, stop: CancellationToken) {
     let staying = async {
         let mut with: BTreeMap<ReplicaId, (String, AbortOnDropHandle<()>)> = BTreeMap::new();
@@ -121,7 +120,7 @@ pub(crate) async fn stay_with_others(core: Arc<Core>, stop: CancellationToken) {
                 });
             }
             core.detector.keep(&members);
-            core.beat.next(LOOK).await;
+            core.beat.next(POLL_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -131,7 +130,7 @@ pub(crate) async fn stay_with_others(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-/// Keeps a call open at one of them.
+/// Keeps a monitoring call open to one member.
 async fn stay_with(core: Arc<Core>, id: ReplicaId, address: String) {
     let (least, most) = PAUSES;
     let mut pause = least;
@@ -154,15 +153,15 @@ async fn stay_with(core: Arc<Core>, id: ReplicaId, address: String) {
                 core.detector.connected.send_if_modified(|connected| connected.insert(id));
                 while let Ok(Some(pb::StayResponse {})) = answers.message().await {}
                 core.detector.lost(id);
-                tracing::debug!(replica = id, "the connection to a replica has ended");
+                tracing::debug!(replica = id, "lost the connection to a replica");
                 if since.elapsed() >= most {
-                    // At once: only its connection may have broken.
+                    // Reconnect immediately, because only the connection may have failed.
                     pause = least;
                     continue;
                 }
             }
             Err(status) if status.code() == Code::Unimplemented => {
-                // It lives, whatever was there before it.
+                // The peer runs an older version, but it is alive.
                 core.detector.found(id);
                 core.peers.reached(id);
                 away_since = None;
@@ -171,7 +170,7 @@ async fn stay_with(core: Arc<Core>, id: ReplicaId, address: String) {
             }
             Err(status) => {
                 core.detector.not_reached(id);
-                // Who does not lead calls nobody else, and has to know, too, who is away and why.
+                // A follower makes no other calls to its peers, so log the unreachable peer and the reason here.
                 if away_since.get_or_insert_with(Instant::now).elapsed() >= AWAY {
                     core.peers.not_reached(id, &core.places_text(id, Some(&address)), &status);
                 }
@@ -182,13 +181,17 @@ async fn stay_with(core: Arc<Core>, id: ReplicaId, address: String) {
     }
 }
 
-/// The call, once the other has answered.
+/// Opens the monitoring call and waits for the peer's first response.
 async fn begin(core: &Core, id: ReplicaId, address: &str) -> Result<Streaming<pb::StayResponse>, Status> {
     let begins = async {
         let message = pb::StayRequest { header: Some(core.peers.header(id)) };
         let mut answers = core.gateway_at(id, address)?.stay(message).await?.into_inner();
         let first = answers.message().await?;
-        first.map(|pb::StayResponse {}| answers).ok_or_else(|| Status::unavailable("it ends"))
+        first
+            .map(|pb::StayResponse {}| answers)
+            .ok_or_else(|| Status::unavailable("the peer is shutting down"))
     };
-    timeout(ANSWER_TIMEOUT, begins).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+    timeout(ANSWER_TIMEOUT, begins)
+        .await
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("the peer did not respond in time")))
 }

@@ -1,10 +1,10 @@
 use super::core::Core;
-use super::failure_detector::Staying;
+use super::failure_detector::LivenessStream;
 use super::members::wire;
-use super::propose::{Attempt, decode_request};
+use super::propose::{ProposalOutcome, decode_request};
 use super::read_rounds;
 use crate::consensus::Committed;
-use crate::network::Guard;
+use crate::network::PeerGuard;
 use crate::trace::{self, TraceContext};
 use crate::trace_step;
 use crate::types::NodePubkey;
@@ -16,16 +16,16 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 
-/// What replicas ask of each other beside Raft.
+/// The gRPC service for requests between replicas that are not part of Raft.
 #[derive(Clone, Debug)]
 pub(crate) struct Gateway {
     pub(crate) core: Arc<Core>,
-    pub(crate) guard: Guard,
+    pub(crate) guard: PeerGuard,
 }
 
 #[tonic::async_trait]
 impl LeaderGateway for Gateway {
-    type StayStream = Staying;
+    type StayStream = LivenessStream;
 
     async fn propose(
         &self,
@@ -46,12 +46,12 @@ impl LeaderGateway for Gateway {
         let context = traced.map(|traced| trace::begin(&span, Some(traced)));
         let proposing = trace::scope(context, self.core.propose_here(&command, request_id, deadline));
         let attempt = proposing.instrument(span).await;
-        if let Attempt::Committed(Committed { at, .. }) = &attempt {
+        if let ProposalOutcome::Committed(Committed { at, .. }) = &attempt {
             let (term, index) = (at.term, at.index);
             trace_step!(context, replica = source, term, index, "committed a proposal of another replica");
         }
         let outcome = match attempt {
-            Attempt::Committed(committed) => match postcard::to_stdvec(&committed.reply) {
+            ProposalOutcome::Committed(committed) => match postcard::to_stdvec(&committed.reply) {
                 Ok(reply) => Outcome::Committed(pb::propose_response::Committed {
                     index: committed.at.index,
                     term: committed.at.term,
@@ -59,11 +59,11 @@ impl LeaderGateway for Gateway {
                 }),
                 Err(error) => Outcome::Unknown(Unknown { reason: error.to_string() }),
             },
-            Attempt::NotLeader { leader, reason } => {
+            ProposalOutcome::NotLeader { leader, reason } => {
                 Outcome::NotLeader(NotLeader { leader: leader.unwrap_or(0), reason })
             }
-            Attempt::Refused(reason) => return Err(Status::out_of_range(reason)),
-            Attempt::Unknown(reason) => Outcome::Unknown(Unknown { reason }),
+            ProposalOutcome::Refused(reason) => return Err(Status::out_of_range(reason)),
+            ProposalOutcome::Unknown(reason) => Outcome::Unknown(Unknown { reason }),
         };
         Ok(Response::new(pb::ProposeResponse { outcome: Some(outcome) }))
     }
@@ -106,7 +106,9 @@ impl LeaderGateway for Gateway {
         let message = request.into_inner();
         self.guard.check(message.header.as_ref(), &caller)?;
         let change = wire::change_from_pb(message).ok_or_else(|| {
-            Status::invalid_argument("the leader does not know this change; it may be older")
+            Status::invalid_argument(
+                "the leader does not know this membership change; its version may be older",
+            )
         })?;
         let outcome = self.core.change_here(&change).await;
         Ok(Response::new(wire::outcome_to_pb(outcome)))
@@ -162,7 +164,8 @@ impl LeaderGateway for Gateway {
         let caller = self.guard.caller(&request);
         let message = request.into_inner();
         let nameless = self.guard.check_nameless(message.header.as_ref(), &caller)?;
-        let (seat, store) = nameless.ok_or_else(|| Status::invalid_argument("the caller knows who it is"))?;
+        let (seat, store) =
+            nameless.ok_or_else(|| Status::invalid_argument("the caller already has a replica id"))?;
         let outcome = match self.core.take_seat_here(seat, store).await {
             Ok(id) => Outcome::Id(id),
             Err(why) => Outcome::Refused(why),
@@ -200,7 +203,7 @@ impl LeaderGateway for Gateway {
         let source = self.guard.check(message.header.as_ref(), &caller)?;
         let node = NodePubkey::try_from(message.front_node.as_ref());
         let node = node.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        // Others would only be remembered.
+        // Ignore unknown front nodes, whose entries would only use up memory.
         if self.core.cell.read(|state| state.front_node(&node).is_some()) {
             self.core.is_awaited(source, node);
         }

@@ -1,18 +1,18 @@
-//! Who leads, and what only the leader does.
+//! Leadership changes, and the tasks that only the leader runs.
 //!
-//! * `failover`: replaces a leader whose process has died, before its lease is over.
-//! * `transfer`: hands leadership over in order.
-//! * `duties`: what the leader does unasked: ticks, wall clocks, notes of what the replicas have.
-//! * `silence`: which members answer this leader no more, though their connections stand.
-//! * `time_keeper`: the log's time in the term that this replica leads.
+//! * `failover`: replaces a leader whose process has died, before its lease expires.
+//! * `transfer`: transfers leadership gracefully.
+//! * `periodic`: sends heartbeats, proposes ticks, compares wall clocks and records replication progress.
+//! * `unresponsive`: detects members that stop responding although their connections stay open.
+//! * `time_keeper`: keeps log time for the current term.
 
-mod duties;
 mod failover;
-mod silence;
+mod periodic;
 mod time_keeper;
 mod transfer;
+mod unresponsive;
 
-pub(crate) use duties::lead;
 pub(crate) use failover::replace_dead_leader;
-pub(crate) use silence::silent;
+pub(crate) use periodic::lead;
 pub(crate) use time_keeper::TimeKeeper;
+pub(crate) use unresponsive::silent;

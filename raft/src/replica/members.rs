@@ -1,16 +1,19 @@
-//! Who belongs to the cluster: changes of it, at the leader or by way of it.
+//! Executes membership changes on the leader, and forwards them from followers.
 //!
-//! Which changes are allowed say the rules in `crate::members`; how they are made stands here.
+//! The rules that decide which changes are allowed are in `crate::members`.
 //!
-//! * `addresses`: where members are reached. `leaving`: who is about to stop. `removal`: how a replica learns that it was removed.
-//! * `seats`: who comes back with an empty disk. `wanted`: who joins by himself.
-//! * `wire`: changes and members between replicas.
+//! * `addresses`: tracks member addresses.
+//! * `leaving`: tracks members that are about to shut down.
+//! * `removal`: detects that this replica was removed.
+//! * `slots`: lets a named replica rejoin with an empty disk.
+//! * `desired`: adds desired members automatically.
+//! * `wire`: protobuf conversions for changes and members.
 
 mod addresses;
+mod desired;
 mod leaving;
 mod removal;
-mod seats;
-mod wanted;
+mod slots;
 pub(super) mod wire;
 
 use super::core::Core;
@@ -23,71 +26,72 @@ use crate::members::{
 };
 use crate::raft_types::TypeConfig;
 use crate::types::ReplicaId;
-pub(crate) use addresses::{Addresses, follow_addresses};
-pub(crate) use leaving::{Leaving, tell_leader};
+pub(crate) use addresses::{AdvertisedAddresses, follow_addresses};
+pub(crate) use desired::welcome_wanted;
+pub(crate) use leaving::{LeavingReplicas, tell_leader};
 use mux_proto::mux::raft::v1 as pb;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Instant as _};
 pub(crate) use removal::notice_removal;
-pub(crate) use seats::seat_successors;
+pub(crate) use slots::seat_successors;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Code;
-pub(crate) use wanted::welcome_wanted;
 use wire::{change_to_pb, outcome_from_pb, view_from_pb};
 
-/// A change in all, hand-over of leadership included.
+/// Total deadline of a membership change, including a leadership transfer.
 const CHANGE_MAX: Duration = Duration::from_secs(20);
-/// Until one change of the configuration is committed.
+/// Maximum time to wait for one membership entry to be committed.
 const COMMIT_MAX: Duration = Duration::from_secs(8);
-/// How long a change that the rules forbid at first is looked at again: a new leader has not heard everybody yet.
-const SECOND_LOOK: Duration = Duration::from_secs(1);
-/// How long a leader that no quorum has answered of late waits for one.
+/// Time for which a rejected change is re-evaluated, because a new leader has not heard from every member yet.
+const RECHECK_FOR: Duration = Duration::from_secs(1);
+/// Maximum time that a leader waits to regain contact with a quorum.
 const QUORUM_MAX: Duration = Duration::from_secs(5);
-/// How long a new replica that does not listen or vote yet is asked again: it was started a moment ago, as a rule.
+/// Time for which a new replica that is not listening or cannot vote yet is retried. It has usually only just started.
 const NEWCOMER_MAX: Duration = Duration::from_secs(3);
-/// How long the links of a replica that is removed may take to move.
+/// Maximum time to wait for the links of a replica to move before it is removed.
 const LINKS_MOVE_MAX: Duration = Duration::from_secs(5);
-/// How long the leader may take to list the members.
+/// Maximum time to wait for the leader's member list.
 const LIST_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How one try to make a change ended, at the leader.
+/// The outcome of one attempt to make a membership change on the leader.
 #[derive(Debug)]
-pub(crate) enum Change {
+pub(crate) enum ChangeOutcome {
     Made(MemberChanged),
     Failed(MemberError),
-    /// Nothing was done: ask the leader.
+    /// Nothing was changed. Retry on the current leader.
     NotLeader(String),
 }
 
-/// Of a proposal that changes nothing: whether it is in the log does not matter.
-fn nothing_done(error: ProposeError) -> Change {
+/// Converts the error of a no-op proposal. An unknown outcome is safe to retry, because the entry changes nothing.
+fn nothing_done(error: ProposeError) -> ChangeOutcome {
     match error {
-        ProposeError::Unknown(text) => Change::NotLeader(text),
+        ProposeError::Unknown(text) => ChangeOutcome::NotLeader(text),
         error => error.into(),
     }
 }
 
-/// Whether this replica leads, and a quorum has just answered it. Over a bad network it does so now and then, and the change
-/// may be what makes that better: who asks again and again from outside may never meet such a moment.
+/// Waits until this replica is the leader and a quorum has just acknowledged it, and returns whether that happened. On
+/// a bad network this holds only intermittently, so a retrying client might never hit the right moment, and the change
+/// may be the one that fixes the problem.
 pub(super) async fn leads_with_quorum(mut status: watch::Receiver<RaftStatus>, id: ReplicaId) -> bool {
     let known = status.wait_for(|status| status.leads || status.leader != Some(id));
-    // Who waits in vain is told so.
+    // On a timeout, the caller reports the missing quorum.
     timeout(QUORUM_MAX, known).await.is_ok_and(|known| known.is_ok_and(|status| status.leads))
 }
 
-impl<E: Into<MemberError>> From<E> for Change {
+impl<E: Into<MemberError>> From<E> for ChangeOutcome {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
     }
 }
 
 impl Core {
-    /// Makes a change here or at the leader.
+    /// Makes a membership change, forwarding it to the leader if necessary.
     pub(crate) async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError> {
         let deadline = Instant::now() + CHANGE_MAX;
         loop {
@@ -97,12 +101,12 @@ impl Core {
             let outcome = match self.leader() {
                 Some(leader) if leader == self.id => self.change_here(&change).await,
                 Some(leader) => self.ask_to_change(leader, &change, deadline).await,
-                None => Change::NotLeader("no leader is known".into()),
+                None => ChangeOutcome::NotLeader("no leader is known".into()),
             };
             let reason = match outcome {
-                Change::Made(changed) => return Ok(changed),
-                Change::Failed(error) => return Err(error),
-                Change::NotLeader(reason) => reason,
+                ChangeOutcome::Made(changed) => return Ok(changed),
+                ChangeOutcome::Failed(error) => return Err(error),
+                ChangeOutcome::NotLeader(reason) => reason,
             };
             if Instant::now() + PAUSE >= deadline {
                 return Err(ProposeError::Unavailable(reason).into());
@@ -111,10 +115,15 @@ impl Core {
         }
     }
 
-    async fn ask_to_change(&self, leader: ReplicaId, change: &MemberChange, deadline: Instant) -> Change {
+    async fn ask_to_change(
+        &self,
+        leader: ReplicaId,
+        change: &MemberChange,
+        deadline: Instant,
+    ) -> ChangeOutcome {
         let mut client = match self.gateway_of(leader) {
             Ok(client) => client,
-            Err(status) => return Change::NotLeader(status.message().to_owned()),
+            Err(status) => return ChangeOutcome::NotLeader(status.message().to_owned()),
         };
         let message = change_to_pb(self.peers.header(leader), change);
         match timeout_at(deadline, client.change_members(message)).await {
@@ -123,35 +132,35 @@ impl Core {
                 ProposeError::Unavailable(format!("leader {leader} runs an older version")).into()
             }
             Ok(Err(status)) if not_processed(&status) => {
-                Change::NotLeader(format!("leader {leader}: {}", status.message()))
+                ChangeOutcome::NotLeader(format!("leader {leader}: {}", status.message()))
             }
             Ok(Err(status)) => ProposeError::Unknown(format!("leader {leader}: {}", status.message())).into(),
             Err(_) => ProposeError::Unknown(format!("leader {leader} did not answer in time")).into(),
         }
     }
 
-    /// Makes a change, if this replica leads and the rules allow it.
-    pub(crate) async fn change_here(&self, change: &MemberChange) -> Change {
+    /// Makes a membership change if this replica is the leader and the rules allow it.
+    pub(crate) async fn change_here(&self, change: &MemberChange) -> ChangeOutcome {
         match self.make(change).await {
             Ok(changed) => {
-                tracing::info!(?change, warnings = ?changed.warnings, "members changed");
-                Change::Made(changed)
+                tracing::info!(?change, warnings = ?changed.warnings, "membership changed");
+                ChangeOutcome::Made(changed)
             }
             Err(outcome) => {
-                tracing::info!(?change, ?outcome, "members not changed");
+                tracing::info!(?change, ?outcome, "membership not changed");
                 outcome
             }
         }
     }
 
-    async fn make(&self, change: &MemberChange) -> Result<MemberChanged, Change> {
+    async fn make(&self, change: &MemberChange) -> Result<MemberChanged, ChangeOutcome> {
         if !leads_with_quorum(self.status.subscribe(), self.id).await || self.is_handing_over() {
-            return Err(Change::NotLeader(
-                "no majority answers the leader in time, or leadership is moving".into(),
+            return Err(ChangeOutcome::NotLeader(
+                "a quorum did not respond to the leader in time, or leadership is moving".into(),
             ));
         }
         if !self.knows_the_log() {
-            return Err(Change::NotLeader("the new leader has not applied the log yet".into()));
+            return Err(ChangeOutcome::NotLeader("the new leader has not applied the Raft log yet".into()));
         }
         let Ok(_one) = self.changing.try_lock() else { return Err(another_change().into()) };
         self.finish_former_change().await?;
@@ -163,16 +172,16 @@ impl Core {
             MemberChange::AddLearner { id, address } => self.add_learner(*id, address).await?,
             MemberChange::Promote { id } => {
                 self.check_may_vote(*id).await?;
-                // Who answered before may be gone by now.
+                // Check the rules again: a member may have become unreachable in the meantime.
                 let Some(now) = self.judge(change).await? else { return Ok(MemberChanged::default()) };
                 warnings = now;
                 let voters = ChangeMembers::AddVoterIds(BTreeSet::from([*id]));
                 bounded(self.raft.change_membership(voters, true)).await?;
             }
             MemberChange::Remove { id, .. } if *id == self.id => {
-                // Nobody can decide on a change that ends his own office.
+                // A leader must not remove itself, so transfer leadership and let the new leader make the change.
                 self.hand_over_here(None).await?;
-                return Err(Change::NotLeader("leadership has moved".into()));
+                return Err(ChangeOutcome::NotLeader("leadership has moved".into()));
             }
             MemberChange::Remove { id, .. } => warnings.extend(self.remove(*id).await?),
             MemberChange::Want { names, .. } => warnings.extend(self.want(names).await?),
@@ -180,8 +189,8 @@ impl Core {
         Ok(MemberChanged { warnings })
     }
 
-    /// Whether this replica has applied something of the present term. Then a leader has applied everything of the former ones,
-    /// and knows which ids are spent, and who has which place.
+    /// Returns whether this replica has applied an entry of the current term. A leader has then applied all earlier
+    /// terms, so it knows the retired ids and the holder of each member slot.
     pub(super) fn knows_the_log(&self) -> bool {
         self.cell.read(State::applied).term == self.metrics().current_term
     }
@@ -190,8 +199,8 @@ impl Core {
         self.look(|metrics| metrics.membership_config.get_node(&id).is_some())
     }
 
-    /// A leader that stopped in the middle of a change leaves two configurations behind.
-    async fn finish_former_change(&self) -> Result<(), Change> {
+    /// Completes a joint configuration that an earlier leader left behind in the middle of a change.
+    async fn finish_former_change(&self) -> Result<(), ChangeOutcome> {
         let membership = self.metrics().membership_config;
         let configurations = membership.membership().get_joint_config();
         match configurations.last() {
@@ -204,7 +213,7 @@ impl Core {
     }
 
     async fn judge(&self, change: &MemberChange) -> Result<Option<Vec<String>>, Refusal> {
-        let deadline = Instant::now() + SECOND_LOOK;
+        let deadline = Instant::now() + RECHECK_FOR;
         loop {
             match judge(&self.member_list(), change) {
                 Err(refusal) if worth_a_second_look(refusal.kind) && Instant::now() < deadline => {
@@ -215,9 +224,9 @@ impl Core {
         }
     }
 
-    async fn add_learner(&self, id: ReplicaId, address: &str) -> Result<(), Change> {
+    async fn add_learner(&self, id: ReplicaId, address: &str) -> Result<(), ChangeOutcome> {
         let _level_stands = self.joining.lock().await;
-        // What is in the log already, and may raise it, is applied after this.
+        // Commit a no-op first, so that any feature level increase that is already in the log is applied.
         let term = self.propose(Command::Tick, None).await.map_err(nothing_done)?.at.term;
         let (deadline, answered) = (Instant::now() + NEWCOMER_MAX, Instant::now() + ANSWER_MAX);
         while let Err(error) = self.check_newcomer(id, address, answered).await {
@@ -230,32 +239,33 @@ impl Core {
             }
         }
         if self.metrics().current_term != term {
-            // Another leader may have raised it since.
-            return Err(Change::NotLeader("leadership is moving".into()));
+            // Another leader may have raised the feature level in the meantime.
+            return Err(ChangeOutcome::NotLeader("leadership is moving".into()));
         }
         bounded(self.raft.add_learner(id, BasicNode::new(address), false)).await
     }
 
-    /// A voter that does not vote yet could be the one that a majority lacks, when the leader that would make it fit is gone.
-    async fn check_may_vote(&self, id: ReplicaId) -> Result<(), Change> {
+    /// Waits until a learner is able to vote. If it were promoted earlier and the leader that is catching it up failed,
+    /// the cluster could lack the vote that it needs for a majority.
+    async fn check_may_vote(&self, id: ReplicaId) -> Result<(), ChangeOutcome> {
         let Some(address) = self.address_of(id) else { return Ok(()) };
         let deadline = Instant::now() + NEWCOMER_MAX;
         loop {
             let why = match self.peer_status(id, &address).await {
                 Ok(peer) if !peer.cannot_vote => return Ok(()),
-                Ok(_) => "it has not applied yet what the cluster had when it joined".to_owned(),
+                Ok(_) => "it has not yet applied the entries that existed when it joined".to_owned(),
                 Err(status) => status.message().to_owned(),
             };
             if Instant::now() >= deadline {
-                let text = format!("replica {id} cannot vote yet ({why}): try again in a while");
+                let text = format!("replica {id} cannot vote yet ({why}): try again later");
                 return Err(Refusal::new(RefusalKind::NotYet, text).into());
             }
             sleep(PAUSE).await;
         }
     }
 
-    /// Its id is spent first, its links go to others, then it goes.
-    async fn remove(&self, id: ReplicaId) -> Result<Option<String>, Change> {
+    /// Removes a replica: retires its id, moves its links to other replicas, then removes it from the Raft membership.
+    async fn remove(&self, id: ReplicaId) -> Result<Option<String>, ChangeOutcome> {
         let warning = self.retire(id).await?;
         self.free_links(id).await;
         let ids = BTreeSet::from([id]);
@@ -266,12 +276,12 @@ impl Core {
         Ok(warning)
     }
 
-    async fn retire(&self, id: ReplicaId) -> Result<Option<String>, Change> {
+    async fn retire(&self, id: ReplicaId) -> Result<Option<String>, ChangeOutcome> {
         let command = Command::RetireReplica { replica: id };
         let level = self.cell.read(State::feature_level);
         if command.needs_level() > level {
             let text = format!(
-                "the cluster is at feature level {level} and does not remember ids: never reuse {id}"
+                "the cluster is at feature level {level} and does not record removed ids: never reuse id {id}"
             );
             return Ok(Some(text));
         }
@@ -279,8 +289,8 @@ impl Core {
         Ok(None)
     }
 
-    /// Waits until the leader's planner has given its links to others, and it has heard of that: it hears nothing
-    /// after its removal.
+    /// Waits until the leader's planner has reassigned the replica's links and the replica has received those entries.
+    /// It receives nothing after its removal.
     async fn free_links(&self, id: ReplicaId) {
         let deadline = Instant::now() + LINKS_MOVE_MAX;
         while Instant::now() < deadline {
@@ -297,10 +307,10 @@ impl Core {
             }
             sleep(PAUSE).await;
         }
-        tracing::warn!(replica = id, "it is removed although its links have not moved yet");
+        tracing::warn!(replica = id, "removing a replica although its links have not moved yet");
     }
 
-    /// The members as the leader sees them.
+    /// Lists the members as the leader sees them.
     pub(crate) async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
         let unavailable = |reason: String| ProposeError::Unavailable(reason);
         if self.status.borrow().leads {
@@ -315,16 +325,16 @@ impl Core {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
                 if !answer.leads {
-                    return Err(failed("it leads no more"));
+                    return Err(failed("it is no longer the leader"));
                 }
                 Ok(answer.members.into_iter().map(view_from_pb).collect())
             }
             Ok(Err(status)) => Err(failed(status.message())),
-            Err(_) => Err(failed("no answer in time")),
+            Err(_) => Err(failed("the request timed out")),
         }
     }
 
-    /// The same, at the leader.
+    /// Lists the members from the local replication state. Meaningful only on the leader.
     pub(crate) fn member_views(&self) -> Vec<MemberView> {
         let metrics = self.metrics();
         let voters: BTreeSet<ReplicaId> = metrics.membership_config.voter_ids().collect();
@@ -351,15 +361,15 @@ impl Core {
         metrics.membership_config.nodes().map(view).collect()
     }
 
-    /// What the rules go by, at the leader.
+    /// Collects the input of the membership rules on the leader.
     fn member_list(&self) -> MemberList {
         let seats = self.cell.read(|state| state.seats().clone());
         MemberList { members: self.member_views(), retired: self.retired(), seats }
     }
 
-    /// Ids that were members once. The log remembers them from level [`level::ARCHIVE`] on. Before that a leader that knows
-    /// where the log stands takes a first member that is none now for one that was removed, which wrongs one that a
-    /// configuration names before it is added.
+    /// Returns the ids of removed members. The Raft log records them from level [`level::ARCHIVE`] on. Below that
+    /// level, an up-to-date leader assumes that any initial member missing from the membership was removed. That is
+    /// wrong for a replica that is configured before it is added.
     pub(crate) fn retired(&self) -> BTreeSet<ReplicaId> {
         let (mut retired, level, applied) = self
             .cell
@@ -374,8 +384,8 @@ impl Core {
     }
 }
 
-/// What a new leader may see differently in a moment. An operator's mistake stays one.
-/// openraft may answer that somebody was added a moment before its own view has him.
+/// Returns whether a rejection may be temporary, unlike an operator's mistake. A new leader's view is still incomplete,
+/// and openraft may confirm an addition just before its metrics show the new member.
 fn worth_a_second_look(kind: RefusalKind) -> bool {
     match kind {
         RefusalKind::NotYet | RefusalKind::Impossible | RefusalKind::NeedsForce | RefusalKind::NotFound => {
@@ -386,13 +396,13 @@ fn worth_a_second_look(kind: RefusalKind) -> bool {
 }
 
 fn another_change() -> Refusal {
-    let text = "another change of the members is under way; try again when it is done (muxcli member list)";
+    let text = "another membership change is in progress; try again when it is done (muxcli member list)";
     Refusal::new(RefusalKind::NotYet, text)
 }
 
-type Written<T> = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+type WriteResult<T> = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
-async fn bounded<T>(change: impl Future<Output = Written<T>>) -> Result<(), Change> {
+async fn bounded<T>(change: impl Future<Output = WriteResult<T>>) -> Result<(), ChangeOutcome> {
     match timeout(COMMIT_MAX, Box::pin(change)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string()).into()),
@@ -401,10 +411,10 @@ async fn bounded<T>(change: impl Future<Output = Written<T>>) -> Result<(), Chan
     }
 }
 
-fn failed(error: ClientWriteError<TypeConfig>) -> Change {
+fn failed(error: ClientWriteError<TypeConfig>) -> ChangeOutcome {
     match error {
         ClientWriteError::LogEntryDiscarded(_) => ProposeError::Unknown(error.to_string()).into(),
-        ClientWriteError::ForwardToLeader(_) => Change::NotLeader("leadership is moving".into()),
+        ClientWriteError::ForwardToLeader(_) => ChangeOutcome::NotLeader("leadership is moving".into()),
         ClientWriteError::ChangeMembershipError(
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
         ) => another_change().into(),
@@ -428,7 +438,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_leader_whose_quorum_answers_late_waits_for_it_and_nobody_else_does() {
         assert!(leads_with_quorum(watch::channel(status(1, true)).1, 1).await);
-        // Whoever waits for more than this was not to.
+        // Calls that should return immediately must do so within this time.
         let soon = Duration::from_millis(10);
         let follower = watch::channel(status(2, false));
         assert!(!timeout(soon, leads_with_quorum(follower.1, 1)).await.expect("another one leads"));

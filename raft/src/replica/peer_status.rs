@@ -1,12 +1,12 @@
-//! What replicas say of themselves when another asks: what they run, who votes and leads as far as they know, where their
-//! logs end, and what they know of whoever asks. On the wire it is called `Standing`.
+//! The status that replicas report to each other: their version, their view of the voters and the leader, the end of
+//! their log, and what they know about the caller. The RPC is called `Standing`.
 //!
-//! Whether a replica may take part, whether it was removed, and when the feature level rises is decided by these answers.
+//! These responses decide whether a replica is admitted, whether it was removed, and when the feature level is raised.
 
 use super::core::Core;
 use crate::consensus::Program;
 use crate::machine::level;
-use crate::network::{May, PeerChannel};
+use crate::network::{Participation, PeerChannel};
 use crate::types::{NodePubkey, ReplicaId, StoreId};
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
@@ -17,38 +17,38 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-/// What one replica says.
+/// The status that one replica reports.
 pub(super) type PeerStatus = pb::StandingResponse;
 
-/// What those that answered say.
+/// The statuses of all replicas that responded.
 pub(super) type PeerStatuses = Vec<(ReplicaId, PeerStatus)>;
 
-/// How long a replica may take to answer, when whoever asks has others to ask.
+/// Timeout of a status request when the caller can also query other replicas.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// When nothing can be done without its answer: over a bad network it takes seconds.
+/// Timeout of a status request when the caller cannot proceed without the response. A bad network can take seconds.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// What the members said about themselves, the latest from each.
+/// The latest information that each member reported about itself.
 #[derive(Debug)]
 pub(crate) struct KnownPeers {
     own: (ReplicaId, Program),
-    /// Front nodes whose streams this replica could take.
+    /// The front nodes that this replica can reach.
     own_reached: Mutex<BTreeSet<NodePubkey>>,
-    told: Mutex<BTreeMap<ReplicaId, Told>>,
-    /// Why members refused to answer, the last word of each; who answered since is not among them.
+    told: Mutex<BTreeMap<ReplicaId, PeerInfo>>,
+    /// The latest error of each member that rejected a status request. Cleared when the member responds again.
     refusals: Mutex<BTreeMap<ReplicaId, String>>,
 }
 
-/// What a member said about itself.
+/// The version and the reachable front nodes that a member reported.
 #[derive(Debug)]
-struct Told {
+struct PeerInfo {
     program: Program,
-    /// None: it is older than that.
+    /// The front nodes that the member can reach. `None` if its version is too old to report them.
     reached: Option<BTreeSet<NodePubkey>>,
 }
 
-impl Told {
+impl PeerInfo {
     fn by(status: &PeerStatus) -> Self {
         let nodes = |reached: &pb::FrontNodesReached| {
             reached.nodes.iter().filter_map(|node| NodePubkey::try_from(node.as_ref()).ok()).collect()
@@ -68,12 +68,12 @@ impl KnownPeers {
         }
     }
 
-    /// The highest feature level that this replica says it knows.
+    /// Returns the highest feature level that this replica advertises.
     pub(super) fn feature_level_max(&self) -> u16 {
         self.own.1.feature_level_max
     }
 
-    /// What a replica runs, as far as known.
+    /// Returns a replica's software version, if known.
     pub(super) fn program_of(&self, id: ReplicaId) -> Option<Program> {
         if id == self.own.0 {
             return Some(self.own.1.clone());
@@ -81,7 +81,7 @@ impl KnownPeers {
         self.told.lock().get(&id).map(|told| told.program.clone())
     }
 
-    /// Whether this replica could take a front node's stream.
+    /// Records whether this replica can reach a front node.
     pub(super) fn reaches(&self, node: NodePubkey, reached: bool) {
         let mut nodes = self.own_reached.lock();
         if reached {
@@ -91,7 +91,7 @@ impl KnownPeers {
         };
     }
 
-    /// The front nodes whose streams a replica could take, as far as known.
+    /// Returns the front nodes that a replica can reach, if known.
     pub(super) fn reached_by(&self, id: ReplicaId) -> Option<BTreeSet<NodePubkey>> {
         if id == self.own.0 {
             return Some(self.own_reached.lock().clone());
@@ -99,18 +99,19 @@ impl KnownPeers {
         self.told.lock().get(&id)?.reached.clone()
     }
 
-    /// Whether a replica reaches fewer front nodes than this one, by its last word: it may just have started.
+    /// Returns whether a replica's last report lacks a front node that this replica can reach. It may have only just
+    /// started.
     pub(super) fn reaches_less(&self, id: ReplicaId) -> bool {
         let own = self.own_reached.lock().clone();
         self.reached_by(id).is_some_and(|reached| !reached.is_superset(&own))
     }
 
-    fn note(&self, id: ReplicaId, told: Told) {
+    fn note(&self, id: ReplicaId, told: PeerInfo) {
         self.told.lock().insert(id, told);
         self.refusals.lock().remove(&id);
     }
 
-    /// Somebody who is not there refuses nothing.
+    /// Records the error if it is a rejection. An unreachable peer does not count as rejecting.
     fn note_refusal(&self, id: ReplicaId, status: &Status) {
         let refused = matches!(
             status.code(),
@@ -125,29 +126,29 @@ impl KnownPeers {
         }
     }
 
-    /// Why members refuse to speak with this replica.
+    /// Returns the errors of the members that reject this replica's requests.
     pub(super) fn refusals(&self) -> BTreeMap<ReplicaId, String> {
         self.refusals.lock().clone()
     }
 }
 
-/// What a replica runs, by its own word. One that says nothing is older than feature levels.
+/// Extracts the software version from a status. A replica that reports no feature level predates feature levels.
 pub(super) fn program(status: &PeerStatus) -> Program {
     let known = u16::try_from(status.feature_level_max).unwrap_or(u16::MAX);
     Program { version: status.version.clone(), feature_level_max: known.max(level::FIRST) }
 }
 
-/// The leaders that others name, and where they are reached.
+/// Returns the leaders that the statuses report, with their addresses.
 pub(super) fn leaders_named(statuses: &PeerStatuses) -> impl Iterator<Item = (ReplicaId, String)> {
     let named = statuses.iter().map(|(_, status)| (status.leader, &status.leader_address));
     named.filter(|(id, address)| *id != 0 && !address.is_empty()).map(|(id, address)| (id, address.clone()))
 }
 
-/// Asks all of them at once.
+/// Queries the status of all given replicas concurrently, and returns the successful responses.
 pub(super) async fn ask(core: &Core, whom: impl Iterator<Item = (&ReplicaId, &String)>) -> PeerStatuses {
     let asked = whom.map(|(id, address)| async move {
         let answer = core.peer_status(*id, address).await.inspect_err(|error| {
-            tracing::debug!(replica = id, reason = error.message(), "no answer from a member");
+            tracing::debug!(replica = id, reason = error.message(), "a status request to a member failed");
         });
         Some((*id, answer.ok()?))
     });
@@ -155,12 +156,12 @@ pub(super) async fn ask(core: &Core, whom: impl Iterator<Item = (&ReplicaId, &St
 }
 
 impl Core {
-    /// Asks a replica for its status, and remembers what it runs.
+    /// Queries a replica's status and records its version.
     pub(super) async fn peer_status(&self, id: ReplicaId, address: &str) -> Result<PeerStatus, Status> {
         self.peer_status_within(ANSWER_TIMEOUT, id, address).await
     }
 
-    /// The same, with a time limit of the caller's.
+    /// Queries a replica's status with a custom timeout.
     pub(super) async fn peer_status_within(
         &self,
         limit: Duration,
@@ -170,7 +171,7 @@ impl Core {
         self.status_by(limit, id, self.gateway_at(id, address)?).await
     }
 
-    /// The same, at exactly this address.
+    /// Queries a replica's status at exactly this address.
     pub(super) async fn status_at(&self, id: ReplicaId, address: &str) -> Result<PeerStatus, Status> {
         self.peers.check_link(id)?;
         let client = LeaderGatewayClient::new(self.peers.trial(id, address)?);
@@ -185,24 +186,25 @@ impl Core {
     ) -> Result<PeerStatus, Status> {
         let mut header = self.peers.header(id);
         if (self.seat != self.id || self.comes_back) && self.log.end().is_none() {
-            // Who has the configured places now the log will tell.
+            // With an empty log, this replica does not know which ids hold the configured slots, so address any
+            // replica.
             header.target = 0;
             header.target_store = Default::default();
         }
         let message = pb::StandingRequest { header: Some(header) };
         let answer = timeout(limit, client.standing(message))
             .await
-            .map_err(|_| Status::unavailable("no answer in time"))?
+            .map_err(|_| Status::unavailable("the request timed out"))?
             .inspect_err(|status| {
                 self.peers.stores().heed(id, status);
                 self.known_peers.note_refusal(id, status);
             })?
             .into_inner();
-        self.known_peers.note(id, Told::by(&answer));
+        self.known_peers.note(id, PeerInfo::by(&answer));
         Ok(answer)
     }
 
-    /// What it answers one that does not know yet who it is.
+    /// Builds the status for a caller that does not know its id yet.
     pub(super) async fn status_for_seat(
         &self,
         seat: ReplicaId,
@@ -219,14 +221,15 @@ impl Core {
         } else {
             status.seat_taken = held.is_some() || remembered || status.retired;
         }
-        // A new leader may not have applied yet who had the place: nobody is to join by its word.
+        // A new leader may not have applied the slot's history yet. Do not report it as the leader, so that the caller
+        // does not join based on incomplete information.
         status.leads &= applied_in == status.term;
-        // Of its former self.
+        // These fields describe the caller's predecessor, not the caller.
         (status.knows_your_log, status.confirmed) = (false, None);
         Ok(status)
     }
 
-    /// What this replica answers when another asks.
+    /// Builds this replica's status for the caller `source`.
     pub(super) async fn status_for(&self, source: ReplicaId) -> Result<PeerStatus, Status> {
         let stopped = |error: openraft::errors::Fatal<_>| Status::unavailable(error.to_string());
         let initialized = self.raft.is_initialized().await.map_err(stopped)?;
@@ -245,9 +248,9 @@ impl Core {
             configs.iter().map(|ids| pb::VoterSet { ids: ids.iter().copied().collect() }).collect();
         let membership = *metrics.membership_config.log_id();
         let matched = metrics.replication.and_then(|peers| peers.get(&source).copied()).flatten();
-        // openraft publishes what it found on disk a moment after its start.
+        // openraft publishes the state that it loaded from disk shortly after it starts.
         let last_log_index = metrics.last_log_index.max(self.log.end().map(|end| end.index));
-        let founding = self.told_of_founding();
+        let founding = self.bootstrap_status();
         let retired = !member && self.retired().contains(&source);
         let reached = self.known_peers.own_reached.lock().iter().map(|node| node.0.to_vec().into()).collect();
         Ok(PeerStatus {
@@ -266,7 +269,7 @@ impl Core {
             leader_address: leader_address.unwrap_or_default(),
             voters,
             voter_sets,
-            cannot_vote: self.clearance.get() != May::Vote,
+            cannot_vote: self.clearance.get() != Participation::Vote,
             membership: membership.map(|at| pb::LogId { term: at.leader_id.term, index: at.index }),
             pristine: self.log.is_pristine(),
             first_members: founding.first_members,
@@ -289,12 +292,12 @@ mod tests {
         let known = KnownPeers::new(1, level::FIRST);
         let node = NodePubkey([7; 33]);
         known.reaches(node, true);
-        known.note(2, Told::by(&PeerStatus::default()));
+        known.note(2, PeerInfo::by(&PeerStatus::default()));
         assert_eq!((known.reached_by(2), known.reaches_less(2)), (None, false));
         let says = |nodes: Vec<Vec<u8>>| {
             let nodes = nodes.into_iter().map(Into::into).collect();
             let front_nodes_reached = Some(pb::FrontNodesReached { nodes });
-            known.note(2, Told::by(&PeerStatus { front_nodes_reached, ..Default::default() }));
+            known.note(2, PeerInfo::by(&PeerStatus { front_nodes_reached, ..Default::default() }));
             (known.reached_by(2), known.reaches_less(2))
         };
         assert_eq!(says(Vec::new()), (Some(BTreeSet::new()), true));

@@ -21,34 +21,35 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Request, Status};
 use tracing::Instrument as _;
 
-/// Between two tries while nobody takes the proposal.
+/// Delay between attempts while no leader accepts the proposal.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// No new try with less time than this left: it would only end as unknown.
+/// Minimum remaining time for another attempt. With less time, the attempt would only end with an unknown outcome.
 const LAST_TRY: Duration = Duration::from_millis(200);
-/// While the log clock is not ready.
+/// Poll interval while the log clock is not ready.
 const CLOCK_PAUSE: Duration = Duration::from_millis(10);
-/// The store cuts entries in pieces, but one batch must hold a whole entry.
+/// Maximum size of an encoded command, in bytes. The store splits entries into pieces, but a whole entry must fit in
+/// one batch.
 const COMMAND_BYTES_MAX: usize = 128 << 10;
 
-/// How one try to get a command into the log ended.
+/// The outcome of one attempt to commit a command.
 #[derive(Debug)]
-pub(crate) enum Attempt {
+pub(crate) enum ProposalOutcome {
     Committed(Committed),
-    /// Certainly not in the log; somebody else may take it.
+    /// The command is definitely not in the Raft log. Another replica may accept it.
     NotLeader {
         leader: Option<ReplicaId>,
         reason: String,
     },
-    /// Certainly not in the log, and trying again does not help.
+    /// The command is definitely not in the Raft log, and a retry will not help.
     Refused(String),
-    /// May or may not be in the log.
+    /// The command may or may not be in the Raft log.
     Unknown(String),
 }
 
-/// Counts a proposal as under way until it is dropped, whoever drops it.
-struct Pending(metrics::Gauge);
+/// A guard that counts a proposal as in flight until it is dropped, including on cancellation.
+struct PendingProposal(metrics::Gauge);
 
-impl Pending {
+impl PendingProposal {
     fn begin() -> Self {
         let gauge = metrics::gauge!("mux_raft_proposals_pending");
         gauge.increment(1.0);
@@ -56,13 +57,13 @@ impl Pending {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingProposal {
     fn drop(&mut self) {
         self.0.decrement(1.0);
     }
 }
 
-/// A command on its way from a follower to the leader.
+/// Encodes a command that a follower forwards to the leader.
 pub(crate) fn encode_request(
     command: &Command,
     request_id: Option<RequestId>,
@@ -70,7 +71,7 @@ pub(crate) fn encode_request(
     postcard::to_stdvec(&(command.level(), request_id, command)).map(Bytes::from)
 }
 
-/// See [`encode_request`]. `None`: a format this program does not know, or no command.
+/// Decodes the output of [`encode_request`]. Returns `None` for an unknown format or invalid data.
 pub(crate) fn decode_request(bytes: &[u8]) -> Option<(Option<RequestId>, Command)> {
     let (format, rest) = postcard::take_from_bytes::<u16>(bytes).ok()?;
     if format > COMMAND_FORMAT {
@@ -83,7 +84,7 @@ pub(crate) fn decode_request(bytes: &[u8]) -> Option<(Option<RequestId>, Command
 }
 
 impl Core {
-    /// Gets a command into the log, here or at the leader, and waits until it is applied here.
+    /// Commits a command, forwarding it to the leader if necessary, and waits until it is applied on this replica.
     pub(crate) async fn propose(
         &self,
         command: Command,
@@ -91,7 +92,7 @@ impl Core {
     ) -> Result<Committed, ProposeError> {
         let started = Instant::now();
         let deadline = started + self.timing.propose;
-        let pending = Pending::begin();
+        let pending = PendingProposal::begin();
         let span = tracing::debug_span!("proposal");
         let context = trace::current().map(|caller| trace::begin(&span, Some(caller)));
         let proposing = trace::scope(context, self.propose_until(command, request_id, deadline));
@@ -128,8 +129,10 @@ impl Core {
         let unavailable = |reason: &str| ProposeError::Unavailable(reason.to_owned());
         let _place = timeout_at(deadline, self.proposals.acquire())
             .await
-            .map_err(|_| unavailable("too many proposals are under way"))?
-            .map_err(|_| ProposeError::Fatal(self.latch.reason().unwrap_or_else(|| "shut down".into())))?;
+            .map_err(|_| unavailable("too many proposals are in flight"))?
+            .map_err(|_| {
+                ProposeError::Fatal(self.latch.reason().unwrap_or_else(|| "shutdown was requested".into()))
+            })?;
         let request =
             encode_request(&command, request_id).map_err(|error| unavailable(&error.to_string()))?;
         let mut hint = None;
@@ -140,18 +143,18 @@ impl Core {
             let attempt = match hint.take().or_else(|| self.leader()) {
                 Some(leader) if leader == self.id => self.propose_here(&command, request_id, deadline).await,
                 Some(leader) => self.forward(leader, &request, deadline).await,
-                None => Attempt::NotLeader { leader: None, reason: "no leader is known".into() },
+                None => ProposalOutcome::NotLeader { leader: None, reason: "no leader is known".into() },
             };
             let reason = match attempt {
-                Attempt::Committed(committed) => return self.applied_here(committed, deadline).await,
-                Attempt::Refused(reason) => return Err(ProposeError::Unavailable(reason)),
-                Attempt::Unknown(reason) => return Err(ProposeError::Unknown(reason)),
-                Attempt::NotLeader { leader, reason } => {
+                ProposalOutcome::Committed(committed) => return self.applied_here(committed, deadline).await,
+                ProposalOutcome::Refused(reason) => return Err(ProposeError::Unavailable(reason)),
+                ProposalOutcome::Unknown(reason) => return Err(ProposeError::Unknown(reason)),
+                ProposalOutcome::NotLeader { leader, reason } => {
                     hint = leader;
                     reason
                 }
             };
-            tracing::trace!(%reason, leader = ?hint, "proposal not taken");
+            tracing::trace!(%reason, leader = ?hint, "proposal not accepted");
             if Instant::now() + LAST_TRY >= deadline {
                 return Err(ProposeError::Unavailable(reason));
             }
@@ -159,53 +162,54 @@ impl Core {
         }
     }
 
-    /// The caller reads its own write from its own state: it must be applied here.
+    /// Waits until a committed entry is applied on this replica, so that the caller can read its own write.
     async fn applied_here(&self, committed: Committed, deadline: Instant) -> Result<Committed, ProposeError> {
         let index = if planted(Mutant::AnswerBeforeApply) { 0 } else { committed.at.index };
         let stopped = self.latch.tripped();
         tokio::select! {
             biased;
             applied = self.applied(index, deadline) => if applied { Ok(committed) } else {
-                Err(ProposeError::Unknown(format!("committed as entry {index}, but not applied here yet")))
+                Err(ProposeError::Unknown(format!("committed as entry {index}, but not applied on this replica yet")))
             },
-            // Not Fatal, which callers may take for "nothing happened": it is in the log for good.
+            // Do not return `Fatal`, which callers may read as "nothing happened". The entry is committed.
             reason = stopped => Err(ProposeError::Unknown(format!("committed as entry {index}; {reason}"))),
         }
     }
 
-    /// Stamps and appends, if this replica leads, and waits until the entry is applied.
+    /// Stamps and appends a command if this replica is the leader, and waits until the entry is applied.
     pub(crate) async fn propose_here(
         &self,
         command: &Command,
         request_id: Option<RequestId>,
         deadline: Instant,
-    ) -> Attempt {
+    ) -> ProposalOutcome {
         let level = self.cell.read(crate::machine::State::feature_level);
         if command.needs_level() > level {
             let (needed, why) = (command.needs_level(), self.held_back_by(level));
-            return Attempt::Refused(format!(
-                "this needs feature level {needed}, the cluster is at {level}: {why}"
+            return ProposalOutcome::Refused(format!(
+                "this operation needs feature level {needed}, but the cluster is at {level}: {why}"
             ));
         }
         let time_ms = loop {
             let (leader, term) = self.look(|metrics| (metrics.current_leader, metrics.current_term));
             if leader != Some(self.id) || self.is_handing_over() {
                 let leader = leader.filter(|leader| *leader != self.id);
-                return Attempt::NotLeader { leader, reason: "leadership is moving".into() };
+                return ProposalOutcome::NotLeader { leader, reason: "leadership is moving".into() };
             }
             let applied_ms = self.cell.read(crate::machine::State::time_ms);
             if let Some(time_ms) = self.time.stamp(term, applied_ms) {
                 break time_ms;
             }
             if Instant::now() + CLOCK_PAUSE >= deadline {
-                let reason = "the log clock waits for a majority of wall clocks to agree";
-                return Attempt::Refused(reason.into());
+                let reason =
+                    "the leader cannot timestamp entries yet: waiting for a majority of wall clocks to agree";
+                return ProposalOutcome::Refused(reason.into());
             }
             sleep(CLOCK_PAUSE).await;
         };
-        // Whoever waits may have been waiting, or standing still, for longer than it was to.
+        // The deadline may have passed while this task was waiting or the process was stalled.
         if Instant::now() >= deadline {
-            return Attempt::Refused("no time is left to write it".into());
+            return ProposalOutcome::Refused("the proposal timed out before it was written".into());
         }
         let envelope = Envelope { format: command.level(), time_ms, request_id, command: command.clone() };
         #[cfg(feature = "mutants")]
@@ -215,32 +219,32 @@ impl Core {
         };
         let command = match LoggedCommand::new(envelope) {
             Ok(command) if command.bytes().len() <= COMMAND_BYTES_MAX => command,
-            Ok(command) => return Attempt::Refused(format!("{command} is too large")),
-            Err(error) => return Attempt::Refused(error.to_string()),
+            Ok(command) => return ProposalOutcome::Refused(format!("{command} is too large")),
+            Err(error) => return ProposalOutcome::Refused(error.to_string()),
         };
         #[cfg(feature = "mutants")]
         if let Some(committed) = early {
             let raft = self.raft.clone();
             tokio::spawn(async move { raft.client_write(command).await });
-            return Attempt::Committed(committed);
+            return ProposalOutcome::Committed(committed);
         }
-        // openraft panics now and then when it is asked why it has stopped by two at once (0.10.0-alpha.37). Nothing is
-        // left to be broken by that: this replica ends.
+        // openraft 0.10.0-alpha.37 sometimes panics when two callers concurrently query why it stopped. Catching the
+        // panic is safe, because the replica is stopping anyway.
         let written = AssertUnwindSafe(self.raft.client_write(command)).catch_unwind();
         match timeout_at(deadline, written).await {
-            Err(_) => Attempt::Unknown("not committed in time".into()),
-            Ok(Ok(Ok(written))) => Attempt::Committed(Committed {
+            Err(_) => ProposalOutcome::Unknown("the proposal was not committed in time".into()),
+            Ok(Ok(Ok(written))) => ProposalOutcome::Committed(Committed {
                 at: position(written.log_id),
                 reply: written.data.unwrap_or(Reply::Done),
             }),
             Ok(Ok(Err(error))) => write_failed(error),
-            Ok(Err(_)) => Attempt::Unknown("consensus stopped while it was asked to write".into()),
+            Ok(Err(_)) => ProposalOutcome::Unknown("Raft stopped while writing the proposal".into()),
         }
     }
 
-    /// Hands a command to the leader.
-    async fn forward(&self, leader: ReplicaId, request: &Bytes, deadline: Instant) -> Attempt {
-        let nobody = |reason: String| Attempt::NotLeader { leader: None, reason };
+    /// Forwards a command to the leader.
+    async fn forward(&self, leader: ReplicaId, request: &Bytes, deadline: Instant) -> ProposalOutcome {
+        let nobody = |reason: String| ProposalOutcome::NotLeader { leader: None, reason };
         let mut client = match self.gateway_of(leader) {
             Ok(client) => client,
             Err(status) => return nobody(status.message().to_owned()),
@@ -258,19 +262,19 @@ impl Core {
             call.metadata_mut().insert(trace::HEADER, header);
         }
         match timeout_at(deadline, client.propose(call)).await {
-            Err(_) => Attempt::Unknown("the leader did not answer in time".into()),
+            Err(_) => ProposalOutcome::Unknown("the leader did not answer in time".into()),
             Ok(Ok(response)) => forwarded(response.into_inner().outcome),
             Ok(Err(status)) if status.code() == Code::OutOfRange => {
-                Attempt::Refused(status.message().to_owned())
+                ProposalOutcome::Refused(status.message().to_owned())
             }
             Ok(Err(status)) if not_processed(&status) => {
                 nobody(format!("leader {leader}: {}", status.message()))
             }
-            Ok(Err(status)) => Attempt::Unknown(format!("leader {leader}: {}", status.message())),
+            Ok(Err(status)) => ProposalOutcome::Unknown(format!("leader {leader}: {}", status.message())),
         }
     }
 
-    /// A client for a peer's gateway.
+    /// Returns a client for a peer's gateway.
     pub(crate) fn gateway_of(&self, peer: ReplicaId) -> Result<LeaderGatewayClient<PeerChannel>, Status> {
         let address = self
             .address_of(peer)
@@ -278,7 +282,7 @@ impl Core {
         self.gateway_at(peer, &address)
     }
 
-    /// A client for the gateway of a peer at this address.
+    /// Returns a client for the gateway of a peer at this address.
     pub(crate) fn gateway_at(
         &self,
         peer: ReplicaId,
@@ -292,7 +296,7 @@ impl Core {
     }
 }
 
-fn write_failed(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Attempt {
+fn write_failed(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ProposalOutcome {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader {
             leader_id, reason, ..
@@ -302,36 +306,39 @@ fn write_failed(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> A
                 ForwardReason::LeadershipTransfer => "leadership is moving",
                 ForwardReason::LeaseExpired => "the leader has lost contact with a quorum",
             };
-            Attempt::NotLeader { leader: leader_id, reason: reason.into() }
+            ProposalOutcome::NotLeader { leader: leader_id, reason: reason.into() }
         }
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-            Attempt::Unknown("the leader changed before the entry was committed".into())
+            ProposalOutcome::Unknown("the leader changed before the entry was committed".into())
         }
-        RaftError::APIError(error) => Attempt::Refused(error.to_string()),
-        // It may have been appended, and may have been sent to the others, before this replica stopped.
-        RaftError::Fatal(error) => Attempt::Unknown(error.to_string()),
+        RaftError::APIError(error) => ProposalOutcome::Refused(error.to_string()),
+        // The entry may have been appended and replicated before this replica stopped.
+        RaftError::Fatal(error) => ProposalOutcome::Unknown(error.to_string()),
     }
 }
 
-fn forwarded(outcome: Option<pb::propose_response::Outcome>) -> Attempt {
+fn forwarded(outcome: Option<pb::propose_response::Outcome>) -> ProposalOutcome {
     use pb::propose_response::Outcome;
     match outcome {
         Some(Outcome::Committed(committed)) => match postcard::from_bytes(&committed.reply) {
-            Ok(reply) => Attempt::Committed(Committed {
+            Ok(reply) => ProposalOutcome::Committed(Committed {
                 at: LogPosition { term: committed.term, index: committed.index },
                 reply,
             }),
-            Err(_) => Attempt::Unknown("committed, but the leader's reply is not understood here".into()),
+            Err(_) => ProposalOutcome::Unknown(
+                "committed, but this replica cannot decode the leader's reply".into(),
+            ),
         },
-        Some(Outcome::NotLeader(answer)) => {
-            Attempt::NotLeader { leader: Some(answer.leader).filter(|id| *id != 0), reason: answer.reason }
-        }
-        Some(Outcome::Unknown(answer)) => Attempt::Unknown(answer.reason),
-        None => Attempt::Unknown("the leader's answer is empty".into()),
+        Some(Outcome::NotLeader(answer)) => ProposalOutcome::NotLeader {
+            leader: Some(answer.leader).filter(|id| *id != 0),
+            reason: answer.reason,
+        },
+        Some(Outcome::Unknown(answer)) => ProposalOutcome::Unknown(answer.reason),
+        None => ProposalOutcome::Unknown("the leader's response is empty".into()),
     }
 }
 
-/// Whether the peer certainly has not looked at the request: it refused it, or was never reached.
+/// Returns whether the peer definitely did not process the request, because it rejected it or was never reached.
 pub(super) fn not_processed(status: &Status) -> bool {
     if matches!(
         status.code(),
@@ -360,7 +367,7 @@ mod tests {
 
     #[test]
     fn a_write_that_this_replica_stopped_on_may_have_happened() {
-        assert!(matches!(write_failed(RaftError::Fatal(Fatal::Stopped)), Attempt::Unknown(_)));
+        assert!(matches!(write_failed(RaftError::Fatal(Fatal::Stopped)), ProposalOutcome::Unknown(_)));
     }
 
     #[test]

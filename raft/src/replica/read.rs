@@ -13,16 +13,16 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Why the leader's read index could not be had this time.
+/// The reason why an attempt to get the leader's read index failed.
 #[derive(Clone, Debug)]
-pub(crate) struct NoReadIndex {
+pub(crate) struct ReadIndexError {
     pub(crate) leader: Option<ReplicaId>,
     pub(crate) reason: String,
 }
 
 impl Core {
-    /// Waits until everything committed before the call is applied here. Asks the leader, who asks a quorum;
-    /// no lease is trusted.
+    /// Waits until everything committed before the call is applied on this replica. Sends a ReadIndex request to the
+    /// leader, which checks with a quorum. Does not rely on a lease.
     pub(crate) async fn read_barrier(self: &Arc<Self>) -> Result<LogIndex, ProposeError> {
         let deadline = Instant::now() + self.timing.propose;
         let mut hint = None;
@@ -36,14 +36,14 @@ impl Core {
             let tried = match hint.take().or_else(|| self.leader()) {
                 Some(leader) if leader == self.id => read_rounds::read_index(self).await,
                 Some(leader) => self.read_index_of(leader, deadline).await,
-                None => Err(NoReadIndex { leader: None, reason: "no leader is known".into() }),
+                None => Err(ReadIndexError { leader: None, reason: "no leader is known".into() }),
             };
             if let Ok(index) = &tried {
                 self.last_read_index.fetch_max(*index, Ordering::Relaxed);
             }
             let reason = match tried {
                 Ok(index) if self.applied(index, deadline).await => return Ok(index),
-                Ok(index) => format!("entry {index} is not applied here yet"),
+                Ok(index) => format!("entry {index} is not applied on this replica yet"),
                 Err(failure) => {
                     hint = failure.leader;
                     failure.reason
@@ -56,16 +56,17 @@ impl Core {
         }
     }
 
-    /// The read index, if this replica leads and a quorum confirms it.
-    pub(crate) async fn read_index_here(&self, deadline: Instant) -> Result<LogIndex, NoReadIndex> {
-        let nobody = |reason: String| NoReadIndex { leader: None, reason };
+    /// Returns the read index if this replica is the leader and a quorum confirms that.
+    pub(crate) async fn read_index_here(&self, deadline: Instant) -> Result<LogIndex, ReadIndexError> {
+        let nobody = |reason: String| ReadIndexError { leader: None, reason };
         match timeout_at(deadline, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
             Err(_) => Err(nobody("no quorum confirmed the leader in time".into())),
             Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
-                Err(NoReadIndex { leader: forward.leader_id, reason: "leadership has moved".into() })
+                Err(ReadIndexError { leader: forward.leader_id, reason: "leadership has moved".into() })
             }
-            // Its own words name the members' addresses, and applications are told the reason.
+            // Replace openraft's message: it contains the members' addresses, and the reason is returned to
+            // applications.
             Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
                 Err(nobody("the leader has lost contact with a quorum".into()))
             }
@@ -73,12 +74,12 @@ impl Core {
         }
     }
 
-    async fn read_index_of(&self, leader: ReplicaId, deadline: Instant) -> Result<LogIndex, NoReadIndex> {
+    async fn read_index_of(&self, leader: ReplicaId, deadline: Instant) -> Result<LogIndex, ReadIndexError> {
         use pb::read_index_response::Outcome;
-        let nobody = |reason: String| NoReadIndex { leader: None, reason };
+        let nobody = |reason: String| ReadIndexError { leader: None, reason };
         let mut client = self.gateway_of(leader).map_err(|status| nobody(status.message().to_owned()))?;
         let message = pb::ReadIndexRequest { header: Some(self.peers.header(leader)) };
-        // A leader that does not answer may not be the leader any more: try again within the deadline.
+        // An unresponsive leader may have been replaced, so leave time for a retry within the deadline.
         let once = deadline.min(Instant::now() + self.timing.election_max * 2);
         match timeout_at(once, client.read_index(message)).await {
             Err(_) => Err(nobody(format!("leader {leader} did not answer in time"))),
@@ -86,7 +87,7 @@ impl Core {
             Ok(Ok(response)) => match response.into_inner().outcome {
                 Some(Outcome::Index(index)) => Ok(index),
                 Some(Outcome::Unavailable(reason)) => Err(nobody(reason)),
-                None => Err(nobody("the leader's answer is empty".into())),
+                None => Err(nobody("the leader's response is empty".into())),
             },
         }
     }

@@ -1,10 +1,10 @@
-//! Read barriers of many callers at once.
+//! Batches the read barriers of concurrent callers.
 //!
-//! Each costs a question to the leader and his to a quorum. Whoever calls while one is under way waits for the next, and that is
-//! for all who have called until it is asked. The leader does the same with what the others ask him.
+//! Each read barrier costs a request to the leader and the leader's check with a quorum. Callers that arrive while a
+//! request is in flight share the next request. The leader batches the followers' requests in the same way.
 
 use super::core::Core;
-use super::read::NoReadIndex;
+use super::read::ReadIndexError;
 use crate::consensus::ProposeError;
 use crate::types::LogIndex;
 use futures::FutureExt as _;
@@ -15,29 +15,29 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// After so long the next question need not wait for the answer: the one who was asked may be gone.
+/// Maximum time that the next request waits for the previous response. The queried replica may be down.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// Questions that are asked one after the other, each for all who wait for it.
+/// A sequence of requests, each shared by all callers that arrived before it was sent.
 #[derive(Debug)]
-pub(crate) struct Rounds<E: Clone> {
-    /// The one that has not been asked yet.
-    next: Mutex<Option<Round<E>>>,
+pub(crate) struct ReadBatcher<E: Clone> {
+    /// The round whose request has not been sent yet.
+    next: Mutex<Option<ReadBatch<E>>>,
     turn: Arc<Semaphore>,
 }
 
-type Answer<E> = BoxFuture<'static, Result<LogIndex, E>>;
+type ReadFuture<E> = BoxFuture<'static, Result<LogIndex, E>>;
 
-/// One question, which moves on while one of its callers looks at it.
+/// One shared request. It makes progress only while one of its callers polls it.
 #[derive(Clone, Debug)]
-struct Round<E: Clone> {
-    answer: Shared<Answer<E>>,
-    /// Told whenever a caller leaves.
+struct ReadBatch<E: Clone> {
+    answer: Shared<ReadFuture<E>>,
+    /// Notified whenever a caller stops waiting.
     left: Arc<Notify>,
 }
 
-impl<E: Clone + Send + Sync + 'static> Round<E> {
-    fn new(mut answer: Answer<E>) -> Self {
+impl<E: Clone + Send + Sync + 'static> ReadBatch<E> {
+    fn new(mut answer: ReadFuture<E>) -> Self {
         let left = Arc::new(Notify::new());
         let leaves = Arc::clone(&left);
         let answer = async move {
@@ -53,60 +53,62 @@ impl<E: Clone + Send + Sync + 'static> Round<E> {
     }
 
     async fn answer(self) -> Result<LogIndex, E> {
-        let _caller = Caller(self.left);
+        let _caller = WakeOnDrop(self.left);
         self.answer.await
     }
 }
 
-/// A caller. [`Shared`] forgets what wakes it while somebody looks at it and others come to look: if he then leaves, they would wait
-/// for nothing (<https://github.com/rust-lang/futures-rs/issues/2706>). So his leaving wakes them.
-struct Caller(Arc<Notify>);
+/// A guard that wakes the remaining callers when one caller stops waiting. [`Shared`] can lose a wake-up if one caller
+/// polls it while others start polling. If that caller then drops its future, the others would wait forever
+/// (<https://github.com/rust-lang/futures-rs/issues/2706>).
+struct WakeOnDrop(Arc<Notify>);
 
-impl Drop for Caller {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
         self.0.notify_one();
     }
 }
 
-impl<E: Clone> Default for Rounds<E> {
+impl<E: Clone> Default for ReadBatcher<E> {
     fn default() -> Self {
         Self { next: Mutex::default(), turn: Arc::new(Semaphore::new(1)) }
     }
 }
 
-impl<E: Clone + Send + Sync + 'static> Rounds<E> {
-    /// The answer to a question that has not been asked yet.
-    fn join(&self, ask: impl FnOnce(Arc<Semaphore>) -> Answer<E>) -> Round<E> {
-        self.next.lock().get_or_insert_with(|| Round::new(ask(Arc::clone(&self.turn)))).clone()
+impl<E: Clone + Send + Sync + 'static> ReadBatcher<E> {
+    /// Joins the round whose request has not been sent yet, creating it if necessary.
+    fn join(&self, ask: impl FnOnce(Arc<Semaphore>) -> ReadFuture<E>) -> ReadBatch<E> {
+        self.next.lock().get_or_insert_with(|| ReadBatch::new(ask(Arc::clone(&self.turn)))).clone()
     }
 
-    /// Whoever calls from here on needs another question: what is committed now may be missing in this one's answer.
+    /// Closes the pending round. Later callers need a new request, because this response may miss entries committed
+    /// from now on.
     fn close(&self) {
         self.next.lock().take();
     }
 }
 
-/// [`Core::read_barrier`], with others.
+/// Runs [`Core::read_barrier`], batched with concurrent callers.
 pub(crate) async fn read_barrier(core: &Arc<Core>) -> Result<LogIndex, ProposeError> {
     let deadline = Instant::now() + core.timing.propose;
     let weak = Arc::downgrade(core);
     let round = core.barriers.join(|turn| {
-        let ended = || ProposeError::Fatal("the replica has ended".into());
+        let ended = || ProposeError::Fatal("the replica has shut down".into());
         ask(turn, weak, ended, |core| {
             core.barriers.close();
             async move { core.read_barrier().await }.boxed()
         })
         .boxed()
     });
-    let late = || Err(ProposeError::Unavailable("no answer to a read in time".into()));
+    let late = || Err(ProposeError::Unavailable("the linearizable read timed out".into()));
     timeout_at(deadline, round.answer()).await.unwrap_or_else(|_| late())
 }
 
-/// [`Core::read_index_here`], with others.
-pub(crate) async fn read_index(core: &Arc<Core>) -> Result<LogIndex, NoReadIndex> {
+/// Runs [`Core::read_index_here`], batched with concurrent callers.
+pub(crate) async fn read_index(core: &Arc<Core>) -> Result<LogIndex, ReadIndexError> {
     let weak = Arc::downgrade(core);
     let round = core.read_indices.join(|turn| {
-        let ended = || NoReadIndex { leader: None, reason: "the replica has ended".into() };
+        let ended = || ReadIndexError { leader: None, reason: "the replica has shut down".into() };
         ask(turn, weak, ended, |core| {
             core.read_indices.close();
             async move { core.read_index_here(Instant::now() + core.timing.election_max * 2).await }.boxed()
@@ -116,7 +118,8 @@ pub(crate) async fn read_index(core: &Arc<Core>) -> Result<LogIndex, NoReadIndex
     round.answer().await
 }
 
-/// Asks when it is its turn. Keeps no replica alive that has ended: its callers may have left before.
+/// Sends a round's request when its turn comes. Holds only a weak reference until then, so that a round without callers
+/// does not keep a stopped replica alive.
 async fn ask<E>(
     turn: Arc<Semaphore>,
     core: Weak<Core>,
@@ -141,20 +144,21 @@ mod tests {
     use std::task::{Context, Poll, Wake, Waker};
 
     #[derive(Default)]
-    struct Woken(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Woken {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// The answer comes while the first caller looks, the second looks at the same time, and the first leaves.
+    /// The response arrives while the first caller polls, the second caller polls concurrently, and then the first is
+    /// dropped.
     #[test]
     fn who_leaves_at_the_wrong_moment_takes_no_answer_along() {
-        let rounds = Rounds::<()>::default();
+        let rounds = ReadBatcher::<()>::default();
         let second: Arc<Mutex<Option<BoxFuture<'static, _>>>> = Arc::default();
-        let woken = Arc::new(Woken::default());
+        let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let look = {
             let (second, waker, mut is_there) = (Arc::clone(&second), waker.clone(), false);

@@ -7,13 +7,14 @@ use crate::archive::{Archive, ArchiveOpenError};
 use crate::blocking::{Blocking, Work};
 use crate::clock::OffsetClock;
 use crate::consensus::StateCell;
-use crate::damage::{CHECK_DISK, JOIN_ANEW, Opening};
+use crate::damage::{CHECK_DISK, JOIN_ANEW, OpenPanicContext};
 use crate::latch::Latch;
 use crate::log::LogStore;
 use crate::machine::State;
 use crate::network::{
-    ArchiveFetch, ArchiveSource, Callers, Clearance, Guard, Guests, HANDSHAKE_TIMEOUT, MESSAGE_BYTES_MAX,
-    May, Net, Peers, Stores, TlsMaterial, TlsNet, Transport, tls_incoming,
+    ArchiveFetch, ArchiveSource, CallerAuth, ConnectionLimiter, HANDSHAKE_TIMEOUT, MESSAGE_BYTES_MAX, Net,
+    Participation, ParticipationGate, PeerGuard, Peers, StoreRegistry, TlsMaterial, TlsNet, Transport,
+    tls_incoming,
 };
 use crate::raft_types::Raft;
 use crate::snapshot::{Machine, SnapshotDirectory, SnapshotError};
@@ -34,33 +35,33 @@ use tonic::transport::Server;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Each member has two; the rest is for those who try to join.
+/// Maximum number of inbound Raft connections. Each member uses two; the rest are for replicas that are joining.
 const CONNECTIONS_MAX: usize = 128;
 
-/// A living peer answers the keepalive long before.
+/// Idle timeout of an inbound connection. A live peer responds to keepalive pings much sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
-/// A replica that was just started.
-pub(super) struct Started {
+/// The components of a replica that has just started.
+pub(super) struct StartedReplica {
     pub(super) core: Arc<Core>,
     pub(super) log: LogStore,
     pub(super) directory: DataDirectory,
     pub(super) snapshots: SnapshotDirectory,
     pub(super) archive: Arc<dyn Archive>,
     pub(super) blocking: Blocking,
-    pub(super) clearance: Clearance,
-    /// None if the network is not ours.
+    pub(super) clearance: ParticipationGate,
+    /// The TLS certificates. `None` with a custom network.
     pub(super) tls: Option<Arc<TlsMaterial>>,
     pub(super) routes: Routes,
-    /// None if the network is not ours.
+    /// The gRPC server task. `None` with a custom network.
     pub(super) server: Option<JoinHandle<()>>,
-    /// Ends the server: no new calls, and connections close when their calls have ended.
+    /// Shuts the server down gracefully: it accepts no new calls and closes connections once their calls have finished.
     pub(super) stop_serving: CancellationToken,
 }
 
-struct Opened {
+struct OpenedStorage {
     directory: DataDirectory,
-    /// The configured one, or that which the cluster has given.
+    /// The replica id: the configured one, or the one that the cluster assigned.
     id: ReplicaId,
     log: LogStore,
     snapshots: SnapshotDirectory,
@@ -68,15 +69,15 @@ struct Opened {
     tls: Option<Arc<TlsMaterial>>,
 }
 
-/// Opens everything, recovers the state and serves the listener.
-pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<Started, StartError> {
+/// Opens the storage, recovers the state and starts serving the Raft listener.
+pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<StartedReplica, StartError> {
     check(&config)?;
     let (latch, blocking) = (Latch::new(), wiring.blocking.clone());
     let listener = match wiring.net {
         None => Some(bind(&config, wiring.listener.take())?),
         Some(_) => None,
     };
-    let Opened { directory, id, log, snapshots, archive, tls } =
+    let OpenedStorage { directory, id, log, snapshots, archive, tls } =
         open(&config, &wiring, latch.clone()).await?;
     go_on_from_snapshot(&config, &blocking, &log, &snapshots).await?;
     let cell = Arc::new(StateCell::new(State::default(), Arc::clone(&archive)));
@@ -88,11 +89,11 @@ pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<S
     let machine = Machine::new(Arc::clone(&cell), snapshots.clone(), blocking.clone(), latch.clone());
     #[cfg(feature = "mutants")]
     let machine = machine.with_mutants(Arc::clone(&wiring.clock));
-    let clearance = Clearance::new(may(&config, &log));
-    if clearance.get() == May::Vote {
+    let clearance = ParticipationGate::new(may(&config, &log));
+    if clearance.get() == Participation::Vote {
         stores.introduce();
     }
-    let settings = settings(&config, clearance.get() == May::Vote)?;
+    let settings = settings(&config, clearance.get() == Participation::Vote)?;
     let raft = Box::pin(Raft::new(id, Arc::new(settings), peers.clone(), log.clone(), machine)).await;
     let raft = match raft {
         Ok(raft) => raft,
@@ -119,13 +120,13 @@ pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<S
         time: TimeKeeper::new(Arc::new(clock)),
         feature_level_max: wiring.feature_level_max,
     }));
-    let guard = Guard::new(id, config.cluster_id, callers, partitions, stores);
+    let guard = PeerGuard::new(id, config.cluster_id, callers, partitions, stores);
     let routes = routes(&core, guard, &snapshots, &clearance);
     let stop_serving = CancellationToken::new();
     let server = listener.zip(tls.as_ref()).map(|(listener, tls)| {
         serve(listener, tls, routes.clone(), core.latch.clone(), stop_serving.clone())
     });
-    Ok(Started {
+    Ok(StartedReplica {
         core,
         log,
         directory,
@@ -140,7 +141,7 @@ pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<S
     })
 }
 
-/// Consensus, as it is configured. `elects`: it may call elections from the beginning.
+/// Builds and validates openraft's configuration. `elects` enables elections from the start.
 fn settings(config: &ReplicaConfig, elects: bool) -> Result<openraft::Config, StartError> {
     let settings = raft_config(&config.timing, &config.snapshot).validate();
     let mut settings = settings.map_err(|error| StartError::Config(error.to_string()))?;
@@ -148,22 +149,22 @@ fn settings(config: &ReplicaConfig, elects: bool) -> Result<openraft::Config, St
     Ok(settings)
 }
 
-/// Who this replica is to the others.
+/// Builds the identity that this replica presents to its peers.
 fn stores(
     config: &ReplicaConfig,
     id: ReplicaId,
     log: &LogStore,
     (cell, latch): (&Arc<StateCell>, &Latch),
-) -> Result<Stores, StartError> {
-    let stores = Stores::new((id, config.id), log.id(), Arc::clone(cell), latch.clone())
-        .map_err(|error| StartError::Storage(format!("reading randomness: {error}")))?;
+) -> Result<StoreRegistry, StartError> {
+    let stores = StoreRegistry::new((id, config.id), log.id(), Arc::clone(cell), latch.clone())
+        .map_err(|error| StartError::Storage(format!("failed to generate random bytes: {error}")))?;
     if config.comes_back && id == config.id && log.is_pristine() {
         stores.be_nameless();
     }
     Ok(stores)
 }
 
-/// openraft takes for granted that the log and the snapshot agree.
+/// Reconciles the Raft log with the latest snapshot. openraft assumes that the two are consistent.
 async fn go_on_from_snapshot(
     config: &ReplicaConfig,
     blocking: &Blocking,
@@ -171,7 +172,7 @@ async fn go_on_from_snapshot(
     snapshots: &SnapshotDirectory,
 ) -> Result<(), StartError> {
     let (snapshots, cluster_id) = (snapshots.clone(), config.cluster_id);
-    // One that is damaged is told of when its state is read.
+    // Ignore errors here: a damaged snapshot is reported when its state is loaded.
     let last = move || snapshots.current().ok()??.meta(&cluster_id).ok()?.last_log_id;
     let last = blocking.run(Work::Open, last).await.ok().flatten();
     match last {
@@ -180,26 +181,28 @@ async fn go_on_from_snapshot(
     }
 }
 
-/// The network that was given, or TCP with TLS; and how callers are told apart on it.
+/// Returns the custom network, or else TCP with TLS, together with its method of identifying callers.
 fn net(
     given: Option<Arc<dyn Net>>,
     tls: Option<&Arc<TlsMaterial>>,
-) -> Result<(Arc<dyn Net>, Callers), StartError> {
+) -> Result<(Arc<dyn Net>, CallerAuth), StartError> {
     match (given, tls) {
-        (Some(net), _) => Ok((net, Callers::ByNet)),
+        (Some(net), _) => Ok((net, CallerAuth::ByNet)),
         (None, Some(tls)) => {
             let net = TlsNet::new(Arc::clone(tls));
-            Ok((Arc::new(net), Callers::ByCertificate(Arc::clone(tls))))
+            Ok((Arc::new(net), CallerAuth::ByCertificate(Arc::clone(tls))))
         }
-        (None, None) => Err(StartError::Config("neither certificates nor a network".into())),
+        (None, None) => {
+            Err(StartError::Config("neither TLS certificates nor a custom network were provided".into()))
+        }
     }
 }
 
-/// What this replica may do at first: others may know better who it is. Where nobody can be asked, the operator's
-/// word counts that the replica is new.
-fn may(config: &ReplicaConfig, log: &LogStore) -> May {
+/// Returns the initial participation level. A replica must verify its identity with its peers first, unless it has an
+/// empty store and no configured peers. It is then assumed to be new.
+fn may(config: &ReplicaConfig, log: &LogStore) -> Participation {
     let alone = log.is_pristine() && config.initial_members.is_empty();
-    if alone && log.probation().is_none() { May::Vote } else { May::Nothing }
+    if alone && log.probation().is_none() { Participation::Vote } else { Participation::Nothing }
 }
 
 fn check(config: &ReplicaConfig) -> Result<(), StartError> {
@@ -208,10 +211,10 @@ fn check(config: &ReplicaConfig) -> Result<(), StartError> {
         return wrong("replica id 0 is not allowed");
     }
     if config.timing.heartbeat * 2 >= config.timing.election_min {
-        return wrong("the election timeout must be more than two heartbeats");
+        return wrong("the election timeout must be more than two heartbeat intervals");
     }
     if config.snapshot.logs_since_last == 0 {
-        return wrong("snapshots after every 0 entries");
+        return wrong("the snapshot interval must be at least 1 entry");
     }
     Ok(())
 }
@@ -228,8 +231,9 @@ fn bind(config: &ReplicaConfig, bound: Option<std::net::TcpListener>) -> Result<
     listen().map_err(|source| StartError::Listen { address: config.listen, source })
 }
 
-/// Opens what is on disk. The engines may panic on damaged files, hence the separate job.
-async fn open(config: &ReplicaConfig, wiring: &Wiring, latch: Latch) -> Result<Opened, StartError> {
+/// Opens the files in the data directory. Runs as a separate job, because the storage engines may panic on damaged
+/// files.
+async fn open(config: &ReplicaConfig, wiring: &Wiring, latch: Latch) -> Result<OpenedStorage, StartError> {
     let dir = config.data_dir.clone();
     let (config, blocking) = (config.clone(), wiring.blocking.clone());
     let (engine, archive) = (Arc::clone(&wiring.engine), Arc::clone(&wiring.archive));
@@ -243,7 +247,7 @@ async fn open(config: &ReplicaConfig, wiring: &Wiring, latch: Latch) -> Result<O
         };
         let directory = DataDirectory::open(&config.data_dir)?;
         let id = directory.given_id()?.filter(|_| config.comes_back).unwrap_or(config.id);
-        let _opening = Opening::begin(&config.data_dir);
+        let _opening = OpenPanicContext::begin(&config.data_dir);
         let wrong = |reason: String| StartError::WrongStore { path: config.data_dir.clone(), reason };
         let identity = Identity { cluster_id: config.cluster_id, replica: config.id };
         let log = LogStore::open(engine.as_ref(), &directory.log(), identity, latch.clone(), &blocking)
@@ -264,7 +268,7 @@ async fn open(config: &ReplicaConfig, wiring: &Wiring, latch: Latch) -> Result<O
                 ArchiveOpenError::Foreign(reason) => wrong(reason),
                 ArchiveOpenError::Unusable(reason) => StartError::Storage(reason),
             })?;
-        Ok(Opened { directory, id, log, snapshots, archive, tls })
+        Ok(OpenedStorage { directory, id, log, snapshots, archive, tls })
     });
     let dir = dir.display();
     opened
@@ -272,28 +276,35 @@ async fn open(config: &ReplicaConfig, wiring: &Wiring, latch: Latch) -> Result<O
         .map_err(|error| StartError::Storage(format!("a file in {dir} is damaged ({error}): {JOIN_ANEW}")))?
 }
 
-/// With what to do about it.
+/// Formats an error from opening the Raft log, with advice for the operator.
 fn log_unusable(dir: &Path, error: &EngineError) -> String {
     let dir = dir.display();
     match error {
         EngineError::Io { .. } => {
-            format!("the log in {dir}: {error}: {CHECK_DISK}; if the file is damaged, {JOIN_ANEW}")
+            format!(
+                "cannot open the Raft log in {dir}: {error}: {CHECK_DISK}; if the file is damaged, {JOIN_ANEW}"
+            )
         }
         EngineError::Damaged(_) | EngineError::Foreign(_) => {
-            format!("the log in {dir}: {error}: {JOIN_ANEW}")
+            format!("cannot open the Raft log in {dir}: {error}: {JOIN_ANEW}")
         }
     }
 }
 
-/// Writes what the archive holds back and closes its file, whoever still has a reference.
+/// Flushes the archive's queued records and closes its file, even if other references to it remain.
 pub(super) async fn close(archive: Arc<dyn Archive>, blocking: &Blocking) {
     if blocking.run(Work::Close, move || archive.close()).await.is_err() {
-        tracing::error!("the archive was not closed");
+        tracing::error!("failed to close the archive");
     }
 }
 
-/// What other replicas may ask of this one.
-fn routes(core: &Arc<Core>, guard: Guard, snapshots: &SnapshotDirectory, clearance: &Clearance) -> Routes {
+/// Builds the gRPC services that other replicas call.
+fn routes(
+    core: &Arc<Core>,
+    guard: PeerGuard,
+    snapshots: &SnapshotDirectory,
+    clearance: &ParticipationGate,
+) -> Routes {
     let blocking = core.peers.blocking().clone();
     let transport = Transport {
         raft: core.raft.clone(),
@@ -327,7 +338,7 @@ fn serve(
     latch: Latch,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let guests = Guests::new("raft", CONNECTIONS_MAX, SILENCE_MAX);
+    let guests = ConnectionLimiter::new("raft", CONNECTIONS_MAX, SILENCE_MAX);
     let incoming = tls_incoming(listener, tls.server(), guests, HANDSHAKE_TIMEOUT);
     let mut server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))

@@ -11,28 +11,29 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Contact with a quorum is lost by time passing, without any event.
+/// Poll interval for the status. Loss of quorum is a timeout and produces no event.
 const REFRESH: Duration = Duration::from_millis(100);
-/// Every commit is a change; a reader needs no more than a hundred a second.
+/// Minimum interval between status updates. Every commit changes the status, but readers need at most 100 updates per
+/// second.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Everything is put together again this often, whether it seems to have changed or not.
+/// Interval at which the status is rebuilt even if no change was detected.
 const REPUBLISH: Duration = Duration::from_secs(1);
 
-/// Keeps the status and the gauges up to date until told to stop.
+/// Keeps the status and the gauges up to date until `stop` is cancelled.
 pub(crate) async fn keep_status(core: Arc<Core>, stop: CancellationToken) {
-    // Not `metrics()`: openraft sends that whenever it has looked at its clock, whether anything has changed or not.
+    // Avoid `metrics()`: openraft sends it on every timer tick, even if nothing has changed.
     let mut changes = core.raft.server_metrics();
     let mut applied = core.cell.watch();
     let mut silent = core.silent.subscribe();
-    let mut published: Option<(Instant, Basis)> = None;
+    let mut published: Option<(Instant, StatusInputs)> = None;
     loop {
-        let basis = Basis::of(&core);
-        let same = |(at, before): &(Instant, Basis)| at.elapsed() < REPUBLISH && *before == basis;
+        let basis = StatusInputs::of(&core);
+        let same = |(at, before): &(Instant, StatusInputs)| at.elapsed() < REPUBLISH && *before == basis;
         if !published.as_ref().is_some_and(same) {
             let metrics = core.metrics();
             if !stop.is_cancelled() {
-                tell_end(&core, &metrics);
+                stop_if_raft_failed(&core, &metrics);
             }
             publish(&core, &metrics);
             published = Some((Instant::now(), basis));
@@ -43,8 +44,8 @@ pub(crate) async fn keep_status(core: Arc<Core>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() {
                 if !stop.is_cancelled() {
-                    tell_end(&core, &core.metrics());
-                    core.latch.trip("consensus ended");
+                    stop_if_raft_failed(&core, &core.metrics());
+                    core.latch.trip("the Raft task exited unexpectedly");
                 }
                 return;
             },
@@ -55,20 +56,20 @@ pub(crate) async fn keep_status(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-fn tell_end(core: &Core, metrics: &RaftMetrics<TypeConfig>) {
+fn stop_if_raft_failed(core: &Core, metrics: &RaftMetrics<TypeConfig>) {
     if let Err(error) = &metrics.running_state {
         core.latch.trip(format!("consensus stopped: {error}"));
     }
 }
 
-/// What decides whether there is a new status to put together.
+/// The values whose change triggers a rebuild of the status.
 #[derive(PartialEq)]
-struct Basis {
+struct StatusInputs {
     term: u64,
     state: ServerState,
     leader: Option<ReplicaId>,
     last_log_index: Option<LogIndex>,
-    /// Committed, in a snapshot, purged.
+    /// The last committed, snapshotted and purged log ids.
     ends: [Option<LogId>; 3],
     membership: Arc<StoredMembership>,
     matched: Option<BTreeMap<ReplicaId, Option<LogId>>>,
@@ -80,7 +81,7 @@ struct Basis {
     removed: bool,
 }
 
-impl Basis {
+impl StatusInputs {
     fn of(core: &Core) -> Self {
         let of_metrics = |metrics: &RaftMetrics<TypeConfig>| Self {
             term: metrics.current_term,
@@ -97,14 +98,14 @@ impl Basis {
             silent: BTreeSet::new(),
             removed: core.removed.get().is_some(),
         };
-        // The state may be locked for a while: not while openraft waits.
+        // Read the state outside of `look`: its lock may be held for a while, and `look` blocks openraft.
         let basis = core.look(of_metrics);
         let applied = core.cell.read(|state| state.applied().index);
         Self { applied, leaving: core.leaving.known(core.id), silent: silent(core), ..basis }
     }
 }
 
-/// Whether a quorum is in contact, as far as can be told here.
+/// Returns whether this replica appears to be in contact with a quorum.
 fn has_quorum(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> bool {
     if metrics.state == ServerState::Leader {
         let acked =
@@ -117,7 +118,7 @@ fn has_quorum(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> bool {
 
 fn publish(core: &Core, metrics: &RaftMetrics<TypeConfig>) {
     core.confirmed.note(metrics);
-    // Whoever gave it another address wrote that into its configuration.
+    // Prefer the configured address: an operator who moves a replica updates its configuration.
     if let Some(own) = core.initial_members.get(&core.seat) {
         core.peers.set_address(own, true);
     } else if let Some(node) = metrics.membership_config.get_node(&core.id) {
@@ -131,10 +132,10 @@ fn publish(core: &Core, metrics: &RaftMetrics<TypeConfig>) {
         let changed = *current != status;
         if changed {
             if current.leader != status.leader {
-                tracing::info!(term = status.term, leader = ?status.leader, "leader");
+                tracing::info!(term = status.term, leader = ?status.leader, "the leader changed");
                 metrics::counter!("mux_raft_leader_changes_total").increment(1);
             }
-            // A term has one election. The first one seen is that of the start, not a new one.
+            // Each term is one election. Do not count the first term seen after startup.
             if current.term != 0 {
                 let began = status.term.saturating_sub(current.term);
                 metrics::counter!("mux_raft_elections_total").increment(began);
@@ -193,14 +194,15 @@ fn status_of(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> RaftStatus {
     }
 }
 
-/// Where the log ends, and what of it is committed. `applied` is read after openraft's view was taken and may be further:
-/// what is applied is committed, and what is committed is in the log, or in the snapshot with which it began anew.
+/// Returns the last log index and the commit index. `applied` is read after openraft's metrics and may be ahead of
+/// them, so both are raised to it: an applied entry is committed, and a committed entry is in the log or in its
+/// snapshot.
 fn ends(metrics: &RaftMetrics<TypeConfig>, applied: LogIndex) -> (LogIndex, LogIndex) {
     let committed = index_of(&metrics.local_committed).max(applied);
     (metrics.last_log_index.unwrap_or(0).max(committed), committed)
 }
 
-/// Of those that are members as far as is known here.
+/// Returns the rejections from the replicas that are current or initial members.
 fn refusals(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ReplicaId, String> {
     let mut refusals = core.known_peers.refusals();
     refusals.retain(|id, _| {
@@ -224,7 +226,7 @@ fn export(status: &RaftStatus, core: &Core) {
     metrics::gauge!("mux_raft_commit_index").set(status.committed as f64);
     metrics::gauge!("mux_raft_applied_index").set(status.applied as f64);
     metrics::gauge!("mux_raft_last_log_index").set(status.last_log_index as f64);
-    // Only the leader knows; a former leader must not keep showing what it knew.
+    // Only the leader knows the lag. A former leader reports 0 instead of stale values.
     for peer in status.members.keys().filter(|peer| **peer != status.id) {
         let matched = status.matched.get(peer).copied();
         let lag = matched.map_or(0, |matched| status.last_log_index.saturating_sub(matched));

@@ -1,37 +1,39 @@
-//! When the cluster's feature level rises, and which data directory is which member's: what the leader writes once all members
-//! have said what they run (`poll`).
+//! Raises the cluster's feature level and registers each member's data directory. The leader proposes both based on the
+//! versions and store ids that the members report (see `poll`).
 
 mod poll;
 
 use super::core::Core;
 use super::members::leads_with_quorum;
 use super::peer_status::{ANSWER_MAX, ANSWER_TIMEOUT, program};
-use super::propose::Attempt;
+use super::propose::ProposalOutcome;
 use crate::consensus::ProposeError;
 use crate::machine::level::{self, version_of};
 use crate::machine::{Command, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::ReplicaId;
-use poll::{Answers, FRESH};
+use poll::{FRESH, VersionReports};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked whether somebody has to be asked.
+/// Interval between checks whether the members must be polled.
 const STEP: Duration = Duration::from_millis(100);
-/// Between two tries to write what is to be written soon.
+/// Delay between attempts to propose a feature level increase.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A leader of a cluster whose level may rise asks this often, and one that would give streams to whoever reaches their nodes.
+/// Poll interval on a leader that is waiting to raise the level, to register a store, or for a member to reach its
+/// front nodes.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Everybody else does, to show who runs what.
+/// Poll interval in all other cases, where the results only serve to display the members' versions.
 const SHOW_EVERY: Duration = Duration::from_secs(10);
-/// How often it is said what holds the cluster back.
-const TELL_EVERY: Duration = Duration::from_secs(60);
+/// Interval between log lines that explain why the feature level cannot be raised.
+const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Asks the members what they run, and, as leader, raises the cluster's feature level to what all of them know.
+/// Polls the members' versions. On the leader, also raises the cluster's feature level to the highest that all members
+/// support.
 pub(crate) async fn keep_feature_level(core: Arc<Core>, stop: CancellationToken) {
-    let asking = Box::pin(ask_for_ever(&core));
+    let asking = Box::pin(poll_forever(&core));
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
@@ -39,10 +41,11 @@ pub(crate) async fn keep_feature_level(core: Arc<Core>, stop: CancellationToken)
     }
 }
 
-async fn ask_for_ever(core: &Core) {
+async fn poll_forever(core: &Core) {
     let mut asked: Option<Instant> = None;
     let mut told: Option<Instant> = None;
-    // Nobody who answered at once lacks a store.
+    // Set when all members that responded quickly have a registered store, so that the next poll waits longer for the
+    // rest.
     let mut patient = false;
     loop {
         core.beat.next(STEP).await;
@@ -55,27 +58,28 @@ async fn ask_for_ever(core: &Core) {
             continue;
         }
         asked = Some(Instant::now());
-        // Over a bad network a quorum has just answered now and then only. Waited for first: the answers must not grow old.
+        // On a bad network, contact with a quorum is intermittent. Wait for it before polling, so that the responses
+        // stay fresh.
         let may = (rises || enrols) && leads_with_quorum(core.status.subscribe(), core.id).await;
-        // The level rises only by the answers of all.
+        // Raising the level needs a response from every member, so use the longer timeout.
         let limit = if may && (rises || patient) { ANSWER_MAX } else { ANSWER_TIMEOUT };
         let answers = core.poll_members(limit).await;
-        // First, for these answers age. A store that was named once is the member's for ever.
+        // Raise the level first, because version reports go stale. A member's store id never changes.
         let raised = may && rises && raise(core, &answers).await;
         patient = may && enrol(core, &answers).await == 0;
-        if rises && !raised && told.is_none_or(|told| told.elapsed() >= TELL_EVERY) {
+        if rises && !raised && told.is_none_or(|told| told.elapsed() >= LOG_EVERY) {
             told = Some(Instant::now());
             let level = core.feature_level();
-            tracing::info!(level, why = %core.held_back_by(level), "the feature level does not rise yet");
+            tracing::info!(level, why = %core.held_back_by(level), "the feature level cannot be raised yet");
         }
     }
 }
 
-/// Whether the level rises now. Only when *every* member has just answered: one that was started with an older
-/// program again must not be left behind. So it is written soon, or not by these answers.
+/// Raises the feature level if possible, and returns whether it did. *Every* member must have just responded, because
+/// one may have been downgraded. The increase is therefore proposed promptly or not at all.
 ///
-/// Nor while somebody joins, who was asked whether he knows the level that there was.
-async fn raise(core: &Core, answers: &Answers) -> bool {
+/// The level is not raised while a replica is joining, because that replica was checked against the current level.
+async fn raise(core: &Core, answers: &VersionReports) -> bool {
     let deadline = Instant::now() + FRESH;
     let Ok(_nobody_joins) = timeout_at(deadline, core.joining.lock()).await else { return false };
     let all = core.other_members().iter().all(|(id, _)| answers.contains_key(id));
@@ -90,35 +94,40 @@ async fn raise(core: &Core, answers: &Answers) -> bool {
     let command = Command::raise_feature_level_to(known);
     loop {
         match core.propose_here(&command, None, deadline).await {
-            Attempt::Committed(_) => {
-                tracing::info!(from = level, to = known, "the feature level rises: every member knows it");
+            ProposalOutcome::Committed(_) => {
+                tracing::info!(
+                    from = level,
+                    to = known,
+                    "raised the feature level: every member supports it"
+                );
                 return true;
             }
-            // Its lease has ended since it was looked at, or leadership is moving.
-            Attempt::NotLeader { .. }
+            // The leader's lease has expired since the check, or leadership is moving.
+            ProposalOutcome::NotLeader { .. }
                 if core.leader() == Some(core.id) && Instant::now() + PAUSE < deadline =>
             {
                 sleep(PAUSE).await;
             }
-            Attempt::Unknown(why) => {
+            ProposalOutcome::Unknown(why) => {
                 tracing::info!(
                     from = level,
                     to = known,
                     why,
-                    "the feature level rises, or will be raised again"
+                    "proposed a higher feature level; will retry if it was not committed"
                 );
                 return true;
             }
             attempt => {
-                tracing::debug!(?attempt, "raising the feature level");
+                tracing::debug!(?attempt, "failed to raise the feature level");
                 return false;
             }
         }
     }
 }
 
-/// Binds the members that answered, and this replica, to their stores, once and for ever. How many there were to bind.
-async fn enrol(core: &Core, answers: &Answers) -> usize {
+/// Permanently registers the store ids of this replica and the members that responded. Returns how many were
+/// unregistered.
+async fn enrol(core: &Core, answers: &VersionReports) -> usize {
     if core.feature_level() < level::STORES {
         return 0;
     }
@@ -137,7 +146,7 @@ async fn enrol(core: &Core, answers: &Answers) -> usize {
 }
 
 impl Core {
-    /// Whether the log does not know every member's store yet.
+    /// Returns whether any member's store id is not registered in the Raft log yet.
     fn lacks_stores(&self) -> bool {
         let ids: Vec<_> = self.other_members().into_iter().map(|(id, _)| id).chain([self.id]).collect();
         self.cell.read(|state| {
@@ -145,7 +154,7 @@ impl Core {
         })
     }
 
-    /// Whether a member does not reach a front node that this replica reaches, as far as known.
+    /// Returns whether a member is known not to reach a front node that this replica reaches.
     fn somebody_reaches_less(&self) -> bool {
         self.other_members().iter().any(|(id, _)| self.known_peers.reaches_less(*id))
     }
@@ -154,35 +163,35 @@ impl Core {
         self.cell.read(State::feature_level)
     }
 
-    /// Why the cluster is not above this level, as far as this replica knows.
+    /// Explains why the cluster's feature level is not above `level`, from this replica's view.
     pub(super) fn held_back_by(&self, level: u16) -> String {
         let mut unknown = Vec::new();
         let mut old = Vec::new();
         let ids = self.other_members().into_iter().map(|(id, _)| id).chain([self.id]);
         for id in ids {
             match self.known_peers.program_of(id) {
-                None => unknown.push(format!("replica {id} has not said yet what it runs")),
+                None => unknown.push(format!("replica {id} has not reported its version yet")),
                 Some(program) if program.feature_level_max <= level => {
                     let known = program.feature_level_max;
-                    old.push(format!("replica {id} runs {program}, which knows up to level {known}"));
+                    old.push(format!("replica {id} runs {program}, which supports up to level {known}"));
                 }
                 Some(_) => {}
             }
         }
         old.append(&mut unknown);
         if old.is_empty() {
-            "it rises as soon as all members answer this leader at about the same time and nobody is joining"
+            "the level will be raised once all members respond to the leader at about the same time and no replica is joining"
                 .into()
         } else {
             old.join("; ")
         }
     }
 
-    /// Whether a replica that is not a member yet can become one: it must be there and know the cluster's level,
-    /// for it would stop at the first entry that it does not know. It has until then to answer.
+    /// Checks that a new replica can become a member. It must respond before `until` and support the cluster's feature
+    /// level, because it would stop at the first entry that it cannot decode.
     ///
     /// # Errors
-    /// [`ProposeError::Unavailable`] with what to do.
+    /// [`ProposeError::Unavailable`] with advice for the operator.
     pub(super) async fn check_newcomer(
         &self,
         id: ReplicaId,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const SUFFIX: &str = ".snap";
 const UNFINISHED: &str = ".tmp";
 
-/// The directory with at most one snapshot, and unfinished ones.
+/// The snapshot directory. It holds the latest snapshot and the temporary files of unfinished ones.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDirectory {
     path: PathBuf,
@@ -19,18 +19,19 @@ pub(crate) struct SnapshotDirectory {
     working: Arc<AtomicU64>,
 }
 
-/// Work on the directory that a shutdown has to wait for: nobody else may use the directory meanwhile.
+/// A guard for an operation on the directory. Shutdown waits for it, so that no other process uses the directory
+/// meanwhile.
 #[derive(Debug)]
-pub(crate) struct Work(Arc<AtomicU64>);
+pub(crate) struct BusyGuard(Arc<AtomicU64>);
 
-impl Drop for Work {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Release);
     }
 }
 
 impl SnapshotDirectory {
-    /// Opens (or creates) the directory, removes what was not finished, makes sure that it can be written to. Blocks.
+    /// Opens or creates the directory, removes unfinished snapshots and checks that it is writable. Blocks.
     pub(crate) fn open(path: &Path, cluster_id: [u8; 32]) -> Result<Self, SnapshotError> {
         let this = Self {
             path: path.to_path_buf(),
@@ -47,12 +48,13 @@ impl SnapshotDirectory {
                 }
             }
             this.remove(|name| name.ends_with(UNFINISHED))?;
-            // A process that was killed may have written them and synced neither them nor their names.
+            // A killed process may have left snapshots whose contents or directory entries are not synced.
             for name in this.snapshots()? {
                 File::open(path.join(name))?.sync_all()?;
             }
             this.sync()?;
-            // Better now than at the first snapshot, when the replica would have to stop.
+            // Detect an unwritable directory now, rather than at the first snapshot, when it would stop a running
+            // replica.
             let probe = this.unfinished_path();
             File::create(&probe)?;
             fs::remove_file(probe)
@@ -61,10 +63,10 @@ impl SnapshotDirectory {
         Ok(this)
     }
 
-    /// Work begins; it ends when the value is dropped.
-    pub(crate) fn work(&self) -> Work {
+    /// Marks the directory as busy until the returned guard is dropped.
+    pub(crate) fn work(&self) -> BusyGuard {
         self.working.fetch_add(1, Ordering::Acquire);
-        Work(Arc::clone(&self.working))
+        BusyGuard(Arc::clone(&self.working))
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -75,14 +77,14 @@ impl SnapshotDirectory {
         &self.cluster_id
     }
 
-    /// A new name for a snapshot that is being written or received.
+    /// Returns a new temporary path for a snapshot that is being written or received.
     pub(crate) fn unfinished_path(&self) -> PathBuf {
         let number = self.unfinished.fetch_add(1, Ordering::Relaxed);
         self.path.join(format!("{number}{UNFINISHED}"))
     }
 
-    /// Gives a complete file its name for good and removes older ones (a later one may have been received
-    /// while this was made). Blocks.
+    /// Renames a complete snapshot to its final name and deletes older ones. A newer snapshot, which may have been
+    /// received in the meantime, is kept. Blocks.
     pub(crate) fn keep(
         &self,
         file: &SnapshotFile,
@@ -107,7 +109,7 @@ impl SnapshotDirectory {
         SnapshotFile::open(&path)
     }
 
-    /// The snapshot there is. A crash may have left an older one beside it. Blocks.
+    /// Opens the latest snapshot, if there is one. A crash may have left an older one next to it. Blocks.
     pub(crate) fn current(&self) -> Result<Option<SnapshotFile>, SnapshotError> {
         let failed = |source| SnapshotError::Io { path: self.path.clone(), source };
         let mut names = self.snapshots().map_err(failed)?;
@@ -116,7 +118,7 @@ impl SnapshotDirectory {
         names.pop().map(|name| SnapshotFile::open(&self.path.join(name))).transpose()
     }
 
-    /// The names of those there are.
+    /// Lists the file names of the complete snapshots.
     fn snapshots(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {

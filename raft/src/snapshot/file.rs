@@ -13,17 +13,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"MUXSNAP\x01";
-/// A header is a few hundred bytes; more is no header.
+/// Maximum accepted header length, in bytes. A valid header has a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 1 << 20;
 
-/// A complete snapshot on disk, opened: it stays readable when a later one takes its place.
+/// An open, complete snapshot file. It stays readable after a newer snapshot replaces it.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
     path: PathBuf,
     file: Arc<File>,
 }
 
-/// `magic | header length u32 | header, sealed | body`. What follows the header within its seal is [`Origin`].
+/// The snapshot header. The file layout is `magic | header length u32 | header with checksum | body`. An [`StateDigests`]
+/// follows the header fields and is covered by the same checksum.
 #[derive(Debug, Serialize, Deserialize)]
 struct Header {
     cluster_id: [u8; 32],
@@ -34,31 +35,32 @@ struct Header {
     body_crc: u32,
 }
 
-/// What its maker says of the state, by other means than the bytes' checksums. Versions before 0.3.0 do not write it and
-/// do not read it.
+/// Hashes of the state, computed by the snapshot's creator independently of the file's checksums. Versions before 0.3.0
+/// neither write nor read them.
 #[derive(Debug, Serialize, Deserialize)]
-struct Origin {
-    /// The rolling hash.
+struct StateDigests {
+    /// The rolling hash of the state.
     state_hash: [u8; 32],
     /// SHA-256 of the encoded state.
     digest: [u8; 32],
 }
 
-impl Origin {
-    /// What is wrong with a state that was decoded from these bytes.
+impl StateDigests {
+    /// Verifies a state that was decoded from `body`, and returns the mismatch, if any.
     fn contradiction(&self, body: &[u8], state: &State) -> Option<&'static str> {
         if self.digest != <[u8; 32]>::from(Sha256::digest(body)) {
-            return Some("it is not the state that was sent: its digest is another");
+            return Some("the state does not match the SHA-256 digest in the header");
         }
         if self.state_hash != state.chain_hash() {
-            return Some("it is not the state that was sent: its rolling hash is another");
+            return Some("the state does not match the rolling hash in the header");
         }
-        // Whatever was not understood as it was meant would be written otherwise.
-        (state.encode_snapshot() != body).then_some("the state that it decodes to would be encoded otherwise")
+        // A state that was decoded incorrectly would not encode to the same bytes.
+        (state.encode_snapshot() != body)
+            .then_some("the decoded state does not encode back to the same bytes")
     }
 }
 
-/// Why a file is no snapshot, or none of ours.
+/// The reason why a snapshot file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     #[error("snapshot {path}: {source}; {CHECK_DISK}")]
@@ -76,7 +78,8 @@ impl From<SnapshotError> for io::Error {
 }
 
 impl SnapshotFile {
-    /// Writes a snapshot and makes the file (not yet its name) durable; says how many bytes the state has. Blocks.
+    /// Writes a snapshot and syncs the file, but not its directory entry. Also returns the size of the state in bytes.
+    /// Blocks.
     pub(crate) fn write(
         path: &Path,
         cluster_id: [u8; 32],
@@ -84,7 +87,7 @@ impl SnapshotFile {
         state: &State,
     ) -> Result<(Self, usize), SnapshotError> {
         let body = state.encode_snapshot();
-        let origin = Origin { state_hash: state.chain_hash(), digest: Sha256::digest(&body).into() };
+        let origin = StateDigests { state_hash: state.chain_hash(), digest: Sha256::digest(&body).into() };
         let position = |id: &LogId| (id.leader_id.term, id.index);
         let header = Header {
             cluster_id,
@@ -112,7 +115,7 @@ impl SnapshotFile {
         Ok((Self::open(path)?, body.len()))
     }
 
-    /// Opens a file without looking at its content.
+    /// Opens a snapshot file without verifying its contents.
     pub(crate) fn open(path: &Path) -> Result<Self, SnapshotError> {
         let file =
             File::open(path).map_err(|source| SnapshotError::Io { path: path.to_path_buf(), source })?;
@@ -123,9 +126,9 @@ impl SnapshotFile {
         &self.path
     }
 
-    /// The whole file, for sending. Blocks.
+    /// Reads the whole file, e.g. to send it to a peer. Blocks.
     pub(crate) fn read_all(&self) -> Result<Vec<u8>, SnapshotError> {
-        // By position: clones of the handle share one offset, and two peers may be sent it at once.
+        // Use a positional read: clones of the handle share one offset, and the file may be sent to two peers at once.
         let read = || -> io::Result<Vec<u8>> {
             let length = usize::try_from(self.file.metadata()?.len()).map_err(io::Error::other)?;
             let mut bytes = vec![0; length];
@@ -135,20 +138,20 @@ impl SnapshotFile {
         read().map_err(|source| SnapshotError::Io { path: self.path.clone(), source })
     }
 
-    /// Checks everything, as a snapshot from outside needs before it is handed on, and says which archive goes
-    /// with it. Blocks.
+    /// Fully verifies a received snapshot before it is passed to openraft. Returns its metadata and archive tip.
+    /// Blocks.
     pub(crate) fn verify(&self, cluster_id: &[u8; 32]) -> Result<(SnapshotMeta, ArchiveTip), SnapshotError> {
         self.load(cluster_id).map(|(meta, state)| (meta, *state.archive_tip()))
     }
 
-    /// What the snapshot contains, without the state. Blocks.
+    /// Returns the snapshot's metadata without decoding the state. Blocks.
     pub(crate) fn meta(&self, cluster_id: &[u8; 32]) -> Result<SnapshotMeta, SnapshotError> {
         let bytes = self.read_all()?;
         let (header, ..) = self.split(&bytes, cluster_id)?;
         self.meta_of(header)
     }
 
-    /// Checks everything and decodes the state. Blocks.
+    /// Fully verifies the snapshot and decodes the state. Blocks.
     pub(super) fn load(&self, cluster_id: &[u8; 32]) -> Result<(SnapshotMeta, State), SnapshotError> {
         let bytes = self.read_all()?;
         let (header, origin, body) = self.split(&bytes, cluster_id)?;
@@ -168,7 +171,7 @@ impl SnapshotFile {
         &self,
         bytes: &'bytes [u8],
         cluster_id: &[u8; 32],
-    ) -> Result<(Header, Option<Origin>, &'bytes [u8]), SnapshotError> {
+    ) -> Result<(Header, Option<StateDigests>, &'bytes [u8]), SnapshotError> {
         let truncated = || self.damaged(CodecError::Truncated(bytes.len()));
         let rest = bytes.strip_prefix(MAGIC).ok_or_else(|| self.damaged(CodecError::Malformed("magic")))?;
         let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(truncated)?;

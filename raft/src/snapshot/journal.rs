@@ -1,46 +1,50 @@
-//! What applied entries say in the operator's log, under the names `payment_hash`, `circuit_key`, `term`, `index`.
+//! Log output for applied entries, with the fields `payment_hash`, `circuit_key`, `term` and `index`.
 //!
-//! In the whole cluster a settled payment has one line at level info: the leader's, at the decision. All other
-//! steps are at level debug, on every replica. Alarms are errors on every replica.
+//! A settled payment produces one info line in the whole cluster: the leader logs the decision. Every replica logs all
+//! other steps at debug level, and alarms at error level.
 
 use crate::machine::model::{DetailsCause, Event, EventKind, FailReason, InvoiceState};
 use crate::machine::{Alarm, State};
 use crate::raft_types::LogId;
 use crate::types::CircuitKey;
 
-/// HTLCs named in the line of a decision; the set's size is told in any case.
-const KEYS_TOLD: usize = 8;
+/// Maximum number of HTLCs listed in the log line of a decision. The size of the set is always logged.
+const KEYS_LOGGED_MAX: usize = 8;
 
-/// What was decided by an entry, with the HTLCs it was decided for.
+/// The size and the first circuit keys of an HTLC set that an entry decided to settle.
 #[derive(Debug, Default)]
-pub(super) struct Decided {
+pub(super) struct DecidedSet {
     parts: usize,
     keys: Vec<CircuitKey>,
 }
 
-/// The HTLCs of the set that this event decides on, from the state that follows from it.
-pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<Decided> {
+/// Looks up the HTLC set of each settle decision in `changes`, in the state after the entry.
+pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<DecidedSet> {
     let settling = changes.iter().filter(|event| matches!(event.kind, EventKind::Settling { .. }));
     let sets = settling.map(|event| state.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref()));
     let told = sets.map(|set| {
         let parts = set.map_or(0, |set| set.parts.len());
-        Decided { parts, keys: set.iter().flat_map(|set| &set.parts).take(KEYS_TOLD).copied().collect() }
+        DecidedSet {
+            parts,
+            keys: set.iter().flat_map(|set| &set.parts).take(KEYS_LOGGED_MAX).copied().collect(),
+        }
     });
     told.collect()
 }
 
-/// Tells what an entry did. `leads`: this replica took it into the log, so that it is the one to tell.
-pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<Decided>) {
+/// Logs the effects of an entry. `leads` is set on the replica that appended the entry, which logs at the higher
+/// levels.
+pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<DecidedSet>) {
     let (term, index) = (at.leader_id.term, at.index);
     let mut decided = decided.into_iter();
     for Event { hash, kind, state, .. } in changes {
         match kind {
             EventKind::Settling { set_id, amount_msat } => {
-                let Decided { parts, keys } = decided.next().unwrap_or_default();
+                let DecidedSet { parts, keys } = decided.next().unwrap_or_default();
                 if leads {
                     tracing::info!(
                         payment_hash = %hash, circuit_key = ?keys, parts, %set_id, amount_msat = amount_msat.0,
-                        term, index, "payment settles: the decision is in the log"
+                        term, index, "payment settles: the decision is committed to the Raft log"
                     );
                 } else {
                     tracing::debug!(
@@ -51,14 +55,14 @@ pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<Decid
             }
             EventKind::Partial { received_msat } if leads => tracing::warn!(
                 payment_hash = %hash, received_msat = received_msat.0, term, index,
-                "payment partial: of its decided HTLCs not all brought their money"
+                "payment only partially received: some HTLCs were lost after the decision to settle"
             ),
             EventKind::HtlcJoined { key, amount_msat } => tracing::debug!(
                 payment_hash = %hash, circuit_key = %key, amount_msat = amount_msat.0, term, index,
-                "HTLC joins a set"
+                "HTLC added to a set"
             ),
             EventKind::HtlcFinal { key, state } => tracing::debug!(
-                payment_hash = %hash, circuit_key = %key, ?state, term, index, "HTLC is final"
+                payment_hash = %hash, circuit_key = %key, ?state, term, index, "HTLC reached its final resolution"
             ),
             EventKind::SetFailed {
                 reason: FailReason::IncorrectDetails { cause: DetailsCause::Deadline, height },
@@ -68,7 +72,7 @@ pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<Decid
                 "canceled an accepted hold invoice: the application did not settle it before its block deadline"
             ),
             EventKind::SetFailed { reason, amount_msat } => tracing::debug!(
-                payment_hash = %hash, ?reason, amount_msat = amount_msat.0, term, index, "set failed"
+                payment_hash = %hash, ?reason, amount_msat = amount_msat.0, term, index, "HTLC set failed"
             ),
             EventKind::Added
             | EventKind::Accepted { .. }
@@ -83,7 +87,7 @@ pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<Decid
     }
 }
 
-/// Tells the operator. Every replica does, and again when it re-applies the entry after a restart.
+/// Logs and counts an alarm. Every replica does so, and does so again when it re-applies the entry after a restart.
 pub(super) fn raise(at: LogId, alarm: Alarm) {
     let (kind, key) = match alarm {
         Alarm::SettledWithoutDecision(key) => ("settled_without_decision", key),
@@ -101,8 +105,10 @@ fn meaning(alarm: Alarm) -> &'static str {
         Alarm::SettledWithoutDecision(_) => "LND settled an HTLC that the cluster never decided to settle",
         Alarm::DecidedPartLost(_) => "an HTLC of a decided payment or of an accepted hold invoice was lost",
         Alarm::Unconfirmed(_) => {
-            "nobody can tell how a decided HTLC ended: look at the node, then use `muxcli htlc resolve`"
+            "the final resolution of a decided HTLC is unknown: check the LND node, then use `muxcli htlc resolve`"
         }
-        Alarm::ContradictingFinal(_) => "LND tells two different ends of one HTLC; the first one stands",
+        Alarm::ContradictingFinal(_) => {
+            "LND reported two different final resolutions for one HTLC; the first one is kept"
+        }
     }
 }

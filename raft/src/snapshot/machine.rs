@@ -1,6 +1,6 @@
 use super::directory::SnapshotDirectory;
 use super::file::SnapshotFile;
-use super::journal::{self, Decided};
+use super::journal::{self, DecidedSet};
 use crate::archive::Archive;
 use crate::blocking::{Blocking, Work};
 use crate::consensus::StateCell;
@@ -16,10 +16,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Entries applied under one write lock, at most: readers wait meanwhile.
+/// Maximum number of entries applied under one write lock, which blocks readers.
 const APPLY_BATCH_MAX: usize = 64;
 
-/// The state machine behind openraft's traits: applies entries to the [`StateCell`], makes and installs
+/// Adapts the state machine to openraft's traits: applies entries to the [`StateCell`], and builds and installs
 /// snapshots.
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -30,10 +30,10 @@ pub(crate) struct Machine {
     applied: Option<LogId>,
     membership: StoredMembership,
     #[cfg(feature = "mutants")]
-    wrong: crate::mutant::WrongApply,
+    wrong: crate::mutant::ApplyMutantState,
 }
 
-/// A frozen view to make a snapshot from while apply goes on.
+/// A frozen copy of the state, from which a snapshot is built while new entries are applied.
 #[derive(Debug)]
 pub(crate) struct Builder {
     state: Arc<State>,
@@ -43,8 +43,8 @@ pub(crate) struct Builder {
     blocking: Blocking,
 }
 
-/// An entry ready to be applied.
-struct Prepared {
+/// A decoded entry that is ready to be applied.
+struct DecodedEntry {
     at: LogId,
     envelope: Option<Arc<Envelope>>,
     membership: Option<StoredMembership>,
@@ -73,12 +73,12 @@ impl Machine {
 
     #[cfg(feature = "mutants")]
     pub(crate) fn with_mutants(self, clock: Arc<dyn crate::clock::Clock>) -> Self {
-        Self { wrong: crate::mutant::WrongApply::new(clock), ..self }
+        Self { wrong: crate::mutant::ApplyMutantState::new(clock), ..self }
     }
 
-    /// Decodes what has to be applied. A command that this program does not know stops the replica: to skip
-    /// it would be to diverge.
-    fn prepare(&self, item: EntryResponder<TypeConfig>) -> io::Result<Prepared> {
+    /// Decodes an entry. A command that this version does not know stops the replica, because skipping it would make
+    /// the state diverge.
+    fn prepare(&self, item: EntryResponder<TypeConfig>) -> io::Result<DecodedEntry> {
         let (Entry { log_id, payload }, responder) = item;
         let (envelope, membership) = match payload {
             EntryPayload::Blank => (None, None),
@@ -96,14 +96,14 @@ impl Machine {
                 (Some(envelope), None)
             }
         };
-        Ok(Prepared { at: log_id, envelope, membership, responder })
+        Ok(DecodedEntry { at: log_id, envelope, membership, responder })
     }
 
     /// Applies entries in order, up to the first that cannot be applied.
-    fn apply_batch(&mut self, batch: Vec<Prepared>) -> Result<(), FatalApply> {
+    fn apply_batch(&mut self, batch: Vec<DecodedEntry>) -> Result<(), FatalApply> {
         let started = Instant::now();
         let mut failure = None;
-        let mut results: Vec<(Applied, Vec<Decided>)> = Vec::with_capacity(batch.len());
+        let mut results: Vec<(Applied, Vec<DecidedSet>)> = Vec::with_capacity(batch.len());
         let archive = Arc::clone(self.cell.archive());
         fault::point("apply.begin");
         self.cell.write(|state| {
@@ -148,7 +148,8 @@ impl Machine {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Waits until the archive takes more, before the state is locked: readers must not wait for a disk.
+    /// Waits until the archive can accept more records. This happens before the state is locked, so that readers never
+    /// wait for a disk.
     async fn wait_for_room(&self) -> io::Result<()> {
         let archive = Arc::clone(self.cell.archive());
         let failed = |error: ArchiveUnreadable| io::Error::other(FatalApply::from(error));
@@ -172,18 +173,18 @@ impl Machine {
     }
 }
 
-/// A state is only as good as the archive that goes with it.
+/// Checks that the archive matches a snapshot's archive tip. The state is unusable without its archive.
 fn has_archive(archive: &dyn Archive, tip: &ArchiveTip) -> io::Result<()> {
     archive.check(tip).map_err(|error| {
         io::Error::other(format!(
-            "the archive is not the one that the snapshot belongs to ({}). This replica must join again under a \
-             new id with an empty directory",
+            "the archive does not match the snapshot ({}). This replica must join again under a \
+             new id with an empty data directory",
             error.0
         ))
     })
 }
 
-/// A snapshot that is found must find what it names.
+/// Syncs the archive up to `tip`, so that a snapshot that survives a crash finds all records that it references.
 fn sync(archive: &dyn Archive, tip: &ArchiveTip) -> io::Result<()> {
     fault::point("archive.sync");
     if planted(Mutant::ArchiveNotSynced) {
@@ -194,7 +195,7 @@ fn sync(archive: &dyn Archive, tip: &ArchiveTip) -> io::Result<()> {
     Ok(())
 }
 
-/// What left the state must be found in the archive before anybody reads the state again.
+/// Appends the records that left the state to the archive. This must happen before any reader sees the new state.
 fn keep_archived(archive: &dyn Archive, mut applied: Applied) -> Result<Applied, FatalApply> {
     let records = std::mem::take(&mut applied.archived);
     if !records.is_empty() {
@@ -231,7 +232,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 next = if full { None } else { entries.next().now_or_never().flatten() };
             }
             self.wait_for_room().await.inspect_err(|error| self.latch.trip(error.to_string()))?;
-            // What precedes the failure is applied all the same.
+            // The entries before a failed one are still applied.
             if let Err(error) = self.apply_batch(batch) {
                 self.latch.trip(error.to_string());
                 return Err(io::Error::other(error));
@@ -256,7 +257,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let started = Instant::now();
         let directory = self.directory.clone();
         let archive = Arc::clone(self.cell.archive());
-        // The file's own header counts: it is what a restart will read.
+        // Use the metadata in the file's header, because that is what a restart will read.
         let work = directory.work();
         let installed = self.on_disk(move || {
             let _work = work;
@@ -272,7 +273,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let (meta, state) = installed.await?;
         self.cell.write(|current| {
             *current = state;
-            self.cell.hashes().begin_anew(current.applied().index, current.chain_hash());
+            self.cell.hashes().reset(current.applied().index, current.chain_hash());
         });
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership;
@@ -316,7 +317,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 .record(started.elapsed().as_secs_f64());
             #[allow(clippy::cast_precision_loss, reason = "a gauge is a float")]
             metrics::gauge!("mux_snapshot_bytes").set(bytes as f64);
-            tracing::info!(last = ?meta.last_log_id, bytes, "made a snapshot");
+            tracing::info!(last = ?meta.last_log_id, bytes, "created a snapshot");
             Ok(Snapshot { meta, snapshot })
         });
         built.await.map_err(io::Error::other)?

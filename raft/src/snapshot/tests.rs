@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 const CLUSTER_ID: [u8; 32] = [7; 32];
 
-struct Bench {
+struct Fixture {
     dir: TempDir,
     cell: Arc<StateCell>,
     directory: SnapshotDirectory,
@@ -28,7 +28,7 @@ struct Bench {
     machine: Machine,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let directory = SnapshotDirectory::open(&dir.path().join("snapshots"), CLUSTER_ID).unwrap();
@@ -56,7 +56,7 @@ fn tick(index: u64, format: u16) -> Entry {
 fn entry(index: u64, format: u16, command: Command) -> Entry {
     let envelope = Envelope { format, time_ms: 1_000 + index, request_id: None, command };
     let bytes = LoggedCommand::new(envelope).unwrap().bytes().clone();
-    // As it comes from the log: encoded.
+    // Keep only the encoded bytes, as in an entry that was read from the log.
     Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(LoggedCommand::from_bytes(bytes)) }
 }
 
@@ -67,7 +67,7 @@ fn membership() -> Membership<u64, BasicNode> {
 
 #[tokio::test]
 async fn entries_are_applied_in_order_and_memberships_kept() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let members = Entry { log_id: log_id(1, 1), payload: EntryPayload::Membership(membership()) };
     let mut entries = vec![members];
     entries.extend((2..300).map(|index| tick(index, COMMAND_FORMAT)));
@@ -80,7 +80,7 @@ async fn entries_are_applied_in_order_and_memberships_kept() {
 
 #[tokio::test]
 async fn a_committed_command_of_a_later_version_stops_the_replica_after_what_precedes_it() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let entries = vec![
         tick(1, COMMAND_FORMAT),
         tick(2, COMMAND_FORMAT),
@@ -95,21 +95,21 @@ async fn a_committed_command_of_a_later_version_stops_the_replica_after_what_pre
 
 #[tokio::test]
 async fn a_snapshot_brings_another_replica_to_the_same_state() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.apply((1..50).map(|index| tick(index, COMMAND_FORMAT)).collect()).await.unwrap();
     let built = bench.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
-    // Apply goes on; the snapshot stays what it was.
+    // Entries applied later do not change the snapshot.
     bench.apply(vec![tick(50, COMMAND_FORMAT)]).await.unwrap();
-    let mut other = Bench::new();
+    let mut other = Fixture::new();
     let path = other.dir.path().join("received");
     std::fs::write(&path, built.snapshot.read_all().unwrap()).unwrap();
     let received = SnapshotFile::open(&path).unwrap();
     other.machine.install_snapshot(&built.meta, received).await.unwrap();
     assert_eq!(other.applied(), 49);
     other.apply(vec![tick(50, COMMAND_FORMAT)]).await.unwrap();
-    let hash = |bench: &Bench| bench.cell.read(crate::machine::State::chain_hash);
+    let hash = |bench: &Fixture| bench.cell.read(crate::machine::State::chain_hash);
     assert_eq!(hash(&bench), hash(&other));
-    // A restart finds it and may install it again.
+    // A restart finds the snapshot and can install it again.
     let current = other.machine.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(current.meta, built.meta);
     other.machine.install_snapshot(&current.meta, current.snapshot).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_snapshot_brings_another_replica_to_the_same_state() {
 
 const NODE: NodePubkey = NodePubkey([2; 33]);
 
-/// One of two parts of a payment of 1000 msat.
+/// Builds one of the two HTLCs of a 1000 msat payment.
 fn part(htlc_id: u64) -> Command {
     let offer = HtlcOffer {
         chan_id: 7,
@@ -143,7 +143,7 @@ fn part(htlc_id: u64) -> Command {
     Command::OfferHtlcs { node: NODE, session: 1, offers: vec![offer] }
 }
 
-/// A front node with a live session, and the first part.
+/// Builds entries that set up a front node with a live session and add the payment's first HTLC.
 fn first_part_held() -> Vec<Entry> {
     let policy = FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
     let tip = Some(ChainTip { height: 1_000, hash: [0; 32], synced: true });
@@ -159,13 +159,13 @@ fn first_part_held() -> Vec<Entry> {
 
 #[tokio::test]
 async fn who_waits_for_a_verdict_is_woken_by_the_snapshot_that_brings_it() {
-    let verdicts = |bench: &Bench| {
+    let verdicts = |bench: &Fixture| {
         [0, 1].map(|htlc_id| {
             let key = CircuitKey { node: NODE, chan_id: 7, htlc_id };
             bench.cell.read(|state| state.verdict(&key))
         })
     };
-    let (mut bench, mut behind) = (Bench::new(), Bench::new());
+    let (mut bench, mut behind) = (Fixture::new(), Fixture::new());
     bench.apply(first_part_held()).await.unwrap();
     behind.apply(first_part_held()).await.unwrap();
     assert_eq!(verdicts(&behind), [None, None]);
@@ -183,7 +183,7 @@ async fn who_waits_for_a_verdict_is_woken_by_the_snapshot_that_brings_it() {
     assert_eq!(verdicts(&behind), [Some(Verdict::Settle); 2]);
 }
 
-fn written(bench: &Bench, index: u64) -> SnapshotFile {
+fn written(bench: &Fixture, index: u64) -> SnapshotFile {
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(1, index)),
         last_membership: StoredMembership::new(Some(log_id(1, 0)), membership()),
@@ -196,7 +196,7 @@ fn written(bench: &Bench, index: u64) -> SnapshotFile {
 
 #[test]
 fn every_changed_byte_and_every_cut_of_a_snapshot_is_noticed() {
-    let bench = Bench::new();
+    let bench = Fixture::new();
     let bytes = written(&bench, 9).read_all().unwrap();
     let path = bench.dir.path().join("damaged");
     let verify = |content: &[u8]| {
@@ -215,13 +215,13 @@ fn every_changed_byte_and_every_cut_of_a_snapshot_is_noticed() {
     assert!(matches!(foreign, Err(SnapshotError::Foreign(_))));
 }
 
-/// The header without its seal, and the body.
+/// Splits a snapshot file into the header (without its checksum) and the body.
 fn parts(bytes: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let length = usize::try_from(u32::from_le_bytes(bytes[8..12].try_into().unwrap())).unwrap();
     (bytes[12..12 + length - 4].to_vec(), bytes[12 + length..].to_vec())
 }
 
-/// A file of these, every checksum of it right.
+/// Builds a snapshot file with valid checksums from a header and a body.
 fn joined(mut header: Vec<u8>, body: &[u8]) -> Vec<u8> {
     crate::codec::seal(&mut header);
     let length = u32::try_from(header.len()).unwrap().to_le_bytes();
@@ -230,7 +230,7 @@ fn joined(mut header: Vec<u8>, body: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_state_that_changed_on_its_way_is_refused_although_every_checksum_is_right() {
-    let (mut bench, mut other) = (Bench::new(), Bench::new());
+    let (mut bench, mut other) = (Fixture::new(), Fixture::new());
     bench.apply(first_part_held()).await.unwrap();
     other.apply(first_part_held()).await.unwrap();
     other.apply(vec![entry(6, COMMAND_FORMAT, part(1))]).await.unwrap();
@@ -245,20 +245,20 @@ async fn a_state_that_changed_on_its_way_is_refused_although_every_checksum_is_r
     };
     assert_eq!(verify(header.clone(), &body), Ok(()));
     assert_eq!(verify(forged.clone(), &other_body), Ok(()), "the other one is a snapshot, too");
-    // Only what the sender said of its state is still the sender's.
+    // Combine the other snapshot with the original sender's state hash and digest.
     let at = forged.len() - 64;
     forged[at..].copy_from_slice(&header[seals]);
-    assert!(verify(forged.clone(), &other_body).unwrap_err().contains("not the state that was sent"));
-    // Nor does its rolling hash alone give it away.
+    assert!(verify(forged.clone(), &other_body).unwrap_err().contains("SHA-256 digest"));
+    // With a matching digest, the rolling hash alone still reveals the forgery.
     forged[at + 32..].copy_from_slice(&parts(&changed).0[at + 32..]);
     assert!(verify(forged, &other_body).unwrap_err().contains("rolling hash"));
-    // A version that did not say it yet.
+    // A header from an older version has neither hash and is accepted.
     assert_eq!(verify(header[..header.len() - 64].to_vec(), &body), Ok(()));
 }
 
 #[test]
 fn the_last_snapshot_is_kept_whatever_a_crash_or_a_late_older_one_leaves() {
-    let bench = Bench::new();
+    let bench = Fixture::new();
     let last = |directory: &SnapshotDirectory| {
         directory.current().unwrap().unwrap().meta(&CLUSTER_ID).unwrap().last_log_id.unwrap().index
     };

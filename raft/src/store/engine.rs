@@ -2,12 +2,12 @@ use crate::types::{LogIndex, ReplicaId};
 use bytes::Bytes;
 use std::path::Path;
 
-/// Keeps the log on disk. Used by one thread only; every call may block.
+/// Stores the Raft log on disk. Only one thread uses an engine, and every call may block.
 ///
-/// Any error means that what the disk holds is unknown: the caller stops and never calls again.
+/// After any error the contents of the disk are unknown. The caller must stop and never call the engine again.
 pub trait Engine: Send + 'static {
-    /// Writes changes, in order. Not durable before [`Engine::sync`]: a crash leaves some beginning of what was written since the
-    /// last one.
+    /// Writes changes in order. They are not durable until [`Engine::sync`]: a crash keeps only a prefix of the changes
+    /// written since the last sync.
     ///
     /// # Errors
     /// See [`EngineError`].
@@ -27,79 +27,79 @@ pub trait OpenEngine: Send + Sync + 'static {
     ///
     /// # Errors
     /// See [`EngineError`].
-    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, Loaded), EngineError>;
+    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError>;
 }
 
-/// Whose store it is.
+/// The cluster and replica that own a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster_id: [u8; 32],
-    /// The replica.
+    /// The replica's id.
     pub replica: ReplicaId,
 }
 
 /// One change to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Puts an entry at its index.
+    /// Writes an entry at its index.
     Put(Record),
-    /// Deletes the entry at this index, which is this long.
+    /// Deletes an entry.
     Delete {
-        /// Its index.
+        /// The entry's index.
         index: LogIndex,
-        /// The length it was put with, in bytes.
+        /// The length of the entry when it was written, in bytes.
         bytes: usize,
     },
     /// Sets a mark.
     Mark(Mark, Vec<u8>),
 }
 
-/// An encoded entry.
+/// An encoded Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its index.
+    /// The entry's index.
     pub index: LogIndex,
-    /// The entry as the codec wrote it, with its checksum.
+    /// The encoded entry, including its checksum.
     pub bytes: Bytes,
 }
 
-/// Small records beside the entries. Each is encoded, with its checksum, by the log.
+/// A small metadata record that is stored next to the entries. The log encodes each one with a checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mark {
-    /// The vote.
+    /// The replica's latest Raft vote.
     Vote,
     /// The last entry known to be committed.
     Committed,
-    /// The last entry that was purged. Entries up to it may still be there and do not count.
+    /// The last purged entry. Entries up to it may still be on disk and are ignored.
     Purged,
-    /// The entry that must be applied here before this replica votes; none if it may.
+    /// The index that this replica must apply before it may vote. Empty if it may already vote.
     Probation,
 }
 
-/// Everything a store held when it was opened.
+/// The complete contents of a store when it was opened.
 #[derive(Debug, Default)]
-pub struct Loaded {
-    /// Names this very store: random, made with it.
+pub struct StoreContents {
+    /// The store's unique id, generated randomly when the store was created.
     pub store_id: [u8; 16],
-    /// Entries by index, without holes above the purged mark.
+    /// The entries in index order, without gaps after the purged mark.
     pub records: Vec<Record>,
     /// The marks that are set.
     pub marks: Vec<(Mark, Vec<u8>)>,
 }
 
-/// Why the store cannot go on.
+/// A fatal error of the storage engine.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// The operating system or the engine failed.
     #[error("{doing}: {reason}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
-        /// What was reported.
+        /// The underlying error message.
         reason: String,
     },
-    /// The content is damaged.
+    /// The stored data is damaged.
     #[error("the log store is damaged: {0}")]
     Damaged(String),
     /// The store belongs to another cluster or replica.

@@ -1,4 +1,4 @@
-//! What records and marks say, for a simulation that reads its disks from outside.
+//! Decodes stored entries and marks, for a simulation that inspects the disks of its replicas.
 
 use super::{EngineError, Mark, Record};
 use crate::codec::{CodecError, LoggedCommand, entry, marks};
@@ -10,54 +10,54 @@ use openraft::EntryPayload;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// An entry, as far as consensus is concerned.
+/// The consensus metadata of a stored entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inspected {
-    /// Which it says it is.
+pub struct InspectedEntry {
+    /// The term and index encoded in the entry.
     pub at: LogPosition,
-    /// Whose votes count from this entry on, if it says so: one set, or both the old and the new one while they change.
+    /// The voters, if this is a membership entry: one set, or the old and the new set during joint consensus.
     pub voters: Option<Vec<BTreeSet<ReplicaId>>>,
 }
 
-/// Whom a replica voted for last, or follows.
+/// A replica's stored vote: the candidate that it last voted for, or the leader that it follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InspectedVote {
-    /// In this term.
+    /// The term of the vote.
     pub term: u64,
     /// The candidate, or the leader.
     pub candidate: ReplicaId,
-    /// It is known to lead.
+    /// Whether the candidate is known to have won the election.
     pub leads: bool,
 }
 
-/// What a mark says.
+/// A decoded mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InspectedMark {
-    /// [`Mark::Vote`].
+    /// The value of [`Mark::Vote`].
     Vote(InspectedVote),
-    /// [`Mark::Committed`], if any entry is.
+    /// The value of [`Mark::Committed`]. `None` if no entry is committed.
     Committed(Option<LogPosition>),
-    /// [`Mark::Purged`], if any entry is.
+    /// The value of [`Mark::Purged`]. `None` if no entry is purged.
     Purged(Option<LogPosition>),
-    /// [`Mark::Probation`]: up to which entry its replica must not vote, if it must not.
+    /// The value of [`Mark::Probation`]: the index that the replica must apply before it may vote, if any.
     Probation(Option<LogIndex>),
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "it is given to map_err")]
+#[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
 fn damaged(error: CodecError) -> EngineError {
     EngineError::Damaged(error.to_string())
 }
 
-impl Inspected {
-    /// Reads an entry.
+impl InspectedEntry {
+    /// Decodes an entry.
     ///
     /// # Errors
-    /// It is damaged, of a later version, or in another's place.
+    /// The entry is damaged, was written by a newer version, or is stored at the wrong index.
     pub fn read(record: &Record) -> Result<Self, EngineError> {
         let entry = entry::decode(&record.bytes).map_err(damaged)?;
         if entry.log_id.index != record.index {
             let (is, at) = (entry.log_id.index, record.index);
-            return Err(EngineError::Damaged(format!("entry {is} stands at {at}")));
+            return Err(EngineError::Damaged(format!("entry {is} is stored at index {at}")));
         }
         let voters = match &entry.payload {
             EntryPayload::Membership(members) => Some(members.get_joint_config().clone()),
@@ -66,10 +66,10 @@ impl Inspected {
         Ok(Self { at: position(entry.log_id), voters })
     }
 
-    /// The command of an entry, which [`Inspected::read`] leaves encoded; none: it is consensus' own.
+    /// Decodes an entry's command, which [`InspectedEntry::read`] skips. Returns `None` for blank and membership entries.
     ///
     /// # Errors
-    /// It is damaged, or of a later version.
+    /// The entry is damaged or was written by a newer version.
     pub fn command(bytes: &Bytes) -> Result<Option<Arc<Envelope>>, EngineError> {
         match entry::decode(bytes).map_err(damaged)?.payload {
             EntryPayload::Normal(command) => command.decode().map(Some).map_err(damaged),
@@ -78,10 +78,10 @@ impl Inspected {
     }
 }
 
-/// An entry as a replica writes it, for tests of those who read.
+/// Encodes an entry as a replica would store it, for tests of code that inspects stores.
 ///
 /// # Errors
-/// It cannot be encoded.
+/// The entry cannot be encoded.
 pub fn written(at: LogPosition, command: Option<Envelope>) -> Result<Record, EngineError> {
     let payload = match command {
         Some(envelope) => EntryPayload::Normal(LoggedCommand::new(envelope).map_err(damaged)?),
@@ -92,10 +92,10 @@ pub fn written(at: LogPosition, command: Option<Envelope>) -> Result<Record, Eng
 }
 
 impl InspectedMark {
-    /// Reads a mark.
+    /// Decodes a mark.
     ///
     /// # Errors
-    /// It is damaged.
+    /// The mark is damaged.
     pub fn read(mark: Mark, bytes: &[u8]) -> Result<Self, EngineError> {
         let log_id = || marks::decode_log_id(bytes).map_err(damaged);
         Ok(match mark {
@@ -126,15 +126,18 @@ mod tests {
         let members = EntryPayload::Membership(Membership::new(sets.clone(), nodes).unwrap());
         for (payload, voters) in [(EntryPayload::Blank, None), (members, Some(sets))] {
             let bytes = entry::encode(&Entry { log_id: log_id(7, 9), payload }).unwrap();
-            assert_eq!(Inspected::command(&bytes).unwrap(), None);
+            assert_eq!(InspectedEntry::command(&bytes).unwrap(), None);
             let at = LogPosition { term: 7, index: 9 };
-            assert_eq!(Inspected::read(&Record { index: 9, bytes }).unwrap(), Inspected { at, voters });
+            assert_eq!(
+                InspectedEntry::read(&Record { index: 9, bytes }).unwrap(),
+                InspectedEntry { at, voters }
+            );
         }
-        assert!(Inspected::read(&Record { index: 9, bytes: vec![0; 30].into() }).is_err());
-        assert!(Inspected::command(&vec![0; 30].into()).is_err());
+        assert!(InspectedEntry::read(&Record { index: 9, bytes: vec![0; 30].into() }).is_err());
+        assert!(InspectedEntry::command(&vec![0; 30].into()).is_err());
         let tick = Envelope { format: 1, time_ms: 5, request_id: None, command: Command::Tick };
         let record = written(LogPosition { term: 7, index: 9 }, Some(tick.clone())).unwrap();
-        assert_eq!(Inspected::command(&record.bytes).unwrap().as_deref(), Some(&tick));
+        assert_eq!(InspectedEntry::command(&record.bytes).unwrap().as_deref(), Some(&tick));
         let voted = InspectedVote { term: 3, candidate: 2, leads: true };
         let vote = marks::encode_vote(&vote(3, 2, true));
         assert_eq!(InspectedMark::read(Mark::Vote, &vote).unwrap(), InspectedMark::Vote(voted));

@@ -1,8 +1,8 @@
-//! The log in sled. `watermark`: how far it was synced, which the database itself cannot tell.
+//! The Raft log engine on sled. `watermark` records how far the database was synced, which sled itself cannot report.
 
 mod watermark;
 
-use super::engine::{Change, Engine, EngineError, Identity, Loaded, Mark, OpenEngine, Record};
+use super::engine::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
 use crate::codec;
 use crate::types::{LogIndex, ReplicaId, differ_in_name_only};
 use rand::TryRngCore as _;
@@ -13,21 +13,23 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use watermark::Watermark;
 
-/// Its default of 1 GiB is far more than a log that is read from memory needs.
+/// Size of sled's cache, in bytes. Its default of 1 GiB is far more than needed, because the log is read from memory.
 const CACHE_BYTES: u64 = 32 << 20;
-/// sled's own background flush, which also collects garbage. Durability does not rest on it.
+/// Interval of sled's background flush, which also collects garbage, in milliseconds. Durability does not depend on it.
 const BACKGROUND_FLUSH_MS: u64 = 500;
-/// Leaves hold up to 16 items; pages above 128 KiB would go to files that sled never syncs. Longer entries
-/// are therefore cut in pieces.
+/// Maximum size of one stored value, in bytes; longer entries are split into pieces. A leaf holds up to 16 items, and
+/// sled would write pages above 128 KiB to separate files that it never syncs.
 const PIECE_BYTES: usize = 6 * 1024;
-/// sled uses a segment (512 KiB) again once what it had is written elsewhere, synced or not. What takes its contents' place lies
-/// a whole segment before the one that is used again, so less than a segment may be written between two syncs: else a power cut
-/// could take both. This much by [`written_by`], beside what is always written, which is more on a
-/// busy machine; a test measures it.
+/// Maximum number of bytes written between two syncs, as estimated by [`written_by`].
+///
+/// sled reuses a segment (512 KiB) once its contents are rewritten elsewhere, even if that copy is not synced. The copy
+/// is written a whole segment before the reuse, so less than one segment may be written between two syncs, or a power
+/// cut could lose both. The limit leaves room for sled's own overhead, which is higher on a busy machine; a test
+/// measures it.
 const UNSYNCED_BYTES_MAX: usize = 190 << 10;
 
-/// How long a database that was just closed may stay locked.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum time to wait for the lock of a database that was just closed.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const ENTRY_PREFIX: u8 = b'e';
 const VOTE_KEY: &[u8] = b"mvote";
@@ -36,38 +38,38 @@ const PURGED_KEY: &[u8] = b"mpurged";
 const PROBATION_KEY: &[u8] = b"mprobation";
 const IDENTITY_KEY: &[u8] = b"midentity";
 const IDENTITY_VERSION: u8 = 1;
-/// The number of the last batch, in that batch: see [`Watermark`].
+/// The key of the last batch's sequence number, which is written as part of that batch; see [`Watermark`].
 const BATCH_KEY: &[u8] = b"mbatch";
 
-/// The engine on sled 0.34.
+/// The storage engine on sled 0.34.
 ///
-/// `flush()` of this version is not durable on Linux (it never syncs the file), so a sync is `flush()`
-/// followed by `sync_data()` on a second handle to the database file. Entries and marks share one tree: a
-/// batch on one tree is atomic. Keys: `e` + index + piece (big-endian), `m` + mark.
+/// In this version `flush()` is not durable on Linux, because it never syncs the file. A sync is therefore `flush()`
+/// followed by `sync_data()` on a second handle to the database file. Entries and marks share one tree, so that a batch
+/// is atomic. Keys are `e` + index + piece (big-endian) and `m` + mark.
 #[derive(Debug)]
 pub struct SledEngine {
     tree: sled::Tree,
     file: File,
-    /// The number of the last batch.
+    /// The sequence number of the last batch.
     batch: u64,
-    /// About how much was written since the last sync.
+    /// Estimated number of bytes written since the last sync.
     unsynced_bytes: usize,
     watermark: Watermark,
-    // Last, so that it is dropped last: it owns the threads and the lock of the directory.
+    // Declared last so that it is dropped last: it owns sled's threads and the directory lock.
     _db: sled::Db,
 }
 
 #[derive(Debug)]
-struct Opener;
+struct SledOpener;
 
 impl SledEngine {
-    /// Opens stores of this kind.
+    /// Returns the factory that opens sled stores.
     #[must_use]
     pub fn opener() -> impl OpenEngine {
-        Opener
+        SledOpener
     }
 
-    fn open(dir: &Path, identity: Identity) -> Result<(Self, Loaded), EngineError> {
+    fn open(dir: &Path, identity: Identity) -> Result<(Self, StoreContents), EngineError> {
         let existed = dir.join("db").exists();
         if existed {
             remove_unfinished_snapshots(dir)?;
@@ -92,16 +94,16 @@ impl SledEngine {
         Ok((engine, loaded))
     }
 
-    /// Writes whose store this is into a new one.
+    /// Writes the owner and a random store id into a new store. Returns the id of the new or existing store.
     fn pin(&mut self, dir: &Path, identity: Identity) -> Result<[u8; 16], EngineError> {
         if let Some(store_id) = check_owner(&self.tree, dir, identity)? {
             return Ok(store_id);
         }
         if !self.tree.is_empty() {
-            return Err(EngineError::Damaged("it has entries but no identity".into()));
+            return Err(EngineError::Damaged("the store has entries but no identity".into()));
         }
         let mut store_id = [0; 16];
-        OsRng.try_fill_bytes(&mut store_id).map_err(failed("reading randomness"))?;
+        OsRng.try_fill_bytes(&mut store_id).map_err(failed("generating the store id"))?;
         self.tree
             .insert(IDENTITY_KEY, encode_identity(&identity, &store_id))
             .map_err(broken("writing the store's identity"))?;
@@ -109,8 +111,8 @@ impl SledEngine {
         Ok(store_id)
     }
 
-    /// Reads everything, puts pieces together and deletes entries that an interrupted purge left behind.
-    fn scan(&mut self, store_id: [u8; 16]) -> Result<Loaded, EngineError> {
+    /// Reads all marks and entries, and reassembles the entries from their pieces.
+    fn scan(&mut self, store_id: [u8; 16]) -> Result<StoreContents, EngineError> {
         let mut marks = Vec::new();
         for mark in [Mark::Vote, Mark::Committed, Mark::Purged, Mark::Probation] {
             if let Some(value) = self.tree.get(mark_key(mark)).map_err(broken("reading a mark"))? {
@@ -123,13 +125,15 @@ impl SledEngine {
             let (index, piece) = parse_key(&key)?;
             let entry = pieces.entry(index).or_default();
             if entry.len() != usize::from(piece).saturating_mul(PIECE_BYTES) {
-                return Err(EngineError::Damaged(format!("entry {index} lacks a piece before {piece}")));
+                return Err(EngineError::Damaged(format!(
+                    "entry {index} is missing data before piece {piece}"
+                )));
             }
             entry.extend_from_slice(&value);
         }
         let records =
             pieces.into_iter().map(|(index, bytes)| Record { index, bytes: bytes.into() }).collect();
-        Ok(Loaded { store_id, records, marks })
+        Ok(StoreContents { store_id, records, marks })
     }
 
     fn apply(&mut self, mut batch: sled::Batch) -> Result<(), EngineError> {
@@ -139,8 +143,8 @@ impl SledEngine {
     }
 }
 
-impl OpenEngine for Opener {
-    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, Loaded), EngineError> {
+impl OpenEngine for SledOpener {
+    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let (engine, loaded) = SledEngine::open(dir, identity)?;
         Ok((Box::new(engine), loaded))
     }
@@ -181,7 +185,8 @@ impl Engine for SledEngine {
     }
 }
 
-/// About how much a change makes sled write: leaves of sixteen items are written anew after ten changes, halves when they split.
+/// Estimates how many bytes sled writes for a change. sled rewrites a leaf of 16 items after ten changes, and both
+/// halves when it splits.
 fn written_by(change: &Change) -> usize {
     match change {
         Change::Put(record) => record.bytes.len().saturating_mul(7).saturating_add(1_024),
@@ -190,7 +195,7 @@ fn written_by(change: &Change) -> usize {
     }
 }
 
-/// The name of the store, if it is this one's; none: it is new.
+/// Checks that the store belongs to `identity` and returns its id, or `None` if the store is new.
 fn check_owner(tree: &sled::Tree, dir: &Path, identity: Identity) -> Result<Option<[u8; 16]>, EngineError> {
     let Some(bytes) = tree.get(IDENTITY_KEY).map_err(broken("reading the store's identity"))? else {
         return Ok(None);
@@ -199,20 +204,18 @@ fn check_owner(tree: &sled::Tree, dir: &Path, identity: Identity) -> Result<Opti
     if found == identity { Ok(Some(store_id)) } else { Err(foreign(dir, &found, &identity)) }
 }
 
-/// The number of the last batch, which must be one that was synced last or a later one; a store of a version that did not
-/// number them gets a watermark.
+/// Returns the sequence number of the last batch, after checking that it is not below the watermark. Creates the
+/// watermark for a store from a version that did not number its batches.
 fn last_batch(tree: &sled::Tree, dir: &Path) -> Result<(u64, Watermark), EngineError> {
     let stored = tree.get(BATCH_KEY).map_err(broken("reading the number of the last batch"))?;
     let number = stored.as_deref().map(<[u8; 8]>::try_from).transpose();
-    let number =
-        number.map_err(|_| EngineError::Damaged("the number of its last batch is malformed".into()))?;
+    let number = number
+        .map_err(|_| EngineError::Damaged("the sequence number of the last batch is malformed".into()))?;
     let (last, watermark) = match (number.map(u64::from_le_bytes), Watermark::open(dir)?) {
         (last, Some(watermark)) => (last.unwrap_or(0), watermark),
         (None, None) => (0, Watermark::create(dir)?),
         (Some(_), None) => {
-            return Err(EngineError::Damaged(
-                "the file beside it is missing that says how far it was synced".into(),
-            ));
+            return Err(EngineError::Damaged("the watermark file `synced` is missing".into()));
         }
     };
     watermark.check(last)?;
@@ -271,13 +274,13 @@ fn encode_identity(identity: &Identity, store_id: &[u8; 16]) -> Vec<u8> {
 }
 
 fn decode_identity(bytes: &[u8]) -> Result<(Identity, [u8; 16]), EngineError> {
-    let damaged = || EngineError::Damaged("its identity is malformed".into());
-    let content =
-        codec::open(bytes).map_err(|error| EngineError::Damaged(format!("its identity: {error}")))?;
+    let damaged = || EngineError::Damaged("the identity record is malformed".into());
+    let content = codec::open(bytes)
+        .map_err(|error| EngineError::Damaged(format!("invalid identity record: {error}")))?;
     let ([version], rest) = content.split_first_chunk::<1>().ok_or_else(damaged)?;
     if *version != IDENTITY_VERSION {
         return Err(EngineError::Damaged(format!(
-            "its format {version} is unknown; a later version made it"
+            "unknown store format {version}: the store was created by a newer version"
         )));
     }
     let (cluster_id, rest) = rest.split_first_chunk::<32>().ok_or_else(damaged)?;
@@ -289,8 +292,8 @@ fn decode_identity(bytes: &[u8]) -> Result<(Identity, [u8; 16]), EngineError> {
 fn foreign(dir: &Path, found: &Identity, wanted: &Identity) -> EngineError {
     if found.replica == wanted.replica && differ_in_name_only(&found.cluster_id, &wanted.cluster_id) {
         return EngineError::Foreign(format!(
-            "the store in {} belongs to replica {} of a cluster with the same seed but another name or network: name \
-             (cluster.name) and network (cluster.network) of a cluster never change",
+            "the store in {} belongs to replica {} of a cluster with the same seed but another name or network: the name \
+             (cluster.name) and network (cluster.network) of a cluster cannot be changed",
             dir.display(),
             found.replica
         ));
@@ -306,8 +309,8 @@ fn foreign(dir: &Path, found: &Identity, wanted: &Identity) -> EngineError {
     ))
 }
 
-/// A crash while sled opens can leave a snapshot file that makes every later open fail. Without it sled
-/// scans its own log, which costs milliseconds.
+/// Removes sled's own unfinished snapshot files. A crash while sled opens can leave one that makes every later open
+/// fail. Without the file, sled scans its own log, which takes milliseconds.
 fn remove_unfinished_snapshots(dir: &Path) -> Result<(), EngineError> {
     for entry in fs::read_dir(dir).map_err(failed("listing the log directory"))? {
         let entry = entry.map_err(failed("listing the log directory"))?;
@@ -315,22 +318,22 @@ fn remove_unfinished_snapshots(dir: &Path) -> Result<(), EngineError> {
         let name = name.to_string_lossy();
         let empty = entry.metadata().map_err(failed("listing the log directory"))?.len() == 0;
         if name.starts_with("snap.") && (name.ends_with(".generating") || empty) {
-            fs::remove_file(entry.path()).map_err(failed("removing an unfinished snapshot of sled"))?;
+            fs::remove_file(entry.path()).map_err(failed("removing an unfinished sled snapshot"))?;
             tracing::warn!(file = %name, "removed an unfinished snapshot of the log database");
         }
     }
     Ok(())
 }
 
-/// sled's background threads may hold the lock of a database that this process has just closed. (Other
-/// processes are kept out by the lock on the data directory.)
+/// Opens the database, retrying while it is locked. sled's background threads may still hold the lock after this
+/// process has closed it. Other processes are kept out by the lock on the data directory.
 fn open_database(dir: &Path) -> Result<sled::Db, EngineError> {
     let config = sled::Config::new()
         .path(dir)
         .cache_capacity(CACHE_BYTES)
         .flush_every_ms(Some(BACKGROUND_FLUSH_MS))
         .mode(sled::Mode::HighThroughput);
-    let give_up = Instant::now() + LOCK_PATIENCE;
+    let give_up = Instant::now() + LOCK_TIMEOUT;
     loop {
         match config.open() {
             Ok(db) => return Ok(db),
@@ -344,7 +347,7 @@ fn open_database(dir: &Path) -> Result<sled::Db, EngineError> {
     }
 }
 
-/// Makes the directory's entries durable: the database is worth nothing if its name is lost.
+/// Syncs the directory and its parent, so that a power cut cannot lose the database's directory entry.
 fn sync_directories(dir: &Path) -> Result<(), EngineError> {
     let parents: [Option<PathBuf>; 2] = [Some(dir.to_path_buf()), dir.parent().map(Path::to_path_buf)];
     for path in parents.into_iter().flatten() {
@@ -353,7 +356,7 @@ fn sync_directories(dir: &Path) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// The engine's own checksums are part of what it reports.
+/// Maps a sled error to an [`EngineError`]. Failures of sled's own checksums count as damage.
 fn broken(doing: &'static str) -> impl FnOnce(sled::Error) -> EngineError {
     move |error| match error {
         sled::Error::Corruption { .. } | sled::Error::Unsupported(_) => {

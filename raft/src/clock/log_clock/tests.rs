@@ -24,7 +24,7 @@ fn a_leader_clock_five_hours_ahead_for_a_second_moves_no_timer() {
         assert_eq!(verdict.differ, vec![2, 3]);
         let stamped = clock.stamp(s(3), wrong + 1_000).unwrap();
         assert!(stamped.abs_diff(WALL + 3_000) < 10, "{}", stamped - WALL);
-        // And with the others silent.
+        // The wrong clock is also ignored when the other replicas do not respond.
         let verdict = clock.judge(s(3), wrong + 1_000, &walls(&[None, None]));
         assert_eq!(verdict.agreement, Agreement::Unknown);
         assert!(clock.stamp(s(4), wrong + 2_000).unwrap().abs_diff(WALL + 4_000) < 10);
@@ -41,7 +41,7 @@ fn after_a_gap_time_steps_forward_only_when_a_majority_agrees() {
     let verdict = clock.judge(s(0), now, &walls(&[Some(now + 500), None]));
     assert_eq!(
         verdict,
-        Judgement { agreement: Agreement::Majority, stepped_ms: Some(HOUR_MS), differ: vec![] }
+        ClockComparison { agreement: Agreement::Majority, stepped_ms: Some(HOUR_MS), differ: vec![] }
     );
     assert_eq!(clock.stamp(s(0), now), Some(now));
 }

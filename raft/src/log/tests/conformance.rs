@@ -12,10 +12,10 @@ use tempfile::TempDir;
 
 const CLUSTER_ID: [u8; 32] = [7; 32];
 
-/// A new directory with the log on sled and the real state machine for each of openraft's cases.
-struct OnDisk;
+/// Builds a sled-backed log and a real state machine in a new directory for each of openraft's test cases.
+struct DiskStoreBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for OnDisk {
+impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for DiskStoreBuilder {
     async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let latch = Latch::new();
@@ -32,5 +32,5 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for OnDisk {
 #[test]
 fn openraft_is_content_with_log_and_state_machine() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    runtime.block_on(Box::pin(Suite::test_all(OnDisk))).unwrap();
+    runtime.block_on(Box::pin(Suite::test_all(DiskStoreBuilder))).unwrap();
 }

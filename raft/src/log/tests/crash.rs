@@ -1,13 +1,13 @@
-//! Whatever is asked of the log, and wherever a crash cuts what was written, it opens again without a hole and
-//! with everything that was acknowledged.
+//! Crash tests: after any sequence of operations and a crash at any write, the Raft log reopens without gaps and with
+//! every acknowledged entry.
 
-use super::fake_engine::{FakeEngine, Mood, Step, append, content};
+use super::fake_engine::{FailureMode, FakeEngine, Step, append, content};
 use crate::blocking::Blocking;
 use crate::codec::marks;
 use crate::log::LogStore;
 use crate::log::memory::{LoadError, LogMemory};
 use crate::raft_types::{LogId, log_id, vote};
-use crate::store::{Change, Loaded, Mark};
+use crate::store::{Change, Mark, StoreContents};
 use openraft::RaftLogReader as _;
 use openraft::storage::RaftLogStorage as _;
 use proptest::prelude::*;
@@ -15,12 +15,12 @@ use proptest::prelude::*;
 #[derive(Clone, Debug)]
 enum Op {
     Append(u64),
-    /// Cuts off this many entries and appends others of the next term.
+    /// Truncates this many entries and appends replacements in the next term.
     Replace(u64),
     Vote,
-    /// Purges this many of the entries there are.
+    /// Purges this many of the existing entries.
     Purge(u64),
-    /// As after a snapshot from the leader: purges beyond the end.
+    /// Purges beyond the end of the log, as after a snapshot from the leader.
     Skip(u64),
     Commit,
 }
@@ -37,7 +37,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     proptest::collection::vec(op, 1..25)
 }
 
-/// What the model knows: everything up to `purged` is gone, entries follow up to `last`.
+/// The expected log: everything up to `purged` is gone, and the entries in `ids` follow.
 struct Model {
     term: u64,
     ids: Vec<LogId>,
@@ -114,7 +114,7 @@ proptest! {
         for cut in 0..=steps.len() {
             let (memory, _) = LogMemory::load(content(&steps[..cut])).unwrap();
             prop_assert!(memory.committed <= memory.last());
-            // Of what was acknowledged before the cut and not purged or replaced since, all is there.
+            // Every entry acknowledged before the crash is present, unless it was purged or replaced since.
             let (_, kept, _) = acknowledged.iter().rfind(|(at, _, _)| *at <= cut).unwrap();
             let next_at = acknowledged.iter().find(|(at, _, _)| *at > cut).map(|(_, ids, _)| ids);
             let survivors = kept.iter().filter(|id| Some(**id) > memory.purged)
@@ -131,8 +131,8 @@ proptest! {
     }
 }
 
-/// A new leader replaces a long tail that was never committed, and says at once that the new entries are
-/// committed, while the disk still lags behind.
+/// A new leader replaces a long uncommitted tail and immediately commits the new entries, while the disk still lags
+/// behind.
 #[tokio::test]
 async fn a_crash_never_makes_a_replaced_tail_look_committed() {
     let engine = FakeEngine::new();
@@ -158,8 +158,8 @@ async fn a_crash_never_makes_a_replaced_tail_look_committed() {
     assert_eq!(reopened.read_committed().await.unwrap(), Some(log_id(2, 7)));
 }
 
-/// A snapshot is installed over a tail of the replica's own: openraft cuts off everything after what it knows to be
-/// committed, which may be entries that this replica has acknowledged and that only a quorum with it has.
+/// Before it installs a snapshot, openraft truncates everything after the last entry that it knows to be committed.
+/// This replica may have acknowledged the truncated entries, and the quorum may depend on its copy.
 #[tokio::test]
 async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_place() {
     for reaches in [400, 998, 1_200] {
@@ -167,7 +167,7 @@ async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_
         let (mut log, _) = engine.open();
         append(&mut log, 1, 0..1_000).await.await.unwrap().unwrap();
         log.truncate_after(Some(log_id(1, 3))).await.unwrap();
-        // Whatever else is written meanwhile.
+        // Unrelated writes in between must not delete the truncated entries.
         log.purge(log_id(1, 2)).await.unwrap();
         log.save_committed(Some(log_id(1, 3))).await.unwrap();
         log.save_vote(&vote(3, 2, true)).await.unwrap();
@@ -180,7 +180,7 @@ async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_
         assert_eq!(ids(&memory).len(), 997, "nothing has taken its place");
         for cut in before..=steps.len() {
             let (mut memory, _) = LogMemory::load(content(&steps[..cut])).unwrap();
-            // The snapshot was durable before the log was told to purge.
+            // The snapshot was durable before the purge was requested.
             memory.go_on_from(snapshot);
             assert!(memory.has(snapshot), "after a crash at {cut}");
             assert!(ids(&memory).iter().all(|id| id.leader_id.term == 3), "after a crash at {cut}");
@@ -190,7 +190,7 @@ async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_
     }
 }
 
-/// What a killed process wrote is read again, whether it was synced or not, and counts as acknowledged from then on.
+/// Data written by a killed process is read back whether or not it was synced, and counts as acknowledged from then on.
 #[tokio::test]
 async fn what_is_read_at_the_start_is_durable_before_anything_is_said_of_it() {
     let written = Step::Write(vec![Change::Mark(Mark::Committed, marks::encode_log_id(None))]);
@@ -198,7 +198,7 @@ async fn what_is_read_at_the_start_is_durable_before_anything_is_said_of_it() {
     let (log, _) = engine.open();
     assert_eq!(engine.syncs(), 1);
     log.close().await;
-    engine.set_mood(Mood::FailsToSync);
+    engine.set_mood(FailureMode::FailsToSync);
     assert!(engine.try_open(&Blocking::on_threads()).is_err());
 }
 
@@ -211,7 +211,7 @@ async fn a_log_goes_on_from_a_snapshot_unless_it_has_its_last_entry() {
         (log_id(2, 7), false),
         (log_id(1, 12), false),
         (log_id(2, 12), false),
-        // Purged before.
+        // The snapshot's last entry is already purged.
         (log_id(1, 1), true),
     ] {
         let engine = FakeEngine::new();
@@ -268,7 +268,7 @@ fn a_hole_or_a_damaged_entry_is_noticed_at_the_start() {
     bytes[3] ^= 1;
     damaged.records[7].bytes = bytes.into();
     assert!(matches!(LogMemory::load(damaged), Err(LoadError::Entry(7, _))));
-    let mark = Loaded { marks: vec![(Mark::Vote, vec![1; 25])], ..whole() };
+    let mark = StoreContents { marks: vec![(Mark::Vote, vec![1; 25])], ..whole() };
     assert!(matches!(LogMemory::load(mark), Err(LoadError::Mark(Mark::Vote, _))));
 }
 
@@ -279,7 +279,7 @@ async fn what_an_interrupted_purge_left_is_deleted_later_and_never_comes_back() 
     append(&mut log, 1, 0..2_500).await.await.unwrap().unwrap();
     log.purge(log_id(1, 2_399)).await.unwrap();
     log.close().await;
-    // The crash: right after the mark, before any deletion.
+    // Simulate a crash right after the purge mark is written, before any deletion.
     let marked = Change::Mark(Mark::Purged, marks::encode_log_id(Some(log_id(1, 2_399))));
     let at = engine
         .steps()

@@ -2,7 +2,7 @@ use crate::blocking::Blocking;
 use crate::latch::Latch;
 use crate::log::LogStore;
 use crate::raft_types::{Entry, TypeConfig, log_id};
-use crate::store::{Change, Engine, EngineError, Identity, Loaded, Mark, OpenEngine, Record};
+use crate::store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use parking_lot::{Condvar, Mutex};
@@ -12,23 +12,23 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// What the engine was asked to do.
+/// A recorded call to the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Write(Vec<Change>),
     Sync,
 }
 
-/// What the engine does next.
+/// The behaviour of the engine on subsequent calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mood {
+pub(super) enum FailureMode {
     Works,
     FailsToWrite,
     FailsToSync,
     Panics,
 }
 
-/// Keeps everything in memory, writes down what it is asked, and can be held, or made to fail.
+/// An in-memory engine that records its calls. Tests can block its syncs or make it fail.
 #[derive(Clone, Debug)]
 pub(super) struct FakeEngine {
     shared: Arc<Shared>,
@@ -37,7 +37,7 @@ pub(super) struct FakeEngine {
 #[derive(Debug)]
 struct Shared {
     steps: Mutex<Vec<Step>>,
-    mood: Mutex<Mood>,
+    mood: Mutex<FailureMode>,
     held: Mutex<bool>,
     released: Condvar,
 }
@@ -47,22 +47,22 @@ impl FakeEngine {
         Self::with_steps(vec![])
     }
 
-    /// With this history.
+    /// Creates an engine that has already executed `steps`.
     pub(super) fn with_steps(steps: Vec<Step>) -> Self {
         let shared = Shared {
             steps: Mutex::new(steps),
-            mood: Mutex::new(Mood::Works),
+            mood: Mutex::new(FailureMode::Works),
             held: Mutex::new(false),
             released: Condvar::new(),
         };
         Self { shared: Arc::new(shared) }
     }
 
-    pub(super) fn set_mood(&self, mood: Mood) {
+    pub(super) fn set_mood(&self, mood: FailureMode) {
         *self.shared.mood.lock() = mood;
     }
 
-    /// Syncs wait from now on.
+    /// Blocks all syncs until `release` is called.
     pub(super) fn hold(&self) {
         *self.shared.held.lock() = true;
     }
@@ -95,8 +95,8 @@ impl FakeEngine {
     }
 }
 
-/// What a disk holds after these writes.
-pub(super) fn content(steps: &[Step]) -> Loaded {
+/// Returns the contents of a disk after these steps.
+pub(super) fn content(steps: &[Step]) -> StoreContents {
     let mut records: BTreeMap<u64, Record> = BTreeMap::new();
     let mut marks: BTreeMap<Mark, Vec<u8>> = BTreeMap::new();
     for step in steps {
@@ -113,11 +113,15 @@ pub(super) fn content(steps: &[Step]) -> Loaded {
             }
         }
     }
-    Loaded { store_id: [1; 16], records: records.into_values().collect(), marks: marks.into_iter().collect() }
+    StoreContents {
+        store_id: [1; 16],
+        records: records.into_values().collect(),
+        marks: marks.into_iter().collect(),
+    }
 }
 
 impl OpenEngine for FakeEngine {
-    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, Loaded), EngineError> {
+    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         Ok((Box::new(self.clone()), content(&self.steps())))
     }
 }
@@ -125,10 +129,10 @@ impl OpenEngine for FakeEngine {
 impl Engine for FakeEngine {
     fn write(&mut self, changes: &[Change]) -> Result<(), EngineError> {
         let mood = *self.shared.mood.lock();
-        assert!(mood != Mood::Panics, "as told");
+        assert!(mood != FailureMode::Panics, "as told");
         self.shared.steps.lock().push(Step::Write(changes.to_vec()));
         match mood {
-            Mood::FailsToWrite => Err(failure("writing")),
+            FailureMode::FailsToWrite => Err(failure("writing")),
             _ => Ok(()),
         }
     }
@@ -139,7 +143,7 @@ impl Engine for FakeEngine {
             self.shared.released.wait(&mut held);
         }
         match *self.shared.mood.lock() {
-            Mood::FailsToSync => Err(failure("syncing")),
+            FailureMode::FailsToSync => Err(failure("syncing")),
             _ => {
                 self.shared.steps.lock().push(Step::Sync);
                 Ok(())
@@ -156,21 +160,21 @@ pub(super) fn blank(term: u64, index: u64) -> Entry {
     Entry { log_id: log_id(term, index), payload: EntryPayload::Blank }
 }
 
-/// An append that is under way.
-pub(super) type Appending = oneshot::Receiver<io::Result<()>>;
+/// The pending result of an append.
+pub(super) type PendingAppend = oneshot::Receiver<io::Result<()>>;
 
 /// Appends blank entries.
 pub(super) async fn append(
     log: &mut LogStore,
     term: u64,
     indices: impl IntoIterator<Item = u64>,
-) -> Appending {
+) -> PendingAppend {
     let entries: Vec<Entry> = indices.into_iter().map(|index| blank(term, index)).collect();
     append_entries(log, entries).await
 }
 
-pub(super) async fn append_entries(log: &mut LogStore, entries: Vec<Entry>) -> Appending {
-    // openraft's signal takes its own kind of sender; a task passes the result on.
+pub(super) async fn append_entries(log: &mut LogStore, entries: Vec<Entry>) -> PendingAppend {
+    // openraft's callback needs its own sender type, so a task forwards the result.
     let (sender, receiver) = oneshot::channel();
     let (signal, signalled) = signal();
     log.append(entries, IOFlushed::<TypeConfig>::signal(signal)).await.unwrap();

@@ -1,6 +1,6 @@
-//! The log without a thread, as in a simulation.
+//! Tests of the Raft log without a writer thread, as in a simulation.
 
-use super::fake_engine::{FakeEngine, Mood, Step, append};
+use super::fake_engine::{FailureMode, FakeEngine, Step, append};
 use crate::blocking::{Blocking, Work};
 use crate::raft_types::{log_id, vote};
 use openraft::storage::RaftLogStorage as _;
@@ -51,14 +51,14 @@ async fn what_comes_during_a_sync_shares_the_next_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_fails_fails_everything_from_then_on() {
-    for mood in [Mood::FailsToWrite, Mood::FailsToSync, Mood::Panics] {
+    for mood in [FailureMode::FailsToWrite, FailureMode::FailsToSync, FailureMode::Panics] {
         let engine = FakeEngine::new();
         let (mut log, latch) = engine.open_with(&slow_disk());
         append(&mut log, 1, [0]).await.await.unwrap().unwrap();
         engine.set_mood(mood);
         assert!(append(&mut log, 1, [1]).await.await.unwrap().is_err(), "{mood:?}");
         assert!(latch.reason().is_some());
-        engine.set_mood(Mood::Works);
+        engine.set_mood(FailureMode::Works);
         let before = engine.steps();
         assert!(log.save_vote(&vote(2, 1, false)).await.is_err());
         assert_eq!(engine.steps(), before, "{mood:?}: never called again");

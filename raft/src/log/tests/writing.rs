@@ -1,4 +1,4 @@
-use super::fake_engine::{FakeEngine, Mood, Step, append, append_entries};
+use super::fake_engine::{FailureMode, FakeEngine, Step, append, append_entries};
 use crate::codec::{LoggedCommand, marks};
 use crate::raft_types::{Entry, log_id, vote};
 use crate::store::{Change, Mark};
@@ -95,7 +95,7 @@ async fn a_vote_is_durable_when_it_is_saved_and_precedes_what_follows_it() {
 
 #[tokio::test]
 async fn after_any_failure_everything_fails_and_the_engine_is_left_alone() {
-    for mood in [Mood::FailsToWrite, Mood::FailsToSync, Mood::Panics] {
+    for mood in [FailureMode::FailsToWrite, FailureMode::FailsToSync, FailureMode::Panics] {
         let engine = FakeEngine::new();
         let (mut log, latch) = engine.open();
         timeout(PATIENCE, append(&mut log, 1, [0]).await).await.unwrap().unwrap().unwrap();
@@ -103,8 +103,8 @@ async fn after_any_failure_everything_fails_and_the_engine_is_left_alone() {
         let failed = timeout(PATIENCE, append(&mut log, 1, [1]).await).await.unwrap().unwrap();
         assert!(failed.is_err(), "{mood:?}");
         let reason = timeout(PATIENCE, latch.tripped()).await.unwrap();
-        assert!(reason.contains("the log in unused") && reason.contains("check the disk"), "{reason}");
-        engine.set_mood(Mood::Works);
+        assert!(reason.contains("Raft log in unused") && reason.contains("check the disk"), "{reason}");
+        engine.set_mood(FailureMode::Works);
         let before = engine.steps();
         let refused = timeout(PATIENCE, append(&mut log, 1, [2]).await).await.unwrap().unwrap();
         assert!(refused.is_err(), "{mood:?}: no retry");
@@ -129,7 +129,7 @@ async fn what_is_queued_is_written_before_the_log_closes() {
     assert_eq!(reopened.read_committed().await.unwrap(), Some(log_id(1, 3)));
 }
 
-/// Pieces that were deleted before this entry was written.
+/// Counts the deletion batches that were written before `entry`.
 fn pieces_before(steps: &[Step], entry: u64) -> usize {
     let has = |changes: &[Change]| {
         changes.iter().any(|change| matches!(change, Change::Put(record) if record.index == entry))
@@ -154,7 +154,7 @@ async fn however_much_is_to_be_deleted_a_vote_does_not_wait_for_it_and_entries_d
         while engine.steps().len() == before {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        // They are in the queue while the purge is synced, the vote last.
+        // The append and then the vote are queued while the purge is being synced.
         let appending = append(&mut log, 1, [20_000]).await;
         let mut voter = log.clone();
         let voting = tokio::spawn(async move {

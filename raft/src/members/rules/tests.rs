@@ -1,6 +1,6 @@
 use super::*;
 
-/// Voters 1..=count of which these do not answer, and the learner 9.
+/// Builds the voters `1..=count` and the learner 9. The members in `silent` are unreachable.
 fn list(count: u64, silent: &[u64]) -> MemberList {
     let view = |id, voter| MemberView {
         id,
@@ -37,7 +37,7 @@ fn every_refusal_says_what_to_do() {
     let mut empty = list(3, &[]);
     empty.members[3].lag = None;
     for (list, change, kind, text) in [
-        (&healthy, add(0, "h:1"), RefusalKind::Invalid, "a member needs an id from 1 on"),
+        (&healthy, add(0, "h:1"), RefusalKind::Invalid, "a member needs an id of 1 or higher"),
         (&healthy, add(4, "h"), RefusalKind::Invalid, "and the host:port of its Raft listener"),
         (&healthy, add(4, "h:0"), RefusalKind::Invalid, "and the host:port of its Raft listener"),
         (&healthy, add(2, "h3:1"), RefusalKind::Exists, "h3:1 is the address of replica 3"),
@@ -45,7 +45,7 @@ fn every_refusal_says_what_to_do() {
             &healthy,
             add(7, "new:1"),
             RefusalKind::Exists,
-            "replica 7 was removed, and an id never comes back; give the new one another id, such as 10",
+            "replica 7 was removed, and its id cannot be reused; give the new replica another id, such as 10",
         ),
         (&healthy, add(10, "h2:1"), RefusalKind::Exists, "h2:1 is the address of replica 2"),
         (
@@ -58,7 +58,7 @@ fn every_refusal_says_what_to_do() {
             &behind,
             MemberChange::Promote { id: 9 },
             RefusalKind::NotYet,
-            "replica 9 is 2500 entries behind; wait until it is at most 100 behind",
+            "replica 9 is 2500 entries behind; wait until it is at most 100 entries behind",
         ),
         (&empty, MemberChange::Promote { id: 9 }, RefusalKind::NotYet, "replica 9 has no log yet"),
         (
@@ -73,16 +73,16 @@ fn every_refusal_says_what_to_do() {
             &healthy,
             remove(3),
             RefusalKind::NeedsForce,
-            "2 of 2 voters answer, 2 are needed: the next failure stops the cluster; add another replica first, or repeat with --force",
+            "2 of 2 voters are reachable, quorum is 2: the next failure stops the cluster; add another replica first, or repeat with --force",
         ),
-        (&list(5, &[5]), remove(1), RefusalKind::NeedsForce, "3 of 4 voters answer, 3 are needed"),
-        (&list(4, &[4]), remove(1), RefusalKind::NeedsForce, "2 of 3 voters answer, 2 are needed"),
-        (&list(2, &[]), remove(1), RefusalKind::NeedsForce, "1 of 1 voters answer"),
+        (&list(5, &[5]), remove(1), RefusalKind::NeedsForce, "3 of 4 voters are reachable, quorum is 3"),
+        (&list(4, &[4]), remove(1), RefusalKind::NeedsForce, "2 of 3 voters are reachable, quorum is 2"),
+        (&list(2, &[]), remove(1), RefusalKind::NeedsForce, "1 of 1 voters are reachable"),
         (
             &list(3, &[3]),
             remove(2),
             RefusalKind::Impossible,
-            "(1 of 2 voters answer, 2 are needed), and without one the change itself cannot be made, not even with --force; first bring back, or remove, replica 3",
+            "(1 of 2 voters are reachable, quorum is 2), so the change could not be committed, not even with --force; first bring back, or remove, replica 3",
         ),
     ] {
         let (seen, said) = refused(list, &change);
@@ -95,7 +95,7 @@ fn force_takes_the_last_spare_but_never_the_quorum() {
     let force = |id| MemberChange::Remove { id, force: true };
     let warnings = judge(&list(3, &[]), &force(3)).unwrap().unwrap();
     assert!(warnings[0].contains("the next failure stops the cluster"), "{warnings:?}");
-    assert!(warnings[1].contains("2 voters survive no more failures than 1"), "{warnings:?}");
+    assert!(warnings[1].contains("2 voters tolerate no more failures than 1"), "{warnings:?}");
     assert_eq!(refused(&list(3, &[3]), &force(2)).0, RefusalKind::Impossible);
     assert_eq!(refused(&list(1, &[]), &force(1)).0, RefusalKind::Impossible);
 }
@@ -103,9 +103,9 @@ fn force_takes_the_last_spare_but_never_the_quorum() {
 #[test]
 fn a_dead_voter_can_be_replaced_in_either_order_without_force() {
     let warnings = judge(&list(3, &[3]), &remove(3)).unwrap().unwrap();
-    assert!(warnings[0].contains("2 of 2 voters answer"), "{warnings:?}");
+    assert!(warnings[0].contains("2 of 2 voters are reachable"), "{warnings:?}");
     let warnings = judge(&list(3, &[3]), &MemberChange::Promote { id: 9 }).unwrap().unwrap();
-    assert!(warnings[0].contains("3 of 4 voters answer, 3 are needed"), "{warnings:?}");
+    assert!(warnings[0].contains("3 of 4 voters are reachable, quorum is 3"), "{warnings:?}");
     assert!(judge(&list(4, &[3]), &remove(3)).unwrap().unwrap().is_empty());
 }
 
@@ -135,19 +135,21 @@ fn a_drain_that_stops_the_cluster_needs_force() {
     let drain = |list: &MemberList, id, force| judge_drain(&list.members, id, force);
     let warnings = drain(&list(3, &[]), 2, false).unwrap();
     assert!(
-        warnings[0].contains("2 of 3 voters answer, 2 are needed: until replica 2 is back"),
+        warnings[0].contains("2 of 3 voters are reachable, quorum is 2: until replica 2 is back"),
         "{warnings:?}"
     );
     assert_eq!(drain(&list(5, &[]), 2, false), Ok(Vec::new()));
     assert_eq!(drain(&list(3, &[3]), 9, false), Ok(Vec::new()), "a learner is no loss");
     let refused = drain(&list(3, &[3]), 2, false).unwrap_err();
     assert_eq!(refused.kind, RefusalKind::NeedsForce);
-    for part in
-        ["no quorum (1 of 3 voters answer, 2 are needed)", "bring back, or remove, replica 3", "--force"]
-    {
+    for part in [
+        "no quorum (1 of 3 voters are reachable, quorum is 2)",
+        "bring back, or remove, replica 3",
+        "--force",
+    ] {
         assert!(refused.text.contains(part), "{}", refused.text);
     }
-    assert!(drain(&list(3, &[3]), 2, true).unwrap()[0].contains("no payment is decided"));
+    assert!(drain(&list(3, &[3]), 2, true).unwrap()[0].contains("no payment can be settled"));
     assert!(drain(&list(1, &[]), 1, false).is_err());
 }
 
@@ -157,6 +159,6 @@ fn who_drains_already_does_not_count_as_staying() {
     draining.members[1].leaving = true;
     let refusal = judge_drain(&draining.members, 3, false).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::NeedsForce, "{}", refusal.text);
-    assert!(refusal.text.contains("wait until replica 2, which drains, is back"), "{}", refusal.text);
+    assert!(refusal.text.contains("replica 2 is draining: wait until"), "{}", refusal.text);
     assert!(judge_drain(&list(3, &[]).members, 3, false).is_ok());
 }

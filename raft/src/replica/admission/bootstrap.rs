@@ -1,10 +1,10 @@
-use super::founding::{Next, Rules};
-use super::reminder::Reminder;
+use super::new_cluster::{BootstrapRules, BootstrapStep};
+use super::reminder::WaitLogBackoff;
 use super::stale_log::refuse_stale_log;
 use crate::log::LogStore;
 use crate::machine::State;
 use crate::mutant::{Mutant, planted};
-use crate::network::{Clearance, May};
+use crate::network::{Participation, ParticipationGate};
 use crate::replica::core::Core;
 use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask, leaders_named};
 use crate::types::{LogIndex, ReplicaId};
@@ -16,33 +16,34 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// When the others say the same, the cluster begins.
+/// Poll interval while this replica is ready to bootstrap and waits for the others to be ready too.
 const READY_PAUSE: Duration = Duration::from_millis(50);
-/// With an order a majority founds the cluster. Whoever else is there is started in the same moments, as a rule, and may know
-/// better.
+/// Time to wait for the remaining initial members when a bootstrap marker allows a majority to bootstrap. They usually
+/// start at about the same time, and one of them may have existing data.
 const LATECOMERS: Duration = Duration::from_secs(3);
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const LOG_EVERY: Duration = Duration::from_secs(10);
 
-/// What a replica with an empty store may do, by what the others say.
+/// The conclusion that a replica with an empty store draws from its peers' status.
 #[derive(Debug, PartialEq, Eq)]
-enum Finding {
-    /// Somebody remembers this replica: it has lost its disk. It must not come back under this id.
+enum EmptyStoreCheck {
+    /// A peer has replicated to this id before, so the replica has lost its disk. It must not rejoin under this id.
     LostLog,
-    /// It was removed from the cluster.
+    /// The replica was removed from the cluster.
     Retired,
-    /// A leader does not know it: it is new, or it is forgotten. It may vote when it has all that the leader
-    /// has now, which is all that it can ever have had. `added`: it is a member already.
+    /// The leader has no record of replicating to this id. The replica may vote once it has applied `upto`, the end of
+    /// the leader's log, which covers every entry that it could ever have had. `added` is set if it is already a
+    /// member.
     Joins { upto: LogIndex, added: bool },
-    /// Nobody leads, and nobody knows this replica: perhaps there is no cluster yet.
+    /// There is no leader and no peer knows this replica. The cluster may not exist yet.
     NobodyLeads,
 }
 
-/// Finds out whether this replica, whose store is (or lately was) empty, may take part, and founds the cluster with the other
-/// first members if there is none yet. Whoever is none of them waits for a leader.
+/// Checks that this replica may participate in the cluster, and admits it. If there is no cluster yet, an initial
+/// member bootstraps one with the others, and any other replica waits for a leader.
 pub(crate) async fn bootstrap_or_join(
     core: Arc<Core>,
     log: LogStore,
-    clearance: Clearance,
+    clearance: ParticipationGate,
     stop: CancellationToken,
 ) {
     let joining = async {
@@ -58,9 +59,10 @@ pub(crate) async fn bootstrap_or_join(
     }
 }
 
-async fn try_until_clear(core: &Core, log: &LogStore, clearance: &Clearance) -> io::Result<()> {
+async fn try_until_clear(core: &Core, log: &LogStore, clearance: &ParticipationGate) -> io::Result<()> {
     if let Some(upto) = log.probation() {
-        // The mark may be an older copy's, of a replica that has caught up and confirmed more since.
+        // The probation mark may come from an outdated copy of a replica that has since caught up and acknowledged
+        // more.
         refuse_stale_log(core, log).await?;
         return serve_probation(core, log, clearance, upto, log.end().is_some()).await;
     }
@@ -69,10 +71,10 @@ async fn try_until_clear(core: &Core, log: &LogStore, clearance: &Clearance) -> 
         clear(core, clearance);
         return Ok(());
     }
-    // Who is not among the founders joins later: only a leader can tell him that he is new.
+    // A replica that is not an initial member joins later. Only a leader can confirm that it is new.
     let founds = core.initial_members.contains_key(&core.id);
-    let mut reminder = Reminder::new();
-    // Founders come and go: those that are left name the leader.
+    let mut reminder = WaitLogBackoff::new();
+    // Initial members may have been replaced, so also query the leaders that the remaining ones report.
     let mut named = BTreeMap::new();
     let mut since = None;
     loop {
@@ -86,73 +88,78 @@ async fn try_until_clear(core: &Core, log: &LogStore, clearance: &Clearance) -> 
             continue;
         }
         match find(&statuses) {
-            Finding::LostLog if planted(Mutant::WipedReplicaVotes) => {
+            EmptyStoreCheck::LostLog if planted(Mutant::WipedReplicaVotes) => {
                 clear(core, clearance);
                 return Ok(());
             }
-            Finding::LostLog => {
+            EmptyStoreCheck::LostLog => {
                 return Err(io::Error::other(format!(
                     "the store is empty, but others have replicated to replica {} before; a replica that \
                      lost its disk must join under a new id",
                     core.id
                 )));
             }
-            Finding::Retired => {
+            EmptyStoreCheck::Retired => {
                 return Err(io::Error::other(format!(
-                    "replica {} was removed from the cluster; an id never comes back: join under a new one",
+                    "replica {} was removed from the cluster; its id cannot be reused: join under a new id",
                     core.id
                 )));
             }
-            Finding::Joins { upto, added } => {
+            EmptyStoreCheck::Joins { upto, added } => {
                 log.set_probation(Some(upto)).await?;
                 return serve_probation(core, log, clearance, upto, added).await;
             }
-            Finding::NobodyLeads => {}
+            EmptyStoreCheck::NobodyLeads => {}
         }
         let waits = if founds {
             match take_part_in_founding(core, &statuses, &mut since) {
-                Next::Begin => {
+                BootstrapStep::Begin => {
                     clear(core, clearance);
                     core.begin_cluster().await;
                     return Ok(());
                 }
-                Next::Ready => {
+                BootstrapStep::Ready => {
                     sleep(READY_PAUSE).await;
                     continue;
                 }
-                Next::Wait(why) => why,
+                BootstrapStep::Wait(why) => why,
             }
         } else {
-            "no leader answers: start the cluster that this replica is to join".to_owned()
+            "no leader is reachable: start the cluster that this replica should join".to_owned()
         };
         tell(core, &mut reminder, &named, waits);
         sleep(RETRY_PAUSE).await;
     }
 }
 
-/// Everybody who may know more: of the configuration, and whom they have named.
+/// Returns the peers to query: the configured initial members and the leaders that they reported.
 fn others(core: &Core, named: &BTreeMap<ReplicaId, String>) -> BTreeMap<ReplicaId, String> {
     let known = core.initial_members.iter().chain(named);
     let others = known.filter(|(id, _)| ![core.id, core.seat].contains(id));
     others.map(|(id, address)| (*id, address.clone())).collect()
 }
 
-/// What is next, if there is no cluster yet. `since`: from when on a majority of the first members has answered.
-fn take_part_in_founding(core: &Core, statuses: &PeerStatuses, since: &mut Option<Instant>) -> Next<String> {
-    let rules = Rules::of(core, statuses, *since, LATECOMERS);
+/// Decides the next bootstrap step when there is no cluster yet. `since` is the time since which a majority of the
+/// initial members has been responding.
+fn take_part_in_founding(
+    core: &Core,
+    statuses: &PeerStatuses,
+    since: &mut Option<Instant>,
+) -> BootstrapStep<String> {
+    let rules = BootstrapRules::of(core, statuses, *since, LATECOMERS);
     let majority = rules.is_majority(rules.answering(statuses));
     *since = if majority { since.or_else(|| Some(Instant::now())) } else { None };
     let next = rules.judge(statuses);
-    core.set_ready_to_found(!matches!(next, Next::Wait(_)));
+    core.set_ready_to_found(!matches!(next, BootstrapStep::Wait(_)));
     match next {
-        Next::Ready => Next::Ready,
-        Next::Begin => Next::Begin,
-        Next::Wait(why) => Next::Wait(rules.explain(&why)),
+        BootstrapStep::Ready => BootstrapStep::Ready,
+        BootstrapStep::Begin => BootstrapStep::Begin,
+        BootstrapStep::Wait(why) => BootstrapStep::Wait(rules.explain(&why)),
     }
 }
 
-/// Says what is waited for, in the log now and then, and in the status.
-fn tell(core: &Core, reminder: &mut Reminder, named: &BTreeMap<ReplicaId, String>, waits: String) {
+/// Publishes the reason for waiting in the status, and logs it periodically.
+fn tell(core: &Core, reminder: &mut WaitLogBackoff, named: &BTreeMap<ReplicaId, String>, waits: String) {
     if reminder.is_due(&waits) {
         let tried = tried(core, named);
         tracing::warn!(tried, refusals = ?core.known_peers.refusals(), "the data directory is empty: {waits}");
@@ -160,26 +167,27 @@ fn tell(core: &Core, reminder: &mut Reminder, named: &BTreeMap<ReplicaId, String
     core.founding.wait_for(Some(waits));
 }
 
-/// Who is asked, where, and who says so.
+/// Lists the queried peers, with each address and its source.
 fn tried(core: &Core, named: &BTreeMap<ReplicaId, String>) -> String {
     let configured = core.initial_members.iter().filter(|(id, _)| **id != core.id && !named.contains_key(id));
     let configured =
         configured.map(|(id, address)| format!("replica {id} at {address} (cluster.initial_members)"));
-    let named = named.iter().map(|(id, address)| format!("replica {id} at {address} (named by another)"));
+    let named =
+        named.iter().map(|(id, address)| format!("replica {id} at {address} (reported by another replica)"));
     configured.chain(named).collect::<Vec<_>>().join(", ")
 }
 
 async fn serve_probation(
     core: &Core,
     log: &LogStore,
-    clearance: &Clearance,
+    clearance: &ParticipationGate,
     upto: LogIndex,
     added: bool,
 ) -> io::Result<()> {
-    tracing::info!(upto, "joining: this replica votes when it has caught up");
+    tracing::info!(upto, "joining the cluster: this replica will vote once it has caught up");
     core.peers.stores().introduce();
-    clearance.grant(May::Append);
-    // Whoever comes back is let in by the leader.
+    clearance.grant(Participation::Append);
+    // The leader adds a replacement for an existing member slot automatically, so the operator need not act.
     let waits = (!added && core.seat == core.id).then(|| how_to_add(core));
     if let Some(waits) = &waits {
         tracing::warn!("{waits}");
@@ -187,7 +195,7 @@ async fn serve_probation(
     core.founding.wait_for(waits);
     let mut applied = core.cell.watch();
     loop {
-        let caught_up = timeout(TELL_EVERY, applied.wait_for(|applied| *applied >= upto)).await;
+        let caught_up = timeout(LOG_EVERY, applied.wait_for(|applied| *applied >= upto)).await;
         match caught_up.map(|outcome| outcome.is_ok()) {
             Ok(true) => break,
             Ok(false) => return Ok(()),
@@ -195,7 +203,7 @@ async fn serve_probation(
                 if core.seat == core.id {
                     tracing::warn!("{}", how_to_add(core));
                 } else {
-                    tracing::info!("in place of replica {}: copies what the others have", core.seat);
+                    tracing::info!("replacing replica {}: copying data from the cluster", core.seat);
                 }
             }
             Err(_) => core.founding.wait_for(None),
@@ -203,39 +211,44 @@ async fn serve_probation(
     }
     log.set_probation(None).await?;
     clear(core, clearance);
-    tracing::info!(upto, "caught up: this replica votes from now on");
+    tracing::info!(upto, "caught up: this replica can now vote");
     Ok(())
 }
 
-/// A configuration may name a replica long before it is a member.
+/// Returns the instructions for adding this replica. Being listed in a configuration file does not make it a member.
 fn how_to_add(core: &Core) -> String {
     let address = core.initial_members.get(&core.seat).map_or("HOST:PORT", String::as_str);
-    let by_name =
-        if core.comes_back { "; if its name is wanted (muxcli member want), it joins by itself" } else { "" };
+    let by_name = if core.comes_back {
+        "; it joins automatically if its name is a desired member (muxcli member want)"
+    } else {
+        ""
+    };
     format!(
-        "replica {id} waits for the leader's log: it is no member of the cluster until it is added (muxcli member add \
-         {id} {address}), whatever the configurations say{by_name}",
+        "replica {id} is waiting for the leader's log: it is not a member of the cluster until it is added (muxcli member add \
+         {id} {address}), even if the configuration files list it{by_name}",
         id = core.id
     )
 }
 
-fn clear(core: &Core, clearance: &Clearance) {
+fn clear(core: &Core, clearance: &ParticipationGate) {
     core.peers.stores().introduce();
-    clearance.grant(May::Vote);
+    clearance.grant(Participation::Vote);
     core.raft.runtime_config().elect(true);
 }
 
-fn find(statuses: &PeerStatuses) -> Finding {
+fn find(statuses: &PeerStatuses) -> EmptyStoreCheck {
     let remembers = |status: &PeerStatus| status.knows_your_log || status.confirmed.is_some();
     if statuses.iter().any(|(_, status)| remembers(status)) {
-        return Finding::LostLog;
+        return EmptyStoreCheck::LostLog;
     }
     if statuses.iter().any(|(_, status)| status.retired) {
-        return Finding::Retired;
+        return EmptyStoreCheck::Retired;
     }
     match statuses.iter().find(|(_, status)| status.leads) {
-        Some((_, leader)) => Finding::Joins { upto: leader.last_log_index, added: !leader.not_a_member },
-        None => Finding::NobodyLeads,
+        Some((_, leader)) => {
+            EmptyStoreCheck::Joins { upto: leader.last_log_index, added: !leader.not_a_member }
+        }
+        None => EmptyStoreCheck::NobodyLeads,
     }
 }
 
@@ -252,13 +265,13 @@ mod tests {
         let remembers = &PeerStatus { knows_your_log: true, ..leader.clone() };
         let retired = &PeerStatus { retired: true, ..follower.clone() };
         for (others, expected) in [
-            (vec![], Finding::NobodyLeads),
-            (vec![new, follower], Finding::NobodyLeads),
-            (vec![follower, leader], Finding::Joins { upto: 9, added: true }),
-            (vec![follower, stranger], Finding::Joins { upto: 9, added: false }),
-            (vec![remembers], Finding::LostLog),
-            (vec![new, remembers], Finding::LostLog),
-            (vec![retired, leader], Finding::Retired),
+            (vec![], EmptyStoreCheck::NobodyLeads),
+            (vec![new, follower], EmptyStoreCheck::NobodyLeads),
+            (vec![follower, leader], EmptyStoreCheck::Joins { upto: 9, added: true }),
+            (vec![follower, stranger], EmptyStoreCheck::Joins { upto: 9, added: false }),
+            (vec![remembers], EmptyStoreCheck::LostLog),
+            (vec![new, remembers], EmptyStoreCheck::LostLog),
+            (vec![retired, leader], EmptyStoreCheck::Retired),
         ] {
             let statuses: PeerStatuses = (2..).zip(others.iter().copied().cloned()).collect();
             assert_eq!(find(&statuses), expected, "{others:?}");

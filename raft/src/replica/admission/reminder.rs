@@ -1,29 +1,30 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Most waits are over before this.
+/// Delay before the first log line. Most waits are shorter.
 const FIRST: Duration = Duration::from_secs(2);
-/// A wait of weeks fills no disk.
+/// Upper bound of the backoff, so that a wait of weeks does not fill the disk with log output.
 const RARELY: Duration = Duration::from_secs(600);
 
-/// When an operator is told what is waited for: soon, when that changes, and then ever more rarely.
+/// Decides when to log the reason for a wait: soon after it starts, when the reason changes, and then with exponential
+/// backoff.
 #[derive(Debug)]
-pub(super) struct Reminder {
-    /// Not before.
+pub(super) struct WaitLogBackoff {
+    /// The earliest time for the next log line.
     earliest: Instant,
-    /// Also if nothing has changed.
+    /// The time at which an unchanged reason is logged again.
     again: Instant,
     pause: Duration,
     told: String,
 }
 
-impl Reminder {
+impl WaitLogBackoff {
     pub(super) fn new() -> Self {
         let first = Instant::now() + FIRST;
         Self { earliest: first, again: first, pause: FIRST, told: String::new() }
     }
 
-    /// Whether it is time to say this.
+    /// Returns whether `what` should be logged now.
     pub(super) fn is_due(&mut self, what: &str) -> bool {
         let (now, news) = (Instant::now(), self.told != what);
         if now < self.earliest || (now < self.again && !news) {
@@ -43,7 +44,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_wait_is_told_of_soon_and_then_rarely() {
-        let mut reminder = Reminder::new();
+        let mut reminder = WaitLogBackoff::new();
         let mut told = Vec::new();
         for second in 0..86_400_u32 {
             let what = if second < 43_200 { "one" } else { "other" };

@@ -1,4 +1,4 @@
-use super::reminder::Reminder;
+use super::reminder::WaitLogBackoff;
 use crate::log::LogStore;
 use crate::machine::{LogPosition, State};
 use crate::raft_types::position;
@@ -12,25 +12,25 @@ use tokio::time::{Instant, sleep};
 
 const START_PAUSE: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Those who are there at all have answered by then.
+/// Time within which every running peer is expected to respond.
 const ANSWER_WAIT: Duration = Duration::from_millis(300);
 
-/// Makes sure that the store is not an older copy of what this replica once had, before it takes part again: with
-/// one it could elect a leader that lacks what was committed by its own word.
+/// Checks that the store is not an outdated copy before the replica participates again. With an outdated store, it
+/// could elect a leader that lacks entries which were committed with its acknowledgement.
 ///
-/// Everybody is asked what this replica is known to have had. Who does not answer for a while is passed over, but
-/// a majority must answer: without one nobody can be elected anyway, so nothing is held up by it.
+/// Queries all peers for the last entry that this replica acknowledged. Peers that do not respond in time are skipped,
+/// but a majority must respond. This delays nothing, because no leader can be elected without a majority anyway.
 ///
 /// # Errors
-/// Somebody knows of more than there is here.
+/// A peer knows of an acknowledged entry that the local log lacks.
 pub(super) async fn refuse_stale_log(core: &Core, log: &LogStore) -> io::Result<()> {
     let end = core.cell.read(State::applied).max(log.end().unwrap_or_default());
-    // openraft publishes what it found on disk a moment after its start.
+    // openraft publishes the state that it loaded from disk shortly after it starts.
     while log.end().is_some() && core.metrics().last_log_index.is_none() {
         sleep(START_PAUSE).await;
     }
     let (known, mut others) = electorate(core);
-    let (started, mut reminder) = (Instant::now(), Reminder::new());
+    let (started, mut reminder) = (Instant::now(), WaitLogBackoff::new());
     loop {
         others.extend(core.heard.callers());
         others.remove(&core.id);
@@ -41,7 +41,7 @@ pub(super) async fn refuse_stale_log(core: &Core, log: &LogStore) -> io::Result<
                 asked = others.len(),
                 answered = statuses.len(),
                 ?end,
-                "the log is what others know"
+                "the peers confirmed that the local Raft log is not outdated"
             );
             return Ok(());
         }
@@ -50,7 +50,7 @@ pub(super) async fn refuse_stale_log(core: &Core, log: &LogStore) -> io::Result<
             .map(|(id, address)| format!("replica {id} at {}", core.places_text(*id, Some(address))))
             .collect();
         let waits = format!(
-            "waiting for a majority of the members, to ask them about this replica's log; no answer from {}: start them, or \
+            "waiting for a majority of the members to verify this replica's Raft log; no answer from {}: start them, or \
              correct their addresses in cluster.initial_members",
             silent.join("; ")
         );
@@ -66,11 +66,11 @@ pub(super) async fn refuse_stale_log(core: &Core, log: &LogStore) -> io::Result<
 type VoterSets = Vec<Vec<ReplicaId>>;
 
 /// A membership entry and its voters.
-type Electorate = (LogPosition, VoterSets);
+type VoterConfig = (LogPosition, VoterSets);
 
-/// Who votes by the newest membership that anybody knows: that of a replica that was away may name some that are gone for
-/// long, and would wait for them for ever.
-fn newest(known: &Electorate, statuses: &PeerStatuses) -> VoterSets {
+/// Returns the voters of the newest membership that any replica reports. A replica that was down may list voters that
+/// were removed long ago, and would wait for them forever.
+fn newest(known: &VoterConfig, statuses: &PeerStatuses) -> VoterSets {
     let mut newest = known.clone();
     for (_, status) in statuses {
         let Some(at) = &status.membership else { continue };
@@ -86,10 +86,11 @@ fn newest(known: &Electorate, statuses: &PeerStatuses) -> VoterSets {
     newest.1
 }
 
-/// Whether nobody else has to be asked, those included whom the answers name. `waited`: whoever does not answer had time to.
+/// Adds the peers that the responses mention to `others`, and returns whether enough peers have responded. `waited` is
+/// set once the remaining peers have had time to respond.
 fn suffice(
     id: ReplicaId,
-    known: &Electorate,
+    known: &VoterConfig,
     others: &mut BTreeMap<ReplicaId, String>,
     statuses: &PeerStatuses,
     waited: bool,
@@ -100,8 +101,8 @@ fn suffice(
         && (all || (waited && newest(known, statuses).iter().all(|voters| are_enough(id, voters, statuses))))
 }
 
-/// Whom these name that is not asked yet: those that lead and vote by their word may have joined while this replica was
-/// away. Whether there was anybody.
+/// Adds the leaders and voters that the responses mention to `others`, because they may have joined while this replica
+/// was down. Returns whether any were new.
 fn learn(id: ReplicaId, others: &mut BTreeMap<ReplicaId, String>, statuses: &PeerStatuses) -> bool {
     let before = others.len();
     let voters = statuses.iter().flat_map(|(_, status)| &status.voters);
@@ -113,16 +114,17 @@ fn learn(id: ReplicaId, others: &mut BTreeMap<ReplicaId, String>, statuses: &Pee
     others.len() > before
 }
 
-/// Whether what these say is all that has to be known.
+/// Returns whether the responses include a leader or, together with this replica, a majority of `voters`.
 fn are_enough(id: ReplicaId, voters: &[ReplicaId], statuses: &PeerStatuses) -> bool {
     let counted = |voter: &&ReplicaId| **voter == id || statuses.iter().any(|(other, _)| other == *voter);
-    // A leader in office has all that was ever noted; the voters known here may be gone for long.
+    // A current leader knows every recorded acknowledgement, and the locally known voters may have been removed long
+    // ago.
     let leader = statuses.iter().any(|(_, status)| status.leads);
     leader || voters.iter().filter(counted).count() > voters.len() / 2
 }
 
-/// Who votes, and whom else to ask: by the log, or by the configuration if the log does not say.
-fn electorate(core: &Core) -> (Electorate, BTreeMap<ReplicaId, String>) {
+/// Returns the voters and the peers to query, from the Raft membership or, if there is none, from the configuration.
+fn electorate(core: &Core) -> (VoterConfig, BTreeMap<ReplicaId, String>) {
     let membership = core.metrics().membership_config;
     let at = membership.log_id().map(position);
     let voters: Vec<_> = membership.voter_ids().collect();
@@ -141,7 +143,7 @@ fn electorate_of(
     initial_members: &BTreeMap<ReplicaId, String>,
 ) -> (Vec<ReplicaId>, BTreeMap<ReplicaId, String>) {
     let voters = if voters.is_empty() { initial_members.keys().copied().collect() } else { voters };
-    // Whom an operator names in the configuration may be all that is left of the members.
+    // Query the configured members too: they may be the only ones that still exist.
     let mut others = initial_members.clone();
     others.extend(members);
     others.remove(&id);
@@ -154,9 +156,9 @@ fn judge(id: ReplicaId, end: LogPosition, statuses: &PeerStatuses) -> io::Result
         let known = LogPosition { term: known.term, index: known.index };
         if known > end {
             return Err(io::Error::other(format!(
-                "the log ends with entry {} of term {}, but replica {other} knows that replica {id} had confirmed \
+                "the Raft log ends with entry {} of term {}, but replica {other} knows that replica {id} had acknowledged \
                  entry {} of term {}: the data directory is an older copy, or its disk lost what was written; replica \
-                 {id} must not take part with it: remove it, and join under a new id with an empty data directory",
+                 {id} must not run with this data: remove the replica, and join under a new id with an empty data directory",
                 end.index, end.term, known.index, known.term
             )));
         }
@@ -182,7 +184,7 @@ mod tests {
             (Some((3, 10)), true),
             (Some((2, 9)), true),
             (Some((3, 11)), false),
-            // As long, but its end is a tail that was replaced meanwhile.
+            // The log is just as long, but its tail has since been replaced.
             (Some((4, 10)), false),
             (Some((4, 7)), false),
         ] {
@@ -202,10 +204,10 @@ mod tests {
             (vec![], None, false),
             (vec![2], None, false),
             (vec![2, 5], None, true),
-            // Not voters, as far as is known here: they do not count.
+            // Replicas that are not known to be voters do not count.
             (vec![6, 7, 8], None, false),
             (vec![2, 6, 7, 8], None, false),
-            // While this replica was away, the majority that it knows was replaced.
+            // The majority that this replica knows was replaced while it was down.
             (vec![6, 7, 8], Some(7), true),
         ] {
             let found = are_enough(1, &voters, &answers(&from, leader));
@@ -225,7 +227,7 @@ mod tests {
         let known = (LogPosition { term: 2, index: 7 }, vec![vec![1, 2, 3]]);
         for (answers, expected) in [
             (vec![], vec![1, 2, 3]),
-            // An older version says nothing.
+            // An older version does not report its membership.
             (vec![says(4, None, &[])], vec![1, 2, 3]),
             (vec![says(4, Some((2, 5)), &[1, 2])], vec![1, 2, 3]),
             (vec![says(4, Some((4, 9)), &[3, 4, 5])], vec![3, 4, 5]),
@@ -233,7 +235,8 @@ mod tests {
         ] {
             assert_eq!(newest(&known, &answers), [expected], "{answers:?}");
         }
-        // Of the three that vote now, this one and one that answers are a majority. Of those it knew, nobody is left.
+        // This replica and the one that responds are a majority of the three current voters. The other voters that it
+        // knew are gone.
         let answers = vec![says(4, Some((4, 9)), &[3, 4, 5])];
         assert!(are_enough(3, &newest(&known, &answers)[0], &answers));
         assert!(!are_enough(3, &known.1[0], &answers));
@@ -264,8 +267,8 @@ mod tests {
         assert!(!learn(1, &mut others, &answers), "nobody new");
     }
 
-    /// All that were asked once sufficed, although others vote by the newest membership: with an older one in its files a
-    /// replica asks only whom that names.
+    /// Regression test: a response from every known peer is not enough if the newest membership has other voters. A
+    /// replica with an older membership on disk initially queries only the members listed there.
     #[test]
     fn all_that_are_known_are_not_enough_if_they_name_others_that_vote() {
         let known = (LogPosition { term: 2, index: 7 }, vec![vec![1, 2, 3]]);
@@ -281,7 +284,7 @@ mod tests {
         assert!(enough(&[2, 3, 4], true), "three of the five");
         assert!(enough(&[2, 3, 4, 5, 6], false), "all");
         assert_eq!(others.keys().copied().collect::<Vec<_>>(), [2, 3, 4, 5, 6]);
-        // Those it has just heard of are asked before, however many have answered.
+        // Newly discovered peers are queried first, no matter how many have already responded.
         let mut others = BTreeMap::from([(2, "host-2".to_owned()), (4, "host-4".to_owned())]);
         assert!(!suffice(1, &known, &mut others, &from(&[2, 4]), true));
         assert!(suffice(1, &known, &mut others, &from(&[2, 4]), true));

@@ -1,15 +1,16 @@
-//! Replaces a leader whose process has died before its lease is over.
+//! Replaces a leader whose process has died, without waiting for its lease to expire.
 //!
-//! Nobody may be elected while a leader's lease lasts, so that one that is merely not heard by somebody stays in office. But
-//! a process that has ended leads nobody, and its connections show it at once (see `failure_detector`). So who loses the leader asks
-//! the other voters, and only if a majority of them all has lost it, too, an election is called that no lease holds up:
-//! by the one whose log is longest. The others leave it to him, and step in if he does not lead soon. One connection that
-//! breaks changes nothing.
+//! No election can succeed during a leader's lease, so that a leader stays in office when a single follower loses
+//! contact. A dead process, however, shows immediately through its closed connections (see `failure_detector`). A
+//! replica that loses the leader therefore queries the other voters. Only if a majority of all voters has lost the
+//! leader too, the replica with the longest log starts an election that ignores the lease. The others wait, and step in
+//! if that replica does not win soon. A single broken connection changes nothing.
 //!
-//! This makes elections early, never wrong: votes are counted as ever, and no read trusts a lease.
+//! This only makes elections earlier and does not affect safety: votes are counted as usual, and no read relies on a
+//! lease.
 
 use crate::mutant::{Mutant, planted};
-use crate::network::May;
+use crate::network::Participation;
 use crate::raft_types::{LogId, StoredMembership, TypeConfig, log_id, vote};
 use crate::replica::core::Core;
 use crate::types::ReplicaId;
@@ -24,21 +25,23 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Everybody learns of it within a moment, but not in the same one.
+/// Time that a queried replica waits to detect the leader's failure itself. Replicas detect it at slightly different
+/// times.
 const LEARNS: Duration = Duration::from_millis(50);
-/// How long the others may take to answer.
+/// Maximum time to wait for the other voters' responses.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long those may take that are not needed for a majority: one of them may have the longest log.
+/// Additional time to wait for the remaining voters once a majority has responded. One of them may have the longest
+/// log.
 const STRAGGLERS: Duration = Duration::from_millis(10);
-/// How long one leaves it to the one before: as long as an election takes.
+/// Time that each candidate leaves to the one before it, which is about the duration of an election.
 const TURN: Duration = Duration::from_millis(60);
-/// After this long without a leader another election is called, if a majority would grant it.
+/// Time without a leader after which another election is started, if a pre-vote succeeds.
 const ANOTHER: Duration = Duration::from_millis(200);
 
-/// Who has lost the leader, and where their logs end.
+/// The voters that have lost the leader, with the last log id of each.
 type Witnesses = BTreeMap<ReplicaId, Option<LogId>>;
 
-/// Looks after the leader that this replica follows, until told to stop.
+/// Watches the current leader and starts a failover when it dies, until `stop` is cancelled.
 pub(crate) async fn replace_dead_leader(core: Arc<Core>, stop: CancellationToken) {
     let mut unreached = core.detector.unreached();
     let replacing = async {
@@ -60,7 +63,8 @@ pub(crate) async fn replace_dead_leader(core: Arc<Core>, stop: CancellationToken
 }
 
 impl Core {
-    /// Where this replica's log ends, if it votes and has lost the leader of this term. Another voter asks.
+    /// Handles another voter's failover query. Returns this replica's last log id if it is a voter and has also lost
+    /// the leader of this term.
     pub(crate) async fn lost_leader(
         &self,
         source: ReplicaId,
@@ -74,10 +78,10 @@ impl Core {
         if asked_by_voter { self.follows(leader, term).await } else { None }
     }
 
-    /// Where this replica's log ends, if it may vote and follows this leader.
+    /// Returns this replica's last log id if it may vote and follows `leader` in `term`.
     async fn follows(&self, leader: ReplicaId, term: u64) -> Option<Option<LogId>> {
         let votes = self.look(|metrics| metrics.membership_config.voter_ids().any(|id| id == self.id));
-        if !votes || self.clearance.get() != May::Vote || self.removed.get().is_some() {
+        if !votes || self.clearance.get() != Participation::Vote || self.removed.get().is_some() {
             return None;
         }
         let known = self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
@@ -85,7 +89,7 @@ impl Core {
         (known == vote(term, leader, true)).then_some(last)
     }
 
-    /// The leader that this replica follows is dead, as it seems.
+    /// Runs the failover for a leader that appears to be dead.
     async fn replace_leader(&self, leader: ReplicaId) {
         let (term, membership) =
             self.look(|metrics| (metrics.current_term, Arc::clone(&metrics.membership_config)));
@@ -93,16 +97,26 @@ impl Core {
         let mut witnesses = Witnesses::from([(self.id, last)]);
         self.find_witnesses(&mut witnesses, &membership, (leader, term)).await;
         if !are_majority(&witnesses, &membership) && !planted(Mutant::ElectsAlone) {
-            tracing::info!(leader, term, ?witnesses, "the leader is not reached; too few others say so");
+            tracing::info!(
+                leader,
+                term,
+                ?witnesses,
+                "the leader is unreachable, but too few voters confirm it for an early election"
+            );
             return;
         }
         let order = order(&witnesses);
         let Some(first) = order.first().copied() else { return };
-        tracing::info!(leader, term, next = first, "the leader's process has ended");
+        tracing::info!(
+            leader,
+            term,
+            next = first,
+            "the leader's process has exited: starting an early election"
+        );
         let turn = order.iter().position(|id| *id == self.id).and_then(|turn| u32::try_from(turn).ok());
         let turn = turn.unwrap_or(0);
         if turn > 0 {
-            // Does no more than end the lease here.
+            // Another replica goes first, so this call only ends the lease locally.
             self.end_lease((leader, term), first, last).await;
             sleep(TURN.saturating_mul(turn)).await;
         }
@@ -110,13 +124,16 @@ impl Core {
             self.end_lease((leader, term), self.id, last).await;
         }
         sleep(ANOTHER).await;
-        if self.leader().is_none() && self.clearance.get() == May::Vote && self.removed.get().is_none() {
+        if self.leader().is_none()
+            && self.clearance.get() == Participation::Vote
+            && self.removed.get().is_none()
+        {
             let called = self.raft.trigger().elect(true).await;
-            tracing::info!(term, ?called, "nobody leads yet: another election");
+            tracing::info!(term, ?called, "still no leader: starting another election");
         }
     }
 
-    /// Asks the other voters, until all have answered, or soon after enough have.
+    /// Queries the other voters until all have responded, or until shortly after a majority has confirmed the failure.
     async fn find_witnesses(
         &self,
         witnesses: &mut Witnesses,
@@ -137,7 +154,8 @@ impl Core {
         }
     }
 
-    /// Whether another one has lost the leader, too, and where its log ends. One that does not know the question has not.
+    /// Queries whether a voter has also lost the leader, and returns its last log id if so. A version that does not
+    /// implement the request counts as not having lost the leader.
     async fn ask_for_leader(&self, id: ReplicaId, leader: ReplicaId, term: u64) -> Option<Option<LogId>> {
         let mut client = self.gateway_of(id).ok()?;
         let message = pb::LostLeaderRequest { header: Some(self.peers.header(id)), leader, term };
@@ -145,15 +163,16 @@ impl Core {
         answer.lost.then(|| answer.last_log_id.map(|last| log_id(last.term, last.index)))
     }
 
-    /// Ends the lease of a dead leader here; if this replica is the next, calls an election that no lease holds up.
+    /// Ends the dead leader's lease on this replica. If this replica is `next`, also starts an election that ignores
+    /// the lease.
     async fn end_lease(&self, (leader, term): (ReplicaId, u64), next: ReplicaId, last: Option<LogId>) {
         let request = TransferLeaderRequest::<TypeConfig>::new(vote(term, leader, true), next, last);
         let taken = self.raft.handle_transfer_leader(request).await;
-        tracing::debug!(leader, term, next, ?taken, "the leader's lease ends early");
+        tracing::debug!(leader, term, next, ?taken, "ending the leader's lease early");
     }
 }
 
-/// Whether these are a majority of all that vote, the leader included, who is none of them.
+/// Returns whether the witnesses are a majority of all voters. The leader counts as a voter but is never a witness.
 fn are_majority(witnesses: &Witnesses, membership: &StoredMembership) -> bool {
     let configs = membership.get_joint_config();
     configs
@@ -161,7 +180,7 @@ fn are_majority(witnesses: &Witnesses, membership: &StoredMembership) -> bool {
         .all(|voters| voters.iter().filter(|id| witnesses.contains_key(id)).count() > voters.len() / 2)
 }
 
-/// Who is to lead, in this order: whose log is longest, of those the lowest id.
+/// Returns the candidates in order of preference: longest log first, then lowest id.
 fn order(witnesses: &Witnesses) -> Vec<ReplicaId> {
     let mut order: Vec<_> = witnesses.iter().map(|(id, last)| (Reverse(*last), *id)).collect();
     order.sort_unstable();
@@ -191,7 +210,7 @@ mod tests {
             (&[&[1, 2, 3, 4]], &[2, 3], false),
             (&[&[1, 2, 3, 4, 5]], &[2, 3], false),
             (&[&[1, 2, 3, 4, 5]], &[2, 3, 5], true),
-            // Learners do not count, and while members change both majorities must agree.
+            // Learners do not count, and joint consensus needs a majority of both voter sets.
             (&[&[1, 2, 3]], &[2, 9], false),
             (&[&[1, 2, 3], &[3, 4, 5]], &[2, 3], false),
             (&[&[1, 2, 3], &[3, 4, 5]], &[2, 3, 4], true),
@@ -207,7 +226,7 @@ mod tests {
         };
         assert_eq!(order(&ends(&[(2, Some((4, 9))), (3, Some((4, 9)))])), [2, 3]);
         assert_eq!(order(&ends(&[(2, Some((4, 9))), (3, Some((4, 10)))])), [3, 2]);
-        // A later term's log is the longer one.
+        // A log that ends in a later term counts as longer.
         assert_eq!(order(&ends(&[(2, Some((4, 99))), (3, Some((5, 10))), (4, None)])), [3, 2, 4]);
     }
 }

@@ -1,11 +1,11 @@
-use crate::clock::{Agreement, Clock, Judgement, LogClock};
+use crate::clock::{Agreement, Clock, ClockComparison, LogClock};
 use crate::types::{LogTimeMs, ReplicaId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Keeps the log clock of the term that this replica leads.
+/// Holds the log clock for the term in which this replica is the leader.
 pub(crate) struct TimeKeeper {
     clock: Arc<dyn Clock>,
     term: Mutex<Option<TermClock>>,
@@ -24,12 +24,13 @@ impl TimeKeeper {
         Self { clock, term: Mutex::new(None) }
     }
 
-    /// This replica's wall clock.
+    /// Returns this replica's wall-clock time, in milliseconds since the Unix epoch.
     pub(crate) fn wall_ms(&self) -> u64 {
         self.clock.wall_ms()
     }
 
-    /// Log time for an entry of this term; see [`LogClock::stamp`]. `applied_ms` is the state's log time.
+    /// Returns the timestamp for an entry of this term; see [`LogClock::stamp`]. `applied_ms` is the log time of the
+    /// applied state.
     pub(crate) fn stamp(&self, term: u64, applied_ms: LogTimeMs) -> Option<LogTimeMs> {
         let (now, wall_ms) = (self.clock.monotonic(), self.clock.wall_ms());
         let mut guard = self.term.lock();
@@ -40,13 +41,13 @@ impl TimeKeeper {
         Some(stamp)
     }
 
-    /// Compares the wall clocks. Also says how many times in a row this replica was outvoted.
+    /// Compares the wall clocks. Also returns how many times in a row this replica's clock was outvoted.
     pub(crate) fn judge(
         &self,
         term: u64,
         applied_ms: LogTimeMs,
         others: &BTreeMap<ReplicaId, Option<u64>>,
-    ) -> (Judgement, u32) {
+    ) -> (ClockComparison, u32) {
         let (now, wall_ms) = (self.clock.monotonic(), self.clock.wall_ms());
         let mut guard = self.term.lock();
         let current = Self::of_term(&mut guard, term, applied_ms, now);
@@ -59,7 +60,7 @@ impl TimeKeeper {
         (judgement, current.outvoted)
     }
 
-    /// Whether no entry of this term was stamped within this time.
+    /// Returns whether no entry of this term was stamped within the last `time`.
     pub(crate) fn idle_for(&self, term: u64, time: Duration) -> bool {
         let now = self.clock.monotonic();
         let guard = self.term.lock();

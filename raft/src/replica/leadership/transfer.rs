@@ -7,14 +7,14 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long the target may take to catch up while no new proposals are taken.
+/// Maximum time for the target to catch up, during which new proposals are blocked.
 const CATCH_UP: Duration = Duration::from_secs(1);
-/// How long the target may take to lead.
+/// Maximum time for the target to become the leader.
 const TAKE_OVER: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(10);
 
 impl Core {
-    /// Hands leadership over, or asks the leader to.
+    /// Transfers leadership, forwarding the request to the leader if necessary.
     pub(crate) async fn transfer_leader(&self, target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError> {
         match self.metrics().current_leader {
             Some(leader) if leader != self.id => self.ask_to_hand_over(leader, target).await,
@@ -33,27 +33,27 @@ impl Core {
         let header = Some(self.peers.header(leader));
         let message = pb::HandOverRequest { header, target: target.unwrap_or(0) };
         match timeout(CATCH_UP + TAKE_OVER * 2, client.hand_over(message)).await {
-            Err(_) => Err(unavailable("no answer in time; leadership may still move")),
+            Err(_) => Err(unavailable("the request timed out; leadership may still move")),
             Ok(Err(status)) => Err(unavailable(status.message())),
             Ok(Ok(answer)) => match answer.into_inner().outcome {
                 Some(Outcome::Leader(now)) => Ok(now),
                 Some(Outcome::Unavailable(reason)) => Err(unavailable(&reason)),
-                None => Err(unavailable("its answer is empty")),
+                None => Err(unavailable("empty response")),
             },
         }
     }
 
-    /// Hands leadership to a voter whose log is at the tip and waits until somebody else leads. Once openraft
-    /// is triggered there is no way back: it refuses writes until another replica leads.
+    /// Transfers leadership to an up-to-date voter and waits until another replica is the leader. The transfer cannot
+    /// be cancelled once openraft has started it: openraft rejects writes until there is a new leader.
     pub(crate) async fn hand_over_here(&self, target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError> {
         let unavailable = |reason: String| ProposeError::Unavailable(reason);
         let metrics = self.metrics();
         if metrics.current_leader != Some(self.id) {
-            let leader = metrics.current_leader.map_or_else(|| "nobody known".into(), |id| id.to_string());
-            return Err(unavailable(format!("this replica does not lead; the leader is {leader}")));
+            let leader = metrics.current_leader.map_or_else(|| "unknown".into(), |id| id.to_string());
+            return Err(unavailable(format!("this replica is not the leader; the leader is {leader}")));
         }
         if target == Some(self.id) {
-            return Err(unavailable(format!("replica {} leads already", self.id)));
+            return Err(unavailable(format!("replica {} is already the leader", self.id)));
         }
         let voters: Vec<ReplicaId> = metrics.membership_config.voter_ids().collect();
         if let Some(target) = target
@@ -61,7 +61,9 @@ impl Core {
         {
             return Err(unavailable(format!("replica {target} is not a voter")));
         }
-        let _no_proposals = self.hand_over().ok_or_else(|| unavailable("already under way".into()))?;
+        let _no_proposals = self
+            .hand_over()
+            .ok_or_else(|| unavailable("a leadership transfer is already in progress".into()))?;
         let chosen = self.wait_for_tip(target, &voters).await?;
         self.raft
             .trigger()
@@ -70,14 +72,14 @@ impl Core {
             .map_err(|error| ProposeError::Fatal(error.to_string()))?;
         let leads = self.wait_for_other_leader(chosen).await?;
         match target {
-            Some(target) if target != leads => {
-                Err(unavailable(format!("replica {target} did not take over; replica {leads} leads now")))
-            }
+            Some(target) if target != leads => Err(unavailable(format!(
+                "replica {target} did not take over; replica {leads} is now the leader"
+            ))),
             _ => Ok(leads),
         }
     }
 
-    /// The target, or any voter, once it has everything that is in the log here, and answers.
+    /// Waits until the target (or any voter) has the whole local log and responds, and returns its id.
     async fn wait_for_tip(
         &self,
         target: Option<ReplicaId>,
@@ -100,15 +102,16 @@ impl Core {
                 .filter(is_at_tip)
                 .collect();
             for id in at_tip {
-                // It may have gone since it was heard from, and there is no way back once it is asked to lead.
+                // Probe the voter first: it may have died since its last response, and a transfer cannot be cancelled.
                 match self.answers(id).await {
                     Ok(()) => return Ok(id),
                     Err(reason) => silent = Some(format!("replica {id} does not answer: {reason}")),
                 }
             }
             if Instant::now() >= deadline {
-                let who = target.map_or_else(|| "no other voter".into(), |id| format!("replica {id}: not"));
-                let behind = || format!("{who} at the tip of the log");
+                let who =
+                    target.map_or_else(|| "no other voter is".into(), |id| format!("replica {id} is not"));
+                let behind = || format!("{who} caught up with the leader's log");
                 return Err(ProposeError::Unavailable(silent.unwrap_or_else(behind)));
             }
             sleep(PAUSE).await;
@@ -116,14 +119,14 @@ impl Core {
     }
 
     async fn answers(&self, id: ReplicaId) -> Result<(), String> {
-        let address = self.address_of(id).ok_or("its address is not known")?;
+        let address = self.address_of(id).ok_or("its address is unknown")?;
         match self.peer_status(id, &address).await {
             Ok(_) => Ok(()),
             Err(status) => Err(status.message().to_owned()),
         }
     }
 
-    /// Whether a follower answered lately; a dead one may have been at the tip when it died.
+    /// Returns whether a follower has responded recently. A dead follower can still appear to be up to date.
     pub(crate) fn heard_from(
         &self,
         metrics: &openraft::RaftMetrics<crate::raft_types::TypeConfig>,
@@ -142,7 +145,7 @@ impl Core {
                 return Ok(leader);
             }
             if !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
-                let reason = format!("replica {chosen} does not lead yet; leadership may still move");
+                let reason = format!("replica {chosen} is not the leader yet; leadership may still move");
                 return Err(ProposeError::Unavailable(reason));
             }
         }

@@ -1,10 +1,10 @@
-//! Where members are reached.
+//! Tracks the addresses of the members.
 //!
-//! An address is a hint: who somebody is, certificate and data directory say. A member that does not answer where the log
-//! says is looked for where the configuration says, and where it says itself: it calls the others, which have not moved. The
-//! leader then puts the new address into the log, for everybody.
+//! A replica is identified by its certificate and data directory, so its address can change. If a member does not
+//! respond at the address in the Raft log, its peers try the configured address and the one that the member advertises
+//! when it calls them. The leader then writes the new address to the Raft log.
 
-use super::{Change, PAUSE, bounded};
+use super::{ChangeOutcome, PAUSE, bounded};
 use crate::members::not_there;
 use crate::replica::core::Core;
 use crate::types::ReplicaId;
@@ -18,18 +18,18 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-const LOOK: Duration = Duration::from_millis(500);
-/// An address that does not work is tried again after this long.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay before an address that failed is tried again.
 const TRY_AGAIN: Duration = Duration::from_secs(10);
 
-/// Where members are reached by their own configurations.
+/// The addresses that members advertise from their own configuration.
 #[derive(Debug, Default)]
-pub(crate) struct Addresses {
+pub(crate) struct AdvertisedAddresses {
     told: Mutex<BTreeMap<ReplicaId, String>>,
 }
 
-impl Addresses {
-    /// A member has called.
+impl AdvertisedAddresses {
+    /// Records the address in the header of a member's request.
     pub(crate) fn heard(&self, header: Option<&pb::Header>) {
         let Some(header) = header.filter(|header| header.address_configured) else { return };
         let mut told = self.told.lock();
@@ -39,12 +39,13 @@ impl Addresses {
     }
 }
 
-/// Looks for members that are not where the log says, and, as leader, tells everybody where they are. Until told to stop.
+/// Probes alternative addresses of unreachable members. On the leader, also writes changed addresses to the Raft log.
+/// Runs until `stop` is cancelled.
 pub(crate) async fn follow_addresses(core: Arc<Core>, stop: CancellationToken) {
     let following = async {
         let mut tried: BTreeMap<(ReplicaId, String), Instant> = BTreeMap::new();
         loop {
-            core.beat.next(LOOK).await;
+            core.beat.next(POLL_INTERVAL).await;
             let connected = core.detector.connected().borrow().clone();
             let away = core.other_members().into_iter().filter(|(id, _)| !connected.contains(id));
             join_all(away.map(|(id, logged)| core.look_for(id, logged))).await;
@@ -55,12 +56,7 @@ pub(crate) async fn follow_addresses(core: Arc<Core>, stop: CancellationToken) {
                     continue;
                 }
                 let outcome = core.follow_member(id, &key.1).await;
-                tracing::debug!(
-                    replica = id,
-                    address = key.1,
-                    ?outcome,
-                    "a member says that it is elsewhere"
-                );
+                tracing::debug!(replica = id, address = key.1, ?outcome, "a member advertises a new address");
                 tried.insert(key, Instant::now());
             }
         }
@@ -73,14 +69,14 @@ pub(crate) async fn follow_addresses(core: Arc<Core>, stop: CancellationToken) {
 }
 
 impl Core {
-    /// Where a member may be, each address with who says so.
+    /// Returns the candidate addresses of a member, each with its source.
     pub(crate) fn places(&self, id: ReplicaId, logged: Option<&str>) -> Vec<(String, &'static str)> {
-        let told = self.told_by(id);
+        let told = self.advertised_address(id);
         let configured = self.configured().remove(&id);
         let all = [
-            (logged.map(str::to_owned), "by the log"),
-            (configured, "by cluster.initial_members"),
-            (told, "by its own word"),
+            (logged.map(str::to_owned), "from the Raft log"),
+            (configured, "from cluster.initial_members"),
+            (told, "advertised by the replica"),
         ];
         let mut places: Vec<(String, &'static str)> = Vec::new();
         for (address, source) in all.into_iter().filter_map(|(address, source)| Some((address?, source))) {
@@ -91,15 +87,15 @@ impl Core {
         places
     }
 
-    /// The same, for people.
+    /// Formats the candidate addresses of a member for a message.
     pub(crate) fn places_text(&self, id: ReplicaId, logged: Option<&str>) -> String {
         let places =
             self.places(id, logged).into_iter().map(|(address, source)| format!("{address} ({source})"));
         places.collect::<Vec<_>>().join(", ")
     }
 
-    /// Where a replica says that it is reached.
-    pub(super) fn told_by(&self, id: ReplicaId) -> Option<String> {
+    /// Returns the address that a replica advertises.
+    pub(super) fn advertised_address(&self, id: ReplicaId) -> Option<String> {
         self.addresses.told.lock().get(&id).cloned()
     }
 
@@ -113,11 +109,14 @@ impl Core {
         if let Some(((address, source), _)) = found
             && self.peers.set_found(id, address)
         {
-            tracing::info!(replica = id, "reached at {address} ({source}); the log says {logged}");
+            tracing::info!(
+                replica = id,
+                "reached a member at {address} ({source}); the Raft log lists {logged}"
+            );
         }
     }
 
-    /// As leader: who is not where the log says, by his own word.
+    /// Returns the members that advertise a different address than the Raft log lists. Empty on a follower.
     fn moved(&self) -> Vec<(ReplicaId, String)> {
         if !self.status.borrow().leads {
             return Vec::new();
@@ -132,19 +131,20 @@ impl Core {
         told.into_iter().filter(elsewhere).collect()
     }
 
-    /// Puts a member's new address into the log, if it answers there.
-    async fn follow_member(&self, id: ReplicaId, address: &str) -> Result<(), Change> {
+    /// Writes a member's new address to the Raft log, if the member responds there.
+    async fn follow_member(&self, id: ReplicaId, address: &str) -> Result<(), ChangeOutcome> {
         let Ok(_one) = self.changing.try_lock() else { return Err(super::another_change().into()) };
         self.move_member(id, address, Duration::ZERO).await
     }
 
-    /// The same, while no other change is made. It may have been started a moment ago: it has this long to answer.
+    /// Writes a member's new address to the Raft log. The caller must hold the membership change lock. The member may
+    /// have only just started, so it gets `patience` to respond.
     pub(super) async fn move_member(
         &self,
         id: ReplicaId,
         address: &str,
         patience: Duration,
-    ) -> Result<(), Change> {
+    ) -> Result<(), ChangeOutcome> {
         let deadline = Instant::now() + patience;
         while let Err(status) = self.status_at(id, address).await {
             if Instant::now() >= deadline {
@@ -154,7 +154,7 @@ impl Core {
         }
         let nodes = BTreeMap::from([(id, BasicNode::new(address))]);
         bounded(self.raft.change_membership(ChangeMembers::SetNodes(nodes), true)).await?;
-        tracing::info!(replica = id, address, "a member has another address: the log tells everybody");
+        tracing::info!(replica = id, address, "recorded a member's new address in the Raft log");
         Ok(())
     }
 }

@@ -9,38 +9,38 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Between two repetitions: a new leader must hear of it too.
+/// Interval at which the shutdown notice is repeated, so that a new leader receives it too.
 const REPEAT: Duration = Duration::from_millis(250);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// A replica that does not repeat it for this long has stopped, or started again.
+/// Time after which a shutdown notice expires. A replica that stops repeating it has exited or restarted.
 const FORGET: Duration = Duration::from_secs(3);
 
-/// Who is about to stop. Not in the log: it is of no use to anybody but the leader of the moment, and must be
-/// forgotten by itself when the replica has started again.
+/// The replicas that are about to shut down. This is not stored in the Raft log, because only the current leader needs
+/// it and it must expire automatically when the replica restarts.
 #[derive(Debug)]
-pub(crate) struct Leaving {
+pub(crate) struct LeavingReplicas {
     here: watch::Sender<bool>,
     others: Mutex<BTreeMap<ReplicaId, Instant>>,
 }
 
-impl Default for Leaving {
+impl Default for LeavingReplicas {
     fn default() -> Self {
         Self { here: watch::Sender::new(false), others: Mutex::default() }
     }
 }
 
-impl Leaving {
-    /// This replica is about to stop.
+impl LeavingReplicas {
+    /// Marks this replica as about to shut down.
     pub(crate) fn leave(&self) {
         self.here.send_replace(true);
     }
 
-    /// Another one said that it is, or is to be removed.
+    /// Records that another replica is about to shut down or to be removed.
     pub(crate) fn heard(&self, id: ReplicaId) {
         self.others.lock().insert(id, Instant::now());
     }
 
-    /// Everybody of whom it is known.
+    /// Returns all replicas that are known to be leaving, including this one.
     pub(crate) fn known(&self, me: ReplicaId) -> BTreeSet<ReplicaId> {
         let mut others = self.others.lock();
         others.retain(|_, heard| heard.elapsed() < FORGET);
@@ -48,7 +48,7 @@ impl Leaving {
     }
 }
 
-/// Once this replica leaves, tells whoever leads, until it is stopped.
+/// Waits until this replica starts leaving, then notifies the leader repeatedly until `stop` is cancelled.
 pub(crate) async fn tell_leader(core: Arc<Core>, stop: CancellationToken) {
     let mut leaves = core.leaving.here.subscribe();
     let telling = async {
@@ -59,9 +59,9 @@ pub(crate) async fn tell_leader(core: Arc<Core>, stop: CancellationToken) {
             let leader = core.leader().filter(|leader| *leader != core.id);
             if let Some(Ok(mut client)) = leader.map(|leader| core.gateway_of(leader)) {
                 let message = pb::LeavingRequest { header: leader.map(|leader| core.peers.header(leader)) };
-                // An older leader does not know the call; then the links are given away from here.
+                // An older leader does not implement this call. This replica then reassigns its links itself.
                 let answer = timeout(ANSWER_TIMEOUT, client.leaving(message)).await;
-                tracing::trace!(?answer, "told the leader that this replica leaves");
+                tracing::trace!(?answer, "notified the leader that this replica is shutting down");
             }
             sleep(REPEAT).await;
         }

@@ -2,7 +2,7 @@ use crate::blocking::Work;
 use crate::machine::{State, level};
 use crate::replica::core::Core;
 use crate::replica::peer_status::{PeerStatus, ask};
-use crate::replica::set_aside::set_aside_at_start;
+use crate::replica::quarantine::set_aside_at_start;
 use crate::types::LogIndex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,39 +10,42 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-const LOOK: Duration = Duration::from_millis(250);
-/// Without a leader for this long, the others are asked whether this replica is a member at all.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time without a leader after which this replica checks with its peers whether it is still a member.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// A removed replica hears nothing any more, not even that it was removed: so when no leader speaks to it, it asks.
-/// It then takes no part any more and says so in its status. A first member to whom nobody has ever spoken asks, too: whoever
-/// answers may tell it that the cluster knows another data directory under its id, which stops it.
+/// Detects that this replica was removed. A removed replica receives no more messages, not even about its removal, so
+/// it queries its peers when it has no leader. If it was removed, it stops participating and reports that in its
+/// status.
+///
+/// An initial member that was never contacted also queries its peers. A peer may reply that its id is registered to
+/// another data directory, which stops the replica.
 pub(crate) async fn notice_removal(core: Arc<Core>, stop: CancellationToken) {
     let noticing = async {
         let mut heard = Instant::now();
         let is_founder = core.initial_members.contains_key(&core.seat);
         loop {
-            core.beat.next(LOOK).await;
+            core.beat.next(POLL_INTERVAL).await;
             let was_member = core.look(|metrics| metrics.membership_config.get_node(&core.id).is_some());
             if core.status.borrow().quorum || !(was_member || is_founder) {
                 heard = Instant::now();
             } else if heard.elapsed() >= SILENCE {
                 match ask_about_removal(&core).await {
-                    Answer::Replaced => return core.begin_with_nothing().await,
-                    // Who never was a member was not removed either.
-                    Answer::Removed if was_member => break,
-                    Answer::Removed | Answer::Nothing => heard = Instant::now(),
+                    RemovalStatus::Replaced => return core.begin_with_nothing().await,
+                    // A replica that never was a member cannot have been removed.
+                    RemovalStatus::Removed if was_member => break,
+                    RemovalStatus::Removed | RemovalStatus::Nothing => heard = Instant::now(),
                 }
             }
         }
         let reason = format!(
-            "replica {} was removed from the cluster: it takes no part any more; its data directory is of no use, \
+            "replica {} was removed from the cluster: it no longer participates; its data directory is obsolete, \
              and its id must never be used again",
             core.id
         );
         tracing::error!("{reason}");
         core.raft.runtime_config().elect(false);
-        // Set once, here.
+        // Cannot fail: this is the only place that sets the value.
         let _ = core.removed.set(reason);
     };
     tokio::select! {
@@ -52,17 +55,17 @@ pub(crate) async fn notice_removal(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-/// What others say of a replica that hears no leader.
+/// The peers' response to a removal check by a replica without a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
+enum RemovalStatus {
     Nothing,
     Removed,
-    /// It was removed, and its name is wanted for another replica: this one, with an empty data directory.
+    /// The replica was removed, but its name is a desired member again. It must rejoin with an empty data directory.
     Replaced,
 }
 
 impl Core {
-    /// Nothing is deleted: what there is is set aside when this process starts again.
+    /// Marks the data directory for quarantine at the next start and stops the replica. Nothing is deleted.
     async fn begin_with_nothing(&self) {
         let (dir, id) = (self.data_dir.clone(), self.id);
         let noted = self.peers.blocking().run(Work::Open, move || set_aside_at_start(&dir, id)).await;
@@ -71,46 +74,49 @@ impl Core {
             .and_then(|noted| noted.map_err(|e| e.to_string()))
         {
             Ok(()) => {
-                // Set once, here.
+                // Cannot fail: this is the only place that sets the value.
                 let _ = self.set_aside.set(());
                 format!(
-                    "replica {id} was removed, and its name is wanted again: it is started again with an empty data directory"
+                    "replica {id} was removed, but its name is a desired member again: restarting with an empty data directory"
                 )
             }
-            Err(error) => format!("noting that the data directory is of no use any more: {error}"),
+            Err(error) => format!("failed to mark the data directory for quarantine: {error}"),
         };
         self.latch.trip(reason);
     }
 }
 
-/// Only a leader in office, whose log goes on where this one ends, can say so.
-async fn ask_about_removal(core: &Core) -> Answer {
+/// Queries the peers whether this replica was removed. Only a peer whose term and log are at least as recent is
+/// trusted.
+async fn ask_about_removal(core: &Core) -> RemovalStatus {
     let metrics = core.metrics();
     let mut known: BTreeMap<_, _> = core.configured();
     known.extend(metrics.membership_config.nodes().map(|(id, node)| (*id, node.addr.clone())));
     let statuses = ask(core, known.iter().filter(|(id, _)| **id != core.id)).await;
     let last = metrics.last_log_index.unwrap_or(0);
-    // From level 2 on a removal is announced in the log: a newcomer whose addition got lost was not removed.
+    // From feature level 2, removals are recorded in the Raft log. A new replica whose addition was lost is then not
+    // mistaken for a removed one.
     let announced = core.cell.read(State::feature_level) >= level::ARCHIVE;
-    let here = Here { term: metrics.current_term, last_log_index: last, announced };
+    let here = LocalProgress { term: metrics.current_term, last_log_index: last, announced };
     if core.comes_back && statuses.iter().any(|(_, status)| here.is_told_of_successor(status)) {
-        return Answer::Replaced;
+        return RemovalStatus::Replaced;
     }
     let removed = statuses.iter().any(|(_, status)| here.is_told_of_removal(status));
-    if removed { Answer::Removed } else { Answer::Nothing }
+    if removed { RemovalStatus::Removed } else { RemovalStatus::Nothing }
 }
 
-/// How far this replica is.
+/// This replica's term and log position, against which the peers' responses are checked.
 #[derive(Clone, Copy)]
-struct Here {
+struct LocalProgress {
     term: u64,
     last_log_index: LogIndex,
-    /// A removal is in the log, for ever.
+    /// Whether the feature level records removals permanently in the Raft log.
     announced: bool,
 }
 
-impl Here {
-    /// Only by who leads: what is set aside is not looked at again.
+impl LocalProgress {
+    /// Returns whether the status shows that this replica must be replaced. Only the leader is trusted, because
+    /// quarantined data is never read again.
     fn is_told_of_successor(&self, status: &PeerStatus) -> bool {
         status.leads && status.seat_open && self.is_told_of_removal(status)
     }
@@ -131,19 +137,20 @@ mod tests {
 
     #[test]
     fn a_newcomer_whose_addition_got_lost_was_not_removed() {
-        let here = Here { term: 3, last_log_index: 10, announced: true };
-        // The leader that was about to add it has lost its office: no member, but never removed either.
+        let here = LocalProgress { term: 3, last_log_index: 10, announced: true };
+        // The leader that was adding the replica lost leadership. The replica is not a member, but was never removed
+        // either.
         let lost = PeerStatus { not_a_member: true, ..status(4, 12) };
         assert!(!here.is_told_of_removal(&lost));
         let retired = PeerStatus { not_a_member: true, retired: true, ..status(4, 12) };
         assert!(here.is_told_of_removal(&retired));
-        let before_announcements = Here { announced: false, ..here };
+        let before_announcements = LocalProgress { announced: false, ..here };
         assert!(before_announcements.is_told_of_removal(&lost), "where nothing better is known");
     }
 
     #[test]
     fn a_data_directory_is_of_no_use_only_by_the_word_of_a_leader_in_office() {
-        let here = Here { term: 3, last_log_index: 10, announced: true };
+        let here = LocalProgress { term: 3, last_log_index: 10, announced: true };
         let leader = PeerStatus { leads: true, retired: true, seat_open: true, ..status(4, 12) };
         assert!(here.is_told_of_successor(&leader));
         for other in [
@@ -159,7 +166,7 @@ mod tests {
 
     #[test]
     fn one_that_is_behind_cannot_say_who_was_removed() {
-        let here = Here { term: 3, last_log_index: 10, announced: true };
+        let here = LocalProgress { term: 3, last_log_index: 10, announced: true };
         for (term, last, believed) in
             [(3, 10, true), (5, 11, true), (2, 99, false), (3, 9, false), (7, 9, false)]
         {

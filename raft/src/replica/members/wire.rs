@@ -1,6 +1,6 @@
-//! Members and their changes between replicas.
+//! Protobuf conversions for members and membership changes.
 
-use super::Change;
+use super::ChangeOutcome;
 use crate::consensus::ProposeError;
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView, Refusal, RefusalKind};
 use crate::types::ReplicaId;
@@ -18,7 +18,7 @@ pub(super) fn change_to_pb(header: pb::Header, change: &MemberChange) -> pb::Cha
     pb::ChangeMembersRequest { header: Some(header), change: Some(change) }
 }
 
-/// `None`: a change that this program does not know.
+/// Decodes a membership change. Returns `None` if this version does not know the kind of change.
 pub(crate) fn change_from_pb(message: pb::ChangeMembersRequest) -> Option<MemberChange> {
     Some(match message.change? {
         Wire::AddLearner(AddLearner { id, address }) => MemberChange::AddLearner { id, address },
@@ -28,35 +28,37 @@ pub(crate) fn change_from_pb(message: pb::ChangeMembersRequest) -> Option<Member
     })
 }
 
-pub(crate) fn outcome_to_pb(outcome: Change) -> pb::ChangeMembersResponse {
+pub(crate) fn outcome_to_pb(outcome: ChangeOutcome) -> pb::ChangeMembersResponse {
     let outcome = match outcome {
-        Change::Made(MemberChanged { warnings }) => Outcome::Changed(Changed { warnings }),
-        Change::Failed(MemberError::Refused(Refusal { kind, text })) => {
+        ChangeOutcome::Made(MemberChanged { warnings }) => Outcome::Changed(Changed { warnings }),
+        ChangeOutcome::Failed(MemberError::Refused(Refusal { kind, text })) => {
             Outcome::Refused(Refused { kind: kind_to_pb(kind).into(), text })
         }
-        Change::Failed(MemberError::Propose(ProposeError::Unavailable(reason))) => {
+        ChangeOutcome::Failed(MemberError::Propose(ProposeError::Unavailable(reason))) => {
             Outcome::Unavailable(reason)
         }
-        Change::Failed(MemberError::Propose(ProposeError::Unknown(reason) | ProposeError::Fatal(reason))) => {
-            Outcome::Unknown(reason)
-        }
-        Change::NotLeader(reason) => Outcome::NotLeader(reason),
+        ChangeOutcome::Failed(MemberError::Propose(
+            ProposeError::Unknown(reason) | ProposeError::Fatal(reason),
+        )) => Outcome::Unknown(reason),
+        ChangeOutcome::NotLeader(reason) => Outcome::NotLeader(reason),
     };
     pb::ChangeMembersResponse { outcome: Some(outcome) }
 }
 
-pub(super) fn outcome_from_pb(leader: ReplicaId, message: pb::ChangeMembersResponse) -> Change {
+pub(super) fn outcome_from_pb(leader: ReplicaId, message: pb::ChangeMembersResponse) -> ChangeOutcome {
     let named = |reason: String| format!("leader {leader}: {reason}");
     match message.outcome {
-        Some(Outcome::Changed(Changed { warnings })) => Change::Made(MemberChanged { warnings }),
+        Some(Outcome::Changed(Changed { warnings })) => ChangeOutcome::Made(MemberChanged { warnings }),
         Some(Outcome::Refused(refused)) => {
             let kind = kind_from_pb(refused.kind());
-            Change::Failed(Refusal { kind, text: refused.text }.into())
+            ChangeOutcome::Failed(Refusal { kind, text: refused.text }.into())
         }
-        Some(Outcome::NotLeader(reason)) => Change::NotLeader(named(reason)),
-        Some(Outcome::Unavailable(reason)) => Change::Failed(ProposeError::Unavailable(named(reason)).into()),
-        Some(Outcome::Unknown(reason)) => Change::Failed(ProposeError::Unknown(named(reason)).into()),
-        None => Change::Failed(ProposeError::Unknown(named("its answer is empty".into())).into()),
+        Some(Outcome::NotLeader(reason)) => ChangeOutcome::NotLeader(named(reason)),
+        Some(Outcome::Unavailable(reason)) => {
+            ChangeOutcome::Failed(ProposeError::Unavailable(named(reason)).into())
+        }
+        Some(Outcome::Unknown(reason)) => ChangeOutcome::Failed(ProposeError::Unknown(named(reason)).into()),
+        None => ChangeOutcome::Failed(ProposeError::Unknown(named("empty response".into())).into()),
     }
 }
 
@@ -71,7 +73,7 @@ fn kind_to_pb(kind: RefusalKind) -> pb::RefusalKind {
     }
 }
 
-/// A kind that a later version adds is one that cannot be overridden from here.
+/// Decodes a rejection kind. A kind added by a newer version maps to `Impossible`, which `force` cannot override.
 fn kind_from_pb(kind: pb::RefusalKind) -> RefusalKind {
     match kind {
         pb::RefusalKind::Invalid => RefusalKind::Invalid,
@@ -111,8 +113,10 @@ mod tests {
         use RefusalKind as K;
         for kind in [K::Invalid, K::NotFound, K::Exists, K::NotYet, K::Impossible, K::NeedsForce] {
             let refusal = Refusal::new(kind, "no");
-            let message = outcome_to_pb(Change::Failed(refusal.clone().into()));
-            let Change::Failed(MemberError::Refused(seen)) = outcome_from_pb(1, message) else { panic!() };
+            let message = outcome_to_pb(ChangeOutcome::Failed(refusal.clone().into()));
+            let ChangeOutcome::Failed(MemberError::Refused(seen)) = outcome_from_pb(1, message) else {
+                panic!()
+            };
             assert_eq!(seen, refusal);
         }
     }

@@ -7,58 +7,58 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// How often everybody is asked again as long as somebody has not answered.
+/// Interval at which all members are queried again while a response is missing.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// How long an answer counts that was heard before the last one was. Who answered longer ago may run something else by now.
+/// Maximum age of a usable response. A member that responded earlier may run a different version by now.
 pub(super) const FRESH: Duration = Duration::from_secs(1);
 
-/// What the members that answered run, and the stores that they have.
-pub(super) type Answers = BTreeMap<ReplicaId, Answer>;
-pub(super) type Answer = (Program, Option<StoreId>);
+/// The version and store id of each member that responded.
+pub(super) type VersionReports = BTreeMap<ReplicaId, VersionReport>;
+pub(super) type VersionReport = (Program, Option<StoreId>);
 
-/// The last that was heard of each member, in the order of the questions.
+/// The result of the most recently sent query that has completed, for each member.
 #[derive(Debug, Default)]
-struct MemberPoll(BTreeMap<ReplicaId, Heard>);
+struct MemberPoll(BTreeMap<ReplicaId, PollResult>);
 
 #[derive(Debug)]
-struct Heard {
+struct PollResult {
     question: u32,
     at: Instant,
-    /// None: it could not be reached, or refused.
-    answer: Option<Answer>,
+    /// The response. `None` if the member was unreachable or rejected the request.
+    answer: Option<VersionReport>,
 }
 
 impl MemberPoll {
-    fn hear(&mut self, id: ReplicaId, heard: Heard) {
-        // Over a bad network an answer may come after that to a later question.
+    fn hear(&mut self, id: ReplicaId, heard: PollResult) {
+        // On a bad network, responses can arrive out of order.
         if self.0.get(&id).is_none_or(|last| last.question <= heard.question) {
             self.0.insert(id, heard);
         }
     }
 
-    /// Whether nobody has to be waited for: each member was heard of lately, or cannot be reached.
+    /// Returns whether every member has either responded recently or is known to be unreachable.
     fn is_complete(&self, members: &[(ReplicaId, String)], now: Instant) -> bool {
         members
             .iter()
             .all(|(id, _)| self.0.get(id).is_some_and(|heard| heard.answer.is_none() || heard.is_fresh(now)))
     }
 
-    fn fresh(self, now: Instant) -> Answers {
+    fn fresh(self, now: Instant) -> VersionReports {
         let fresh = self.0.into_iter().filter(|(_, heard)| heard.is_fresh(now));
         fresh.filter_map(|(id, heard)| Some((id, heard.answer?))).collect()
     }
 }
 
-impl Heard {
+impl PollResult {
     fn is_fresh(&self, now: Instant) -> bool {
         now.duration_since(self.at) <= FRESH
     }
 }
 
 impl Core {
-    /// Asks all members for their status, for as long as this at most. None of the answers is older than [`FRESH`], beyond
-    /// the time that it took to come here: while one member is waited for the others are asked again.
-    pub(super) async fn poll_members(&self, limit: Duration) -> Answers {
+    /// Queries the status of all members, for at most `limit`. No returned response is older than [`FRESH`] plus its
+    /// transit time: while one member is slow, the others are queried again.
+    pub(super) async fn poll_members(&self, limit: Duration) -> VersionReports {
         let members = self.other_members();
         let (mut poll, mut questions) = (MemberPoll::default(), FuturesUnordered::new());
         let mut next = Instant::now();
@@ -72,12 +72,12 @@ impl Core {
                     questions.extend(members.iter().map(|(id, address)| async move {
                         let asked = Instant::now();
                         let status = self.peer_status_within(limit, *id, address).await.ok();
-                        // While this process stood still an answer may have lain here for any time.
+                        // Discard a late response: if this process was stalled, the response may be arbitrarily old.
                         let in_time = status.filter(|_| asked.elapsed() <= limit);
                         let answer = in_time.map(|status| {
                             (program(&status), StoreId::try_from(status.store.as_ref()).ok())
                         });
-                        (*id, Heard { question, at: Instant::now(), answer })
+                        (*id, PollResult { question, at: Instant::now(), answer })
                     }));
                     question += 1;
                     next += ASK_AGAIN;
@@ -92,9 +92,9 @@ impl Core {
 mod tests {
     use super::*;
 
-    fn heard(question: u32, at: Instant, level: Option<u16>) -> Heard {
+    fn heard(question: u32, at: Instant, level: Option<u16>) -> PollResult {
         let answer = level.map(|level| (Program { version: String::new(), feature_level_max: level }, None));
-        Heard { question, at, answer }
+        PollResult { question, at, answer }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 use super::*;
 use tempfile::TempDir;
 
-/// sled's own (0.34, `Config::segment_size`).
+/// sled's segment size in bytes (0.34, `Config::segment_size`).
 const SEGMENT_BYTES: usize = 512 << 10;
 
 const IDENTITY: Identity = Identity { cluster_id: [7; 32], replica: 1 };
@@ -11,7 +11,7 @@ fn put(index: LogIndex, len: usize) -> Change {
     Change::Put(Record { index, bytes: bytes.into() })
 }
 
-fn reopen(dir: &TempDir) -> (SledEngine, Loaded) {
+fn reopen(dir: &TempDir) -> (SledEngine, StoreContents) {
     SledEngine::open(&dir.path().join("log"), IDENTITY).unwrap()
 }
 
@@ -87,7 +87,7 @@ fn an_unfinished_snapshot_of_sled_does_not_prevent_opening() {
     assert!(!log.join("snap.7FFFFFFFFFFFFFFF.generating").exists());
 }
 
-/// A store as a process leaves it that is killed, with so many entries, each of which was synced.
+/// Creates a store as a killed process would leave it, with `entries` synced entries.
 fn killed_with(entries: u64) -> (TempDir, TempDir) {
     let (dir, left) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (mut engine, _) = reopen(&dir);
@@ -135,7 +135,7 @@ fn a_bit_that_flips_in_what_was_synced_last_is_noticed() {
         bytes[found.expect("the last entry is in the file as it is") + 50] ^= 1;
     });
     let told = refusal(&left);
-    assert!(told.contains("were durable and are not there any more"), "{told}");
+    assert!(told.contains("synced batches are missing"), "{told}");
     drop(Watermark::create(&left.path().join("log")).unwrap());
     assert!(reopen(&left).1.records.len() < 20, "sled by itself takes it for a write that was cut short");
 }
@@ -150,12 +150,12 @@ fn a_watermark_that_is_missing_or_damaged_is_noticed_and_one_slot_is_enough() {
         bytes[0] ^= 1;
         bytes.truncate(4_100);
     });
-    assert!(refusal(&left).contains("the file synced beside it is"));
+    assert!(refusal(&left).contains("the watermark file `synced` is unreadable"));
     let (_dir, left) = killed_with(5);
     change(&left, "synced", Vec::clear);
-    assert!(refusal(&left).contains("the file synced beside it is"));
+    assert!(refusal(&left).contains("the watermark file `synced` is unreadable"));
     fs::remove_file(left.path().join("log/synced")).unwrap();
-    assert!(refusal(&left).contains("is missing that says how far it was synced"));
+    assert!(refusal(&left).contains("the watermark file `synced` is missing"));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_database_that_is_gone_does_not_make_a_new_store_beside_the_old_watermark() 
         }
     });
     let told = refusal(&left);
-    assert!(told.contains("were durable and are not there any more"), "{told}");
+    assert!(told.contains("synced batches are missing"), "{told}");
 }
 
 #[test]
@@ -208,17 +208,17 @@ fn a_watermark_that_was_not_finished_is_made_anew() {
     assert!(log.join("synced").exists() && !log.join("synced.new").exists());
 }
 
-/// Bytes that this process has handed to the kernel.
+/// Returns the number of bytes that this process has passed to write system calls.
 fn written() -> usize {
     let io = fs::read_to_string("/proc/self/io").unwrap();
     io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
 }
 
-/// Writes this, and says how much was written at most between two syncs on the way.
+/// Writes the changes and returns the largest number of bytes written between two syncs.
 fn widest_window(engine: &mut SledEngine, changes: &[Change]) -> usize {
     let (mut began, mut widest) = (written(), 0);
     for change in changes {
-        // As much of it as goes before the next sync, and then that.
+        // Sync here when the engine would sync, so that the bytes in each window can be measured.
         if engine.unsynced_bytes + written_by(change) > UNSYNCED_BYTES_MAX {
             engine.sync().unwrap();
             widest = widest.max(written() - began);
@@ -230,7 +230,7 @@ fn widest_window(engine: &mut SledEngine, changes: &[Change]) -> usize {
     widest.max(written() - began)
 }
 
-/// Not a test: what the child does, whose writing nobody else disturbs.
+/// Runs in a child process of the next test, so that other tests' writes do not affect the measurement.
 #[test]
 #[ignore = "run by the other test"]
 fn child_measures_what_is_written_between_syncs() {

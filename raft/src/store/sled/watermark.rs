@@ -1,12 +1,12 @@
-//! How far the database was synced, kept outside of it.
+//! Records, outside of the database, how far the database was synced.
 //!
-//! sled takes a record near the end of its log that does not fit its checksum for one that a crash has torn, and forgets it and
-//! all that follow: it cannot know that they were durable once. So batches are numbered, the number of the last one that is
-//! durable is written here after each sync, and a database that ends before it is damaged.
+//! sled treats a record with a bad checksum near the end of its log as a torn write, and drops it together with all
+//! later records. It cannot know that they were once durable. Batches are therefore numbered, and the number of the
+//! last durable batch is written to this file after each sync. A database that ends before that number is damaged.
 //!
-//! This file itself is not synced again once it is made: after a power cut it may say less than it did (by what the kernel had
-//! not written back: by default that of half a minute), and never more than the database has. Two slots take turns, each in a
-//! block of its own, so that one that cannot be read leaves the other.
+//! The file is not synced after its creation. After a power cut it may hold an older number (by default the kernel
+//! writes back within about 30 seconds), but never a higher one than the database has. Two slots in separate disk
+//! blocks are written alternately, so that one stays readable if the other is damaged.
 
 use super::super::engine::EngineError;
 use super::{failed, sync_directories};
@@ -17,59 +17,60 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 const FILE_NAME: &str = "synced";
-/// Its name while it is made.
+/// The file's temporary name during creation.
 const UNFINISHED: &str = "synced.new";
 const SLOTS: u64 = 2;
-/// No sector is larger.
+/// Size of a slot in bytes, which is at least the size of a disk sector.
 const SLOT_BYTES: u64 = 4_096;
-/// The number and its checksum.
+/// Size of a batch number and its checksum, in bytes.
 const NUMBER_BYTES: usize = 8 + 4;
 
-/// See the [module](self).
+/// The file that records the number of the last synced batch; see the [module](self).
 #[derive(Debug)]
 pub(super) struct Watermark {
     file: File,
-    /// The greatest number that it has.
+    /// The highest batch number in the file.
     pub(super) number: u64,
-    /// The one that does not have it.
+    /// The slot to write next, which does not hold the highest number.
     next_slot: u64,
 }
 
 impl Watermark {
-    /// That of a store in which nothing is numbered yet. It has its name only once it is whole, and durable.
+    /// Creates the watermark for a store without numbered batches. The file gets its final name only once it is
+    /// complete and synced.
     pub(super) fn create(dir: &Path) -> Result<Self, EngineError> {
         let options = File::options().read(true).write(true).create(true).truncate(true).to_owned();
-        let file = options.open(dir.join(UNFINISHED)).map_err(failed("making the log's watermark"))?;
+        let file = options.open(dir.join(UNFINISHED)).map_err(failed("creating the log's watermark"))?;
         let mut watermark = Self { file, number: 0, next_slot: 0 };
         for _ in 0..SLOTS {
             watermark.raise(0)?;
         }
         watermark.file.sync_all().map_err(failed("syncing the log's watermark"))?;
         let named = std::fs::rename(dir.join(UNFINISHED), dir.join(FILE_NAME));
-        named.map_err(failed("naming the log's watermark"))?;
+        named.map_err(failed("renaming the log's watermark"))?;
         sync_directories(dir)?;
         Ok(watermark)
     }
 
-    /// None: there is none.
+    /// Opens the watermark. Returns `None` if the file does not exist.
     pub(super) fn open(dir: &Path) -> Result<Option<Self>, EngineError> {
         let file = match File::options().read(true).write(true).open(dir.join(FILE_NAME)) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(failed("opening the log's watermark")(error)),
         };
-        // Whoever gave it its name may have been killed before that was durable.
+        // The process that renamed the file may have been killed before it synced the directory.
         sync_directories(dir)?;
         let mut newest: Option<(u64, u64)> = None;
         for slot in 0..SLOTS {
             newest = newest.max(read(&file, slot).map(|number| (number, slot)));
         }
-        let damaged = || EngineError::Damaged(format!("the file {FILE_NAME} beside it is"));
+        let damaged = || EngineError::Damaged(format!("the watermark file `{FILE_NAME}` is unreadable"));
         let (number, slot) = newest.ok_or_else(damaged)?;
         Ok(Some(Self { file, number, next_slot: after(slot) }))
     }
 
-    /// All batches up to this one are durable.
+    /// Records that all batches up to `number` are durable.
     pub(super) fn raise(&mut self, number: u64) -> Result<(), EngineError> {
         let mut bytes = number.to_le_bytes().to_vec();
         codec::seal(&mut bytes);
@@ -79,15 +80,15 @@ impl Watermark {
         Ok(())
     }
 
-    /// Refuses a database whose last batch is this one, if a later one was durable.
+    /// Fails if the database ends at batch `last` although a later batch was synced.
     pub(super) fn check(&self, last: u64) -> Result<(), EngineError> {
         if last >= self.number {
             return Ok(());
         }
         let lost = self.number.saturating_sub(last);
         Err(EngineError::Damaged(format!(
-            "its last {lost} batches of changes were durable and are not there any more: what was written last has changed on the \
-             disk, or was removed"
+            "the last {lost} synced batches are missing: the most recent data was corrupted on \
+             disk or deleted"
         )))
     }
 }
@@ -96,7 +97,7 @@ fn after(slot: u64) -> u64 {
     slot.saturating_add(1) % SLOTS
 }
 
-/// None: it is damaged, cut short, or cannot be read.
+/// Reads the batch number in a slot. Returns `None` if the slot is damaged, truncated or unreadable.
 fn read(file: &File, slot: u64) -> Option<u64> {
     let mut bytes = [0; NUMBER_BYTES];
     file.read_exact_at(&mut bytes, slot.saturating_mul(SLOT_BYTES)).ok()?;

@@ -1,7 +1,9 @@
-//! Streams of front nodes that have another owner by the log than the one who holds them.
+//! Takeover requests for a front node's stream, used when the Raft log assigns the link to a replica that does not hold
+//! the stream.
 //!
-//! The two hear of it at different times. A holder that lets go before its successor knocks at LND leaves the node without
-//! a client, so the successor says that it does.
+//! The two replicas learn of the assignment at different times. If the holder released the stream before its successor
+//! tried to connect, LND would have no interceptor. The successor therefore notifies the holder once it is trying to
+//! connect.
 
 use super::core::Core;
 use crate::types::{NodePubkey, ReplicaId};
@@ -9,20 +11,20 @@ use mux_proto::mux::raft::v1 as pb;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// It is said again as long as the stream is waited for.
+/// Timeout of one takeover request. The request is repeated for as long as the replica waits for the stream.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Core {
-    /// Tells the holder that this replica waits.
+    /// Notifies `holder` that this replica is waiting for the stream of `node`.
     pub(super) async fn await_stream(&self, holder: ReplicaId, node: NodePubkey) {
         let Ok(mut client) = self.gateway_of(holder) else { return };
         let header = Some(self.peers.header(holder));
         let message = pb::AwaitStreamRequest { header, front_node: node.0.to_vec().into() };
         let answer = timeout(ANSWER_TIMEOUT, client.await_stream(message)).await;
-        tracing::trace!(?answer, "told a replica that its stream is waited for");
+        tracing::trace!(?answer, "notified the stream's holder that this replica is waiting to take over");
     }
 
-    /// Another replica waits.
+    /// Records that replica `by` is waiting for the stream of `node`.
     pub(super) fn is_awaited(&self, by: ReplicaId, node: NodePubkey) {
         self.awaited.send_modify(|awaited| {
             awaited.insert(node, (by, Instant::now()));

@@ -1,22 +1,23 @@
-//! What a data directory held when its replica was removed, out of the way of the one that comes after it.
+//! Quarantines the data of a removed replica, so that its replacement starts with an empty data directory.
 //!
-//! Nothing is deleted. It stays in the directory, because that may be a mounted volume, which can neither be renamed nor have
-//! anything beside it on the same disk. First it is noted under which name it is to be found; the next start moves everything
-//! there, and at last the note: so an interrupted move is continued.
+//! Nothing is deleted. The data moves to a subdirectory, because the data directory may be a mounted volume, which
+//! cannot be renamed and has no sibling on the same disk. A marker file first records the name of the destination. The
+//! next start moves everything there and moves the marker last, so an interrupted move is resumed.
 
 use crate::types::ReplicaId;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Says that everything beside it is to be set aside, and as what.
+/// The marker file that requests a quarantine. It contains the name of the destination.
 const NOTE: &str = "set-aside-as";
-/// Has a directory for each replica that was here.
+/// The quarantine directory, with one subdirectory for each removed replica.
 const PLACE: &str = "set-aside";
-/// Not of the replica: the lock of the running process, and what `mkfs` leaves in every new file system.
+/// Entries that are not moved: the quarantine's own files, the running process's lock, and the directory that `mkfs`
+/// creates.
 const STAYS: [&str; 4] = [NOTE, PLACE, "LOCK", "lost+found"];
 
-/// From its next start on whoever has this data directory finds it empty. Durable when it returns. Blocks.
+/// Durably marks the data directory to be quarantined at the next start. Blocks.
 pub(super) fn set_aside_at_start(dir: &Path, id: ReplicaId) -> io::Result<()> {
     let free = |name: &String| !dir.join(PLACE).join(name).exists();
     let mut names = (2_u32..).map(|number| format!("replica-{id}-{number}"));
@@ -28,7 +29,7 @@ pub(super) fn set_aside_at_start(dir: &Path, id: ReplicaId) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Does it, if it was noted, and says where everything is. The directory must be locked. Blocks.
+/// Quarantines the data if the marker file exists, and returns the destination. The directory must be locked. Blocks.
 pub(super) fn set_aside(dir: &Path) -> io::Result<Option<PathBuf>> {
     let note = dir.join(NOTE);
     let name = match fs::read_to_string(&note) {
@@ -74,7 +75,7 @@ mod tests {
         fill("first");
         assert_eq!(set_aside(dir).unwrap(), None, "nobody said so");
         set_aside_at_start(dir, 4).unwrap();
-        // The one before was interrupted.
+        // Simulate an earlier move that was interrupted.
         fs::create_dir_all(dir.join("set-aside/replica-4")).unwrap();
         fs::rename(dir.join("replica-id"), dir.join("set-aside/replica-4/replica-id")).unwrap();
         let place = set_aside(dir).unwrap().unwrap();

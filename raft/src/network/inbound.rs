@@ -1,7 +1,7 @@
-//! Connections that others begin: no more than there are files for, and none of which nothing is heard.
+//! Inbound connections: a limit on their number, and an idle timeout.
 //!
-//! Whoever connects takes an open file of this process, which the log and the other replicas need, too. So each listener
-//! has a number of places, and who finds none is refused at once.
+//! Each connection uses a file descriptor, and the Raft log and the connections to other replicas need descriptors too.
+//! Each listener therefore has a fixed number of slots and closes a new connection immediately when none is free.
 
 use parking_lot::Mutex;
 use rustix::net::sockopt;
@@ -18,52 +18,57 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tonic::transport::server::Connected;
 
-/// Pause after an error of the listener itself, such as too many open files.
+/// Delay after an `accept` error, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a newcomer who finds no place waits for one that is being given up.
-const PLACE_PATIENCE: Duration = Duration::from_millis(20);
+/// Maximum time that a new connection waits for the slot of an evicted connection.
+const SLOT_WAIT: Duration = Duration::from_millis(20);
 
-/// Between two lines about newcomers that were refused.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+/// Minimum interval between two warnings about rejected connections.
+const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// See [`Guest::may_wait_in_silence`].
+/// Idle time before the first TCP keepalive probe; see [`InboundConnection::may_wait_in_silence`].
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const UNREAD_MS_MAX: u32 = 60_000;
 
-/// The places of one listener. Clones share them.
+/// Limits the number of inbound connections of one listener. Clones share the limit.
 #[derive(Clone, Debug)]
-pub struct Guests {
+pub struct ConnectionLimiter {
     listener: &'static str,
     max: usize,
     places: Arc<Semaphore>,
     silence: Duration,
-    /// When the log was last told that somebody was refused.
+    /// The time of the last warning about a rejected connection.
     told: Arc<Mutex<Option<Instant>>>,
 }
 
-impl Guests {
-    /// `listener`: its name in metrics and in the log. `silence`: who sends nothing for so long is gone.
+impl ConnectionLimiter {
+    /// Creates a limiter with `max` slots. `listener` is the name used in metrics and log output. A connection that
+    /// sends nothing for `silence` is closed.
     #[must_use]
     pub fn new(listener: &'static str, max: usize, silence: Duration) -> Self {
         Self { listener, max, places: Arc::new(Semaphore::new(max)), silence, told: Arc::default() }
     }
 
-    /// How many there are.
+    /// Returns the number of open connections.
     #[must_use]
     pub fn count(&self) -> usize {
         self.max.saturating_sub(self.places.available_permits())
     }
 
-    /// Lets the next one in who finds a place. The others are refused by closing their connection. `make_room`: may end a
-    /// connection that is of no use, and says whether it did.
-    pub async fn next(&self, listener: &TcpListener, mut make_room: impl FnMut() -> bool) -> Guest {
+    /// Accepts the next connection that gets a slot, and closes those that do not. When all slots are taken,
+    /// `make_room` may close an unused connection and returns whether it did.
+    pub async fn next(
+        &self,
+        listener: &TcpListener,
+        mut make_room: impl FnMut() -> bool,
+    ) -> InboundConnection {
         loop {
             let tcp = match listener.accept().await {
                 Ok((tcp, _)) => tcp,
                 Err(error) => {
-                    tracing::debug!(%error, "a connection could not be accepted");
+                    tracing::debug!(%error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -71,7 +76,7 @@ impl Guests {
             let place = match Arc::clone(&self.places).try_acquire_owned() {
                 Ok(place) => Some(place),
                 Err(_) if make_room() => {
-                    let given_up = timeout(PLACE_PATIENCE, Arc::clone(&self.places).acquire_owned());
+                    let given_up = timeout(SLOT_WAIT, Arc::clone(&self.places).acquire_owned());
                     given_up.await.ok().and_then(Result::ok)
                 }
                 Err(_) => None,
@@ -86,36 +91,36 @@ impl Guests {
     fn refused(&self) {
         metrics::counter!("mux_connections_refused_total", "listener" => self.listener).increment(1);
         let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
+        if told.is_none_or(|told| told.elapsed() >= LOG_EVERY) {
             *told = Some(Instant::now());
             tracing::warn!(
                 listener = self.listener,
                 places = self.max,
-                "connections are refused: all places are taken; close what is not used, or raise the limit of open files"
+                "rejecting connections: the connection limit is reached; close unused connections or raise the open file limit"
             );
         }
     }
 
-    fn seat(&self, tcp: TcpStream, place: OwnedSemaphorePermit) -> Guest {
-        // Only costs latency if it fails.
+    fn seat(&self, tcp: TcpStream, place: OwnedSemaphorePermit) -> InboundConnection {
+        // A failure to set `TCP_NODELAY` only adds latency.
         let _ = tcp.set_nodelay(true);
         metrics::gauge!("mux_connections", "listener" => self.listener).set(self.count() as f64);
         let heard = Instant::now();
-        let about = GuestInfo { address: tcp.peer_addr().ok(), calls: Calls::default() };
-        let place = Place { guests: self.clone(), permit: Some(place) };
+        let about = InboundConnectionInfo { address: tcp.peer_addr().ok(), calls: Calls::default() };
+        let place = ConnectionSlot { guests: self.clone(), permit: Some(place) };
         let waking = Box::pin(sleep_until(heard + self.silence));
-        Guest { tcp, about, heard, waking, waits_in_silence: false, place }
+        InboundConnection { tcp, about, heard, waking, waits_in_silence: false, place }
     }
 }
 
-/// Given up when it is dropped.
+/// A connection slot, released on drop.
 #[derive(Debug)]
-struct Place {
-    guests: Guests,
+struct ConnectionSlot {
+    guests: ConnectionLimiter,
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         drop(self.permit.take());
         metrics::gauge!("mux_connections", "listener" => self.guests.listener)
@@ -123,36 +128,36 @@ impl Drop for Place {
     }
 }
 
-/// A connection with a place.
+/// An inbound TCP connection that occupies a slot and has an idle timeout.
 #[derive(Debug)]
-pub struct Guest {
+pub struct InboundConnection {
     tcp: TcpStream,
-    about: GuestInfo,
+    about: InboundConnectionInfo,
     heard: Instant,
-    /// Not later than the silence is too long.
+    /// A timer that fires no later than the idle deadline.
     waking: Pin<Box<Sleep>>,
     waits_in_silence: bool,
-    place: Place,
+    place: ConnectionSlot,
 }
 
-impl Guest {
-    /// Who it is, if the system tells.
+impl InboundConnection {
+    /// Returns the peer's address, if the operating system reports it.
     #[must_use]
     pub const fn address(&self) -> Option<SocketAddr> {
         self.about.address
     }
 
-    /// From now on nothing need be heard while a call is under way, for protocols without a sign of life. The operating system
-    /// ends the connection when nobody is at the other end any more, or nobody reads what is sent.
+    /// Suspends the idle timeout while a call is in flight, for protocols without keepalive messages. The operating
+    /// system then closes the connection if the peer is gone or stops reading.
     pub fn may_wait_in_silence(&mut self) {
         self.waits_in_silence = true;
         if let Err(error) = probe(&self.tcp) {
-            tracing::debug!(%error, "cannot watch a connection");
+            tracing::debug!(%error, "failed to enable TCP keepalive on a connection");
         }
     }
 }
 
-/// Asks for a sign of life when nothing is heard, and gives up when nothing is taken.
+/// Enables TCP keepalive, and a timeout for data that the peer does not accept.
 fn probe(tcp: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(tcp, PROBE_AFTER)?;
     sockopt::set_tcp_keepintvl(tcp, PROBE_INTERVAL)?;
@@ -161,33 +166,33 @@ fn probe(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// What the calls of a connection know of it.
+/// The connection details that are available to request handlers.
 #[derive(Clone, Debug, Default)]
-pub struct GuestInfo {
-    /// Who it is, if the system tells.
+pub struct InboundConnectionInfo {
+    /// The peer's address, if the operating system reports it.
     pub address: Option<SocketAddr>,
-    /// Its calls that are under way.
+    /// The calls in flight on the connection.
     pub calls: Calls,
 }
 
-/// Counts calls that are under way.
+/// Counts the calls in flight on one connection.
 #[derive(Clone, Debug, Default)]
 pub struct Calls(Arc<AtomicUsize>);
 
 impl Calls {
-    /// Stands for the connection, as long as it is there.
+    /// Returns a weak handle that identifies the connection and stays valid as long as the connection exists.
     #[must_use]
     pub fn connection(&self) -> Weak<AtomicUsize> {
         Arc::downgrade(&self.0)
     }
 
-    /// Whether there are any.
+    /// Returns whether any call is in flight.
     #[must_use]
     pub fn any(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
 
-    /// One more, until it is dropped. `None`: there are `max` already.
+    /// Counts a call until the returned guard is dropped. Returns `None` if `max` calls are already in flight.
     #[must_use]
     pub fn begin(&self, max: usize) -> Option<Call> {
         let one_more = |calls: usize| (calls < max).then(|| calls.saturating_add(1));
@@ -196,7 +201,7 @@ impl Calls {
     }
 }
 
-/// See [`Calls::begin`].
+/// A guard that counts one call as in flight; see [`Calls::begin`].
 #[derive(Debug)]
 pub struct Call(Arc<AtomicUsize>);
 
@@ -206,15 +211,15 @@ impl Drop for Call {
     }
 }
 
-impl Connected for Guest {
-    type ConnectInfo = GuestInfo;
+impl Connected for InboundConnection {
+    type ConnectInfo = InboundConnectionInfo;
 
-    fn connect_info(&self) -> GuestInfo {
+    fn connect_info(&self) -> InboundConnectionInfo {
         self.about.clone()
     }
 }
 
-impl AsyncRead for Guest {
+impl AsyncRead for InboundConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -232,17 +237,17 @@ impl AsyncRead for Guest {
             if Instant::now() >= silent_at {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
-            // Only when it is over is it put off: not with each message.
+            // Reset the timer only when it fires, not on every message.
             self.waking.as_mut().reset(silent_at);
         }
         Poll::Pending
     }
 }
 
-impl AsyncWrite for Guest {
+impl AsyncWrite for InboundConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if self.waits_in_silence {
-            // Whoever is answered has his time to ask again from now on.
+            // Sending a response restarts the idle timeout, so that the client has time for its next request.
             self.heard = Instant::now();
         }
         Pin::new(&mut self.tcp).poll_write(cx, buf)
@@ -274,7 +279,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// Nothing here takes that long unless it hangs.
+    /// A timeout that is reached only if the test hangs.
     const SOON: Duration = Duration::from_secs(20);
 
     async fn listener() -> (TcpListener, SocketAddr) {
@@ -286,7 +291,7 @@ mod tests {
     #[tokio::test]
     async fn who_finds_no_place_is_refused_at_once_and_a_place_can_be_taken_again() {
         let (listener, address) = listener().await;
-        let guests = Guests::new("test", 1, SOON);
+        let guests = ConnectionLimiter::new("test", 1, SOON);
         let _first = TcpStream::connect(address).await.unwrap();
         let first = guests.next(&listener, || false).await;
         let accepting = guests.clone();
@@ -305,7 +310,7 @@ mod tests {
     #[tokio::test]
     async fn a_useless_connection_gives_way() {
         let (listener, address) = listener().await;
-        let guests = Guests::new("test", 1, SOON);
+        let guests = ConnectionLimiter::new("test", 1, SOON);
         let _clients =
             (TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap());
         let mut useless = Some(guests.next(&listener, || false).await);
@@ -316,7 +321,7 @@ mod tests {
     async fn who_says_nothing_for_too_long_is_gone_and_who_speaks_stays() {
         let (listener, address) = listener().await;
         let silence = Duration::from_secs(60);
-        let guests = Guests::new("test", 2, silence);
+        let guests = ConnectionLimiter::new("test", 2, silence);
         let mut client = TcpStream::connect(address).await.unwrap();
         let mut guest = guests.next(&listener, || false).await;
         for _ in 0..4 {
@@ -333,7 +338,7 @@ mod tests {
     async fn who_waits_for_an_answer_may_be_silent_if_his_protocol_has_no_sign_of_life() {
         let (listener, address) = listener().await;
         let silence = Duration::from_secs(60);
-        let guests = Guests::new("test", 1, silence);
+        let guests = ConnectionLimiter::new("test", 1, silence);
         let _client = TcpStream::connect(address).await.unwrap();
         let mut guest = guests.next(&listener, || false).await;
         guest.may_wait_in_silence();

@@ -1,5 +1,5 @@
-use super::silence;
-use crate::clock::{Agreement, Judgement};
+use super::unresponsive;
+use crate::clock::{Agreement, ClockComparison};
 use crate::machine::{Command, State, level};
 use crate::replica::core::Core;
 use crate::types::ReplicaId;
@@ -11,31 +11,31 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How often a leader looks whether there is something to do.
+/// Interval at which the leader checks for work.
 const STEP: Duration = Duration::from_millis(100);
-/// The pause between ticks while there is more to do than one does: a million invoices that expire at once end within minutes,
-/// and nobody waits for it.
+/// Interval between ticks while there is a backlog that one tick cannot clear. A million invoices that expire at once
+/// are processed within minutes, without blocking other requests.
 const BACKLOG_STEP: Duration = Duration::from_millis(20);
-/// Log time moves at least this often.
+/// Maximum interval between two advances of log time.
 const TICK_EVERY: Duration = Duration::from_secs(1);
-/// What the replicas have is noted in the log this often.
+/// Interval at which the replicas' acknowledged positions are recorded in the Raft log.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
-/// Wall clocks are compared this often.
+/// Interval between wall clock comparisons.
 const CLOCKS_EVERY: Duration = Duration::from_secs(1);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
-/// A clock that stays wrong is told of again after this long.
+/// Interval at which a persistently wrong clock is logged again.
 const REMIND_EVERY: Duration = Duration::from_secs(600);
-/// A leader whose clock is outvoted this many times in a row hands over.
+/// Number of consecutive comparisons that the leader's clock must lose before the leader transfers leadership.
 const OUTVOTED_MAX: u32 = 3;
 
-/// What the leader does unasked: compares wall clocks, lets log time pass, notes what the replicas have. Runs on
-/// every replica, idle unless it leads.
+/// Runs the leader's periodic tasks: heartbeats, clock comparison, ticks and recording of replication progress. Runs on
+/// every replica, but is idle on followers.
 pub(crate) async fn lead(core: Arc<Core>, stop: CancellationToken) {
     let clocks = Box::pin(compare_clocks(&core));
     let ticks = Box::pin(tick(&core));
     let notes = Box::pin(note_logs(&core));
     let heartbeats = Box::pin(send_heartbeats(&core));
-    let silence = Box::pin(silence::notice(&core));
+    let silence = Box::pin(unresponsive::notice(&core));
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
@@ -47,15 +47,15 @@ pub(crate) async fn lead(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-/// The term in which this replica leads.
+/// Returns the current term if this replica is the leader.
 pub(super) fn leads(core: &Core) -> Option<u64> {
     core.look(|metrics| (metrics.current_leader == Some(core.id)).then_some(metrics.current_term))
 }
 
-/// openraft would send them by itself, but at moments of its own, for which it looks at its clock 50 times a second: that was a
-/// third of what an idle replica costs.
+/// Sends the leader's heartbeats on the shared tick. openraft would send them on its own timer, which wakes up 50 times
+/// per second and accounts for a third of an idle replica's cost.
 ///
-/// What it looks for besides is whether to call an election, which a leader never does.
+/// The timer's only other purpose is to start elections, which a leader never does, so it is disabled on the leader.
 async fn send_heartbeats(core: &Core) {
     let mut may_elect = true;
     loop {
@@ -65,7 +65,7 @@ async fn send_heartbeats(core: &Core) {
             may_elect = !is_leader;
             core.raft.runtime_config().tick(may_elect);
         }
-        // Fails only when consensus has ended, which others tell of.
+        // The trigger fails only after Raft has stopped, which another task reports.
         if is_leader && core.raft.trigger().heartbeat().await.is_err() {
             return std::future::pending().await;
         }
@@ -80,7 +80,7 @@ async fn tick(core: &Core) {
             is_behind = false;
             continue;
         };
-        // One tick does all that fell due since the last, unless that was a lot.
+        // One tick processes everything that became due since the previous tick, unless the backlog is large.
         let is_due = last.elapsed() >= TICK_EVERY && core.cell.read(State::has_backlog);
         if is_behind || is_due || core.time.idle_for(term, TICK_EVERY) {
             let deadline = Instant::now() + core.timing.propose;
@@ -92,8 +92,8 @@ async fn tick(core: &Core) {
     }
 }
 
-/// Puts into the log what the replicas have confirmed: should the whole cluster be restarted, and one come back
-/// with an older disk, the others know.
+/// Records in the Raft log which entries each replica has acknowledged. An outdated disk is then detected even after a
+/// restart of the whole cluster.
 async fn note_logs(core: &Core) {
     loop {
         core.beat.next(NOTE_EVERY).await;
@@ -104,19 +104,19 @@ async fn note_logs(core: &Core) {
         if !ends.is_empty() {
             let deadline = Instant::now() + core.timing.propose;
             let attempt = core.propose_here(&Command::NoteLogs { ends }, None, deadline).await;
-            tracing::trace!(?attempt, "noting what replicas have");
+            tracing::trace!(?attempt, "recording the replicas' acknowledged log positions");
         }
     }
 }
 
 async fn compare_clocks(core: &Core) {
     let mut compared: Option<(u64, Instant)> = None;
-    let mut told = Told::default();
+    let mut told = LoggedClockSkew::default();
     loop {
         core.beat.next(STEP).await;
         let Some(term) = leads(core) else {
             if compared.take().is_some() {
-                // Somebody else judges now.
+                // This replica is no longer the leader, so reset its clock gauges.
                 for (id, _) in core.other_voters() {
                     show_difference(id, false);
                 }
@@ -132,16 +132,16 @@ async fn compare_clocks(core: &Core) {
     }
 }
 
-/// Which clocks the operator was last told of.
+/// The replicas whose clocks were last logged as wrong, and the time of that log line.
 #[derive(Default)]
-struct Told {
+struct LoggedClockSkew {
     differ: Vec<ReplicaId>,
     at: Option<Instant>,
 }
 
-impl Told {
-    /// Whether there is a change, or it is time to remind of what has not changed.
-    fn is_news(&mut self, judgement: &Judgement) -> bool {
+impl LoggedClockSkew {
+    /// Returns whether to log the result, because it has changed or a reminder is due.
+    fn is_news(&mut self, judgement: &ClockComparison) -> bool {
         let remind = self.at.is_none_or(|at| at.elapsed() >= REMIND_EVERY);
         let differ = judgement.differ.to_vec();
         let news = differ != self.differ || (!differ.is_empty() && remind);
@@ -152,7 +152,7 @@ impl Told {
     }
 }
 
-async fn compare_once(core: &Core, term: u64, told: &mut Told) {
+async fn compare_once(core: &Core, term: u64, told: &mut LoggedClockSkew) {
     let voters = core.other_voters();
     let answers = voters.iter().map(|(id, address)| async move { (*id, clock_of(core, *id, address).await) });
     let walls: BTreeMap<ReplicaId, Option<u64>> = join_all(answers).await.into_iter().collect();
@@ -162,7 +162,7 @@ async fn compare_once(core: &Core, term: u64, told: &mut Told) {
         show_difference(*id, judgement.differ.contains(id));
     }
     metrics::gauge!("mux_raft_clock_outvoted").set(f64::from(outvoted));
-    // A new log has no time yet: that it gets one is no news.
+    // The first step of a new log only initializes its time, so it needs no warning.
     if let Some(stepped_ms) = judgement.stepped_ms.filter(|_| log_time_ms > 0) {
         tracing::warn!(stepped_ms, "log time stepped forward: a majority of wall clocks agree");
     }
@@ -175,26 +175,26 @@ async fn compare_once(core: &Core, term: u64, told: &mut Told) {
         Agreement::Majority => {
             tracing::error!(
                 replicas = ?judgement.differ,
-                "wall clocks are wrong on these replicas: log time does not follow them; set them right (NTP)"
+                "wall clocks are wrong on these replicas: log time does not follow them; correct them (check NTP)"
             );
         }
         Agreement::Unknown => {
             tracing::error!(
                 replicas = ?judgement.differ,
-                "wall clocks differ and no majority agrees: log time goes on by this leader's monotonic clock; set \
-                 them right (NTP)"
+                "wall clocks differ and no majority agrees: log time follows this leader's monotonic clock; correct \
+                 the clocks (check NTP)"
             );
         }
         Agreement::Outvoted => {
             tracing::error!(
                 outvoted,
-                "this leader's wall clock is wrong: a majority of replicas agree without it, and one of them is to lead; \
-                 set it right (NTP)"
+                "this leader's wall clock is wrong: it differs from a majority of the replicas, so leadership will move; \
+                 correct the clock (check NTP)"
             );
             if outvoted >= OUTVOTED_MAX
                 && let Err(error) = core.hand_over_here(None).await
             {
-                tracing::error!(%error, "cannot hand leadership over");
+                tracing::error!(%error, "failed to transfer leadership");
             }
         }
     }
@@ -205,7 +205,7 @@ fn show_difference(id: ReplicaId, differs: bool) {
     metrics::gauge!("mux_raft_clock_differs", "peer" => id.to_string()).set(value);
 }
 
-/// A peer's wall clock at this moment, half of the round trip added.
+/// Queries a peer's wall clock and adds half of the round-trip time.
 pub(super) async fn clock_of(core: &Core, id: ReplicaId, address: &str) -> Option<u64> {
     let mut client = core.gateway_at(id, address).ok()?;
     let message = pb::ClockRequest { header: Some(core.peers.header(id)) };

@@ -1,9 +1,10 @@
-//! Which members are silent: a process that stands still, or a host that is gone, and its connections with it, without a word.
+//! Detects unresponsive members: a stalled process, or a host that vanished without closing its connections.
 //!
-//! An ended process is noticed at once, by its connections (`failure_detector`). These are noticed by heartbeats that stay
-//! unanswered. An answer to those may wait for a slow disk, though, so the leader then asks for something that needs none.
+//! `failure_detector` detects an exited process immediately by its closed connections. Unresponsive members show only
+//! through unanswered heartbeats. A slow disk can also delay heartbeat responses, so the leader confirms with a request
+//! that needs no disk access.
 
-use super::duties::{clock_of, leads};
+use super::periodic::{clock_of, leads};
 use crate::replica::core::Core;
 use crate::types::ReplicaId;
 use futures::future::join_all;
@@ -12,18 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often the leader looks.
-const LOOK: Duration = Duration::from_millis(100);
-/// A member that has answered no heartbeat for so long is asked.
+/// Interval between the leader's checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time without a heartbeat response after which a member is probed.
 const SUSPECT_AFTER: Duration = Duration::from_millis(400);
-/// One that is silent is asked again after this long, unless it answers heartbeats by then.
+/// Interval between probes of a member that still does not respond to heartbeats.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Keeps [`RaftStatus::silent`](crate::consensus::RaftStatus::silent) up to date while this replica leads.
+/// Keeps [`RaftStatus::silent`](crate::consensus::RaftStatus::silent) up to date while this replica is the leader.
 pub(super) async fn notice(core: &Core) {
     let mut asked: BTreeMap<ReplicaId, Instant> = BTreeMap::new();
     loop {
-        core.beat.next(LOOK).await;
+        core.beat.next(POLL_INTERVAL).await;
         let suspects = if leads(core).is_some() { suspects(core) } else { BTreeMap::new() };
         asked.retain(|id, _| suspects.contains_key(id));
         core.silent.send_if_modified(|silent| {
@@ -43,7 +44,7 @@ pub(super) async fn notice(core: &Core) {
     }
 }
 
-/// Members that have answered no heartbeat of this leader lately, with their addresses.
+/// Returns the members that have not responded to a heartbeat recently, with their addresses.
 fn suspects(core: &Core) -> BTreeMap<ReplicaId, String> {
     core.look(|metrics| {
         let Some(heartbeats) = &metrics.heartbeat else { return BTreeMap::new() };
@@ -58,7 +59,7 @@ fn suspects(core: &Core) -> BTreeMap<ReplicaId, String> {
     })
 }
 
-/// Those of them that did not answer either when they were asked.
+/// Returns the members that responded to neither heartbeats nor a probe.
 pub(crate) fn silent(core: &Core) -> BTreeSet<ReplicaId> {
     core.silent.borrow().clone()
 }

@@ -6,15 +6,15 @@ use openraft::RaftMetrics;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// The last committed entry that each replica is known to have had: what this replica saw while it led, also when
-/// it no longer does. Only what is committed: the rest may be cut off again, rightly.
+/// The last committed entry that each replica acknowledged while this replica was the leader. The data is kept after
+/// leadership ends. Uncommitted entries do not count, because they may legitimately be truncated.
 #[derive(Debug, Default)]
-pub(crate) struct Confirmed {
+pub(crate) struct AcknowledgedPositions {
     ends: Mutex<BTreeMap<ReplicaId, LogPosition>>,
 }
 
-impl Confirmed {
-    /// Takes what the leader knows at this moment; nothing on a replica that does not lead.
+impl AcknowledgedPositions {
+    /// Records the leader's current replication progress. Does nothing on a follower.
     pub(crate) fn note(&self, metrics: &RaftMetrics<TypeConfig>) {
         let Some(committed) = metrics.local_committed else { return };
         let acknowledged = metrics.replication.iter().flatten();
@@ -27,13 +27,14 @@ impl Confirmed {
 }
 
 impl Core {
-    /// A committed entry that a replica once confirmed to have, from memory or from the log.
+    /// Returns the last committed entry that a replica is known to have acknowledged, from memory or from the applied
+    /// state.
     pub(crate) fn confirmed_by(&self, replica: ReplicaId) -> Option<LogPosition> {
         let seen = self.confirmed.ends.lock().get(&replica).copied();
         seen.max(self.cell.read(|state| state.log_end_of(replica)))
     }
 
-    /// What the log does not know yet.
+    /// Returns the acknowledged positions that are not recorded in the Raft log yet.
     pub(crate) fn unnoted_ends(&self) -> Vec<(ReplicaId, LogPosition)> {
         let seen = self.confirmed.ends.lock().clone();
         self.cell.read(|state| {

@@ -1,4 +1,4 @@
-//! The members by name: who has to go when others are wanted than there are, and whether that may be.
+//! Rules for the desired members: which current members must be removed, and whether that is safe.
 
 use super::rules::judge_removal;
 use super::{MemberList, Refusal, RefusalKind};
@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 impl MemberList {
-    /// Members whose places nobody wants, in the order in which they should go: first those that do not answer, because the
-    /// cluster is no weaker without them; the leader last, because leadership moves each time.
+    /// Returns the members whose slots are not in `names`, in removal order. Unreachable members come first, because
+    /// removing them does not weaken the cluster. The leader comes last, because removing it moves leadership.
     #[must_use]
     pub fn unwanted(&self, names: &BTreeMap<ReplicaId, String>) -> Vec<ReplicaId> {
         let goes = |id| !names.contains_key(&self.seat_of(id)) || self.is_half_removed(id);
@@ -18,13 +18,14 @@ impl MemberList {
         unwanted.iter().map(|member| member.id).collect()
     }
 
-    /// The id with which the name of a replica began.
+    /// Returns a replica's member slot: the first id that its name had.
     #[must_use]
     pub fn seat_of(&self, id: ReplicaId) -> ReplicaId {
         self.seats.get(&id).copied().unwrap_or(id)
     }
 
-    /// Its id is spent, and nobody is about to take its vote: a removal was interrupted.
+    /// Returns whether the removal of `id` was interrupted: the id is retired, and no replacement is about to take over
+    /// its vote.
     fn is_half_removed(&self, id: ReplicaId) -> bool {
         let follows = |(other, seat): (&ReplicaId, &ReplicaId)| {
             *other > id && *seat == self.seat_of(id) && !self.retired.contains(other)
@@ -33,7 +34,8 @@ impl MemberList {
     }
 }
 
-/// Whether all that are not wanted may go, one after the other, without any of those that are still to come.
+/// Checks that all undesired members can be removed one after the other, without counting on members that have not
+/// joined yet.
 pub(super) fn judge_wanted(
     list: &MemberList,
     names: &BTreeMap<ReplicaId, String>,
@@ -41,7 +43,7 @@ pub(super) fn judge_wanted(
 ) -> Result<Vec<String>, Refusal> {
     let sound = |name: &String| !name.is_empty() && name.len() <= NAME_LENGTH_MAX;
     if names.is_empty() || names.len() > NAMES_MAX || names.contains_key(&0) || !names.values().all(sound) {
-        let text = format!("name all replicas that are wanted: 1 to {NAMES_MAX}, such as mux-0 mux-1 mux-2");
+        let text = format!("list all desired members: 1 to {NAMES_MAX} names, such as mux-0 mux-1 mux-2");
         return Err(Refusal::new(RefusalKind::Invalid, text));
     }
     for (id, name) in names {
@@ -51,7 +53,7 @@ pub(super) fn judge_wanted(
             && list.members.iter().all(|member| list.seat_of(member.id) != *id)
         {
             let text = format!(
-                "replica {id} was removed, and an id never comes back: give the new one another id, or a name"
+                "replica {id} was removed, and its id cannot be reused: give the new replica another id, or a name"
             );
             return Err(Refusal::new(RefusalKind::Exists, text));
         }
@@ -61,7 +63,8 @@ pub(super) fn judge_wanted(
     for id in list.unwanted(names) {
         warnings = judge_removal(&left, id, force)
             .map_err(|refusal| {
-                let text = format!("nothing was changed, since replica {id} cannot go: {}", refusal.text);
+                let text =
+                    format!("nothing was changed, because replica {id} cannot be removed: {}", refusal.text);
                 Refusal::new(refusal.kind, text)
             })?
             .unwrap_or_default();
@@ -75,7 +78,7 @@ mod tests {
     use super::*;
     use crate::members::{MemberChange, MemberView, judge};
 
-    /// Voters 1..=count, led by this one; these do not answer.
+    /// Builds the voters `1..=count` with the given leader. The members in `silent` are unreachable.
     fn list(count: u64, leader: ReplicaId, silent: &[ReplicaId]) -> MemberList {
         let view = |id| MemberView {
             id,
@@ -122,7 +125,7 @@ mod tests {
         assert!(kind == RefusalKind::NeedsForce && text.contains("--force"), "{text}");
         assert_eq!(want(&list(3, 1, &[]), &[1], false).unwrap_err().0, RefusalKind::NeedsForce);
         assert_eq!(want(&list(3, 1, &[]), &[1], true), Ok(()));
-        // Those that are to come do not count yet.
+        // Desired members that have not joined yet do not count.
         let (kind, _) = want(&list(3, 1, &[]), &[4, 5, 6], true).unwrap_err();
         assert_eq!(kind, RefusalKind::Impossible);
         assert_eq!(want(&list(3, 1, &[]), &[1, 2, 3, 4, 5], false), Ok(()));

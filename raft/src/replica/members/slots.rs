@@ -1,16 +1,16 @@
-//! How a replica with a name comes back with an empty disk.
+//! Lets a named replica rejoin with an empty disk.
 //!
-//! What it promised is lost, so it must not speak as who it was. It asks the leader for the place of its former self, speaking as
-//! nobody, and gets an id that was never used, by one entry of the log. Then it learns like any newcomer, and has the former
-//! one's vote when it has all that was there when it came.
+//! The replica has lost its votes and acknowledged entries, so it must not use its old id. It requests its member slot
+//! from the leader without an id, and one Raft entry assigns it an unused id. It then joins as a learner, and takes
+//! over its predecessor's vote once it has every entry that existed when it joined.
 
-use super::{Change, PAUSE, bounded, leads_with_quorum};
+use super::{ChangeOutcome, PAUSE, bounded, leads_with_quorum};
 use crate::machine::{Command, Reply, State, level};
 use crate::members::MemberChange;
 use crate::replica::core::Core;
 use crate::replica::directory::give_id;
 use crate::replica::peer_status::PeerStatuses;
-use crate::replica::propose::Attempt;
+use crate::replica::propose::ProposalOutcome;
 use crate::types::{ReplicaId, StoreId};
 use mux_proto::mux::raft::v1 as pb;
 use openraft::ChangeMembers;
@@ -22,60 +22,67 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Who is silent for this long has ended.
+/// Time without a response after which the previous holder of a member slot is considered dead.
 const SILENCE: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 impl Core {
-    /// With an empty disk and a name: asks for the place that others know it to have had. `None`: nobody knows it. Otherwise what
-    /// is waited for.
+    /// Requests this replica's member slot from the leader, for a named replica with an empty disk. Returns `None` if
+    /// no peer knows an earlier holder of the slot, and otherwise the reason for waiting.
     ///
     /// # Errors
-    /// This process must end: from its next start on it is another replica.
+    /// The process must exit, because it has a new id from its next start.
     pub(crate) async fn ask_for_seat(&self, statuses: &PeerStatuses) -> io::Result<Option<String>> {
         if let Some((_, status)) =
             statuses.iter().find(|(_, status)| ![0, self.seat].contains(&status.seat_given))
         {
-            return Err(self.begin_anew(status.seat_given).await);
+            return Err(self.restart_as(status.seat_given).await);
         }
         if statuses.iter().all(|(_, status)| !status.seat_taken) {
             return Ok(None);
         }
         let Some((leader, _)) = statuses.iter().find(|(_, status)| status.leads) else {
-            let waits = "the data of this replica is lost or set aside, and nobody leads who could give it another id: start the \
+            let waits = "this replica's data is lost or quarantined, and there is no leader to assign it a new id: start the \
                          other replicas; if a majority of the disks is lost, restore a backup (muxd restore)";
             return Ok(Some(waits.to_owned()));
         };
         let Ok(mut client) = self.gateway_of(*leader) else {
-            return Ok(Some("the leader is not reached".into()));
+            return Ok(Some("the leader is unreachable".into()));
         };
         let message = pb::TakeSeatRequest { header: Some(self.peers.header(*leader)) };
         Ok(Some(match timeout(ANSWER_MAX, client.take_seat(message)).await {
             Ok(Ok(answer)) => match answer.into_inner().outcome {
-                Some(Outcome::Id(id)) => return Err(self.begin_anew(id).await),
+                Some(Outcome::Id(id)) => return Err(self.restart_as(id).await),
                 Some(Outcome::Refused(why)) => why,
-                None => "the leader runs a later version".to_owned(),
+                None => "the leader runs a newer version".to_owned(),
             },
-            Ok(Err(status)) => format!("the leader does not give it another id: {}", status.message()),
-            Err(_) => "the leader does not answer in time".to_owned(),
+            Ok(Err(status)) => {
+                format!("the leader did not assign this replica a new id: {}", status.message())
+            }
+            Err(_) => "the leader did not answer in time".to_owned(),
         }))
     }
 
-    async fn begin_anew(&self, id: ReplicaId) -> io::Error {
+    async fn restart_as(&self, id: ReplicaId) -> io::Error {
         let dir = self.data_dir.clone();
         let given = self.peers.blocking().run(crate::blocking::Work::Open, move || give_id(&dir, id)).await;
         match given.map_err(|error| io::Error::other(error.to_string())).and_then(|given| given) {
             Ok(()) => {
-                // Set once, here.
+                // Cannot fail: this is the only place that sets the value.
                 let _ = self.comes_back_as.set(id);
-                io::Error::other(format!("this replica comes back as replica {id}: it is started again"))
+                io::Error::other(format!(
+                    "this replica comes back as replica {id}: restarting with the new id"
+                ))
             }
-            Err(error) => io::Error::other(format!("noting the id that the cluster gave: {error}")),
+            Err(error) => {
+                io::Error::other(format!("failed to store the replica id that the cluster assigned: {error}"))
+            }
         }
     }
 
-    /// As leader: gives the place of a replica that is gone to one with this store.
+    /// Assigns the member slot of a dead replica to the replica with this store, and returns its new id. Runs on the
+    /// leader.
     pub(crate) async fn take_seat_here(&self, seat: ReplicaId, store: StoreId) -> Result<ReplicaId, String> {
         let holder = self.cell.read(|state| state.holder_of(seat));
         let former = self.cell.read(|state| state.store_of(holder));
@@ -87,27 +94,27 @@ impl Core {
             return Err(format!("the cluster is at feature level {level}: upgrade all replicas first"));
         }
         if !leads_with_quorum(self.status.subscribe(), self.id).await || !self.knows_the_log() {
-            return Err("no majority answers the leader, or it is new: it is asked again".into());
+            return Err("the leader has no quorum or was only just elected: retrying".into());
         }
-        // Counts on while members change.
+        // Start the timer before taking the lock, so that it keeps running during other membership changes.
         let missed = *self.missed.lock().entry(holder).or_insert_with(Instant::now);
         let Ok(_one) = self.changing.try_lock() else {
-            return Err("another change of the members is under way".into());
+            return Err("another membership change is in progress".into());
         };
         let members = self.member_views();
         let voters: BTreeSet<ReplicaId> =
             members.iter().filter(|member| member.voter).map(|member| member.id).collect();
         let gone = members.iter().find(|member| member.id == holder);
         let successors = self.cell.read(State::successors);
-        // A successor that is no member may have lost its disk, too, before it was let in.
+        // A replacement that is not a member may have lost its disk too, before it was added.
         if gone.is_none() && !successors.contains_key(&holder) {
             if self.cell.read(|state| state.wanted().contains_key(&seat)) {
-                // Nobody votes there who could be wronged.
+                // The slot has no voter that the new replica could displace.
                 return self.give_seat((seat, former), store).await;
             }
             return Err(format!(
-                "replica {holder} was removed, and its place with it: say that its name is wanted again (muxcli member want), or add \
-                 this one under another id"
+                "replica {holder} was removed together with its member slot: make its name a desired member again (muxcli member want), or add \
+                 this replica under another id"
             ));
         }
         let is_coming = |(id, seat): &(&ReplicaId, &ReplicaId)| {
@@ -116,7 +123,7 @@ impl Core {
             **id != holder && !voters.contains(id) && has_former()
         };
         if let Some((other, _)) = successors.iter().find(is_coming) {
-            return Err(format!("replica {other} is coming back; one after the other"));
+            return Err(format!("replica {other} is still rejoining; replicas rejoin one at a time"));
         }
         let heard_ms = gone.and_then(|gone| gone.heard_ms).unwrap_or(u64::MAX);
         let silent = Duration::from_millis(heard_ms) >= SILENCE;
@@ -124,26 +131,26 @@ impl Core {
         if !silent || connected {
             self.missed.lock().remove(&holder);
             return Err(format!(
-                "replica {holder}, which had this place, answered a moment ago: if it has ended, wait some seconds; if not, two \
-                 replicas have one name (cluster.replica_name): stop one of them"
+                "replica {holder}, which holds this member slot, responded a moment ago: if it has exited, wait a few seconds; if not, two \
+                 replicas have the same name (cluster.replica_name): stop one of them"
             ));
         }
-        // A new leader has not heard from anybody who was gone before.
+        // A new leader has no last-contact time for a replica that was already down, so wait the full period.
         if missed.elapsed() < SILENCE {
-            return Err(format!("waiting whether replica {holder} answers"));
+            return Err(format!("waiting to confirm that replica {holder} is down"));
         }
         let answering =
             members.iter().filter(|member| member.voter && member.reachable && member.id != holder).count();
         if answering <= voters.len() / 2 {
             return Err(
-                "a majority of the voters must answer without it: start the others, or restore a backup"
+                "a majority of the voters must be reachable without this replica: start the other replicas, or restore a backup"
                     .into(),
             );
         }
         self.give_seat((seat, former), store).await
     }
 
-    /// Whether a replica has this place, or had it.
+    /// Returns whether replica `id` holds or has held this member slot.
     pub(super) fn has_seat(&self, id: ReplicaId, seat: ReplicaId) -> bool {
         self.cell.read(|state| state.seat_of(id)) == seat
     }
@@ -156,16 +163,17 @@ impl Core {
         let (holder, replica) = self.cell.read(|state| (state.holder_of(seat), state.unused_replica_id()));
         let command = Command::TakeSeat { seat, former, replica, store };
         match self.propose_here(&command, None, Instant::now() + self.timing.propose).await {
-            Attempt::Committed(committed) if committed.reply == Reply::Done => {
-                tracing::warn!(replica, %store, "replica {holder} comes back as another one, without what it had on its disk");
+            ProposalOutcome::Committed(committed) if committed.reply == Reply::Done => {
+                tracing::warn!(replica, %store, "replica {holder} lost its data and is rejoining under a new id");
                 Ok(replica)
             }
-            attempt => Err(format!("the log does not say yet who it is ({attempt:?})")),
+            attempt => Err(format!("the new id is not committed to the Raft log yet ({attempt:?})")),
         }
     }
 
-    /// As leader: lets those that have come back take the votes of their former selves.
-    async fn seat_next(&self) -> Result<(), Change> {
+    /// Advances each rejoining replica by one step: adds it as a learner, or gives it its predecessor's vote. Runs on
+    /// the leader.
+    async fn seat_next(&self) -> Result<(), ChangeOutcome> {
         if !self.knows_the_log() {
             return Ok(());
         }
@@ -176,7 +184,8 @@ impl Core {
             let former: BTreeSet<ReplicaId> =
                 membership.nodes().map(|(id, _)| *id).filter(|id| is_former(id, new, seat)).collect();
             let is_member = membership.get_node(&new).is_some();
-            // Who leads has not lost its disk: asked under the newcomer's name, it would take itself for a second one.
+            // Skip the leader's own slot. The leader has not lost its disk, and a request addressed to the replacement
+            // would make it conclude that it is a duplicate.
             if former.is_empty() || former.contains(&self.id) {
                 continue;
             }
@@ -188,7 +197,8 @@ impl Core {
                 let Some(address) = address.or_else(at_former) else { continue };
                 MemberChange::AddLearner { id: new, address }
             };
-            // It may have lost its disk again: then the next one waits for its place.
+            // Skip a replica that is not ready. It may have lost its disk again, and its own replacement is then
+            // waiting for the slot.
             if !self.is_ready_for(&change).await {
                 continue;
             }
@@ -204,27 +214,27 @@ impl Core {
                 former.iter().copied().filter(|id| !before.contains(id)).collect();
             bounded(self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false)).await?;
             if !learners.is_empty() {
-                // They came back, and lost their disks again before they voted.
+                // These predecessors rejoined but lost their disks again before they became voters.
                 bounded(self.raft.change_membership(ChangeMembers::RemoveNodes(learners), false)).await?;
             }
-            tracing::info!(replica = new, former = ?former, "it votes in place of its former self");
+            tracing::info!(replica = new, former = ?former, "a rejoined replica has replaced its predecessor as a voter");
         }
         Ok(())
     }
 }
 
-/// Until told to stop.
+/// Promotes rejoining replicas while this replica is the leader, until `stop` is cancelled.
 pub(crate) async fn seat_successors(core: Arc<Core>, stop: CancellationToken) {
     let seating = async {
         loop {
-            core.beat.next(LOOK).await;
+            core.beat.next(POLL_INTERVAL).await;
             if core.leader() != Some(core.id) {
                 core.missed.lock().clear();
             }
-            // A leader whom a quorum answers only now and then goes on counting meanwhile.
+            // The timers in `missed` keep running while a leader has only intermittent contact with a quorum.
             let leads = core.status.borrow().leads;
             if leads && let Err(outcome) = core.seat_next().await {
-                tracing::debug!(?outcome, "a replica that comes back does not vote yet");
+                tracing::debug!(?outcome, "a rejoining replica is not a voter yet");
                 sleep(PAUSE).await;
             }
         }

@@ -1,4 +1,5 @@
-//! Heartbeats over one call that stays open. A call for each costs twice as much, and in a quiet cluster there is nothing else.
+//! Heartbeats over one long-lived stream. One call per heartbeat would cost twice as much, and heartbeats are the only
+//! traffic in an idle cluster.
 
 use super::append_stream::AppendStream;
 use super::net::PeerChannel;
@@ -15,16 +16,18 @@ use tonic::Status;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// An open call. One request is under way at a time.
-pub(super) struct Pulse {
+/// An open append stream for heartbeats, with at most one request in flight.
+pub(super) struct HeartbeatStream {
     requests: mpsc::Sender<Request>,
-    /// Never locked: it is there so that whoever holds this can be looked at by several threads.
+    /// The response stream. The mutex is never locked; it only makes this type `Sync`.
     answers: Mutex<BoxStream<'static, Result<pb::AppendResponse, Status>>>,
 }
 
-impl Pulse {
+impl HeartbeatStream {
+    /// Opens the stream.
+    ///
     /// # Errors
-    /// Those of the call.
+    /// The status of the failed call.
     pub(super) async fn open(
         stream: AppendStream,
         client: RaftTransportClient<PeerChannel>,
@@ -35,19 +38,20 @@ impl Pulse {
         Ok(Self { requests, answers: Mutex::new(answers) })
     }
 
-    /// Sends a heartbeat and waits for its answer. After an error, or if it is not waited for, the call is of no more use.
+    /// Sends a heartbeat and waits for the response. The stream is unusable after an error or if this future is
+    /// dropped.
     ///
     /// # Errors
-    /// Those of the call; UNAVAILABLE if the peer has ended it.
+    /// The status of the failed call, or UNAVAILABLE if the peer closed the stream.
     pub(super) async fn beat(&mut self, request: Request) -> Result<pb::AppendResponse, Status> {
-        let ended = || Status::unavailable("the peer has ended the call");
+        let ended = || Status::unavailable("the peer closed the heartbeat stream");
         self.requests.send(request).await.map_err(|_| ended())?;
         self.answers.get_mut().next().await.ok_or_else(ended)?
     }
 }
 
-impl fmt::Debug for Pulse {
+impl fmt::Debug for HeartbeatStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pulse")
+        f.write_str("HeartbeatStream")
     }
 }

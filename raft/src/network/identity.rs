@@ -13,54 +13,55 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// A message of a process that ended may be read this long after the first one of its successor.
+/// Maximum time by which a message from an exited process can arrive after the first message from its successor.
 const LATE: Duration = Duration::from_secs(5);
-/// Former processes remembered of each replica.
+/// Number of earlier processes that are remembered for each replica.
 const FORMER_MAX: usize = 16;
 
-/// Seats that are taken on their holders' word.
+/// Maximum number of self-reported member slots that are stored.
 const SEATS_MAX: usize = 64;
 
-/// Which data directory is which replica's: this one's by its disk, the others' by the log.
+/// Maps replicas to the ids of their stores (data directories) and checks messages against that mapping. This replica's
+/// store id comes from its disk; the others come from the Raft log.
 #[derive(Clone, Debug)]
-pub(crate) struct Stores {
+pub(crate) struct StoreRegistry {
     inner: Arc<Inner>,
 }
 
 #[derive(Debug)]
 struct Inner {
     id: ReplicaId,
-    /// Whose certificate it has.
+    /// This replica's member slot, which is the id in its certificate.
     seat: ReplicaId,
-    /// It does not know yet who it is.
+    /// Whether this replica does not know its id yet.
     nameless: AtomicBool,
-    /// By their own word, of those that the log does not know here.
+    /// The self-reported member slots of replicas that the local state does not know yet.
     seats: Mutex<BTreeMap<ReplicaId, ReplicaId>>,
     own: StoreId,
     run: RunId,
     cell: Arc<StateCell>,
     latch: Latch,
-    /// See [`Stores::introduce`].
+    /// Whether message headers carry this process's run id; see [`StoreRegistry::introduce`].
     introduced: AtomicBool,
-    runs: Mutex<BTreeMap<ReplicaId, Runs>>,
+    runs: Mutex<BTreeMap<ReplicaId, ProcessHistory>>,
 }
 
-/// Names a process.
+/// The random id of one process.
 type RunId = [u8; 16];
 
-/// The processes that spoke as one replica.
+/// The processes that have sent messages under one replica id.
 #[derive(Debug)]
-struct Runs {
+struct ProcessHistory {
     current: RunId,
     since: Instant,
     former: VecDeque<RunId>,
-    /// Two of them live at once: neither is heard any more.
+    /// Whether two of the processes are running at the same time. Both are then rejected.
     banned: bool,
 }
 
-impl Runs {
-    /// Whether this process may be the replica. A process that speaks again long after another has spoken
-    /// has not ended: both run, from copies of one data directory.
+impl ProcessHistory {
+    /// Records a message from process `run` and returns whether to accept it. If an earlier process sends a message
+    /// long after a later one started, both are running, from copies of one data directory.
     fn take(&mut self, run: RunId, now: Instant) -> bool {
         if run == self.current {
             return !self.banned;
@@ -80,7 +81,7 @@ impl Runs {
     }
 }
 
-impl Stores {
+impl StoreRegistry {
     pub(crate) fn new(
         (id, seat): (ReplicaId, ReplicaId),
         own: StoreId,
@@ -95,19 +96,20 @@ impl Stores {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// This replica's.
+    /// Returns this replica's store id.
     pub(crate) fn own(&self) -> StoreId {
         self.inner.own
     }
 
-    /// From now on this process says which one it is. Before it knows that it may take part it only asks: a stale
-    /// copy that is about to stop must not be taken for the replica itself.
+    /// Starts sending this process's run id in message headers. A replica omits it until it is admitted, so that a
+    /// stale copy that is about to stop is not mistaken for the real replica.
     pub(crate) fn introduce(&self) {
         self.inner.nameless.store(false, Ordering::Release);
         self.inner.introduced.store(true, Ordering::Release);
     }
 
-    /// This replica has an empty disk and a name that another one may have had. Until it is introduced it speaks as nobody.
+    /// Makes this replica send messages without a replica id until [`StoreRegistry::introduce`] is called. Used when it
+    /// has an empty disk and a name that an earlier replica may have had.
     pub(crate) fn be_nameless(&self) {
         self.inner.nameless.store(true, Ordering::Release);
     }
@@ -116,7 +118,8 @@ impl Stores {
         self.inner.nameless.load(Ordering::Acquire)
     }
 
-    /// Whose certificate a replica has: by the log, or by its own word if the log does not know it here.
+    /// Returns a replica's member slot (the id in its certificate): from the applied state, or else as the replica
+    /// reported it.
     pub(super) fn seat_of(&self, replica: ReplicaId) -> ReplicaId {
         match self.inner.cell.read(|state| state.seat_of(replica)) {
             unchanged if unchanged == replica => {
@@ -126,7 +129,8 @@ impl Stores {
         }
     }
 
-    /// The same, of whoever sent this.
+    /// Returns the member slot of a message's sender, and records the slot in the header if the state does not know the
+    /// sender.
     pub(super) fn seat_of_sender(&self, header: &pb::Header) -> ReplicaId {
         let known = self.inner.cell.read(|state| state.store_of(header.source).is_some());
         if header.source_seat != 0 && !known {
@@ -138,12 +142,12 @@ impl Stores {
         self.seat_of(header.source)
     }
 
-    /// The one that the log has bound a replica to.
+    /// Returns the store id that the Raft log has registered for a replica.
     fn of(&self, replica: ReplicaId) -> Option<StoreId> {
         self.inner.cell.read(|state| state.store_of(replica))
     }
 
-    /// Says who sends to whom.
+    /// Builds the header of a message to `target`.
     pub(super) fn header(&self, cluster_id: &[u8; 32], target: ReplicaId) -> pb::Header {
         let bytes = |store: StoreId| store.0.to_vec();
         let (nameless, introduced) = (self.is_nameless(), self.inner.introduced.load(Ordering::Acquire));
@@ -161,15 +165,16 @@ impl Stores {
         }
     }
 
-    /// Refuses a message of a replica that is not the one with this id, or for another one with this replica's.
+    /// Rejects a message if the store id of its sender or recipient differs from the one registered for that replica
+    /// id.
     pub(super) fn check(&self, header: &pb::Header) -> Result<(), Status> {
         if self.is_nameless() {
             return Err(Status::unavailable(
-                "the data directory is empty; this replica asks the others who it is",
+                "the data directory is empty; this replica is still querying the other replicas for its id",
             ));
         }
         let (source, id) = (header.source, self.inner.id);
-        let malformed = |_| Status::invalid_argument("a store's id has 16 bytes");
+        let malformed = |_| Status::invalid_argument("invalid store id: expected 16 bytes");
         let parse = |bytes: &[u8]| match bytes {
             [] => Ok(None),
             bytes => StoreId::try_from(bytes).map(Some).map_err(malformed),
@@ -190,11 +195,11 @@ impl Stores {
                 Err(Status::already_exists(taken(source, &enrolled, &shown)))
             }
             (Some(_), None) => Err(Status::failed_precondition(format!(
-                "replica {source} does not say which data directory it has: its version is too old for this \
+                "replica {source} did not send the id of its data directory: its version is too old for this \
                  cluster"
             ))),
             (Some(_), Some(_)) => self.check_run(header),
-            // Nobody can tell yet which of two new ones is meant.
+            // No store is registered for the sender yet, so there is nothing to compare with.
             (None, _) => Ok(()),
         }
     }
@@ -203,7 +208,7 @@ impl Stores {
         let Ok(run) = RunId::try_from(header.source_run.as_ref()) else { return Ok(()) };
         let now = Instant::now();
         let mut runs = self.inner.runs.lock();
-        let of_source = runs.entry(header.source).or_insert_with(|| Runs {
+        let of_source = runs.entry(header.source).or_insert_with(|| ProcessHistory {
             current: run,
             since: now,
             former: VecDeque::new(),
@@ -213,13 +218,13 @@ impl Stores {
             return Ok(());
         }
         Err(Status::already_exists(format!(
-            "two processes run as replica {} at once, from copies of one data directory; stop both, and start again \
-             the one that the others reach",
+            "two processes run as replica {} at once, from copies of one data directory; stop both, then restart \
+             only the one that the other replicas connect to",
             header.source
         )))
     }
 
-    /// A peer refused what this replica said. If it is because of who this replica is, it must not go on.
+    /// Stops this replica if a peer rejected its request because another store or process uses the same replica id.
     pub(crate) fn heed(&self, peer: ReplicaId, status: &Status) {
         if status.code() == Code::AlreadyExists && !self.is_nameless() {
             self.inner.latch.trip(format!("refused by replica {peer}: {}", status.message()));
@@ -243,7 +248,8 @@ mod tests {
     #[test]
     fn a_process_that_speaks_again_after_its_successor_is_not_over() {
         let start = Instant::now();
-        let fresh = || Runs { current: [1; 16], since: start, former: VecDeque::new(), banned: false };
+        let fresh =
+            || ProcessHistory { current: [1; 16], since: start, former: VecDeque::new(), banned: false };
         let mut runs = fresh();
         assert!(runs.take([1; 16], start) && runs.take([2; 16], start), "a restart");
         assert!(runs.take([1; 16], start + LATE / 2), "what it sent before it ended");

@@ -1,9 +1,9 @@
-//! Members by name: who is wanted joins by himself.
+//! Adds desired members automatically.
 //!
-//! The leader adds a replica whose name is wanted as soon as it has heard where it is, and lets it vote when it has caught up,
-//! by the same rules as if somebody had typed it. It never removes anybody unasked.
+//! The leader adds a replica whose name is a desired member as soon as it knows its address, and promotes it once it
+//! has caught up. The same rules apply as for a manual change. The leader never removes a member automatically.
 
-use super::{Change, PAUSE, another_change};
+use super::{ChangeOutcome, PAUSE, another_change};
 use crate::machine::{Command, level};
 use crate::members::{MemberChange, MemberError, PROMOTE_LAG_MAX, Refusal, RefusalKind};
 use crate::replica::core::Core;
@@ -14,11 +14,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Core {
-    /// Puts into the log who is wanted. Those that are not must be able to go.
-    pub(super) async fn want(&self, names: &BTreeMap<ReplicaId, String>) -> Result<Option<String>, Change> {
+    /// Records the desired members in the Raft log. The caller has checked that all other members can be removed.
+    pub(super) async fn want(
+        &self,
+        names: &BTreeMap<ReplicaId, String>,
+    ) -> Result<Option<String>, ChangeOutcome> {
         let (known, feature_level) = self.cell.read(|state| (state.wanted() == names, state.feature_level()));
         if known {
             return Ok(None);
@@ -29,21 +32,24 @@ impl Core {
         }
         let list = self.member_list();
         let text = format!(
-            "the cluster is at feature level {feature_level}, and notes no names before all replicas run 0.4.0"
+            "the cluster is at feature level {feature_level} and cannot record desired members until all replicas run 0.4.0 or later"
         );
-        // A tool that says the same before each upgrade must not prevent this one.
+        // Accept an unchanged list with a warning, so that a tool that sends it before every upgrade does not block
+        // this upgrade.
         if list.unwanted(names).is_empty() && list.members.len() == names.len() {
             return Ok(Some(text));
         }
-        let text = format!("{text}: upgrade them first, and change their number afterwards");
+        let text = format!("{text}: upgrade them first, then change the number of replicas");
         Err(Refusal::new(RefusalKind::Impossible, text).into())
     }
 
-    /// As leader: one step for each replica that is wanted and does not vote yet. One that is refused keeps no other away.
-    async fn welcome_next(&self) -> Result<(), Change> {
+    /// Advances each desired member that is not a voter yet by one step. A rejected change does not block the others.
+    /// Runs on the leader.
+    async fn welcome_next(&self) -> Result<(), ChangeOutcome> {
         let awaited: Vec<ReplicaId> = self.cell.read(|state| {
             if state.wanted().is_empty() {
-                // Whoever was given a place is wanted, though its former self may have been removed meanwhile.
+                // A replica that was assigned a member slot counts as desired, even if its predecessor has since been
+                // removed.
                 return state.successors().into_keys().collect();
             }
             let holders = state.wanted().keys().map(|seat| state.holder_of(*seat));
@@ -53,7 +59,7 @@ impl Core {
         for id in awaited {
             let membership = self.metrics().membership_config;
             let seat = self.cell.read(|state| state.seat_of(id));
-            // Who takes the vote of a former self is let in by `seats`.
+            // The `slots` module handles replicas that take over a predecessor's vote.
             let has_former =
                 || membership.nodes().any(|(other, _)| *other != id && self.has_seat(*other, seat));
             if membership.voter_ids().any(|voter| voter == id) || has_former() {
@@ -62,21 +68,21 @@ impl Core {
             let change = if membership.get_node(&id).is_some() {
                 MemberChange::Promote { id }
             } else {
-                let Some(address) = self.told_by(id) else { continue };
+                let Some(address) = self.advertised_address(id) else { continue };
                 MemberChange::AddLearner { id, address }
             };
             if !self.is_ready_for(&change).await {
                 continue;
             }
             match self.make(&change).await {
-                Ok(_) => tracing::info!(?change, "a replica that is wanted joins"),
+                Ok(_) => tracing::info!(?change, "a desired member is joining the cluster"),
                 Err(failed) => outcome = Err(failed),
             }
         }
         outcome
     }
 
-    /// Whether it is worth a try: other changes must wait meanwhile.
+    /// Returns whether a change is likely to succeed. An attempt blocks all other membership changes while it runs.
     pub(super) async fn is_ready_for(&self, change: &MemberChange) -> bool {
         match change {
             MemberChange::AddLearner { id, address } => self.status_at(*id, address).await.is_ok(),
@@ -95,21 +101,21 @@ impl Core {
     }
 }
 
-/// Until told to stop.
+/// Adds and promotes desired members while this replica is the leader, until `stop` is cancelled.
 pub(crate) async fn welcome_wanted(core: Arc<Core>, stop: CancellationToken) {
     let welcoming = async {
         let mut told = None;
         loop {
-            core.beat.next(LOOK).await;
+            core.beat.next(POLL_INTERVAL).await;
             let leads = core.status.borrow().leads;
             if leads && let Err(outcome) = core.welcome_next().await {
-                tracing::debug!(?outcome, "a replica that is wanted does not vote yet");
-                // Nobody else hears of it.
-                if let Change::Failed(MemberError::Refused(refusal)) = outcome
+                tracing::debug!(?outcome, "a desired member is not a voter yet");
+                // No client receives this rejection, so log it.
+                if let ChangeOutcome::Failed(MemberError::Refused(refusal)) = outcome
                     && refusal != another_change()
                     && told.as_ref() != Some(&refusal)
                 {
-                    tracing::warn!("a replica that is wanted does not join: {refusal}");
+                    tracing::warn!("a desired member cannot join: {refusal}");
                     told = Some(refusal);
                 }
                 sleep(PAUSE).await;

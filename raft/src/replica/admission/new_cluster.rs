@@ -1,0 +1,348 @@
+//! Bootstrap of a new cluster.
+//!
+//! Empty disks do not prove that a cluster is new: a majority may have lost their disks while the other replicas are
+//! down. A bootstrap therefore needs either confirmation that the cluster is new (a bootstrap marker or an operator
+//! command), or a response from all initial members, none of which has ever written anything.
+//!
+//! The bootstrap has two phases, so that no replica has to trust a log that has only just been started. First, each
+//! replica verifies that no peer has written anything and reports itself as ready. Then, once a majority is ready, it
+//! enables voting and initializes the cluster. Anything written after that was written with its consent. All replicas
+//! initialize with the same member list, which openraft allows: the first entry is identical everywhere, and an
+//! election picks the leader.
+
+use crate::members::{MemberError, Refusal, RefusalKind};
+use crate::replica::config::{BootstrapMarker, BootstrapPolicy};
+use crate::replica::core::Core;
+use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask};
+use crate::types::ReplicaId;
+use mux_proto::mux::raft::v1 as pb;
+use openraft::BasicNode;
+use parking_lot::Mutex;
+use rand::TryRngCore as _;
+use rand::rngs::OsRng;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Validity of an operator's bootstrap confirmation, in milliseconds.
+const BY_HAND_MS: u64 = 600_000;
+/// Maximum time that the operator's bootstrap command waits for the result.
+const FOUNDED_MAX: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay between the bootstrap attempts of successive initial members. If all started at once, each would vote for
+/// itself.
+const TURN: Duration = Duration::from_millis(400);
+
+/// Maximum time to wait for a replica that has initialized the cluster to be elected. After that it is presumed to be
+/// down.
+const FOUNDER_MAX: Duration = Duration::from_secs(5);
+
+/// This replica's bootstrap progress.
+#[derive(Debug, Default)]
+pub(crate) struct BootstrapState {
+    configured: BootstrapPolicy,
+    by_hand: Mutex<Option<BootstrapMarker>>,
+    /// Whether this replica has verified that no peer has written anything.
+    ready: AtomicBool,
+    /// The reason why this replica is waiting, if it is.
+    waits: Mutex<Option<String>>,
+}
+
+impl BootstrapState {
+    pub(crate) fn new(configured: BootstrapPolicy) -> Self {
+        Self { configured, ..Self::default() }
+    }
+
+    /// Returns the unexpired bootstrap marker, from the operator or the configuration, if there is one.
+    fn order(&self, now_ms: u64) -> Option<BootstrapMarker> {
+        let configured = match &self.configured {
+            BootstrapPolicy::Ordered(order) => Some(*order),
+            BootstrapPolicy::WhenAllAnswer => None,
+        };
+        let by_hand = *self.by_hand.lock();
+        by_hand.into_iter().chain(configured).find(|order| now_ms < order.valid_until_ms)
+    }
+
+    /// Returns the reason why this replica has not joined the cluster yet.
+    pub(crate) fn waits(&self) -> Option<String> {
+        self.waits.lock().clone()
+    }
+
+    pub(super) fn wait_for(&self, what: Option<String>) {
+        *self.waits.lock() = what;
+    }
+}
+
+/// The bootstrap status that a replica reports to its peers.
+pub(crate) struct BootstrapStatus {
+    pub(crate) first_members: Vec<pb::Voter>,
+    pub(crate) would_found: bool,
+    pub(crate) order: Option<pb::FoundingOrder>,
+}
+
+/// The inputs to the bootstrap decision of an initial member with an empty store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BootstrapRules<'a> {
+    id: ReplicaId,
+    first_members: &'a BTreeMap<ReplicaId, String>,
+    word: MarkerState,
+    ready: bool,
+}
+
+/// The state of the bootstrap marker, which determines how many initial members must respond.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MarkerState {
+    /// No marker was ever configured. All initial members must respond.
+    None,
+    /// A marker is valid, so a majority is enough. `waited` is set once the remaining members have had time to respond.
+    Given { waited: bool },
+    /// The marker has expired and was not renewed.
+    Ended,
+}
+
+/// The next bootstrap step.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum BootstrapStep<W = WaitReason> {
+    /// Report to the peers that this replica has found no existing data.
+    Ready,
+    /// Enable voting and initialize the cluster, unless another replica does so first.
+    Begin,
+    Wait(W),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum WaitReason {
+    OtherList(ReplicaId),
+    HasWritten(ReplicaId),
+    Missing(Vec<ReplicaId>),
+    /// Enough members respond, but there is no confirmation that the cluster is new.
+    NoOrder,
+}
+
+impl<'a> BootstrapRules<'a> {
+    /// Collects the inputs. `since` is the time since which a majority has been responding.
+    pub(super) fn of(
+        core: &'a Core,
+        statuses: &PeerStatuses,
+        since: Option<Instant>,
+        patience: Duration,
+    ) -> Self {
+        let now_ms = core.time.wall_ms();
+        let told = statuses.iter().filter_map(|(_, status)| status.founding_order.as_ref());
+        let valid = core.founding.order(now_ms).is_some()
+            || told.into_iter().any(|order| now_ms < order.valid_until_ms);
+        let word = match &core.founding.configured {
+            _ if valid => {
+                MarkerState::Given { waited: since.is_some_and(|since| since.elapsed() >= patience) }
+            }
+            BootstrapPolicy::WhenAllAnswer => MarkerState::None,
+            BootstrapPolicy::Ordered(_) => MarkerState::Ended,
+        };
+        let ready = core.founding.ready.load(Ordering::Acquire);
+        Self { id: core.id, first_members: &core.initial_members, word, ready }
+    }
+
+    /// Returns whether `count` is a majority of the initial members.
+    pub(super) fn is_majority(&self, count: usize) -> bool {
+        count > self.first_members.len() / 2
+    }
+
+    /// Counts the initial members that responded, including this replica.
+    pub(super) fn answering(&self, statuses: &PeerStatuses) -> usize {
+        statuses.iter().filter(|(id, _)| self.first_members.contains_key(id)).count().saturating_add(1)
+    }
+
+    pub(super) fn judge(&self, statuses: &PeerStatuses) -> BootstrapStep {
+        let who = |is_it: fn(&PeerStatus) -> bool| {
+            statuses.iter().find(|(_, status)| is_it(status)).map(|(id, _)| *id)
+        };
+        let (written, all) =
+            (who(|status| !is_blank(status)), self.answering(statuses) == self.first_members.len());
+        // The first entry initializes the cluster. A peer may already have it, either with this replica's consent or
+        // because this replica was interrupted during the bootstrap. Any later committed entry is on a majority, so if
+        // all members respond, at least one of them would report it.
+        let at_work = who(|status| status.last_log_index > 0);
+        if let Some(written) = at_work.or_else(|| written.filter(|_| !self.ready && !all)) {
+            return BootstrapStep::Wait(WaitReason::HasWritten(written));
+        }
+        if let Some((other, _)) = statuses.iter().find(|(_, status)| self.differs(status)) {
+            return BootstrapStep::Wait(WaitReason::OtherList(*other));
+        }
+        if self.ready {
+            let consent = |status: &PeerStatus| status.would_found || is_older(status);
+            let consenting = statuses.iter().filter(|(_, status)| consent(status)).count().saturating_add(1);
+            return if written.is_some() || self.is_majority(consenting) {
+                BootstrapStep::Begin
+            } else {
+                BootstrapStep::Ready
+            };
+        }
+        if written.is_some() {
+            return BootstrapStep::Begin;
+        }
+        match self.word {
+            MarkerState::None | MarkerState::Given { .. } if all => BootstrapStep::Ready,
+            MarkerState::Given { waited: true } if self.is_majority(self.answering(statuses)) => {
+                BootstrapStep::Ready
+            }
+            MarkerState::Ended if self.is_majority(self.answering(statuses)) => {
+                BootstrapStep::Wait(WaitReason::NoOrder)
+            }
+            MarkerState::None | MarkerState::Given { .. } | MarkerState::Ended => {
+                let answers =
+                    |id: &ReplicaId| *id == self.id || statuses.iter().any(|(other, _)| other == id);
+                BootstrapStep::Wait(WaitReason::Missing(
+                    self.first_members.keys().copied().filter(|id| !answers(id)).collect(),
+                ))
+            }
+        }
+    }
+
+    fn differs(&self, status: &PeerStatus) -> bool {
+        let own = self.first_members.iter().map(|(id, address)| (*id, address.as_str()));
+        !is_older(status)
+            && !own.eq(status.first_members.iter().map(|member| (member.id, member.address.as_str())))
+    }
+
+    /// Explains to the operator what the bootstrap is waiting for and what to do.
+    pub(super) fn explain(&self, why: &WaitReason) -> String {
+        match why {
+            WaitReason::OtherList(other) => format!(
+                "replica {other} lists different initial members: write the same cluster.initial_members into every configuration file"
+            ),
+            WaitReason::HasWritten(other) => format!(
+                "replica {other} has a Raft log, so the cluster is not new, but there is no leader: start the other replicas; if a \
+                 majority of the disks is lost, restore a backup (muxd restore)"
+            ),
+            WaitReason::Missing(missing) => {
+                let missing = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
+                let all = "without a bootstrap marker a new cluster needs all initial members";
+                match self.word {
+                    MarkerState::None => format!(
+                        "replica {missing} does not answer, and {all}: start that replica; if this cluster is definitely new, \
+                         bootstrap it from a majority with `muxcli cluster found`"
+                    ),
+                    MarkerState::Given { .. } => {
+                        format!("replica {missing} does not answer, and a majority is needed: start it")
+                    }
+                    MarkerState::Ended => {
+                        format!("replica {missing} does not answer: start it; {}", Self::WITHOUT_ORDER)
+                    }
+                }
+            }
+            WaitReason::NoOrder => Self::WITHOUT_ORDER.to_owned(),
+        }
+    }
+
+    const WITHOUT_ORDER: &'static str = "the bootstrap marker has expired, and empty disks do not prove that this cluster is \
+                                         new: if it is, bootstrap it with `muxcli cluster found`; if disks were lost, restore \
+                                         a backup (muxd restore)";
+}
+
+/// Returns whether the peer runs an older version, which does not report its initial members.
+fn is_older(status: &PeerStatus) -> bool {
+    status.first_members.is_empty()
+}
+
+/// Returns whether the peer has never written anything.
+fn is_blank(status: &PeerStatus) -> bool {
+    status.pristine || (is_older(status) && !status.initialized && status.last_log_index == 0)
+}
+
+impl Core {
+    /// Returns the bootstrap status to report to peers.
+    pub(crate) fn bootstrap_status(&self) -> BootstrapStatus {
+        let first = self.initial_members.iter();
+        let order = self.founding.order(self.time.wall_ms());
+        BootstrapStatus {
+            first_members: first
+                .map(|(id, address)| pb::Voter { id: *id, address: address.clone() })
+                .collect(),
+            would_found: self.founding.ready.load(Ordering::Acquire),
+            order: order.map(|order| pb::FoundingOrder {
+                id: order.id.to_vec().into(),
+                valid_until_ms: order.valid_until_ms,
+            }),
+        }
+    }
+
+    pub(super) fn set_ready_to_found(&self, ready: bool) {
+        self.founding.ready.store(ready, Ordering::Release);
+    }
+
+    /// Initializes the cluster, unless another replica does so first. The initial members take turns in order of id.
+    pub(super) async fn begin_cluster(&self) {
+        let turn = self.initial_members.keys().take_while(|id| **id != self.id).count();
+        let turn = u32::try_from(turn).unwrap_or(u32::MAX);
+        let began = Instant::now();
+        while !self.is_turn(began.elapsed(), TURN.saturating_mul(turn)).await {
+            if self.leader().is_some() || self.is_begun() {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        let nodes: BTreeMap<ReplicaId, BasicNode> =
+            self.initial_members.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect();
+        let order = self.founding.order(self.time.wall_ms()).map(|order| hex::encode(order.id));
+        match self.raft.initialize(nodes).await {
+            Ok(()) => tracing::info!(members = ?self.initial_members, order, "bootstrapped the cluster"),
+            // Another replica initialized the cluster and has just requested a vote or sent entries.
+            Err(error) => tracing::debug!(%error, "did not bootstrap the cluster"),
+        }
+    }
+
+    /// Returns whether this replica should initialize the cluster now. If a peer has already done so, waits for its
+    /// vote request.
+    async fn is_turn(&self, waited: Duration, turn: Duration) -> bool {
+        if waited < turn || waited >= FOUNDER_MAX {
+            return waited >= turn;
+        }
+        let others = ask(self, self.initial_members.iter().filter(|(id, _)| **id != self.id)).await;
+        others.iter().all(|(_, status)| !status.initialized)
+    }
+
+    /// Bootstraps the cluster after an operator has confirmed that it is new.
+    pub(crate) async fn found(&self) -> Result<(), MemberError> {
+        let refused = |kind, text: &str| Err(Refusal::new(kind, text).into());
+        if self.is_begun() {
+            return refused(
+                RefusalKind::Exists,
+                "this replica already belongs to a cluster: there is nothing to bootstrap",
+            );
+        }
+        if !self.initial_members.contains_key(&self.id) {
+            let text = "this replica is not an initial member (cluster.initial_members): run the command against one of those";
+            return refused(RefusalKind::Invalid, text);
+        }
+        let mut id = [0; 16];
+        if OsRng.try_fill_bytes(&mut id).is_err() {
+            return refused(RefusalKind::NotYet, "the operating system's random number generator failed");
+        }
+        tracing::warn!(order = hex::encode(id), "an operator confirmed that this cluster is new");
+        let valid_until_ms = self.time.wall_ms().saturating_add(BY_HAND_MS);
+        *self.founding.by_hand.lock() = Some(BootstrapMarker { id, valid_until_ms });
+        let deadline = Instant::now() + FOUNDED_MAX;
+        while !self.is_begun() {
+            if let Some(reason) = self.latch.reason() {
+                return refused(RefusalKind::Impossible, &reason);
+            }
+            if Instant::now() >= deadline {
+                let waits = self.founding.waits().unwrap_or_else(|| "no leader is elected".to_owned());
+                let text = format!(
+                    "the cluster is not bootstrapped yet ({waits}); your confirmation stays valid for 10 minutes"
+                );
+                return refused(RefusalKind::NotYet, &text);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn is_begun(&self) -> bool {
+        self.look(|metrics| metrics.last_log_index.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests;

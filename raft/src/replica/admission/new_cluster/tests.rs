@@ -1,0 +1,129 @@
+use super::*;
+
+fn members() -> BTreeMap<ReplicaId, String> {
+    (1..=3).map(|id| (id, format!("host-{id}:1"))).collect()
+}
+
+fn named(members: &BTreeMap<ReplicaId, String>) -> Vec<pb::Voter> {
+    members.iter().map(|(id, address)| pb::Voter { id: *id, address: address.clone() }).collect()
+}
+
+fn blank() -> PeerStatus {
+    PeerStatus { pristine: true, first_members: named(&members()), ..Default::default() }
+}
+
+fn ready() -> PeerStatus {
+    PeerStatus { would_found: true, ..blank() }
+}
+
+fn wrote(last_log_index: u64) -> PeerStatus {
+    PeerStatus { pristine: false, initialized: true, last_log_index, ..blank() }
+}
+
+fn judge(word: MarkerState, ready: bool, others: &[PeerStatus]) -> BootstrapStep {
+    let first_members = &members();
+    let statuses: PeerStatuses = (2..).zip(others.iter().cloned()).collect();
+    BootstrapRules { id: 1, first_members, word, ready }.judge(&statuses)
+}
+
+const NOW: MarkerState = MarkerState::Given { waited: true };
+const SOON: MarkerState = MarkerState::Given { waited: false };
+
+#[test]
+fn empty_disks_found_a_cluster_by_an_order_or_when_all_are_there() {
+    let missing = |ids: &[ReplicaId]| BootstrapStep::Wait(WaitReason::Missing(ids.to_vec()));
+    for (word, others, expected) in [
+        (MarkerState::None, vec![], missing(&[2, 3])),
+        (MarkerState::None, vec![blank()], missing(&[3])),
+        (MarkerState::None, vec![blank(), blank()], BootstrapStep::Ready),
+        (NOW, vec![], missing(&[2, 3])),
+        (NOW, vec![blank()], BootstrapStep::Ready),
+        // The third member may still be starting.
+        (SOON, vec![blank()], missing(&[3])),
+        (SOON, vec![blank(), blank()], BootstrapStep::Ready),
+        // Without a valid marker, all members may simply have lost their disks.
+        (MarkerState::Ended, vec![blank()], BootstrapStep::Wait(WaitReason::NoOrder)),
+        (MarkerState::Ended, vec![blank(), blank()], BootstrapStep::Wait(WaitReason::NoOrder)),
+        (MarkerState::Ended, vec![], missing(&[2, 3])),
+    ] {
+        assert_eq!(judge(word, false, &others), expected, "{word:?} {others:?}");
+    }
+}
+
+#[test]
+fn nobody_founds_a_second_cluster_beside_one_that_has_written() {
+    for word in [MarkerState::None, NOW, MarkerState::Ended] {
+        for (others, who) in [(vec![wrote(9)], 2), (vec![blank(), wrote(9)], 3), (vec![wrote(0)], 2)] {
+            assert_eq!(
+                judge(word, false, &others),
+                BootstrapStep::Wait(WaitReason::HasWritten(who)),
+                "{word:?} {others:?}"
+            );
+        }
+        // All members respond, and none has more than the entry that initializes the cluster.
+        assert_eq!(judge(word, false, &[wrote(0), blank()]), BootstrapStep::Begin);
+    }
+}
+
+#[test]
+fn who_has_seen_that_nobody_has_written_begins_when_a_majority_has() {
+    assert_eq!(judge(NOW, true, &[blank(), blank()]), BootstrapStep::Ready);
+    assert_eq!(judge(NOW, true, &[ready()]), BootstrapStep::Begin);
+    assert_eq!(judge(NOW, true, &[wrote(0)]), BootstrapStep::Begin, "with its consent");
+    assert_eq!(
+        judge(MarkerState::Ended, true, &[ready()]),
+        BootstrapStep::Begin,
+        "the order ended in this moment"
+    );
+    assert_eq!(judge(NOW, true, &[]), BootstrapStep::Ready);
+    let late = judge(NOW, true, &[ready(), wrote(9)]);
+    assert_eq!(
+        late,
+        BootstrapStep::Wait(WaitReason::HasWritten(3)),
+        "it was there before, and comes in the last moment"
+    );
+}
+
+#[test]
+fn only_replicas_with_the_same_list_found_a_cluster() {
+    let mut other = members();
+    other.insert(3, "elsewhere:1".into());
+    let other = PeerStatus { first_members: named(&other), ..ready() };
+    for ready in [false, true] {
+        assert_eq!(
+            judge(NOW, ready, std::slice::from_ref(&other)),
+            BootstrapStep::Wait(WaitReason::OtherList(2))
+        );
+    }
+}
+
+/// An older version reports neither its initial members nor whether it is ready to bootstrap.
+#[test]
+fn older_versions_count_by_what_they_say() {
+    let older = PeerStatus::default();
+    assert_eq!(judge(MarkerState::None, false, &[older.clone(), older.clone()]), BootstrapStep::Ready);
+    assert_eq!(judge(MarkerState::None, true, &[older.clone(), older.clone()]), BootstrapStep::Begin);
+    let founded = PeerStatus { initialized: true, ..older.clone() };
+    assert_eq!(
+        judge(MarkerState::None, false, std::slice::from_ref(&founded)),
+        BootstrapStep::Wait(WaitReason::HasWritten(2))
+    );
+    assert_eq!(judge(MarkerState::None, false, &[founded, older]), BootstrapStep::Begin);
+}
+
+#[test]
+fn every_wait_says_what_to_do() {
+    let first_members = &members();
+    for word in [MarkerState::None, NOW, SOON, MarkerState::Ended] {
+        let rules = BootstrapRules { id: 1, first_members, word, ready: false };
+        for why in [
+            WaitReason::OtherList(2),
+            WaitReason::HasWritten(2),
+            WaitReason::Missing(vec![2, 3]),
+            WaitReason::NoOrder,
+        ] {
+            let text = rules.explain(&why);
+            assert!(["start", "write", "bootstrap it"].iter().any(|verb| text.contains(verb)), "{text}");
+        }
+    }
+}
