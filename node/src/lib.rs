@@ -58,9 +58,11 @@ pub mod proxy {
 
 /// The stateless validation of intercepted HTLCs.
 pub mod screen {
+    pub use muxd_front_node::adapter::compat::Screener;
+    pub use muxd_lightning::htlc::{Failure, FrontNodeCode};
     pub use muxd_lightning::screen::{
-        ClusterScreener, Failure, FrontNodeCode, InterceptedHtlc, MalformedRequest, RejectCause,
-        ScreenContext, Screened, Screener, answer_for, answer_recorded, screen,
+        ClusterScreener, InterceptedHtlc, MalformedRequest, RejectCause, ScreenContext, Screened, answer_for,
+        answer_recorded, screen,
     };
 }
 

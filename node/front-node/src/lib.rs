@@ -6,19 +6,24 @@
 //! * [`Acquaintances`]: who passed the gate before, so that nobody has to wait until LND says again who it is.
 //! * [`LndNet`]: how an endpoint is reached; `tls_net`: over TCP and TLS with its certificate pinned.
 //! * [`LndClient`]: the calls a link makes, each with a deadline, except for the streams, which have none.
+//! * [`adapter`]: converts between LND's interceptor messages and the backend-neutral HTLC types.
+//! * [`stream`]: reads and writes one interceptor stream, to LND or to a proxy.
+//! * `numbers`: identifies HTLCs that cannot be replays, from the channel lists that `listing` parses. `replay_guard`: resumes
+//!   the other HTLCs safely.
+//! * `tls`, `endpoint_tls`: certificate pinning. `error`: [`LndError`]. `told`: suppresses repeated log messages.
 //!
 //! `neighbour` is the same without a choice, for the proxy beside an LND node.
 //!
 //! Certificates and the macaroon are read again at every connect, so that their rotation needs no restart.
 
 mod acquaintances;
+pub mod adapter;
 mod client;
 mod config;
 mod endpoint_tls;
 mod endpoints;
 mod error;
 pub mod gate;
-mod htlc_id;
 mod listing;
 mod neighbour;
 mod net;
@@ -38,7 +43,6 @@ pub use endpoints::{Attached, Dialer};
 pub use error::NO_RECORDS;
 pub use error::{LndError, Refusal};
 pub use gate::NodeVersion;
-pub use htlc_id::HtlcId;
 pub use listing::{commitment, listing};
 pub use neighbour::Neighbour;
 pub use net::{LndListener, LndNet};

@@ -9,8 +9,8 @@
 //! that by itself: each commitment that the peer signs is a channel event with the HTLCs in it, before they are offered. Older
 //! ones are asked for their list, which costs them much with thousands of channels, once a channel.
 
-use super::HtlcId;
 use mux_raft::types::PaymentHash;
+use muxd_lightning::htlc::HtlcId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

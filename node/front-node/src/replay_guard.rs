@@ -15,23 +15,19 @@
 //! | The removal is signed | The fee check fails, and the channel rejects that second resolution |
 //! | The HTLC was never forwarded | The fee check fails; the payer gets `fee_insufficient` and can retry |
 
-use mux_proto::routerrpc::{
-    ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, ResolveHoldForwardAction,
-};
+use muxd_lightning::htlc::{Changes, HtlcAction, HtlcRequest};
 
 /// The smallest amount that can be set: LND reads 0 as "unchanged".
 const INCOMING_MSAT: u64 = 1;
 
 /// Resumes an HTLC with an incoming amount below its outgoing amount. `CheckHtlcForward` (htlcswitch/link.go) rejects that under
 /// every fee policy, including zero fees and negative inbound fees.
-pub fn guarded_resume(request: &ForwardHtlcInterceptRequest) -> ForwardHtlcInterceptResponse {
-    ForwardHtlcInterceptResponse {
-        incoming_circuit_key: request.incoming_circuit_key,
-        action: ResolveHoldForwardAction::ResumeModified.into(),
+pub fn guarded_resume(request: &HtlcRequest) -> HtlcAction {
+    HtlcAction::Resume(Changes {
         in_amount_msat: INCOMING_MSAT,
         out_amount_msat: request.outgoing_amount_msat.max(INCOMING_MSAT + 1),
-        ..ForwardHtlcInterceptResponse::default()
-    }
+        ..Changes::default()
+    })
 }
 
 #[cfg(test)]
@@ -41,8 +37,8 @@ mod tests {
     #[test]
     fn the_incoming_amount_is_below_the_outgoing_amount_even_for_tiny_htlcs() {
         for outgoing_amount_msat in [0, 1, 2, 1_000, u64::MAX] {
-            let request = ForwardHtlcInterceptRequest { outgoing_amount_msat, ..Default::default() };
-            let answer = guarded_resume(&request);
+            let request = HtlcRequest { outgoing_amount_msat, ..Default::default() };
+            let HtlcAction::Resume(answer) = guarded_resume(&request) else { panic!("not a resume") };
             assert!((1..answer.out_amount_msat).contains(&answer.in_amount_msat), "{answer:?}");
         }
     }

@@ -3,10 +3,11 @@
 //! LND sends from the loop that forwards for the whole node, so the reader never waits for anything of
 //! ours. A queue that fills up nevertheless ends the stream: LND offers everything again.
 
+use crate::adapter::{request_from_lnd, resolution_to_lnd};
 use crate::{LndClient, LndError};
 use mux_proto::mux::proxy::v1::{SitRequest, sit_request, sit_response};
-use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft::types::LogIndex;
+use muxd_lightning::htlc::{HtlcRequest, Resolution};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +31,7 @@ pub enum StreamItem {
     /// The slot is ours. Behind a proxy: this replica is served.
     Held,
     /// LND offers an HTLC.
-    Request(Arc<ForwardHtlcInterceptRequest>),
+    Request(Arc<HtlcRequest>),
     /// No more.
     Ended(LndError),
 }
@@ -44,13 +45,13 @@ pub struct Stream {
     /// What a proxy was told last: since when the link is this replica's. 0: it is not.
     pub claimed: LogIndex,
     /// Offered before that; see [`Self::set_aside`].
-    early: Vec<Arc<ForwardHtlcInterceptRequest>>,
+    early: Vec<Arc<HtlcRequest>>,
     close: CancellationToken,
 }
 
 /// What is written.
 enum Word {
-    Answer(ForwardHtlcInterceptResponse),
+    Answer(Resolution),
     /// To a proxy: since which log index the link is this replica's; 0: it is not.
     Claim(LogIndex),
 }
@@ -65,7 +66,7 @@ pub struct Answers {
 impl Answers {
     /// Queues an answer. A full queue ends the stream, since an answer that is not written is never made
     /// again on it; on the next stream LND offers the HTLC again.
-    pub fn send(&self, response: ForwardHtlcInterceptResponse) {
+    pub fn send(&self, response: Resolution) {
         self.write(Word::Answer(response));
     }
 
@@ -119,7 +120,7 @@ impl Stream {
 
     /// Keeps a request that must wait until the stream is held, or it is known what LND it is. Too many end the stream, and LND offers them
     /// again on the next.
-    pub fn set_aside(&mut self, request: Arc<ForwardHtlcInterceptRequest>) {
+    pub fn set_aside(&mut self, request: Arc<HtlcRequest>) {
         if self.early.len() < OFFERS_QUEUED_MAX {
             self.early.push(request);
         } else {
@@ -128,7 +129,7 @@ impl Stream {
     }
 
     /// What was set aside, in LND's order.
-    pub fn take_early(&mut self) -> Vec<Arc<ForwardHtlcInterceptRequest>> {
+    pub fn take_early(&mut self) -> Vec<Arc<HtlcRequest>> {
         std::mem::take(&mut self.early)
     }
 }
@@ -167,7 +168,7 @@ async fn read_alone(
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let answers = ReceiverStream::new(words).filter_map(|word| match word {
-        Word::Answer(answer) => Some(answer),
+        Word::Answer(answer) => Some(resolution_to_lnd(answer)),
         Word::Claim(_) => None,
     });
     let is_told = AtomicBool::new(false);
@@ -177,7 +178,7 @@ async fn read_alone(
         while let Some(request) = stream.message().await.map_err(|status| client.error(CALL, &status))? {
             // Whom LND refuses it offers nothing.
             held()?;
-            put(StreamItem::Request(Arc::new(request)))?;
+            put(StreamItem::Request(Arc::new(request_from_lnd(request))))?;
         }
         Err::<Infallible, _>(client.error(CALL, &Status::unavailable("LND ended the stream")))
     };
@@ -198,7 +199,7 @@ async fn share(
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let words = ReceiverStream::new(words).map(|word| match word {
-        Word::Answer(answer) => sit_request::Word::Answer(answer),
+        Word::Answer(answer) => sit_request::Word::Answer(resolution_to_lnd(answer)),
         Word::Claim(at) => sit_request::Word::Claim(at),
     });
     let mut stream = client.sit(words.map(|word| SitRequest { word: Some(word) })).await?;
@@ -206,7 +207,9 @@ async fn share(
         match told.word {
             Some(sit_response::Word::IsServed(true)) => put(StreamItem::Held)?,
             Some(sit_response::Word::IsServed(false)) => return Err(LndError::Replaced),
-            Some(sit_response::Word::Offer(request)) => put(StreamItem::Request(Arc::new(request)))?,
+            Some(sit_response::Word::Offer(request)) => {
+                put(StreamItem::Request(Arc::new(request_from_lnd(request))))?
+            }
             // Of a later version.
             None => {}
         }
@@ -231,12 +234,13 @@ const SIT: &str = "Sit";
 #[cfg(test)]
 mod tests {
     use super::*;
+    use muxd_lightning::htlc::{HtlcAction, HtlcId};
 
     #[test]
     fn an_answer_that_finds_no_room_ends_the_stream() {
         let (queue, mut written) = mpsc::channel(1);
         let answers = Answers { queue, overflow: CancellationToken::new() };
-        answers.send(ForwardHtlcInterceptResponse::default());
+        answers.send(Resolution::new(HtlcId { chan_id: 1, htlc_id: 2 }, HtlcAction::Fail(None)));
         assert!(!answers.overflow.is_cancelled());
         answers.claim(3);
         assert!(answers.overflow.is_cancelled());

@@ -1,5 +1,7 @@
-//! Lightning primitives of the virtual node: keys, payment secrets, invoices, onions, and the stateless validation of HTLCs.
+//! Lightning primitives of the virtual node: keys, payment secrets, invoices, onions, HTLC types, and the stateless validation of HTLCs.
 
+mod compat;
+pub mod htlc;
 pub mod invoice;
 pub mod keys;
 pub mod onion;

@@ -16,15 +16,15 @@
 //! Nothing here is a verdict of the log. An HTLC that the log knows is answered from there, with
 //! [`answer_for`], and never screened again.
 //!
-//! Links ask all of this through a [`Screener`].
+//! Links ask all of this through an [`HtlcScreener`].
 
 mod answer;
 mod htlc;
 mod judge;
 mod screener;
 
-pub use answer::{Failure, FrontNodeCode, answer_for, answer_recorded};
+pub use answer::{answer_for, answer_recorded};
 pub use htlc::is_on_chain;
 pub use htlc::{InterceptedHtlc, MalformedRequest};
 pub use judge::{RejectCause, Screened, screen};
-pub use screener::{ClusterScreener, ScreenContext, Screener};
+pub use screener::{ClusterScreener, HtlcScreener, ScreenContext};

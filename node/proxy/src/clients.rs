@@ -8,6 +8,7 @@ use futures::stream::{BoxStream, StreamExt as _, unfold};
 use http::HeaderMap;
 use mux_proto::mux::proxy::v1::{SitRequest, SitResponse, sit_request, sit_response};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
+use muxd_front_node::adapter::{request_to_lnd, resolution_from_lnd};
 use std::sync::Arc;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::server::StreamingService;
@@ -41,7 +42,7 @@ impl StreamingService<ForwardHtlcInterceptResponse> for Intercept {
             let to = place.answers();
             let reading = async move {
                 while let Ok(Some(answer)) = answers.message().await {
-                    to.send(answer).await;
+                    to.send(resolution_from_lnd(answer)).await;
                 }
             };
             let offer = |told| match told {
@@ -120,13 +121,13 @@ fn serve<T: Send + 'static>(
 }
 
 fn owned(offer: Offer) -> ForwardHtlcInterceptRequest {
-    Arc::unwrap_or_clone(offer)
+    request_to_lnd(Arc::unwrap_or_clone(offer))
 }
 
 async fn hear(mut words: Streaming<SitRequest>, to: Answers) {
     while let Ok(Some(SitRequest { word })) = words.message().await {
         match word {
-            Some(sit_request::Word::Answer(answer)) => to.send(answer).await,
+            Some(sit_request::Word::Answer(answer)) => to.send(resolution_from_lnd(answer)).await,
             Some(sit_request::Word::Claim(at)) => to.claim(at).await,
             // Of a later version.
             None => {}

@@ -9,10 +9,10 @@ mod task;
 
 use super::measure::Measure;
 use super::seat::{ClientId, Offer, Patience, Role, Seat};
-use mux_proto::routerrpc::ForwardHtlcInterceptResponse;
 use mux_raft::types::LogIndex;
 use muxd_front_node::Told as Troubles;
 use muxd_front_node::{LndClient, Neighbour};
+use muxd_lightning::htlc::Resolution;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ enum Event {
         sits: oneshot::Sender<Result<Place, Status>>,
     },
     /// With when it came.
-    Answered(ClientId, ForwardHtlcInterceptResponse, Instant),
+    Answered(ClientId, Result<Resolution, Status>, Instant),
     Claimed(ClientId, LogIndex),
     Left(ClientId),
     /// LND's seat is to be left; answered when it is free.
@@ -173,7 +173,7 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    pub(super) async fn send(&self, answer: ForwardHtlcInterceptResponse) {
+    pub(super) async fn send(&self, answer: Result<Resolution, Status>) {
         // Nobody hears it when the proxy ends, and LND offers the HTLC again.
         let _ = self.events.send(Event::Answered(self.id, answer, Instant::now())).await;
     }

@@ -8,6 +8,8 @@
 //! * `service`: all of that together. `config`: what a proxy is told. `run`: its listeners; `succession`: how
 //!   another process takes over; `pages`, `measure`: what it says of itself.
 //! * `standby`: the process that takes over after a crash. `upstream`: a client's connection to LND.
+//!
+//! `seat` and `desk` use the types in [`muxd_lightning::htlc`]. `clients` converts them with [`muxd_front_node::adapter`].
 
 mod access;
 mod clients;

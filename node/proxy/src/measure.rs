@@ -2,7 +2,7 @@
 
 use super::seat::{Role, Seat};
 use metrics::{counter, gauge, histogram};
-use mux_proto::routerrpc::ResolveHoldForwardAction;
+use muxd_lightning::htlc::HtlcAction;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -41,11 +41,11 @@ impl Measure {
     }
 
     /// LND was answered.
-    pub(super) fn answered(action: ResolveHoldForwardAction) {
+    pub(super) fn answered(action: &HtlcAction) {
         let action = match action {
-            ResolveHoldForwardAction::Settle => "settle",
-            ResolveHoldForwardAction::Fail => "fail",
-            ResolveHoldForwardAction::Resume | ResolveHoldForwardAction::ResumeModified => "resume",
+            HtlcAction::Settle(_) => "settle",
+            HtlcAction::Fail(_) => "fail",
+            HtlcAction::Resume(_) => "resume",
         };
         counter!("mux_proxy_answers_total", "action" => action).increment(1);
     }

@@ -13,11 +13,9 @@ mod tests;
 mod verdict;
 
 use doubts::Asking;
-use mux_proto::routerrpc::{
-    CircuitKey, ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, ResolveHoldForwardAction,
-};
 use mux_raft::mutant::{Mutant, planted};
 use muxd_front_node::{Numbers, guarded_resume};
+use muxd_lightning::htlc::{Changes, Failure, HtlcAction, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
 use muxd_lightning::screen::is_on_chain;
 use refusals::Refusals;
@@ -25,10 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
-use verdict::{Changes, Verdict};
 
 /// As LND made it.
-pub(super) type Offer = Arc<ForwardHtlcInterceptRequest>;
+pub(super) type Offer = Arc<HtlcRequest>;
 
 /// So many blocks before LND fails an HTLC by itself only a preimage is passed on: an answer that came too late would end the
 /// stream for everybody.
@@ -42,25 +39,6 @@ const DOUBTED_MAX: Duration = Duration::from_secs(30);
 
 /// So many HTLCs that left a client without its doing are remembered: its answer may be on its way.
 const REVOKED_MAX: usize = 65_536;
-
-/// An HTLC of this LND node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Key {
-    pub(super) chan_id: u64,
-    pub(super) htlc_id: u64,
-}
-
-impl From<&CircuitKey> for Key {
-    fn from(key: &CircuitKey) -> Self {
-        Self { chan_id: key.chan_id, htlc_id: key.htlc_id }
-    }
-}
-
-impl From<Key> for CircuitKey {
-    fn from(key: Key) -> Self {
-        Self { chan_id: key.chan_id, htlc_id: key.htlc_id }
-    }
-}
 
 /// A client's stream. Later ones have greater numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,7 +68,7 @@ pub(super) enum Patience {
 #[derive(Clone, Debug)]
 pub(super) enum Output {
     /// To LND.
-    Answer(ForwardHtlcInterceptResponse),
+    Answer(Resolution),
     /// To a client.
     Offer(ClientId, Offer),
     /// To a replica: whether it is served from now on.
@@ -139,12 +117,12 @@ pub(super) struct Seat {
     /// Virtual scids are the cluster's. Without one they are anybody's.
     has_cluster: bool,
     clients: BTreeMap<ClientId, Role>,
-    htlcs: BTreeMap<Key, Htlc>,
+    htlcs: BTreeMap<HtlcId, Htlc>,
     numbers: Numbers,
     asking: Asking,
     refusals: Refusals,
     /// HTLCs that left a client without its doing.
-    revoked: BTreeSet<(ClientId, Key)>,
+    revoked: BTreeSet<(ClientId, HtlcId)>,
     height: u32,
     outputs: Vec<Output>,
 }
@@ -196,7 +174,7 @@ impl Seat {
                 if htlc.is_on_chain { htlc.offer.incoming_expiry } else { auto_fail_height(&htlc.offer) };
             end <= height
         };
-        let over: Vec<Key> =
+        let over: Vec<HtlcId> =
             self.htlcs.iter().filter(|(_, htlc)| is_over(htlc)).map(|(key, _)| *key).collect();
         for key in over {
             self.end(key, None);
@@ -243,13 +221,13 @@ impl Seat {
 
     /// LND offers an HTLC, for the first time or again.
     pub(super) fn offered(&mut self, now: Duration, offer: Offer) {
-        let Some(key) = offer.incoming_circuit_key.as_ref().map(Key::from) else { return };
+        let Some(key) = offer.id else { return };
         let is_on_chain = is_on_chain(offer.auto_fail_height, offer.incoming_expiry);
         let is_ours = self.has_cluster
             && is_virtual_scid(offer.outgoing_requested_chan_id)
             && !planted(Mutant::ProxyShowsOurs);
         let was_there = self.htlcs.contains_key(&key);
-        let is_first = !is_on_chain && self.numbers.is_first(key.into());
+        let is_first = !is_on_chain && self.numbers.is_first(key);
         let way = if is_ours { Way::Cluster { is_unseen: is_first && !was_there } } else { Way::Doubt };
         // From the chain LND offers again what is held: an answer to the first offer may be on its way.
         if is_on_chain {
@@ -267,8 +245,8 @@ impl Seat {
         }
     }
 
-    /// A client's word.
-    pub(super) fn answered(&mut self, now: Duration, client: ClientId, answer: ForwardHtlcInterceptResponse) {
+    /// A client's word. An error stands for an answer that the adapter rejected, and ends the client's stream.
+    pub(super) fn answered(&mut self, now: Duration, client: ClientId, answer: Result<Resolution, Status>) {
         if let Err(status) = self.take_answer(now, client, answer) {
             self.outputs.push(Output::End(client, status));
             self.disconnect(now, client);
@@ -307,11 +285,7 @@ impl Seat {
                 self.go_on(now, key, Changes::default());
             } else {
                 // As LND itself does while nobody is in its seat.
-                let answer = ForwardHtlcInterceptResponse {
-                    incoming_circuit_key: Some(key.into()),
-                    action: ResolveHoldForwardAction::Fail.into(),
-                    ..ForwardHtlcInterceptResponse::default()
-                };
+                let answer = Resolution::new(key, HtlcAction::Fail(None));
                 self.refuse(now, key, answer);
             }
         }
@@ -362,7 +336,7 @@ impl Seat {
     }
 
     /// What this interceptor has not answered yet.
-    fn asked_of(&self, client: ClientId) -> Vec<Key> {
+    fn asked_of(&self, client: ClientId) -> Vec<HtlcId> {
         let has = |htlc: &Htlc| match &htlc.way {
             Way::Walks(Walk { asked: Some((asked, _)), .. }) => *asked == client,
             _ => false,
@@ -376,7 +350,7 @@ impl Seat {
     }
 
     /// Routes an HTLC that is not the cluster's. A possible replay waits for LND's list first.
-    fn pass_to_interceptors(&mut self, now: Duration, key: Key) {
+    fn pass_to_interceptors(&mut self, now: Duration, key: HtlcId) {
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
         (htlc.way, htlc.since) = (Way::Doubt, now);
         if htlc.is_on_chain || self.is_new(key) {
@@ -384,7 +358,7 @@ impl Seat {
         }
     }
 
-    fn begin_walk(&mut self, now: Duration, key: Key) {
+    fn begin_walk(&mut self, now: Duration, key: HtlcId) {
         let is_again = !self.is_new(key);
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
         htlc.way = Way::Walks(Walk { at: 0, asked: None, is_again, changes: Changes::default() });
@@ -392,7 +366,7 @@ impl Seat {
     }
 
     /// Offers an HTLC to the interceptor whose turn it is, or lets it go when all have had theirs.
-    fn ask_next(&mut self, now: Duration, key: Key) {
+    fn ask_next(&mut self, now: Duration, key: HtlcId) {
         let is_late = self.htlcs.get(&key).is_some_and(|htlc| self.is_late(htlc));
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
         let Way::Walks(walk) = &mut htlc.way else { return };
@@ -417,12 +391,12 @@ impl Seat {
         if walk.is_again {
             self.resume_replay(key);
         } else if !is_late {
-            self.end(key, Some(changes.into_answer(key)));
+            self.end(key, Some(Resolution::new(key, HtlcAction::Resume(changes))));
         }
     }
 
     /// The interceptor whose turn it was has nothing against it.
-    fn go_on(&mut self, now: Duration, key: Key, changes: Changes) {
+    fn go_on(&mut self, now: Duration, key: HtlcId, changes: Changes) {
         if let Some(Htlc { way: Way::Walks(walk), .. }) = self.htlcs.get_mut(&key) {
             walk.changes.merge(changes);
             walk.at = walk.at.saturating_add(1);
@@ -431,19 +405,19 @@ impl Seat {
     }
 
     /// Hands a possible replay back to LND. The interceptors' changes are discarded, because they could undo the guard.
-    fn resume_replay(&mut self, key: Key) {
+    fn resume_replay(&mut self, key: HtlcId) {
         let Some(htlc) = self.htlcs.get(&key) else { return };
-        let answer = if planted(Mutant::ProxyResumesReplay) {
-            Changes::default().into_answer(key)
+        let action = if planted(Mutant::ProxyResumesReplay) {
+            HtlcAction::Resume(Changes::default())
         } else {
             guarded_resume(&htlc.offer)
         };
-        self.end(key, Some(answer));
+        self.end(key, Some(Resolution::new(key, action)));
     }
 
     /// Tells LND to fail it, unless LND would end the stream for that: then it keeps it, and fails it by itself or goes on chain.
-    fn refuse(&mut self, now: Duration, key: Key, answer: ForwardHtlcInterceptResponse) {
-        if answer.failure_message.is_empty() {
+    fn refuse(&mut self, now: Duration, key: HtlcId, answer: Resolution) {
+        if !matches!(answer.action, HtlcAction::Fail(Some(Failure::Message(_)))) {
             if self.refusals.is_harmful(&key) {
                 return;
             }
@@ -456,11 +430,11 @@ impl Seat {
         &mut self,
         now: Duration,
         client: ClientId,
-        answer: ForwardHtlcInterceptResponse,
+        answer: Result<Resolution, Status>,
     ) -> Result<(), Status> {
         let Some(role) = self.clients.get(&client).copied() else { return Ok(()) };
-        let key = verdict::key_of(&answer)?;
-        let word = verdict::read(&answer)?;
+        let answer = answer?;
+        let key = answer.id;
         let was_revoked = self.revoked.remove(&(client, key));
         // A replica that another has replaced does not know what was decided since.
         let has_turn = !was_revoked && !self.is_replaced(client);
@@ -475,28 +449,30 @@ impl Seat {
         let Some(htlc) = self.htlcs.get(&key).filter(is_for) else {
             return if has_turn { Err(verdict::unknown(key)) } else { Ok(()) };
         };
-        let is_possible = verdict::check(&word, &answer, &htlc.offer, htlc.is_on_chain);
+        let is_possible = verdict::check(&answer.action, &htlc.offer, htlc.is_on_chain);
         // An interceptor that resumes everything must not lose its stream over the cluster's on-chain HTLCs.
         let is_bystander = matches!((&htlc.way, role), (Way::Cluster { .. }, Role::Interceptor(_)));
-        if (!has_turn || is_bystander) && (word != Verdict::Settle || is_possible.is_err()) {
+        if (!has_turn || is_bystander)
+            && (!matches!(answer.action, HtlcAction::Settle(_)) || is_possible.is_err())
+        {
             return Ok(());
         }
         is_possible?;
-        match (&htlc.way, word) {
-            (_, Verdict::Settle) => self.end(key, Some(answer)),
+        match (&htlc.way, &answer.action) {
+            (_, HtlcAction::Settle(_)) => self.end(key, Some(answer)),
             // A replica's only change is its replay guard. The proxy has the older stream, so it decides that itself.
-            (Way::Cluster { .. }, Verdict::Resume(_)) => self.pass_to_interceptors(now, key),
+            (Way::Cluster { .. }, HtlcAction::Resume(_)) => self.pass_to_interceptors(now, key),
             // LND fails it in a moment, by itself.
             _ if self.is_late(htlc) => {}
-            (Way::Walks(walk), Verdict::Fail) if walk.is_again && planted(Mutant::ProxyAsksNoMore) => {
+            (Way::Walks(walk), HtlcAction::Fail(_)) if walk.is_again && planted(Mutant::ProxyAsksNoMore) => {
                 self.resume_replay(key);
             }
             // Another may have the preimage.
-            (Way::Walks(walk), Verdict::Fail) if walk.is_again && !planted(Mutant::ProxyFailsAgain) => {
+            (Way::Walks(walk), HtlcAction::Fail(_)) if walk.is_again && !planted(Mutant::ProxyFailsAgain) => {
                 self.go_on(now, key, Changes::default())
             }
-            (_, Verdict::Resume(changes)) => self.go_on(now, key, changes),
-            (_, Verdict::Fail) => self.refuse(now, key, answer),
+            (_, HtlcAction::Resume(changes)) => self.go_on(now, key, changes.clone()),
+            (_, HtlcAction::Fail(_)) => self.refuse(now, key, answer),
         }
         // It has answered.
         self.revoked.remove(&(client, key));
@@ -510,7 +486,7 @@ impl Seat {
     }
 
     /// An HTLC is over here. Who has it may still answer.
-    fn end(&mut self, key: Key, answer: Option<ForwardHtlcInterceptResponse>) {
+    fn end(&mut self, key: HtlcId, answer: Option<Resolution>) {
         let Some(htlc) = self.htlcs.remove(&key) else { return };
         match &htlc.way {
             Way::Cluster { .. } => self.served().into_iter().for_each(|replica| self.revoke(replica, key)),
@@ -525,7 +501,7 @@ impl Seat {
         self.outputs.extend(answer.map(Output::Answer));
     }
 
-    fn revoke(&mut self, client: ClientId, key: Key) {
+    fn revoke(&mut self, client: ClientId, key: HtlcId) {
         if self.revoked.len() >= REVOKED_MAX {
             self.revoked.pop_first();
         }
@@ -534,6 +510,6 @@ impl Seat {
 }
 
 /// The block at which LND fails an HTLC by itself.
-fn auto_fail_height(offer: &ForwardHtlcInterceptRequest) -> u32 {
+fn auto_fail_height(offer: &HtlcRequest) -> u32 {
     u32::try_from(offer.auto_fail_height).unwrap_or(0)
 }

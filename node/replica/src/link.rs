@@ -5,7 +5,7 @@
 //! (`LinkCore`, `Ownership`); what touches LND, tasks and clocks is thin and around it.
 //!
 //! * [`Links`]: starts and stops everything; one supervisor per front node.
-//! * [`LinksConfig`], and a [`Screener`](muxd_lightning::screen::Screener): what it is given.
+//! * [`LinksConfig`], and an [`HtlcScreener`](muxd_lightning::screen::HtlcScreener): what it is given.
 //! * [`LinkStatus`]: what it shows.
 //!
 //! Inside: `targets` says which front nodes there are links to, `seats` that each has one; `supervisor` is the task of a link,

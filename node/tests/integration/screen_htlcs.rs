@@ -5,4 +5,5 @@ mod amounts;
 mod answers;
 mod offers;
 mod onions;
+mod released_api;
 mod world;

@@ -1,4 +1,4 @@
-use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
+use crate::htlc::HtlcRequest;
 use mux_raft::types::{BlockHeight, Msat, PaymentHash};
 
 /// The `update_add_htlc` record that marks a no-op HTLC, whatever its value. On a Taproot Assets channel, settling such an HTLC
@@ -42,12 +42,9 @@ pub enum MalformedRequest {
 }
 
 impl<'a> InterceptedHtlc<'a> {
-    /// From LND's message.
-    ///
-    /// # Errors
-    /// [`MalformedRequest`].
-    pub fn from_request(request: &'a ForwardHtlcInterceptRequest) -> Result<Self, MalformedRequest> {
-        let key = request.incoming_circuit_key.as_ref().ok_or(MalformedRequest::NoCircuitKey)?;
+    /// Validates the id and the payment hash of a request. `onion` is the request's onion, which is the only borrowed field.
+    pub(crate) fn parse(request: &HtlcRequest, onion: &'a [u8]) -> Result<Self, MalformedRequest> {
+        let key = request.id.ok_or(MalformedRequest::NoCircuitKey)?;
         let hash = PaymentHash::try_from(&request.payment_hash[..])
             .map_err(|_| MalformedRequest::PaymentHash(request.payment_hash.len()))?;
         let is_no_op = request.in_wire_custom_records.contains_key(&NO_OP_RECORD);
@@ -60,7 +57,7 @@ impl<'a> InterceptedHtlc<'a> {
             incoming_amount_msat: if is_no_op { Msat::ZERO } else { Msat(request.incoming_amount_msat) },
             incoming_expiry: request.incoming_expiry,
             scid: request.outgoing_requested_chan_id,
-            onion: &request.onion_blob,
+            onion,
             auto_fail_height: request.auto_fail_height,
         })
     }

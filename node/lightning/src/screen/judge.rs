@@ -1,5 +1,5 @@
-use super::answer::{Failure, FrontNodeCode};
 use super::htlc::InterceptedHtlc;
+use crate::htlc::{Failure, FrontNodeCode};
 use crate::keys::ClusterKeys;
 use crate::onion::{FailureKey, FailureMessage, FinalPayload, PeelError, peel};
 use mux_raft::machine::command::HtlcOffer;

@@ -1,9 +1,9 @@
 use super::retries::RETRY;
-use crate::seat::Key;
 use mux_proto::lnrpc::Channel;
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
 use muxd_front_node::{Commitment, Listing, Told, commitment, listing};
 use muxd_front_node::{LndClient, Neighbour};
+use muxd_lightning::htlc::HtlcId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const MACAROON_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum News {
     Block(u32),
     /// How long LND took for it, and those that it has sent on.
-    Listed(Duration, Listing, BTreeSet<Key>),
+    Listed(Duration, Listing, BTreeSet<HtlcId>),
     Committed(u64, Commitment),
     /// It runs without `--requireinterceptor`.
     NotRequired,
@@ -105,11 +105,11 @@ pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender
 }
 
 /// Incoming HTLCs that have an outgoing half. On a channel they are numbered by who sent them.
-fn forwarded(channels: &[Channel]) -> BTreeSet<Key> {
+fn forwarded(channels: &[Channel]) -> BTreeSet<HtlcId> {
     let htlcs = channels.iter().flat_map(|channel| {
         let incoming = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming);
         let forwarded = incoming.filter(|htlc| htlc.forwarding_channel != 0);
-        forwarded.map(|htlc| Key { chan_id: channel.chan_id, htlc_id: htlc.htlc_index })
+        forwarded.map(|htlc| HtlcId { chan_id: channel.chan_id, htlc_id: htlc.htlc_index })
     });
     htlcs.collect()
 }

@@ -269,7 +269,7 @@ impl Task {
             for output in outputs {
                 match output {
                     Output::Answer(answer) => {
-                        Measure::answered(answer.action());
+                        Measure::answered(&answer.action);
                         answers.into_iter().for_each(|answers| answers.send(answer.clone()));
                     }
                     Output::Offer(client, offer) => self.tell(client, Told::Offer(offer)),
@@ -326,16 +326,16 @@ async fn hear(up: &mut Option<Up>) -> Option<Heard> {
 mod tests {
     use super::*;
     use crate::seat::{Patience, Role};
-    use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
+    use muxd_lightning::htlc::{HtlcId, HtlcRequest};
     use tonic::Code;
 
     /// On chain: everybody is asked about it at the same time.
     fn offer(htlc_id: u64) -> Offer {
-        Arc::new(ForwardHtlcInterceptRequest {
-            incoming_circuit_key: Some(CircuitKey { chan_id: 1, htlc_id }),
+        Arc::new(HtlcRequest {
+            id: Some(HtlcId { chan_id: 1, htlc_id }),
             incoming_expiry: 900,
             auto_fail_height: 900,
-            ..ForwardHtlcInterceptRequest::default()
+            ..HtlcRequest::default()
         })
     }
 

@@ -1,6 +1,6 @@
 //! Which replica is served.
 
-use super::{ClientId, Key, Output, Role, Seat, Way};
+use super::{ClientId, HtlcId, Output, Role, Seat, Way};
 use mux_raft::mutant::{Mutant, planted};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl Seat {
         }
     }
 
-    pub(super) fn show(&mut self, replica: ClientId, key: Key) {
+    pub(super) fn show(&mut self, replica: ClientId, key: HtlcId) {
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
         if let Way::Cluster { is_unseen } = &mut htlc.way {
             *is_unseen = false;

@@ -5,9 +5,9 @@
 //! is either settled by an interceptor or gets a [`guarded_resume`](muxd_front_node::guarded_resume). A list of pending HTLCs that was
 //! requested after the delivery shows which are new, already forwarded, or resolved.
 
-use super::{DOUBTED_MAX, GIVEN_BACK_AFTER, Htlc, Key, Seat, Walk, Way, auto_fail_height};
+use super::{DOUBTED_MAX, GIVEN_BACK_AFTER, Htlc, HtlcId, Seat, Walk, Way, auto_fail_height};
 use mux_raft::mutant::{Mutant, planted};
-use muxd_front_node::{Commitment, HtlcId, Listing};
+use muxd_front_node::{Commitment, Listing};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -16,12 +16,6 @@ const GRACE: Duration = Duration::from_millis(20);
 
 /// A list costs LND much: it is left alone for so many times as long as the last one took, unless somebody waits for the next.
 const PAUSE: u32 = 5;
-
-impl From<Key> for HtlcId {
-    fn from(key: Key) -> Self {
-        Self { chan_id: key.chan_id, htlc_id: key.htlc_id }
-    }
-}
 
 /// A question that LND has not answered yet, and when the next one may follow.
 #[derive(Debug, Default)]
@@ -34,13 +28,13 @@ pub(super) struct Asking {
 
 impl Seat {
     /// Whether LND certainly never delivered this HTLC before, to the proxy or to any other client.
-    pub(super) fn is_new(&self, key: Key) -> bool {
+    pub(super) fn is_new(&self, key: HtlcId) -> bool {
         self.htlcs.get(&key).is_some_and(|htlc| htlc.is_first) && self.came_meanwhile(key)
     }
 
     /// Whether it is known to have come into being on this stream.
-    pub(super) fn came_meanwhile(&self, key: Key) -> bool {
-        self.numbers.came_meanwhile(key.into())
+    pub(super) fn came_meanwhile(&self, key: HtlcId) -> bool {
+        self.numbers.came_meanwhile(key)
     }
 
     /// Whether LND is to be asked for its list now. If so it is being asked from now on.
@@ -49,7 +43,7 @@ impl Seat {
             return false;
         }
         let is_cluster_away = self.served().is_none();
-        let waits = |(key, htlc): (&Key, &Htlc)| match &htlc.way {
+        let waits = |(key, htlc): (&HtlcId, &Htlc)| match &htlc.way {
             Way::Doubt => now >= htlc.since.saturating_add(GRACE),
             Way::Cluster { is_unseen } => {
                 let is_soon_due = now >= htlc.since.saturating_add(GIVEN_BACK_AFTER / 2);
@@ -70,7 +64,7 @@ impl Seat {
         &mut self,
         now: Duration,
         took: Duration,
-        (listing, forwarded): (&Listing, &BTreeSet<Key>),
+        (listing, forwarded): (&Listing, &BTreeSet<HtlcId>),
     ) {
         let Some(asked) = self.asking.since.take() else { return };
         // What was offered just after this question is answered by the next, before its time is over.
@@ -79,11 +73,11 @@ impl Seat {
         self.asking.is_first_over = true;
         let is_meant = |htlc: &Htlc| matches!(htlc.way, Way::Doubt) && htlc.since <= asked;
         let meant = self.htlcs.iter().filter(|(_, htlc)| is_meant(htlc));
-        let is_there = |key: &Key, hash: &[u8]| {
+        let is_there = |key: &HtlcId, hash: &[u8]| {
             let there = listing.pending.get(&key.chan_id).and_then(|there| there.get(&key.htlc_id));
             there.is_some_and(|pending| pending.0 == hash) || planted(Mutant::ProxyAnswersGhosts)
         };
-        let (alive, gone): (Vec<Key>, Vec<Key>) =
+        let (alive, gone): (Vec<HtlcId>, Vec<HtlcId>) =
             meant.map(|(key, _)| *key).partition(|key| is_there(key, &self.htlcs[key].offer.payment_hash));
         let pending = listing.pending.iter().flat_map(|(chan_id, there)| {
             there.keys().map(|htlc_id| HtlcId { chan_id: *chan_id, htlc_id: *htlc_id })
@@ -111,9 +105,9 @@ impl Seat {
     /// LND tells of a commitment of a channel: its HTLCs may be new.
     pub(in super::super) fn committed(&mut self, now: Duration, chan_id: u64, commitment: &Commitment) {
         self.numbers.committed(chan_id, commitment);
-        let of_channel = Key { chan_id, htlc_id: 0 }..=Key { chan_id, htlc_id: u64::MAX };
+        let of_channel = HtlcId { chan_id, htlc_id: 0 }..=HtlcId { chan_id, htlc_id: u64::MAX };
         let doubts = self.htlcs.range(of_channel).filter(|(_, htlc)| matches!(htlc.way, Way::Doubt));
-        let doubts: Vec<Key> = doubts.map(|(key, _)| *key).collect();
+        let doubts: Vec<HtlcId> = doubts.map(|(key, _)| *key).collect();
         for key in doubts {
             if self.is_new(key) {
                 self.begin_walk(now, key);
@@ -127,7 +121,7 @@ impl Seat {
             if let Way::Cluster { is_unseen } = &mut found.way
                 && found.since <= asked
             {
-                *is_unseen &= self.numbers.came_meanwhile((*key).into());
+                *is_unseen &= self.numbers.came_meanwhile(*key);
             }
         }
     }

@@ -1,4 +1,4 @@
-use super::Key;
+use super::HtlcId;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ const KEPT_MAX: usize = 10_000;
 /// stream ends, too: so an answer must have been there twice.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    sent: VecDeque<(Duration, Key)>,
-    suspected: BTreeSet<Key>,
-    harmful: BTreeSet<Key>,
+    sent: VecDeque<(Duration, HtlcId)>,
+    suspected: BTreeSet<HtlcId>,
+    harmful: BTreeSet<HtlcId>,
 }
 
 impl Refusals {
     /// LND gets one by a code.
-    pub(super) fn sent(&mut self, now: Duration, key: Key) {
+    pub(super) fn sent(&mut self, now: Duration, key: HtlcId) {
         if self.sent.len() >= KEPT_MAX {
             self.sent.pop_front();
         }
@@ -43,7 +43,7 @@ impl Refusals {
         }
     }
 
-    pub(super) fn is_harmful(&self, key: &Key) -> bool {
+    pub(super) fn is_harmful(&self, key: &HtlcId) -> bool {
         self.harmful.contains(key)
     }
 }

@@ -1,8 +1,7 @@
 mod counterparties;
 
 use super::*;
-use mux_proto::lnrpc::failure::FailureCode;
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Preimage};
 use muxd_front_node::{Commitment, Listing};
 use sha2::{Digest as _, Sha256};
 
@@ -63,13 +62,13 @@ impl Rig {
         ClientId(self.clients)
     }
 
-    fn offer(&mut self, offer: ForwardHtlcInterceptRequest) -> Vec<Sent> {
+    fn offer(&mut self, offer: HtlcRequest) -> Vec<Sent> {
         self.seat.offered(self.now, Arc::new(offer));
         self.sent()
     }
 
-    fn answer(&mut self, client: ClientId, answer: ForwardHtlcInterceptResponse) -> Vec<Sent> {
-        self.seat.answered(self.now, client, answer);
+    fn answer(&mut self, client: ClientId, answer: Resolution) -> Vec<Sent> {
+        self.seat.answered(self.now, client, Ok(answer));
         self.sent()
     }
 
@@ -94,7 +93,7 @@ impl Rig {
 /// An output, in short.
 #[derive(Clone, Debug, PartialEq)]
 enum Sent {
-    Lnd(u64, ResolveHoldForwardAction),
+    Lnd(u64, ActionKind),
     /// A guarded resume.
     Guard(u64),
     Offer(ClientId, u64),
@@ -105,75 +104,86 @@ impl From<Output> for Sent {
     fn from(output: Output) -> Self {
         match output {
             Output::Answer(answer) => {
-                let id = answer.incoming_circuit_key.unwrap().htlc_id;
-                if answer == guarded_resume(&foreign(id)) {
+                let id = answer.id.htlc_id;
+                if answer.action == guarded_resume(&foreign(id)) {
                     Self::Guard(id)
                 } else {
-                    Self::Lnd(id, answer.action())
+                    Self::Lnd(id, kind(&answer))
                 }
             }
-            Output::Offer(client, offer) => {
-                Self::Offer(client, offer.incoming_circuit_key.as_ref().unwrap().htlc_id)
-            }
+            Output::Offer(client, offer) => Self::Offer(client, offer.id.unwrap().htlc_id),
             Output::End(client, status) => Self::End(client, status.message().to_owned()),
             Output::Served(..) => unreachable!("see `Rig::sent`"),
         }
     }
 }
 
-fn preimage(id: u64) -> bytes::Bytes {
-    Sha256::digest(id.to_be_bytes()).to_vec().into()
+fn preimage(id: u64) -> [u8; 32] {
+    Sha256::digest(id.to_be_bytes()).into()
 }
 
-fn key(id: u64) -> Key {
-    Key { chan_id: CHANNEL, htlc_id: id }
+fn key(id: u64) -> HtlcId {
+    HtlcId { chan_id: CHANNEL, htlc_id: id }
 }
 
 /// An HTLC for somebody else.
-fn foreign(id: u64) -> ForwardHtlcInterceptRequest {
-    ForwardHtlcInterceptRequest {
-        incoming_circuit_key: Some(key(id).into()),
+fn foreign(id: u64) -> HtlcRequest {
+    HtlcRequest {
+        id: Some(key(id)),
         payment_hash: Sha256::digest(preimage(id)).to_vec().into(),
         incoming_amount_msat: 1_001,
         outgoing_amount_msat: 1_000,
         incoming_expiry: EXPIRY,
         auto_fail_height: i32::try_from(EXPIRY - 19).unwrap(),
         outgoing_requested_chan_id: 700_000 << 40,
-        ..ForwardHtlcInterceptRequest::default()
+        ..HtlcRequest::default()
     }
 }
 
 /// One for the virtual node.
-fn ours(id: u64) -> ForwardHtlcInterceptRequest {
-    ForwardHtlcInterceptRequest { outgoing_requested_chan_id: 9_000_000 << 40, ..foreign(id) }
+fn ours(id: u64) -> HtlcRequest {
+    HtlcRequest { outgoing_requested_chan_id: 9_000_000 << 40, ..foreign(id) }
 }
 
-fn on_chain(offer: ForwardHtlcInterceptRequest) -> ForwardHtlcInterceptRequest {
-    ForwardHtlcInterceptRequest { auto_fail_height: i32::try_from(EXPIRY).unwrap(), ..offer }
+fn on_chain(offer: HtlcRequest) -> HtlcRequest {
+    HtlcRequest { auto_fail_height: i32::try_from(EXPIRY).unwrap(), ..offer }
 }
 
-fn answer(id: u64, action: ResolveHoldForwardAction) -> ForwardHtlcInterceptResponse {
-    ForwardHtlcInterceptResponse {
-        incoming_circuit_key: Some(key(id).into()),
-        action: action.into(),
-        ..ForwardHtlcInterceptResponse::default()
+fn resume_with(id: u64, changes: Changes) -> Resolution {
+    Resolution::new(key(id), HtlcAction::Resume(changes))
+}
+
+fn resume(id: u64) -> Resolution {
+    resume_with(id, Changes::default())
+}
+
+fn fail(id: u64) -> Resolution {
+    Resolution::new(key(id), HtlcAction::Fail(None))
+}
+
+fn settle(id: u64) -> Resolution {
+    Resolution::new(key(id), HtlcAction::Settle(Preimage(preimage(id))))
+}
+
+/// An [`HtlcAction`] without its data.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum ActionKind {
+    Settle,
+    Fail,
+    Resume,
+    ResumeModified,
+}
+
+use ActionKind::{Fail, Resume, ResumeModified, Settle};
+
+fn kind(answer: &Resolution) -> ActionKind {
+    match &answer.action {
+        HtlcAction::Settle(_) => Settle,
+        HtlcAction::Fail(_) => Fail,
+        HtlcAction::Resume(changes) if *changes == Changes::default() => Resume,
+        HtlcAction::Resume(_) => ResumeModified,
     }
 }
-
-fn resume(id: u64) -> ForwardHtlcInterceptResponse {
-    answer(id, ResolveHoldForwardAction::Resume)
-}
-
-fn fail(id: u64) -> ForwardHtlcInterceptResponse {
-    answer(id, ResolveHoldForwardAction::Fail)
-}
-
-fn settle(id: u64) -> ForwardHtlcInterceptResponse {
-    let preimage = preimage(id);
-    ForwardHtlcInterceptResponse { preimage, ..answer(id, ResolveHoldForwardAction::Settle) }
-}
-
-use ResolveHoldForwardAction::{Fail, Resume, ResumeModified, Settle};
 
 #[test]
 fn interceptors_are_asked_in_their_order_and_the_first_that_ends_an_htlc_ends_it() {
@@ -194,10 +204,9 @@ fn changes_add_up_and_the_next_one_sees_them() {
     let mut rig = Rig::up();
     let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
     rig.offer(foreign(1));
-    let changed = |out_amount_msat, record: u8| ForwardHtlcInterceptResponse {
-        out_amount_msat,
-        out_wire_custom_records: [(65_536 + u64::from(record), vec![record].into())].into(),
-        ..answer(1, ResumeModified)
+    let changed = |out_amount_msat, record: u8| {
+        let out_wire_custom_records = [(65_536 + u64::from(record), vec![record].into())].into();
+        Ok(resume_with(1, Changes { in_amount_msat: 0, out_amount_msat, out_wire_custom_records }))
     };
     rig.seat.answered(rig.now, opener, changed(900, 1));
     let outputs = rig.seat.take_outputs();
@@ -205,8 +214,10 @@ fn changes_add_up_and_the_next_one_sees_them() {
     assert_eq!((*client, seen.outgoing_amount_msat, seen.incoming_amount_msat), (firewall, 900, 1_001));
     rig.seat.answered(rig.now, firewall, changed(0, 2));
     let outputs = rig.seat.take_outputs();
-    let [Output::Answer(answer)] = &outputs[..] else { panic!("{outputs:?}") };
-    assert_eq!((answer.action(), answer.out_amount_msat, answer.in_amount_msat), (ResumeModified, 900, 0));
+    let [Output::Answer(Resolution { action: HtlcAction::Resume(answer), .. })] = &outputs[..] else {
+        panic!("{outputs:?}")
+    };
+    assert_eq!((answer.out_amount_msat, answer.in_amount_msat), (900, 0));
     assert_eq!(answer.out_wire_custom_records.len(), 2);
 }
 
@@ -402,7 +413,7 @@ fn a_refusal_that_ended_lnds_stream_twice_is_not_sent_again() {
     }
     let replica = rig.connect(Role::Replica { claim: 1 });
     rig.offer(ours(1));
-    let message = ForwardHtlcInterceptResponse { failure_message: vec![0; 292].into(), ..fail(1) };
+    let message = Resolution::new(key(1), HtlcAction::Fail(Some(Failure::Message(Box::new([0; 292])))));
     assert_eq!(rig.answer(replica, message), [Sent::Lnd(1, Fail)], "LND needs no update for that");
 }
 
@@ -489,13 +500,12 @@ fn what_no_replica_has_seen_is_given_back_after_two_minutes() {
 
 #[test]
 fn a_wrong_answer_ends_its_own_stream_in_lnds_words() {
-    let wrong = |change: &dyn Fn(&mut ForwardHtlcInterceptResponse), right: ForwardHtlcInterceptResponse| {
+    let wrong = |answer: Result<Resolution, Status>| {
         let mut rig = Rig::up();
         let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
         rig.offer(foreign(1));
-        let mut answer = right;
-        change(&mut answer);
-        let sent = rig.answer(opener, answer);
+        rig.seat.answered(rig.now, opener, answer);
+        let sent = rig.sent();
         let [Sent::End(client, why)] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!(*client, opener);
         let again = rig.connect(OPENER);
@@ -503,30 +513,7 @@ fn a_wrong_answer_ends_its_own_stream_in_lnds_words() {
         assert_eq!(rig.answer(again, resume(1)), [Sent::Offer(firewall, 1)]);
         why.clone()
     };
-    assert_eq!(
-        wrong(&|a| a.incoming_circuit_key = None, resume(1)),
-        "CircuitKey missing from ForwardHtlcInterceptResponse"
-    );
-    assert_eq!(
-        wrong(&|a| a.incoming_circuit_key = Some(key(2).into()), resume(1)),
-        "forward does not exist: (Chan ID=0:0:7, HTLC ID=2)"
-    );
-    assert_eq!(wrong(&|a| a.action = 4, resume(1)), "unrecognized resolve action 4");
-    assert_eq!(wrong(&|a| a.preimage.clear(), settle(1)), "missing preimage");
-    assert_eq!(wrong(&|a| a.preimage.truncate(31), settle(1)), "invalid preimage length of 31, want 32");
-    assert_eq!(wrong(&|a| a.preimage = preimage(2), settle(1)), "preimage does not match hash");
-    assert_eq!(
-        wrong(&|a| a.failure_message = vec![0; 291].into(), fail(1)),
-        "failure message length invalid"
-    );
-    let both = |a: &mut ForwardHtlcInterceptResponse| {
-        a.failure_message = vec![0; 292].into();
-        a.set_failure_code(FailureCode::InvalidOnionHmac);
-    };
-    assert_eq!(wrong(&both, fail(1)), "failure message and failure code are mutually exclusive");
-    assert_eq!(wrong(&|a| a.failure_code = 99, fail(1)), "unsupported failure code: 99");
-    let record = |a: &mut ForwardHtlcInterceptResponse| {
-        a.out_wire_custom_records.insert(65_535, bytes::Bytes::new());
-    };
-    assert!(wrong(&record, answer(1, ResumeModified)).starts_with("failed to validate custom records"));
+    assert_eq!(wrong(Err(Status::unknown("missing preimage"))), "missing preimage");
+    assert_eq!(wrong(Ok(resume(2))), "forward does not exist: (Chan ID=0:0:7, HTLC ID=2)");
+    assert_eq!(wrong(Ok(Resolution { id: key(1), ..settle(2) })), "preimage does not match hash");
 }

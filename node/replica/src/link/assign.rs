@@ -9,7 +9,7 @@ mod liveness;
 mod planner;
 mod vacancy;
 
-use crate::link::LinksConfig;
+use crate::link::config::LinksConfig;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::Command;
 use planner::Planner;

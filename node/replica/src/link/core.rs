@@ -33,8 +33,8 @@ use mux_raft::consensus::{Committed, ProposeError};
 use mux_raft::machine::command::ChainTip;
 use mux_raft::machine::{Command, RequestId, State};
 use mux_raft::types::{BlockHeight, CircuitKey, NodePubkey, ReplicaId, SessionId};
-pub(crate) use muxd_front_node::HtlcId;
-use muxd_lightning::screen::Screener;
+pub(crate) use muxd_lightning::htlc::HtlcId;
+use muxd_lightning::screen::HtlcScreener;
 pub(crate) use offers::Checked;
 pub(crate) use output::{Action, Answer, Output};
 use rescue::Rescue;
@@ -73,7 +73,7 @@ pub(crate) struct CoreConfig {
 /// See the module.
 pub(crate) struct LinkCore {
     config: CoreConfig,
-    screener: Arc<dyn Screener>,
+    screener: Arc<dyn HtlcScreener>,
     stream: Option<StreamState>,
     quorum: bool,
     proposals: BTreeMap<u64, Pending>,
@@ -116,7 +116,7 @@ enum Pending {
 }
 
 impl LinkCore {
-    pub(crate) fn new(config: CoreConfig, screener: Arc<dyn Screener>) -> Self {
+    pub(crate) fn new(config: CoreConfig, screener: Arc<dyn HtlcScreener>) -> Self {
         Self {
             config,
             screener,

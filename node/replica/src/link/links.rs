@@ -8,7 +8,8 @@ use crate::NodeWiring;
 use mux_raft::consensus::Consensus;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::FrontNodeConfig;
-use muxd_lightning::screen::Screener;
+use muxd_front_node::adapter::compat::{Screener, ScreenerAdapter};
+use muxd_lightning::screen::HtlcScreener;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +52,7 @@ struct Running {
 struct Shared {
     config: Arc<LinksConfig>,
     consensus: Arc<dyn Consensus>,
-    screener: Arc<dyn Screener>,
+    screener: Arc<dyn HtlcScreener>,
     wiring: NodeWiring,
 }
 
@@ -69,6 +70,16 @@ impl Links {
         config: LinksConfig,
         consensus: Arc<dyn Consensus>,
         screener: Arc<dyn Screener>,
+        wiring: NodeWiring,
+    ) -> Self {
+        Self::spawn(config, consensus, Arc::new(ScreenerAdapter(screener)), wiring)
+    }
+
+    /// Starts the links with a backend-neutral screener.
+    pub(crate) fn spawn(
+        config: LinksConfig,
+        consensus: Arc<dyn Consensus>,
+        screener: Arc<dyn HtlcScreener>,
         wiring: NodeWiring,
     ) -> Self {
         let links = Self {

@@ -31,7 +31,6 @@ use super::status::{LinkPhase, LinkStatus};
 use crate::NodeWiring;
 use jobs::{Event, Jobs};
 use measure::Measure;
-use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::ChainTip;
@@ -39,7 +38,8 @@ use mux_raft::types::ReplicaId;
 use muxd_front_node::Told;
 use muxd_front_node::stream::{Stream, StreamItem, next_items};
 use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError};
-use muxd_lightning::screen::Screener;
+use muxd_lightning::htlc::HtlcRequest;
+use muxd_lightning::screen::HtlcScreener;
 use ownership::Ownership;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
@@ -95,7 +95,7 @@ pub(super) struct Parts {
     pub(super) front: FrontNodeConfig,
     pub(super) config: Arc<LinksConfig>,
     pub(super) consensus: Arc<dyn Consensus>,
-    pub(super) screener: Arc<dyn Screener>,
+    pub(super) screener: Arc<dyn HtlcScreener>,
     pub(super) wiring: NodeWiring,
     pub(super) status: Arc<RwLock<LinkStatus>>,
     pub(super) draining: state_watch::Receiver<bool>,

@@ -4,7 +4,7 @@
 //! log: so a replica that reaches a node another way than the others (a tunnel, another mount of the secrets) can
 //! say so.
 
-use super::LinksConfig;
+use super::config::LinksConfig;
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeAccess, FrontNodeMode};
 use mux_raft::types::NodePubkey;

@@ -6,13 +6,13 @@ const OWNER: Role = Role::Replica { claim: 1 };
 
 #[test]
 fn a_replay_is_guarded_whatever_the_interceptors_do() {
-    let modified = ForwardHtlcInterceptResponse { in_amount_msat: 5_000, ..answer(1, ResumeModified) };
+    let modified = resume_with(1, Changes { in_amount_msat: 5_000, ..Changes::default() });
     for first in [resume(1), fail(1), settle(1)] {
         for second in [resume(1), fail(1), modified.clone()] {
             let mut rig = Rig::up();
             let opener = rig.connect(OPENER);
             rig.offer(foreign(1));
-            assert_eq!(rig.answer(opener, first.clone()), [Sent::Lnd(1, first.action())]);
+            assert_eq!(rig.answer(opener, first.clone()), [Sent::Lnd(1, kind(&first))]);
             let firewall = rig.connect(FIREWALL);
             rig.offer(foreign(1));
             rig.pass(LIMIT);
@@ -37,7 +37,7 @@ fn a_new_forward_is_resumed_without_commitment_events() {
 
 #[test]
 fn an_htlc_that_a_replica_resumes_reaches_the_interceptors() {
-    for resumed in [resume(1), guarded_resume(&ours(1))] {
+    for resumed in [resume(1), Resolution::new(key(1), guarded_resume(&ours(1)))] {
         let mut rig = Rig::up();
         let (opener, replica) = (rig.connect(OPENER), rig.connect(OWNER));
         assert_eq!(rig.offer(ours(1)), [Sent::Offer(replica, 1)]);

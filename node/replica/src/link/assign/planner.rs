@@ -1,5 +1,5 @@
 use super::liveness::Liveness;
-use crate::link::LinksConfig;
+use crate::link::config::LinksConfig;
 use crate::link::targets::is_removed;
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::level::CLAIMS;

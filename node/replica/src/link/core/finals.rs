@@ -1,10 +1,10 @@
 //! How HTLCs ended, from LND's events and look-ups into the log.
 
 use super::{HtlcId, LinkCore, MonoMs, Pending, RETRY_MS};
-use mux_proto::routerrpc::{HtlcEvent, htlc_event};
 use mux_raft::machine::command::{FINALS_PER_ENTRY_MAX, FinalOutcome, HtlcFinal};
 use mux_raft::machine::model::{FinalState, Htlc};
 use mux_raft::machine::{Command, Reply, State};
+use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A key that the log does not know yet is told again after this long.
@@ -102,28 +102,18 @@ impl Finals {
 impl LinkCore {
     /// LND's event stream says something.
     pub(crate) fn htlc_event(&mut self, event: &HtlcEvent, state: &State, now: MonoMs) {
-        let htlc = HtlcId { chan_id: event.incoming_channel_id, htlc_id: event.incoming_htlc_id };
-        let ends = matches!(
-            event.event,
-            Some(htlc_event::Event::FinalHtlcEvent(_) | htlc_event::Event::ForwardFailEvent(_))
-        );
+        let htlc = event.id;
+        let ends = matches!(event.kind, HtlcEventKind::Final { .. } | HtlcEventKind::ForwardFailed);
         let was_in_doubt = ends && self.is_in_doubt(htlc);
-        match &event.event {
+        match event.kind {
             // This may be the peer's timeout spend. `lnd_calls::claims` verifies it and reports the result.
-            Some(htlc_event::Event::FinalHtlcEvent(end)) if end.settled && !end.offchain => self.forget(htlc),
-            Some(htlc_event::Event::FinalHtlcEvent(end)) => {
-                let outcome = if end.settled { FinalOutcome::Settled } else { FinalOutcome::Failed };
+            HtlcEventKind::Final { settled: true, offchain: false } => self.forget(htlc),
+            HtlcEventKind::Final { settled, .. } => {
+                let outcome = if settled { FinalOutcome::Settled } else { FinalOutcome::Failed };
                 self.final_known(htlc, outcome, state, now);
             }
-            Some(htlc_event::Event::ForwardFailEvent(_)) => self.failed_by_lnd(htlc, state, now),
-            // A settle event is sent before the peer is bound to anything: no proof.
-            Some(
-                htlc_event::Event::SettleEvent(_)
-                | htlc_event::Event::ForwardEvent(_)
-                | htlc_event::Event::LinkFailEvent(_)
-                | htlc_event::Event::SubscribedEvent(_),
-            )
-            | None => {}
+            HtlcEventKind::ForwardFailed => self.failed_by_lnd(htlc, state, now),
+            HtlcEventKind::Other => {}
         }
         if was_in_doubt {
             // Whoever it was for, and whether or not the log knows it: it is not there, and an answer would end the stream.

@@ -5,7 +5,6 @@ use super::stream::{Offered, Stage};
 use super::vetting::Burial;
 use super::{Action, Answer, HtlcId, LinkCore, MonoMs, Output, Pending, REJECTED_RETRY_MS};
 use crate::link::spans;
-use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::machine::archive::ArchivedInvoice;
 use mux_raft::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
 use mux_raft::machine::model::{FailReason, Htlc, InvoiceKind, TemporaryCause, Verdict};
@@ -13,6 +12,7 @@ use mux_raft::machine::reply::OfferReply;
 use mux_raft::machine::{Command, Reply, State};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{CircuitKey, LogTimeMs, Msat, PaymentHash};
+use muxd_lightning::htlc::HtlcRequest;
 use muxd_lightning::screen::{ScreenContext, Screened, is_on_chain};
 use std::sync::Arc;
 
@@ -48,17 +48,11 @@ pub(super) const OFFERS_UNDER_WAY_MAX: usize = OFFER_BATCHES_MAX * OFFERS_PER_EN
 
 impl LinkCore {
     /// LND offers an HTLC, for the first time or again.
-    pub(crate) fn intercepted(
-        &mut self,
-        request: Arc<ForwardHtlcInterceptRequest>,
-        state: &State,
-        now: MonoMs,
-    ) {
-        let Some(key) = request.incoming_circuit_key else {
+    pub(crate) fn intercepted(&mut self, request: Arc<HtlcRequest>, state: &State, now: MonoMs) {
+        let Some(htlc) = request.id else {
             tracing::error!(front_node = %self.config.node.short(), "LND offered an HTLC without a key");
             return;
         };
-        let htlc = HtlcId { chan_id: key.chan_id, htlc_id: key.htlc_id };
         let on_chain = is_on_chain(request.auto_fail_height, request.incoming_expiry);
         let hash = PaymentHash::try_from(&*request.payment_hash).ok();
         let ours = self.screener.may_be_ours(request.outgoing_requested_chan_id);
@@ -511,7 +505,7 @@ impl LinkCore {
 }
 
 /// A known HTLC as it is offered again: from the record, so that no check applies to it.
-fn recorded_offer(known: &Htlc, request: &ForwardHtlcInterceptRequest, state: &State) -> Option<HtlcOffer> {
+fn recorded_offer(known: &Htlc, request: &HtlcRequest, state: &State) -> Option<HtlcOffer> {
     let invoice = state.invoice(&known.hash)?;
     let set = invoice.set.as_ref().filter(|set| set.parts.contains(&known.key))?;
     Some(HtlcOffer {

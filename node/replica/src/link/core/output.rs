@@ -1,10 +1,10 @@
 use super::rescue::{EndangeredHtlc, Remedy};
 use super::{HtlcId, MonoMs};
-use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::machine::model::FailReason;
 use mux_raft::machine::{Command, LogPosition};
 use mux_raft::types::{BlockHeight, CircuitKey, NodePubkey, PaymentHash, PaymentSecret, Preimage};
-use muxd_lightning::screen::{Failure, RejectCause, ScreenContext};
+use muxd_lightning::htlc::{Failure, HtlcRequest};
+use muxd_lightning::screen::{RejectCause, ScreenContext};
 use std::sync::Arc;
 use tracing::Span;
 
@@ -59,7 +59,7 @@ pub(crate) enum Output {
         /// Which HTLC.
         htlc: HtlcId,
         /// As offered.
-        request: Arc<ForwardHtlcInterceptRequest>,
+        request: Arc<HtlcRequest>,
         /// For the checks.
         context: ScreenContext,
         /// Of the HTLC.
@@ -93,7 +93,7 @@ pub(crate) struct Answer {
     /// Which HTLC.
     pub(crate) htlc: HtlcId,
     /// As offered.
-    pub(crate) request: Arc<ForwardHtlcInterceptRequest>,
+    pub(crate) request: Arc<HtlcRequest>,
     /// What to do with it.
     pub(crate) action: Action,
     /// Since it was offered.

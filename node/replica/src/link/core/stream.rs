@@ -1,12 +1,12 @@
 use super::vetting::{Doubts, Ghosts};
 use super::{HtlcId, MonoMs};
-use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::HtlcOffer;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogIndex, PaymentHash, SessionId};
 use muxd_front_node::Numbers;
-use muxd_lightning::screen::{Failure, RejectCause};
+use muxd_lightning::htlc::{Failure, HtlcRequest};
+use muxd_lightning::screen::RejectCause;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tracing::Span;
@@ -69,7 +69,7 @@ pub(super) struct Up {
 /// An HTLC that LND waits for an answer to.
 #[derive(Debug)]
 pub(super) struct Offered {
-    pub(super) request: Arc<ForwardHtlcInterceptRequest>,
+    pub(super) request: Arc<HtlcRequest>,
     pub(super) hash: PaymentHash,
     pub(super) on_chain: bool,
     /// See [`Numbers::is_first`].

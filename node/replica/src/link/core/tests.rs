@@ -11,7 +11,6 @@ use super::rescue::Remedy;
 use super::{
     Action, Answer, Checked, CoreConfig, HtlcId, LinkCore, LookedUp, MonoMs, Opened, Output, Vetted,
 };
-use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::command::{ChainTip, HtlcOffer};
@@ -19,7 +18,8 @@ use mux_raft::machine::model::{FailReason, FrontNodePolicy, InvoiceKind, Invoice
 use mux_raft::machine::{Command, RequestId, State};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, ReplicaId};
 use muxd_front_node::Listing;
-use muxd_lightning::screen::{Failure, FrontNodeCode, RejectCause, ScreenContext, Screened, Screener};
+use muxd_lightning::htlc::{Failure, FrontNodeCode, HtlcRequest};
+use muxd_lightning::screen::{HtlcScreener, RejectCause, ScreenContext, Screened};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -57,12 +57,12 @@ struct TestScreener {
     rejects_all: bool,
 }
 
-impl Screener for TestScreener {
+impl HtlcScreener for TestScreener {
     fn may_be_ours(&self, scid: u64) -> bool {
         scid >= SCID
     }
 
-    fn screen(&self, request: &ForwardHtlcInterceptRequest, _: &ScreenContext) -> Screened {
+    fn screen(&self, request: &HtlcRequest, _: &ScreenContext) -> Screened {
         let payment = request.onion_blob[0];
         if payment >= 200 || self.rejects_all {
             return Screened::Reject {
@@ -70,7 +70,7 @@ impl Screener for TestScreener {
                 cause: RejectCause::Payload,
             };
         }
-        let key = request.incoming_circuit_key.unwrap();
+        let key = request.id.unwrap();
         Screened::Offer(Box::new(HtlcOffer {
             chan_id: key.chan_id,
             htlc_id: key.htlc_id,
@@ -93,7 +93,7 @@ impl Screener for TestScreener {
         }))
     }
 
-    fn failure(&self, _: &ForwardHtlcInterceptRequest, _: FailReason) -> Failure {
+    fn failure(&self, _: &HtlcRequest, _: FailReason) -> Failure {
         Failure::Code(FrontNodeCode::InvalidOnionKey)
     }
 
@@ -103,9 +103,9 @@ impl Screener for TestScreener {
 }
 
 /// An HTLC of this payment, carrying this much.
-fn request(payment: u8, index: u64, amount_msat: u64) -> ForwardHtlcInterceptRequest {
-    ForwardHtlcInterceptRequest {
-        incoming_circuit_key: Some(CircuitKey { chan_id: CHANNEL, htlc_id: index }),
+fn request(payment: u8, index: u64, amount_msat: u64) -> HtlcRequest {
+    HtlcRequest {
+        id: Some(htlc(index)),
         payment_hash: hash(payment).0.to_vec().into(),
         outgoing_amount_msat: amount_msat,
         outgoing_expiry: EXPIRY - 80,
@@ -114,17 +114,17 @@ fn request(payment: u8, index: u64, amount_msat: u64) -> ForwardHtlcInterceptReq
         outgoing_requested_chan_id: SCID,
         onion_blob: vec![payment; 1366].into(),
         auto_fail_height: i32::try_from(EXPIRY).unwrap() - 19,
-        ..ForwardHtlcInterceptRequest::default()
+        ..HtlcRequest::default()
     }
 }
 
-fn on_chain(mut request: ForwardHtlcInterceptRequest) -> ForwardHtlcInterceptRequest {
+fn on_chain(mut request: HtlcRequest) -> HtlcRequest {
     request.auto_fail_height = i32::try_from(request.incoming_expiry).unwrap();
     request
 }
 
-fn foreign(index: u64) -> ForwardHtlcInterceptRequest {
-    ForwardHtlcInterceptRequest { outgoing_requested_chan_id: FOREIGN_SCID, ..request(1, index, 1) }
+fn foreign(index: u64) -> HtlcRequest {
+    HtlcRequest { outgoing_requested_chan_id: FOREIGN_SCID, ..request(1, index, 1) }
 }
 
 /// A core with the state machine behind it. Proposals are committed at once unless they are kept.
@@ -168,7 +168,7 @@ impl Rig {
         let screener = Arc::new(TestScreener { rejects_all });
         let config =
             CoreConfig { me: ME, node: NODE, report_interval_ms: 1_000, rescue_margin: 4, force_close: true };
-        let core = LinkCore::new(config, Arc::clone(&screener) as Arc<dyn Screener>);
+        let core = LinkCore::new(config, Arc::clone(&screener) as Arc<dyn HtlcScreener>);
         let policy = FrontNodePolicy { scid: SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
         log.commit(Command::raise_feature_level(), None);
         log.commit(Command::PutFrontNode { node: NODE, alias: "n".into(), policy }, None);
@@ -230,7 +230,7 @@ impl Rig {
         self.tell(LinkCore::stream_closed);
     }
 
-    fn offer(&mut self, request: ForwardHtlcInterceptRequest) {
+    fn offer(&mut self, request: HtlcRequest) {
         self.tell(|core, state, now| core.intercepted(Arc::new(request), state, now));
     }
 

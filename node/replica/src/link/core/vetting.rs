@@ -15,12 +15,12 @@
 
 use super::stream::Stage;
 use super::{Action, Answer, HtlcId, LinkCore, MonoMs, Output, REJECTED_RETRY_MS};
-use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::PaymentHash;
 use muxd_front_node::{Commitment, Listing};
+use muxd_lightning::htlc::HtlcRequest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tracing::Span;
@@ -54,12 +54,12 @@ pub(super) struct Doubt {
     /// The operator was told.
     is_told: bool,
     /// For others: as offered. Ours are among the stream's offers.
-    stranger: Option<Arc<ForwardHtlcInterceptRequest>>,
+    stranger: Option<Arc<HtlcRequest>>,
 }
 
 impl Doubt {
     /// It looked like one of ours by its channel, and is none.
-    pub(super) fn is_for_others(&mut self, request: Arc<ForwardHtlcInterceptRequest>) {
+    pub(super) fn is_for_others(&mut self, request: Arc<HtlcRequest>) {
         self.stranger = Some(request);
     }
 
@@ -111,7 +111,7 @@ impl LinkCore {
         &mut self,
         htlc: HtlcId,
         (hash, is_first): (PaymentHash, bool),
-        stranger: Option<Arc<ForwardHtlcInterceptRequest>>,
+        stranger: Option<Arc<HtlcRequest>>,
         now: MonoMs,
     ) {
         let Some(stream) = &mut self.stream else { return };
@@ -269,12 +269,7 @@ impl LinkCore {
     }
 
     /// What may be done about a ghost.
-    pub(super) fn burial(
-        &self,
-        htlc: HtlcId,
-        request: &ForwardHtlcInterceptRequest,
-        state: &State,
-    ) -> Burial {
+    pub(super) fn burial(&self, htlc: HtlcId, request: &HtlcRequest, state: &State) -> Burial {
         let height = state.height_for(&self.config.node).unwrap_or(0);
         let deadline = u32::try_from(request.auto_fail_height).unwrap_or(0);
         let busy = self.stream.as_ref().and_then(|stream| stream.numbers.is_busy(htlc.chan_id));
@@ -332,13 +327,7 @@ impl LinkCore {
     }
 
     /// Hands a forward back to LND.
-    pub(super) fn resume(
-        &mut self,
-        htlc: HtlcId,
-        is_first: bool,
-        request: Arc<ForwardHtlcInterceptRequest>,
-        state: &State,
-    ) {
+    pub(super) fn resume(&mut self, htlc: HtlcId, is_first: bool, request: Arc<HtlcRequest>, state: &State) {
         let (action, at) = (self.resume_action(htlc, is_first), state.applied());
         let answer = Answer { htlc, request, action, waited_ms: 0, at, span: Span::none() };
         self.outputs.push_back(Output::Send(answer));
@@ -347,4 +336,4 @@ impl LinkCore {
 
 /// Offers in doubt, and ghosts that are not answered yet.
 pub(super) type Doubts = BTreeMap<HtlcId, Doubt>;
-pub(super) type Ghosts = BTreeMap<HtlcId, Arc<ForwardHtlcInterceptRequest>>;
+pub(super) type Ghosts = BTreeMap<HtlcId, Arc<HtlcRequest>>;

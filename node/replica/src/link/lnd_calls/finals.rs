@@ -8,13 +8,13 @@ use super::claims::{self, Claim};
 use crate::link::core::HtlcId;
 use bitcoin::OutPoint;
 use mux_proto::lnrpc::{Channel, LookupHtlcResolutionResponse};
-use mux_proto::routerrpc::{HtlcEvent, htlc_event::Event};
 use mux_raft::blocking::Blocking;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{Htlc, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use mux_raft::types::{BlockHeight, NodePubkey};
-use muxd_front_node::{LndClient, LndError};
+use muxd_front_node::{LndClient, LndError, adapter};
+use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const SUBSCRIBE_RETRY: Duration = Duration::from_millis(500);
 /// What is found.
 pub(crate) enum Finding {
     /// LND said something about an HTLC.
-    Event(Box<HtlcEvent>),
+    Event(HtlcEvent),
     /// A look-up gave the end of an HTLC.
     Final(HtlcId, FinalOutcome),
 }
@@ -75,11 +75,11 @@ impl Follower<'_> {
             loop {
                 let event =
                     events.message().await.map_err(|status| client.error("SubscribeHtlcEvents", &status))?;
-                let Some(event) = event else { return Ok(()) };
-                if matches!(&event.event, Some(Event::FinalHtlcEvent(end)) if end.settled && !end.offchain) {
+                let Some(event) = event.as_ref().map(adapter::event_from_lnd) else { return Ok(()) };
+                if matches!(event.kind, HtlcEventKind::Final { settled: true, offchain: false }) {
                     spent.notify_one();
                 }
-                if findings.send(Finding::Event(Box::new(event))).await.is_err() {
+                if findings.send(Finding::Event(event)).await.is_err() {
                     return Ok(());
                 }
             }

@@ -18,7 +18,7 @@ impl Supervisor {
 
     /// An HTLC for somebody else passes whatever LND this is, once the slot is ours. Ours wait until the node has said who
     /// it is: another may have taken the place of the one that was checked.
-    pub(super) fn intercepted(&mut self, request: Arc<ForwardHtlcInterceptRequest>) {
+    pub(super) fn intercepted(&mut self, request: Arc<HtlcRequest>) {
         let ours = self.parts.screener.may_be_ours(request.outgoing_requested_chan_id);
         match &mut self.stream {
             Some(stream) if !stream.held || (ours && !self.is_checked) => stream.set_aside(request),

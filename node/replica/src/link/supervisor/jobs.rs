@@ -6,7 +6,6 @@ use crate::link::core::{Answer, Checked, EndangeredHtlc, HtlcId, Vetted};
 use crate::link::lnd_calls::rescue;
 use crate::link::lnd_calls::vet;
 use crate::link::spans;
-use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::blocking::{Blocking, Work};
 use mux_raft::consensus::{Committed, Consensus, ProposeError};
 use mux_raft::fault;
@@ -15,7 +14,8 @@ use mux_raft::trace;
 use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash, ReplicaId};
 use muxd_front_node::LndClient;
 use muxd_front_node::stream::Answers;
-use muxd_lightning::screen::{ScreenContext, Screener};
+use muxd_lightning::htlc::HtlcRequest;
+use muxd_lightning::screen::{HtlcScreener, ScreenContext};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -68,7 +68,7 @@ pub(super) enum Event {
 pub(super) struct ScreenJob {
     pub(super) number: u64,
     pub(super) htlc: HtlcId,
-    pub(super) request: Arc<ForwardHtlcInterceptRequest>,
+    pub(super) request: Arc<HtlcRequest>,
     pub(super) context: ScreenContext,
     pub(super) span: Span,
 }
@@ -76,7 +76,7 @@ pub(super) struct ScreenJob {
 /// Starts them. Each ends within a deadline, and is dropped with its result once the link is gone.
 pub(super) struct Jobs {
     pub(super) consensus: Arc<dyn Consensus>,
-    pub(super) screener: Arc<dyn Screener>,
+    pub(super) screener: Arc<dyn HtlcScreener>,
     pub(super) blocking: Blocking,
     pub(super) events: mpsc::Sender<Event>,
     /// LND is at a list, which can take it minutes. One for an earlier stream is of no use any more.
@@ -246,7 +246,7 @@ impl Jobs {
 fn screen_all(
     node: NodePubkey,
     jobs: Vec<ScreenJob>,
-    screener: &dyn Screener,
+    screener: &dyn HtlcScreener,
     consensus: &dyn Consensus,
 ) -> Vec<(u64, HtlcId, Checked)> {
     let mut done = Vec::with_capacity(jobs.len());

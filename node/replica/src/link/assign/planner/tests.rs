@@ -1,5 +1,5 @@
 use super::*;
-use crate::link::AssignConfig;
+use crate::link::config::AssignConfig;
 use mux_raft::consensus::{Consensus as _, Member};
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::RequestId;

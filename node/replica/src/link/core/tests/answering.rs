@@ -96,8 +96,7 @@ fn a_virtual_scid_that_was_never_announced_is_resumed_but_only_once_that_is_cert
     let mut rig = Rig::new();
     rig.keep_proposals = true;
     rig.open();
-    let strange =
-        ForwardHtlcInterceptRequest { outgoing_requested_chan_id: UNANNOUNCED_SCID, ..request(1, 0, AMOUNT) };
+    let strange = HtlcRequest { outgoing_requested_chan_id: UNANNOUNCED_SCID, ..request(1, 0, AMOUNT) };
     rig.offer(strange);
     assert_eq!(rig.sent, [], "a lagging replica may not know the scid yet");
     rig.keep_proposals = false;

@@ -1,35 +1,20 @@
 //! How ends get into the log, and what happens if they do not come.
 
 use super::*;
-use mux_proto::routerrpc::{
-    FinalHtlcEvent, ForwardFailEvent, HtlcEvent, LinkFailEvent, SettleEvent, htlc_event,
-};
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{FinalState, InvoiceState};
+use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 
-fn event(index: u64, event: htlc_event::Event) -> HtlcEvent {
-    HtlcEvent {
-        incoming_channel_id: CHANNEL,
-        incoming_htlc_id: index,
-        event: Some(event),
-        ..HtlcEvent::default()
-    }
+pub(super) fn event(index: u64, kind: HtlcEventKind) -> HtlcEvent {
+    HtlcEvent { id: htlc(index), kind }
 }
 
 pub(super) fn forward_fail(index: u64) -> HtlcEvent {
-    event(index, htlc_event::Event::ForwardFailEvent(ForwardFailEvent {}))
-}
-
-pub(super) fn link_fail(index: u64) -> HtlcEvent {
-    event(index, htlc_event::Event::LinkFailEvent(LinkFailEvent::default()))
-}
-
-pub(super) fn settle_event(index: u64) -> HtlcEvent {
-    event(index, htlc_event::Event::SettleEvent(SettleEvent::default()))
+    event(index, HtlcEventKind::ForwardFailed)
 }
 
 pub(super) fn final_event(index: u64, settled: bool) -> HtlcEvent {
-    event(index, htlc_event::Event::FinalHtlcEvent(FinalHtlcEvent { settled, offchain: true }))
+    event(index, HtlcEventKind::Final { settled, offchain: true })
 }
 
 fn tell(rig: &mut Rig, event: &HtlcEvent) {
@@ -55,7 +40,7 @@ fn finals(rig: &Rig) -> Vec<FinalOutcome> {
 fn only_the_final_event_makes_it_settled() {
     let mut rig = Rig::up();
     rig.offer(request(1, 0, AMOUNT));
-    tell(&mut rig, &event(0, htlc_event::Event::SettleEvent(SettleEvent::default())));
+    tell(&mut rig, &event(0, HtlcEventKind::Other));
     assert_eq!(final_state(&rig, 0), FinalState::Open, "a settle event is no proof");
     tell(&mut rig, &final_event(0, true));
     let found = rig.log.state().find_invoice(&hash(1)).unwrap();
@@ -69,8 +54,8 @@ fn an_on_chain_result_is_not_proposed_before_it_is_verified() {
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(2, 1, AMOUNT / 2));
     for htlc_id in 0..2 {
-        let spent = FinalHtlcEvent { settled: true, offchain: false };
-        tell(&mut rig, &event(htlc_id, htlc_event::Event::FinalHtlcEvent(spent)));
+        let spent = HtlcEventKind::Final { settled: true, offchain: false };
+        tell(&mut rig, &event(htlc_id, spent));
         rig.tell(|core, state, now| {
             core.ended_before(HtlcId { chan_id: CHANNEL, htlc_id }, FinalOutcome::Unconfirmed, state);
             core.pump(state, now);
@@ -173,7 +158,7 @@ fn look_ups_of_what_is_final_are_no_news() {
 #[test]
 fn no_channel_is_closed_for_dust_which_that_would_lose() {
     let mut rig = Rig::up();
-    rig.offer(ForwardHtlcInterceptRequest { incoming_amount_msat: 353_999, ..request(1, 0, AMOUNT) });
+    rig.offer(HtlcRequest { incoming_amount_msat: 353_999, ..request(1, 0, AMOUNT) });
     for height in EXPIRY - 20..EXPIRY - 15 {
         rig.tell(|core, state, now| core.tip(Some(tip(height)), state, now));
         rig.pass(1_000);

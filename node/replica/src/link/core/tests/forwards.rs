@@ -1,11 +1,12 @@
 //! Only the first delivery of a new forward gets a plain RESUME.
 
-use super::finals::{forward_fail, link_fail, settle_event};
+use super::finals::{event, forward_fail};
 use super::*;
+use muxd_lightning::htlc::HtlcEventKind;
 
 #[test]
 fn a_replay_is_guarded_whether_or_not_its_resolution_was_reported() {
-    for event in [None, Some(settle_event(0)), Some(link_fail(0)), Some(forward_fail(0))] {
+    for event in [None, Some(event(0, HtlcEventKind::Other)), Some(forward_fail(0))] {
         let mut rig = Rig::up();
         rig.offer(foreign(0));
         if let Some(event) = &event {
@@ -24,7 +25,7 @@ fn a_forward_that_predates_the_stream_is_guarded() {
         rig.others_pending.insert(0);
         rig.open();
         for index in [0, 1] {
-            rig.offer(ForwardHtlcInterceptRequest { outgoing_requested_chan_id, ..foreign(index) });
+            rig.offer(HtlcRequest { outgoing_requested_chan_id, ..foreign(index) });
         }
         assert_eq!(rig.sent, [(htlc(0), "guard"), (htlc(1), "resume")]);
     }

@@ -9,8 +9,8 @@ fn stranded() -> Rig {
     rig
 }
 
-fn with_an_output() -> ForwardHtlcInterceptRequest {
-    ForwardHtlcInterceptRequest { incoming_amount_msat: 354_000, ..request(1, 0, AMOUNT) }
+fn with_an_output() -> HtlcRequest {
+    HtlcRequest { incoming_amount_msat: 354_000, ..request(1, 0, AMOUNT) }
 }
 
 fn set_height(rig: &mut Rig, height: u32) {
@@ -126,7 +126,7 @@ fn an_on_chain_htlc_without_its_channel_id_is_settled_after_the_decision() {
     rig.no_auto_settle();
     rig.offer(with_an_output());
     let mut replay = on_chain(with_an_output());
-    replay.incoming_circuit_key.as_mut().unwrap().chan_id = 0;
+    replay.id.as_mut().unwrap().chan_id = 0;
     rig.offer(replay);
     assert_eq!((rig.sent.len(), rig.offers_proposed()), (0, 1));
     rig.settle(1);
