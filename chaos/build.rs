@@ -1,5 +1,5 @@
-//! Exports the symbols that make a simulation's randomness follow from its seed
-//! (src/sim/entropy/symbols.rs): some crates look `getrandom` up by name at run time.
+//! Exports the symbols that derive a simulation's randomness from its seed (src/sim/entropy/symbols.rs), because some
+//! crates look up `getrandom` by name at run time.
 
 const SYMBOLS: [&str; 3] = ["getrandom", "getentropy", "syscall"];
 

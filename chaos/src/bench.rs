@@ -1,11 +1,11 @@
-//! The benchmark: three replica processes with durable writes and two simulated LND processes on one machine,
-//! measured from the LND nodes' side.
+//! The benchmark. It runs three replica processes with durable writes and two simulated LND processes on one machine,
+//! and measures at the LND nodes.
 //!
-//! * `mint` makes payments ahead of time, `drive` offers them in bulk and keeps the times, which the simulated
-//!   LND nodes take;
-//! * `idle`, `latency`, `throughput` (with `invoices`), `failover`, `restart`, `clients`, `api`, `history`, `lost_disk` (with
-//!   `catch_up`), `open` and `proxy` are the measurements;
-//! * `machine`, `usage` and `report` say what was measured, on what, and what it came to.
+//! * `generator` prepares payments in advance. `drive` submits them in bulk and collects the timestamps that the simulated
+//!   LND nodes record.
+//! * `idle`, `latency`, `throughput` (with `invoices`), `failover`, `restart`, `clients`, `api`, `history`, `lost_disk`
+//!   (with `catch_up`), `open` and `proxy` are the measurements.
+//! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
 
 mod api;
 mod args;
@@ -13,41 +13,41 @@ mod catch_up;
 mod clients;
 mod drive;
 mod failover;
+mod generator;
 mod history;
 mod idle;
+mod interceptor_gaps;
 mod invoices;
 mod latency;
 mod lost_disk;
 mod machine;
-mod mint;
 mod open;
 mod proxy;
 mod quantiles;
 mod report;
 mod restart;
 mod setup;
-mod slots;
 mod throughput;
 mod usage;
 
-pub use api::{Api, Calls};
+pub use api::{ApiResults, CallStats};
 pub use args::{Arguments, Command, Options};
-pub use catch_up::CatchUp;
-pub use clients::Clients;
-pub use drive::Counts;
-pub use failover::Failover;
-pub use history::{History, Point, Restart, Size};
-pub use idle::{Idle, IdleReplica};
-pub use invoices::Creation;
-pub use latency::Latency;
-pub use lost_disk::LostDisk;
+pub use catch_up::CatchUpResults;
+pub use clients::ClientResults;
+pub use drive::PaymentCounts;
+pub use failover::FailoverResults;
+pub use history::{GrowthSample, HistoryResults, ReplicaUsage, RestartResult};
+pub use idle::{IdleReplica, IdleResults};
+pub use invoices::InvoiceCreationStats;
+pub use latency::LatencyResults;
+pub use lost_disk::LostDiskResults;
 pub use machine::{Machine, commit, commit_time, machine_in_words};
-pub use open::{Expiry, Open};
-pub use proxy::Proxy;
+pub use open::{ExpiryResults, OpenInvoiceResults};
+pub use proxy::ProxyResults;
 pub use quantiles::Quantiles;
 pub use report::Report;
-pub use restart::Restarts;
-pub use throughput::{Saturation, Throughput, Trial};
+pub use restart::RollingRestartResults;
+pub use throughput::{SaturationResults, ThroughputResults, WindowTrial};
 pub use usage::CpuShare;
 
 use crate::{child, cluster::ClusterError, story::Story};
@@ -57,28 +57,28 @@ use muxd::cli::Disguise;
 use std::{ffi::OsString, process::ExitCode};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Exit codes of a benchmark that was interrupted, as shells have them.
+/// Exit codes after SIGINT and SIGTERM, following the shell convention.
 const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
 
-/// Why something could not be measured.
+/// The reason why a measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// The cluster.
+    /// An operation on the test cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The machine.
+    /// An I/O operation on the host failed.
     #[error(transparent)]
     Machine(#[from] std::io::Error),
-    /// Something that must be there is not.
+    /// A precondition or an expected result is missing.
     #[error("{0}")]
     Missing(String),
 }
 
-/// Runs whatever the command line asks for; the first argument is the program's name.
+/// Runs the benchmark with the given command line. The first argument is the program name.
 #[must_use]
 pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
-    // The cluster's processes have command lines of their own, which must not be taken for the benchmark's.
+    // Replica and LND child processes run this executable too. Dispatch them before parsing the benchmark's arguments.
     match arguments.get(1).and_then(|first| first.to_str()) {
         Some("__muxd") => return child::muxd(arguments.split_off(2), Disguise::default()),
         Some("__lndsim") => return child::lndsim(arguments.split_off(2)),
@@ -105,7 +105,7 @@ async fn interruptible(command: Command, options: Options) -> Result<ExitCode, B
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         done = Box::pin(measure(command, &options)) => done.map(|()| ExitCode::SUCCESS),
-        // Dropping the measurement's future ends every process and removes the directory.
+        // Dropping the measurement's future kills all child processes and removes the directory.
         _ = interrupt.recv() => Ok(ExitCode::from(INTERRUPTED)),
         _ = terminate.recv() => Ok(ExitCode::from(TERMINATED)),
     }

@@ -1,7 +1,7 @@
-//! What breaks things, and looks afterwards whether all that was promised was kept: the nemesis, the storage suite and
-//! the deterministic simulation, with the checks and reports that they share; and the benchmark.
+//! Tools that inject faults and check that the cluster's guarantees hold: the nemesis, the storage suite and the
+//! deterministic simulation, with their shared checkers. The crate also contains the benchmark.
 //!
-//! What they break is in `mux-testbed`, whose modules stand here beside this crate's own.
+//! The test cluster and the simulated LND are in `mux-testbed`, whose modules this crate re-exports.
 
 pub mod bench;
 pub mod check;

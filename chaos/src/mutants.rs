@@ -1,11 +1,10 @@
-//! Whether the suite finds bugs that are planted on purpose ([`mux_raft::mutant`]): a suite that passes whatever is
-//! broken proves nothing.
+//! Mutation tests: checks that the test tools detect deliberate bugs ([`mux_raft::mutant`]).
 //!
-//! Each mutant lives through the simulation's seeds, one after the other, until something that must not happen is noticed.
-//! The same seeds must pass without it, so that it is the mutant that was found. Five of one replica's disk
-//! meet the storage suite as well, which must pass without them, too.
+//! For each mutant, the simulation runs successive seeds until it detects a violation. The same seeds must pass without
+//! the mutant, which proves that the mutant caused the failure. Five mutants that affect a single replica's disk also
+//! run in the storage suite, which likewise must pass without them.
 //!
-//! * `hunt`: looks for one in the simulation; `disk`: in the storage suite. `report`: what it came to.
+//! `hunt` runs a mutant in the simulation, `disk` runs it in the storage suite, and `report` formats the results.
 
 mod disk;
 mod hunt;
@@ -16,40 +15,41 @@ pub use disk::STORAGE;
 use crate::provenance::Provenance;
 use crate::sim::command::Here;
 use clap::Parser;
-use hunt::Hunter;
+use hunt::MutantRunner;
 use mux_raft::mutant::Mutant;
 use report::Report;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Plants one bug after the other and looks whether the simulation finds it, and the storage suite those of the disk (where
-/// this machine cannot run it, it says so and only the simulation's word counts). Exits with 0 if they find all.
+/// Enable one deliberate bug (mutant) at a time and check that the simulation detects it. The storage suite must also
+/// detect the disk mutants; if it cannot run on this machine, that is reported and only the simulation counts. Exits
+/// with 0 if all mutants are detected.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "mutants")]
 pub struct MutantsArgs {
-    /// Only this one (may be repeated)
+    /// Test only this mutant (repeatable)
     #[arg(long, value_parser = named)]
     only: Vec<Mutant>,
-    /// The first seed; the others follow it
+    /// First seed; later seeds are consecutive
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Simulated seconds with faults of each seed
+    /// Simulated seconds of fault injection per seed
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Real seconds after which a mutant has survived
+    /// Wall-clock seconds after which an undetected mutant counts as survived
     #[arg(long, default_value_t = 300)]
     budget_seconds: u64,
-    /// Seeds that run at the same time [default: as many as there are cores]
+    /// Number of seeds to run in parallel [default: number of cores]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Writes what it came to as JSON
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Writes what it came to as a page of documentation
+    /// Write the results to this file as Markdown
     #[arg(long, value_name = "FILE")]
     markdown: Option<PathBuf>,
-    /// Says what the mutants are, and ends
+    /// List the mutants and exit
     #[arg(long)]
     list: bool,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub struct MutantsArgs {
 }
 
 fn named(name: &str) -> Result<Mutant, String> {
-    Mutant::named(name).ok_or_else(|| "no such mutant; --list names them".to_owned())
+    Mutant::named(name).ok_or_else(|| "unknown mutant; use --list to see the names".to_owned())
 }
 
 /// Runs the program.
@@ -70,10 +70,10 @@ pub fn mutants(args: &MutantsArgs) -> ExitCode {
         Mutant::ALL.iter().for_each(|mutant| println!("{:28} {}", mutant.name(), mutant.what()));
         return ExitCode::SUCCESS;
     }
-    // Before anything else: what is checked out at the end may be another commit.
+    // Record the commit first, because the checkout may change during the run.
     drop(Provenance::here());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let hunter = Hunter::new(
+    let runner = MutantRunner::new(
         args.seed,
         Duration::from_secs(args.seconds),
         Duration::from_secs(args.budget_seconds),
@@ -83,7 +83,7 @@ pub fn mutants(args: &MutantsArgs) -> ExitCode {
     let on_disk = chosen.iter().any(|mutant| disk::concerns(*mutant));
     let mut report = Report::new(args.seconds, args.budget_seconds, on_disk.then(|| disk::run(None)));
     for mutant in chosen {
-        let mut found = hunter.hunt(*mutant);
+        let mut found = runner.hunt(*mutant);
         if disk::concerns(*mutant) {
             found.on_disk = Some(disk::run(Some(*mutant)));
         }
@@ -95,7 +95,7 @@ pub fn mutants(args: &MutantsArgs) -> ExitCode {
     for (path, text) in files {
         let Some(path) = path else { continue };
         if let Err(error) = std::fs::write(path, text) {
-            eprintln!("mutants: {}: {error}", path.display());
+            eprintln!("mutants: cannot write {}: {error}", path.display());
             return ExitCode::FAILURE;
         }
     }

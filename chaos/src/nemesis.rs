@@ -1,15 +1,18 @@
-//! The nemesis: a cluster of real processes is tormented while clients use it and write down what they see; then all
-//! of it is compared with what was promised.
+//! The nemesis injects faults into a cluster of real processes while clients use the cluster and record what they
+//! observe. It then checks the observations against the cluster's guarantees.
 //!
-//! * `enclosure` puts the run into namespaces of its own; `net` is what lies between the processes: zones, relays;
-//! * `faults` breaks and mends; `clients` use the cluster, and it tells a `webhook` what becomes of invoices;
-//! * `run` goes through the rounds, `recovery` is the end of each, `verdict` what came out, `waits` for how long nobody
-//!   could pay, and why, `ways` whether those who could pay were paid, `report` how it is told.
+//! * `namespaces` isolates the run in its own namespaces. `net` provides the network between the processes: zones (one
+//!   network namespace per process) and relays.
+//! * `faults` injects and lifts faults. `clients` generates load, and `webhook` receives invoice changes.
+//! * `run` executes the rounds, and `recovery` ends each round.
+//! * `verdict` checks the guarantees, `waits` attributes payment downtime to faults, `availability` determines when
+//!   each front node had to accept payments, and `report` prints the results.
 
 mod args;
+mod availability;
 pub(crate) mod clients;
-mod enclosure;
 mod faults;
+mod namespaces;
 mod net;
 mod previous;
 mod recovery;
@@ -18,11 +21,9 @@ mod round;
 mod run;
 mod verdict;
 mod waits;
-mod ways;
 mod webhook;
 
-pub use args::{Arguments, Doctor, Network};
-pub(crate) use waits::{POPULATION, SEVERAL};
+pub use args::{Arguments, Falsification, Network};
 
 use crate::{cluster::ClusterError, demo};
 use clap::Parser as _;
@@ -34,40 +35,40 @@ use tokio::{
     sync::oneshot,
 };
 
-/// Exit code: something that was promised was not kept.
+/// Exit code: a guarantee was violated.
 const VIOLATED: u8 = 1;
 
-/// Exit code: some kind of fault never happened. Not 2, which is that of a command line that is wrong.
+/// Exit code: the run is inconclusive, for example because a fault kind never occurred. (2 is taken by usage errors.)
 const DOES_NOT_COUNT: u8 = 5;
 
-/// Exit code: it could not be run.
+/// Exit code: the run could not be executed.
 const NOT_RUN: u8 = 4;
 
-/// Exit codes of a run that was interrupted, as shells have them.
+/// Exit codes after SIGINT and SIGTERM, following the shell convention.
 const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
 
-/// Why a run came to no verdict.
+/// The reason why a run produced no verdict.
 #[derive(Debug, thiserror::Error)]
 pub enum NemesisError {
-    /// The cluster.
+    /// An operation on the test cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The machine.
+    /// An I/O operation on the host failed.
     #[error(transparent)]
     Machine(#[from] std::io::Error),
-    /// The load.
+    /// The load generator failed.
     #[error(transparent)]
     Load(#[from] demo::DemoError),
-    /// The command line.
+    /// The command line is invalid, or requests something that this host cannot do.
     #[error("{0}")]
     Usage(String),
 }
 
-/// Runs whatever the command line asks for; the first argument is the program's name.
+/// Runs the nemesis with the given command line. The first argument is the program name.
 #[must_use]
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
-    // The cluster's processes have command lines of their own, which must not be taken for this one's.
+    // Replica and LND child processes run this executable too. Dispatch them before parsing the nemesis's arguments.
     let is_child = arguments.get(1).and_then(|first| first.to_str()).is_some_and(|arg| arg.starts_with("__"));
     if is_child {
         return demo::main(demo::Arguments::parse_from(arguments));
@@ -98,7 +99,7 @@ async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode, 
     let mut further = further.to_vec();
     if arguments.build_previous {
         let (path, commit) = previous::build()?;
-        println!("The previous muxd is of commit {commit}.");
+        println!("Built the previous muxd from commit {commit}.");
         further.retain(|argument| argument != "--build-previous");
         further.extend(["--previous".into(), path.clone().into()]);
         further.extend(["--previous-commit".into(), commit.clone().into()]);
@@ -112,11 +113,13 @@ async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode, 
     }
     let run = std::process::id();
     let refusal = match arguments.network {
-        Network::Loopback => "asked for".to_owned(),
-        Network::Zones | Network::Auto => match enclosure::probe(run).await {
-            Ok(()) => return Ok(enclosure::run(run, &further).await?),
+        Network::Loopback => "requested with --network loopback".to_owned(),
+        Network::Zones | Network::Auto => match namespaces::probe(run).await {
+            Ok(()) => return Ok(namespaces::run(run, &further).await?),
             Err(why) if arguments.network == Network::Zones => {
-                return Err(NemesisError::Usage(format!("zones cannot be made here: {why}")));
+                return Err(NemesisError::Usage(format!(
+                    "cannot create network namespaces: {why}; use --network loopback"
+                )));
             }
             Err(why) => why,
         },
@@ -124,7 +127,7 @@ async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode, 
     interruptible(arguments, Net::loopback(), run, Some(refusal)).await
 }
 
-/// Dropping the run's future ends every process and removes the directory.
+/// Runs until completion or a signal. Dropping the run's future kills all child processes and removes the directory.
 async fn interruptible(
     arguments: Arguments,
     net: Net,
@@ -136,7 +139,7 @@ async fn interruptible(
     let left = if arguments.inside.is_some() { Some(parent_is_gone()?) } else { None };
     let left = async move {
         match left {
-            // An error is the end of the watching thread: the same.
+            // An error means that the watcher thread exited, which is treated like the parent's exit.
             Some(left) => drop(left.await),
             None => std::future::pending().await,
         }
@@ -149,13 +152,13 @@ async fn interruptible(
     }
 }
 
-/// Tells when the standard input, which the parent holds, is closed.
+/// Returns a receiver that fires when the parent process closes this process's standard input.
 fn parent_is_gone() -> std::io::Result<oneshot::Receiver<()>> {
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("parent".into()).spawn(move || {
         let mut byte = [0];
         while let Ok(1..) = std::io::stdin().lock().read(&mut byte) {}
-        // Nobody waits any more if the run is over.
+        // The send fails harmlessly if the run is already over.
         let _ = sender.send(());
     })?;
     Ok(receiver)

@@ -1,37 +1,38 @@
-//! Where a figure comes from: which command of which commit, on which machine.
+//! Records the command, commit and machine that produced a result.
 
 use crate::{bench, ledger::unix_ms};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::{ffi::OsString, path::Path, sync::OnceLock, time::UNIX_EPOCH};
 
-/// See [`Provenance::here`].
+/// The provenance captured by the first call of [`Provenance::here`].
 static STARTED: OnceLock<Provenance> = OnceLock::new();
 
-/// What every tool writes beside its figures.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+/// Run metadata that every tool includes in its JSON output.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Provenance {
-    /// The program and its options; of paths only the last part, because the others mean nothing elsewhere.
+    /// The program and its options. Absolute paths are reduced to their file name, because they are specific to the
+    /// machine.
     pub command: String,
-    /// Git commit of the sources; `+` if they were changed, `before …` if the program is older than the commit.
+    /// Git commit of the sources, with `+` for uncommitted changes, or `before …` if the binary is older than the
+    /// commit.
     pub commit: String,
-    /// In words.
+    /// One-line description of the machine.
     pub machine: String,
-    /// Optimised?
+    /// Whether this is an optimized build.
     pub release_build: bool,
-    /// When it was written, Unix milliseconds.
+    /// Time at which the result was written, in Unix milliseconds.
     pub unix_ms: u64,
 }
 
 impl Provenance {
-    /// Of this process as it was when this was first asked for. A program asks for it when it starts: what is checked out
-    /// later is not what it was built from.
+    /// Returns this process's provenance as captured by the first call, with the current time. Call it at startup,
+    /// because the checkout may change during a run.
     #[must_use]
     pub fn here() -> Self {
         Self::as_at(&STARTED, Self::look, unix_ms())
     }
 
-    /// What was seen the first time, written now.
+    /// Returns the cached provenance with the timestamp `now_ms`.
     fn as_at(started: &OnceLock<Self>, look: impl FnOnce() -> Self, now_ms: u64) -> Self {
         Self { unix_ms: now_ms, ..started.get_or_init(look).clone() }
     }
@@ -50,7 +51,7 @@ impl Provenance {
     }
 }
 
-/// What is checked out now may not be what this program was built from.
+/// Returns the checked-out commit, marked if this binary was built before it.
 fn commit() -> String {
     let commit = bench::commit();
     let built = std::env::current_exe().and_then(std::fs::metadata).and_then(|program| program.modified());
@@ -65,7 +66,7 @@ fn told(commit: String, built: Option<u64>, committed: Option<u64>) -> String {
     }
 }
 
-/// `--inside` is the program's own.
+/// Formats the command line, omitting the internal `--inside` option.
 fn command(program: OsString, words: impl Iterator<Item = OsString>) -> String {
     let mut text = program.to_string_lossy().into_owned();
     let mut hidden = false;
@@ -80,7 +81,7 @@ fn command(program: OsString, words: impl Iterator<Item = OsString>) -> String {
     text
 }
 
-/// `/a/b/c` is `c`, also behind `--option=`.
+/// Shortens `/a/b/c` to `c`, also after `--option=`.
 fn short(word: &str) -> String {
     let (option, value) = match word.split_once('=') {
         Some((option, value)) => (format!("{option}="), value),

@@ -1,79 +1,85 @@
-//! What a replica has acknowledged is there after the worst that may happen to its machine.
+//! The storage suite checks that everything a replica acknowledged survives power cuts and disk faults.
 //!
-//! A replica runs as a child process on a file system of its own (ext4 on a loop device) and says what it has
-//! acknowledged. Then the power goes: the file system is shut down without flushing its journal, so that dirty
-//! pages and whatever was not committed are gone. (Killing a process proves nothing about that: the kernel keeps
-//! what it wrote. The disk's own cache survives here, so this finds missing syncs, not lying disks.) It is mounted
-//! again, another child opens it, and everything that was acknowledged must be found as it was.
+//! A replica runs as a child process on its own file system (ext4 on a loop device) and prints what it acknowledges.
+//! The suite then simulates a power cut: it shuts the file system down without flushing the journal, which loses dirty
+//! pages and uncommitted metadata. After a remount, another child opens the data directory and must find everything
+//! that was acknowledged.
 //!
-//! * `enclosure`: mounts of its own. `disk`: the file system. `writer` and `reader`: the children. `rounds`: what happens in each round, `turns`: at which
-//!   point; `damage`: bytes that flip and files that are cut short. `report`: what it came to.
+//! Killing a process would not test this, because the kernel keeps what the process wrote. The disk's own cache
+//! survives, so the suite finds missing syncs but not disks that ignore flushes.
+//!
+//! * `namespace` creates a mount namespace, and `disk` creates the file system.
+//! * `writer` and `reader` are the child processes.
+//! * `rounds` runs the faults, `point_schedule` chooses the fault points, and `damage` corrupts files.
+//! * `report` prints the results.
 
 mod damage;
 mod disk;
-mod enclosure;
 mod ledger;
+mod namespace;
+mod point_schedule;
 mod reader;
 mod report;
 mod rounds;
-mod turns;
 mod writer;
 
-pub(crate) use rounds::{POINTS, ROUNDS_PER_DISK, ROUNDS_THAT_COUNT};
+#[cfg(feature = "mutants")]
+pub(crate) use rounds::ROUNDS_THAT_COUNT;
 
 use clap::{Parser, Subcommand};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Nothing was shown, because this machine cannot show it.
+/// Exit code: this machine cannot run the suite.
 pub(crate) const NOT_RUN: u8 = 3;
 
-/// Runs a replica on a file system whose power fails, whose space ends, whose writes fail or are short, whose bytes flip, and looks whether
-/// everything that it acknowledged is there afterwards.
+/// Run a replica on a file system with power cuts, full disks, failed and short writes, and corrupted files. After each
+/// fault, check that everything the replica acknowledged is still there.
 #[derive(Debug, Parser)]
 #[command(name = "storage", version)]
 struct Arguments {
     #[command(subcommand)]
     child: Option<Child>,
-    /// How often something happens to the replica.
+    /// Number of rounds, with one fault per round.
     #[arg(long, default_value_t = 60)]
     rounds: usize,
-    /// The same choices again. The moments are real time: a run with the same seed is alike, not the same.
+    /// Seed for the random choices. Timing is not simulated, so runs with the same seed are similar but not identical.
     #[arg(long)]
     seed: Option<u64>,
-    /// Print one JSON object with the result as the last line.
+    /// Print the result as a JSON object on the last line.
     #[arg(long)]
     json: bool,
-    /// The mounts are this run's own already: of the process with this number.
+    /// Internal: this process already runs in its own mount namespace. The value is the id of the process that created
+    /// it.
     #[arg(long, hide = true)]
     inside: Option<u32>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Child {
-    /// A child: runs the replica and says what it acknowledges.
+    /// Child process: run the replica and print what it acknowledges.
     #[command(hide = true)]
     Write {
         dir: PathBuf,
         /// The number of the first invoice.
         first: u64,
-        /// Stop at this point,
+        /// Block at this fault point.
         #[arg(long, requires = "nth")]
         point: Option<String>,
-        /// when it is met for this time.
+        /// Block when the fault point is reached for the nth time.
         #[arg(long)]
         nth: Option<u64>,
-        /// Once it leads, its log's file may get only so many bytes longer. It makes no snapshots then.
+        /// After the replica becomes leader, let its log file grow by only this many bytes. Disables snapshots.
         #[arg(long)]
         short: Option<u64>,
     },
-    /// A child: looks whether what it reads from its standard input is there.
+    /// Child process: verify the acknowledgements listed on standard input.
     #[command(hide = true)]
     Read { dir: PathBuf },
 }
 
-/// Runs whatever the command line asks for; the first argument is the program's name.
+/// Runs the storage suite with the given command line. The first argument is the program name.
 #[must_use]
 pub fn main(given: Vec<OsString>) -> ExitCode {
     let arguments = Arguments::parse_from(&given);
@@ -82,23 +88,23 @@ pub fn main(given: Vec<OsString>) -> ExitCode {
             writer::main(&dir, first, point.zip(nth.or(Some(1))), short)
         }
         Some(Child::Read { dir }) => reader::main(&dir),
-        None if arguments.inside.is_some() => disk::obstacle().map_or_else(|| torment(&arguments), not_run),
-        None => enclosure::obstacle().map_or_else(|| enclosed(&given), not_run),
+        None if arguments.inside.is_some() => disk::obstacle().map_or_else(|| run_suite(&arguments), not_run),
+        None => namespace::obstacle().map_or_else(|| enclosed(&given), not_run),
     }
 }
 
 fn not_run(obstacle: String) -> ExitCode {
-    println!("NOT RUN: {obstacle}. Nothing is shown about power cuts on this machine.");
+    println!("NOT RUN: {obstacle}. Power cuts cannot be tested on this machine.");
     ExitCode::from(NOT_RUN)
 }
 
 fn enclosed(given: &[OsString]) -> ExitCode {
-    let error = enclosure::enter(given.get(1..).unwrap_or_default());
-    eprintln!("storage: the run cannot be started with mounts of its own: {error}");
+    let error = namespace::enter(given.get(1..).unwrap_or_default());
+    eprintln!("storage: cannot start the run in a mount namespace: {error}");
     ExitCode::FAILURE
 }
 
-fn torment(arguments: &Arguments) -> ExitCode {
+fn run_suite(arguments: &Arguments) -> ExitCode {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("storage: {} rounds, seed {seed}. {}", arguments.rounds, again(arguments.rounds, seed));
     match rounds::run(arguments.rounds, seed) {
@@ -113,10 +119,10 @@ fn torment(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// The command that does the same again, as far as that is possible.
+/// Returns the command that repeats the run as closely as possible.
 fn again(rounds: usize, seed: u64) -> String {
     format!(
-        "Again: cargo run --release --bin storage -- --rounds {rounds} --seed {seed} (the same choices; moments are real \
-         time, so what is under way at one differs)"
+        "To reproduce: cargo run --release --bin storage -- --rounds {rounds} --seed {seed} (same random choices, but the \
+         timing will differ)"
     )
 }

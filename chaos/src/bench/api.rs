@@ -1,4 +1,4 @@
-//! What applications ask of the replicas: invoices, looking them up, and events for thousands of subscribers.
+//! Measures the client API: invoice creation, lookups, and event delivery to thousands of subscribers.
 
 use super::{
     BenchError, Options, invoices,
@@ -17,63 +17,66 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
-/// Clients with a connection each, and a call at a time.
+/// Number of clients. Each has its own connection and one call in flight.
 const CLIENTS: usize = 64;
 
-/// Streams that share a connection.
+/// Number of streams that share one connection.
 const STREAMS_PER_CONNECTION: usize = 100;
 
-/// Subscriptions that begin at a time.
+/// Number of subscriptions that are opened concurrently.
 const AT_A_TIME: usize = 64;
 
-/// Between two changes that subscribers hear of.
+/// Delay between two invoice changes when each change has one subscriber.
 const BETWEEN_CHANGES: Duration = Duration::from_millis(5);
 
-/// The same when all of them hear of each.
+/// Delay between two invoice changes when every subscriber receives every change.
 const BETWEEN_BROADCASTS: Duration = Duration::from_secs(1);
 
-/// Nothing takes this long unless it is broken.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for the delivery of an event. Only a broken cluster reaches it.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Calls of one kind.
+/// Rate and latency of one kind of call.
 #[derive(Clone, Debug, Serialize)]
-pub struct Calls {
-    /// A second.
+pub struct CallStats {
+    /// Calls per second.
     pub per_s: f64,
-    /// Call to answer.
+    /// Latency from request to response.
     pub answered: Quantiles,
 }
 
-/// What applications get.
+/// Results of `bench api`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Api {
-    /// Clients with a call at a time.
+pub struct ApiResults {
+    /// Number of clients, each with one call in flight.
     pub clients: usize,
-    /// Invoices in the log before they are handed out.
-    pub stored: Calls,
-    /// Invoices that the log hears of with their first HTLC.
-    pub stateless: Calls,
-    /// Invoices looked up, linearizably.
-    pub lookups: Calls,
-    /// The same by as many callers who share a connection to each replica, as the tasks of one application do.
-    pub shared_lookups: Calls,
-    /// Subscriptions to one invoice each.
+    /// Creation of stored invoices, which are committed to the Raft log before they are returned.
+    pub stored: CallStats,
+    /// Creation of stateless invoices, which enter the Raft log with their first HTLC.
+    pub stateless: CallStats,
+    /// Linearizable invoice lookups, with one connection per client.
+    pub lookups: CallStats,
+    /// Linearizable invoice lookups by clients that share one connection per replica, like the tasks of one
+    /// application.
+    pub shared_lookups: CallStats,
+    /// Number of single-invoice subscriptions.
     pub single: usize,
-    /// From the call that changes an invoice to its subscriber's event.
+    /// Latency from the call that changes an invoice to the event at that invoice's subscriber.
     pub single_event: Quantiles,
-    /// Subscriptions to everything.
+    /// Number of subscriptions to all events.
     pub everything: usize,
-    /// From the call that changes an invoice to the event at each of them.
+    /// Latency from the call that changes an invoice to the event at each all-events subscriber.
     pub everything_event: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Api, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<ApiResults, BenchError> {
     let (invoices, lookups, subscribers, changes) =
         if options.quick { (100, 200, 20, 20) } else { (20_000, 100_000, options.clients, 2_000) };
-    story.say(format!("api: {CLIENTS} clients make {invoices} invoices of each kind and look up {lookups}."));
+    story.say(format!(
+        "api: {CLIENTS} clients create {invoices} invoices of each kind and run {lookups} lookups."
+    ));
     let cluster = setup::start(options, "api").await?;
     let clients = cluster.replicas.iter().cycle().take(CLIENTS).map(client).collect::<Result<Vec<_>, _>>()?;
-    // Everybody is connected before anything is timed.
+    // Connect all clients before the timing starts.
     try_join_all(clients.iter().map(ReplicaClient::status)).await.map_err(ClusterError::from)?;
     let make = |client: ReplicaClient, stateless| async move {
         let made = client.add_invoice(invoices::request(stateless)).await?;
@@ -92,11 +95,11 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Api, Ben
     let sharing: Vec<_> = connections.iter().cycle().take(CLIENTS).cloned().collect();
     let (shared, _) = drive(&sharing, lookups, look_up).await?;
     let subscribers = subscribers.min(hashes.len());
-    story.say(format!("api: {subscribers} subscriptions to an invoice each, then as many to everything."));
+    story.say(format!("api: {subscribers} single-invoice subscriptions, then as many to all events."));
     let replica = &cluster.replicas[0];
     let single_event = single(replica, &hashes[..subscribers], changes.min(subscribers)).await?;
     let everything_event = everything(replica, subscribers, if options.quick { 2 } else { 20 }).await?;
-    Ok(Api {
+    Ok(ApiResults {
         clients: CLIENTS,
         stored,
         stateless,
@@ -117,13 +120,13 @@ fn hash_of(bytes: &[u8]) -> Option<PaymentHash> {
     bytes.try_into().ok().map(PaymentHash)
 }
 
-/// Each client makes one call after the other until there were so many in all.
-#[allow(clippy::cast_precision_loss, reason = "a rate is no exact number")]
+/// Makes `count` calls in total, spread over the clients. Each client makes its calls sequentially.
+#[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
 async fn drive<T, F>(
     clients: &[ReplicaClient],
     count: usize,
     call: impl Fn(ReplicaClient, usize) -> F + Clone + Send + 'static,
-) -> Result<(Calls, Vec<T>), BenchError>
+) -> Result<(CallStats, Vec<T>), BenchError>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, crate::cluster::CallError>> + Send,
@@ -149,10 +152,11 @@ where
         }
     }
     let per_s = samples.len() as f64 / began.elapsed().as_secs_f64();
-    Ok((Calls { per_s, answered: Quantiles::of(samples) }, answers))
+    Ok((CallStats { per_s, answered: Quantiles::of(samples) }, answers))
 }
 
-/// A stream for each, a hundred on a connection. They have begun: each has answered its headers.
+/// Opens one event stream per item of `to`, 100 per connection. Returns when every stream has received its response
+/// headers.
 async fn subscribe(
     replica: &Replica,
     to: Vec<Option<PaymentHash>>,
@@ -171,7 +175,7 @@ async fn subscribe(
     Ok(all)
 }
 
-/// Everybody waits for his own invoice; some are cancelled, one after the other.
+/// Subscribes to each invoice separately, cancels `changes` of the invoices in sequence, and measures event latency.
 async fn single(replica: &Replica, hashes: &[PaymentHash], changes: usize) -> Result<Quantiles, BenchError> {
     let streams = subscribe(replica, hashes.iter().copied().map(Some).collect()).await?;
     let mut waiting: Vec<_> = streams.into_iter().map(|stream| tokio::spawn(cancelled(stream))).collect();
@@ -190,7 +194,7 @@ async fn single(replica: &Replica, hashes: &[PaymentHash], changes: usize) -> Re
     Ok(Quantiles::of(samples))
 }
 
-/// Everybody hears of everything.
+/// Measures event latency when every subscriber receives all events.
 async fn everything(replica: &Replica, subscribers: usize, changes: usize) -> Result<Quantiles, BenchError> {
     let mut samples = Vec::new();
     let mut streams = subscribe(replica, vec![None; subscribers]).await?;
@@ -200,9 +204,9 @@ async fn everything(replica: &Replica, subscribers: usize, changes: usize) -> Re
         let waiting: Vec<_> = streams.drain(..).map(|stream| tokio::spawn(next(stream))).collect();
         made.await.map_err(ClusterError::from)?;
         for one in waiting {
-            let (stream, at) = timeout(PATIENCE, one)
+            let (stream, at) = timeout(TIMEOUT, one)
                 .await
-                .map_err(|_| BenchError::Missing("an event did not come within a minute".into()))?
+                .map_err(|_| BenchError::Missing("timed out after 60 s waiting for an event".into()))?
                 .map_err(|error| BenchError::Missing(error.to_string()))??;
             samples.push(u64::try_from((at - began).as_micros()).unwrap_or(u64::MAX));
             streams.push(stream);
@@ -216,9 +220,9 @@ async fn heard(
     waiting: &mut tokio::task::JoinHandle<Result<Instant, BenchError>>,
     began: Instant,
 ) -> Result<u64, BenchError> {
-    let at = timeout(PATIENCE, waiting)
+    let at = timeout(TIMEOUT, waiting)
         .await
-        .map_err(|_| BenchError::Missing("an event did not come within a minute".into()))?
+        .map_err(|_| BenchError::Missing("timed out after 60 s waiting for an event".into()))?
         .map_err(|error| BenchError::Missing(error.to_string()))??;
     Ok(u64::try_from((at - began).as_micros()).unwrap_or(u64::MAX))
 }
@@ -226,18 +230,18 @@ async fn heard(
 async fn cancelled(mut stream: Streaming<SubscribeEventsResponse>) -> Result<Instant, BenchError> {
     loop {
         let event = stream.message().await.map_err(|status| BenchError::Missing(status.to_string()))?;
-        let event = event.ok_or_else(|| BenchError::Missing("a subscription ended".into()))?;
+        let event = event.ok_or_else(|| BenchError::Missing("the replica closed an event stream".into()))?;
         if event.kind() == EventKind::Canceled {
             return Ok(Instant::now());
         }
     }
 }
 
-/// The next event's moment, and the stream back.
+/// Waits for the next event. Returns the stream and the event's arrival time.
 async fn next(
     mut stream: Streaming<SubscribeEventsResponse>,
 ) -> Result<(Streaming<SubscribeEventsResponse>, Instant), BenchError> {
     let event = stream.message().await.map_err(|status| BenchError::Missing(status.to_string()))?;
-    event.ok_or_else(|| BenchError::Missing("a subscription ended".into()))?;
+    event.ok_or_else(|| BenchError::Missing("the replica closed an event stream".into()))?;
     Ok((stream, Instant::now()))
 }

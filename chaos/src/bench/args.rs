@@ -1,94 +1,96 @@
-//! The command line.
+//! Command-line arguments of `bench`.
 
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 
-/// Measures a cluster of three replica processes with durable writes and two simulated LND nodes, all on this
-/// machine. Everything runs on loopback in a temporary directory. Without a command: all of them.
+/// Benchmark a cluster of three replica processes with durable writes and two simulated LND nodes on this machine.
+/// Everything runs on loopback in a temporary directory. Without a command, all measurements run.
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 pub struct Arguments {
-    /// What to measure.
+    /// The measurement to run.
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// How.
+    /// Options for all measurements.
     #[command(flatten)]
     pub options: Options,
 }
 
-/// How it is measured.
+/// Options that control the measurements.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Print one JSON object with the result as the last line.
+    /// Print the result as a JSON object on the last line.
     #[arg(long, global = true)]
     pub json: bool,
-    /// Small counts, a few seconds each: shows that it works, measures nothing.
+    /// Run a smoke test with small counts, a few seconds per measurement. The figures are not meaningful.
     #[arg(long, global = true)]
     pub quick: bool,
-    /// Keep data and logs below this directory (and measure its file system) instead of in a temporary one.
+    /// Keep data and logs in this directory, and measure its file system, instead of using a temporary directory.
     #[arg(long, global = true, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// latency: payments through each link.
+    /// Number of payments through each link (latency).
     #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
     pub samples: usize,
-    /// idle: for how long; throughput, history: how long each measurement at saturation lasts; open: for how long calls are
-    /// timed.
+    /// Duration of the observation (idle), of each saturation run (throughput, history), or of the timed calls (open).
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 60)]
     pub seconds: u64,
-    /// throughput, history: payments under way at a time; by default several are tried.
+    /// Number of payments in flight (throughput, history). By default, throughput tries several values.
     #[arg(long, global = true, value_name = "N")]
     pub window: Option<usize>,
-    /// failover, proxy: how often each kind; restart: how often in all.
+    /// Number of failures of each kind (failover, proxy), or total number of restarts (restart).
     #[arg(long, global = true, value_name = "N", default_value_t = 30)]
     pub kills: usize,
-    /// failover: only these kinds (see the report for their names).
+    /// Measure only this kind of failure (failover): kill-leader, kill-owner, kill-both, stop-leader or stop-owner.
+    /// Repeatable.
     #[arg(long, global = true, value_name = "KIND")]
     pub kind: Vec<String>,
-    /// restart: replicas are killed, and every second time stand still for a while, instead of being asked to end.
+    /// Alternate between killing and pausing the replicas instead of shutting them down gracefully (restart).
     #[arg(long, global = true)]
     pub abruptly: bool,
-    /// Measure replicas of this muxd, of another version for instance, instead of the one built with the benchmark.
+    /// Run the replicas with this muxd binary, for example another version, instead of the built-in one.
     #[arg(long, global = true, value_name = "PROGRAM")]
     pub muxd: Option<PathBuf>,
-    /// A `muxd proxy` stands beside each simulated LND node.
+    /// Run a `muxd proxy` next to each simulated LND node.
     #[arg(long, global = true)]
     pub proxies: bool,
-    /// Channels of each simulated LND node.
+    /// Number of channels per simulated LND node.
     #[arg(long, global = true, value_name = "N", default_value_t = 24)]
     pub channels: u32,
-    /// clients: idle ones; api: subscriptions.
+    /// Number of idle clients (clients) or of subscriptions (api).
     #[arg(long, global = true, value_name = "N", default_value_t = 5_000)]
     pub clients: usize,
-    /// history, lost-disk: settled invoices; open: open ones.
+    /// Number of settled invoices (history, lost-disk) or of open invoices (open).
     #[arg(long, global = true, value_name = "N", default_value_t = 1_000_000)]
     pub invoices: usize,
 }
 
-/// What is measured.
+/// The available measurements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
 pub enum Command {
-    /// What replicas use while nobody pays.
+    /// Measure the CPU and memory usage of idle replicas.
     Idle,
-    /// Offered → SETTLE at low load, the link owner being leader and follower.
+    /// Measure the time from HTLC interception to SETTLE at low load, with the leader and with a follower as link
+    /// owner.
     Latency,
-    /// Payments a second at saturation, and the making of invoices.
+    /// Measure payments per second at saturation, and the invoice creation rate.
     Throughput,
-    /// From SIGKILL or SIGSTOP of a replica to the next HTLC that is settled.
+    /// Measure the time from SIGKILL or SIGSTOP of a replica to the next settled HTLC.
     Failover,
-    /// One replica after the other is restarted in order, under load: how long streams have no owner, and what fails.
+    /// Measure interceptor downtime and failed payments during a rolling restart under load.
     Restart,
-    /// Thousands of clients at one replica: idle, silent, at once.
+    /// Measure one replica with thousands of clients that are idle, send nothing, or connect in a burst.
     Clients,
-    /// Invoices made and looked up a second, and events for thousands of subscribers.
+    /// Measure invoice creation and lookup rates, and event latency with thousands of subscribers.
     Api,
-    /// Memory, disk, restart and throughput after many settled invoices.
+    /// Measure memory, disk usage, restart time and throughput after many settled invoices.
     History,
-    /// From the start of a replica that has lost its disk until it votes, after many settled invoices.
+    /// Measure how long a replica that lost its disk takes to become a voter again, after many settled invoices.
     LostDisk,
-    /// Memory, disk, restart, calls and the making of invoices with many open ones that nobody pays.
+    /// Measure memory, disk usage, restart time, call latency and invoice creation with many unpaid invoices.
     Open,
-    /// Memory of a proxy beside LND with many open HTLCs, and how long LND's seat is empty when it is restarted.
+    /// Measure the proxy's memory with many pending HTLCs, and how long LND's interceptor slot is empty when the proxy
+    /// restarts.
     Proxy,
-    /// All of these.
+    /// Run all measurements.
     All,
 }

@@ -1,9 +1,9 @@
-//! What it takes until an empty replica has a long history, and what the others do meanwhile.
+//! Measures how long an empty replica takes to catch up with a long history, and the payment rate during that time.
 
 use super::{
     BenchError,
-    drive::{Driver, Run},
-    mint::{Mint, Shape},
+    drive::{LoadDriver, Run},
+    generator::{PaymentGenerator, PaymentShape},
     setup, usage,
 };
 use crate::{
@@ -13,39 +13,39 @@ use crate::{
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
-/// For all of it.
+/// Timeout for the whole catch-up.
 const LIMIT: Duration = Duration::from_secs(900);
 
-/// Payments that are made ahead for the time that it takes.
+/// Number of payments that are prepared for the duration of the catch-up.
 const PAYMENTS_MAX: usize = 60_000;
 
-/// See the [module](self).
+/// Results of an empty replica's catch-up.
 #[derive(Clone, Debug, Serialize)]
-pub struct CatchUp {
-    /// Until the empty replica is a voter, in seconds: from `member add`, or from the start of its process.
+pub struct CatchUpResults {
+    /// Time from `member add`, or from process start, until the empty replica is a voter, in seconds.
     pub voter_s: f64,
-    /// Payments settled a second meanwhile.
+    /// Payments settled per second during the catch-up.
     pub payments_per_s: f64,
-    /// How long payments were made meanwhile, in seconds: they may end before the replica is a voter.
+    /// Duration of the payment load, in seconds. The payments may run out before the replica is a voter.
     pub paying_s: f64,
-    /// Offered → settled meanwhile, the 99th percentile in milliseconds.
+    /// 99th percentile of the time from interception to settlement during the catch-up, in milliseconds.
     pub p99_ms: f64,
-    /// Its data directory then, in bytes.
+    /// Size of the replica's data directory after the catch-up, in bytes.
     pub disk_bytes: u64,
-    /// Its resident memory then, in bytes.
+    /// Resident memory of the replica after the catch-up, in bytes.
     pub resident_bytes: u64,
 }
 
-/// A replica that lost its disk comes back by itself, by its name. Returns what it took, the payments settled meanwhile, and
-/// their parts.
+/// Wipes the disk of a named replica and waits until it rejoins automatically. Returns the results and the numbers of
+/// payments and HTLCs that were settled in the meantime.
 pub(super) async fn come_back(
     cluster: &mut Cluster,
     at: usize,
-    lane: (&Mint, &mut Driver),
+    lane: (&PaymentGenerator, &mut LoadDriver),
     size: (usize, bool),
-) -> Result<(CatchUp, u64, u64), BenchError> {
+) -> Result<(CatchUpResults, u64, u64), BenchError> {
     cluster.replicas[at].process.kill().await.map_err(ClusterError::from)?;
-    // Payments begin when its streams are with others.
+    // Start the payments only after other replicas have taken over the killed replica's LND streams.
     cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
     let replica = &cluster.replicas[at];
     std::fs::remove_dir_all(replica.dir.join("data"))?;
@@ -53,7 +53,7 @@ pub(super) async fn come_back(
     let client = &client;
     let returning = async {
         cluster.restart_replica(at)?;
-        let votes = until("it votes again, by itself", LIMIT, || async move {
+        let votes = until("the wiped replica rejoins as a voter", LIMIT, || async move {
             let status = client.status().await.ok()?;
             let id = status.replica_id;
             let votes = status.members.iter().any(|member| member.id == id && member.voter);
@@ -66,35 +66,38 @@ pub(super) async fn come_back(
     finish(cluster, at, measured).await
 }
 
-/// Adds a replica. Returns what it took, the payments settled meanwhile, and their parts.
+/// Adds a replica. Returns the results and the numbers of payments and HTLCs that were settled in the meantime.
 pub(super) async fn add(
     cluster: &mut Cluster,
-    lane: (&Mint, &mut Driver),
+    lane: (&PaymentGenerator, &mut LoadDriver),
     (window, quick): (usize, bool),
     story: &Story,
-) -> Result<(CatchUp, u64, u64), BenchError> {
+) -> Result<(CatchUpResults, u64, u64), BenchError> {
     let id = cluster.replicas.iter().map(|replica| replica.id).max().unwrap_or(0) + 1;
     let (at, address) = Box::pin(cluster.start_another(id, &[])).await?;
-    let leader = cluster.leader().await.ok_or_else(|| BenchError::Missing("there is no leader".into()))?;
+    let leader = cluster
+        .leader()
+        .await
+        .ok_or_else(|| BenchError::Missing("cannot add a replica: the cluster has no leader".into()))?;
     let client = cluster.replicas[leader].client.clone();
-    story.say(format!("history: replica {id} is added, under payments."));
+    story.say(format!("history: adding replica {id} under load."));
     let adding = async { client.add_member(id, &address, LIMIT).await.map_err(ClusterError::from) };
     let ((), measured) = under_payments(lane, (window, quick), adding).await?;
     finish(cluster, at, measured).await
 }
 
-/// What was measured until the replica voted.
-struct Measured {
+/// Measurements up to the moment when the replica became a voter.
+struct JoinMeasurement {
     voter_s: f64,
     run: Run,
 }
 
 async fn under_payments<T>(
-    (mint, driver): (&Mint, &mut Driver),
+    (mint, driver): (&PaymentGenerator, &mut LoadDriver),
     (window, quick): (usize, bool),
     joining: impl Future<Output = Result<T, ClusterError>>,
-) -> Result<(T, Measured), BenchError> {
-    let payments = mint.make(if quick { window * 2 } else { PAYMENTS_MAX }, Shape::Single).await?;
+) -> Result<(T, JoinMeasurement), BenchError> {
+    let payments = mint.make(if quick { window * 2 } else { PAYMENTS_MAX }, PaymentShape::Single).await?;
     let began = Instant::now();
     let joining = async {
         let joined = joining.await?;
@@ -105,17 +108,17 @@ async fn under_payments<T>(
     if run.counts.failed > 0 {
         return Err(BenchError::Missing(format!("payments failed: {:?}", run.counts.reasons)));
     }
-    Ok((joined, Measured { voter_s, run }))
+    Ok((joined, JoinMeasurement { voter_s, run }))
 }
 
 async fn finish(
     cluster: &mut Cluster,
     at: usize,
-    Measured { voter_s, run }: Measured,
-) -> Result<(CatchUp, u64, u64), BenchError> {
+    JoinMeasurement { voter_s, run }: JoinMeasurement,
+) -> Result<(CatchUpResults, u64, u64), BenchError> {
     cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
     let replica = &cluster.replicas[at];
-    let caught_up = CatchUp {
+    let caught_up = CatchUpResults {
         voter_s,
         payments_per_s: run.rate(),
         paying_s: run.elapsed.as_secs_f64(),

@@ -1,4 +1,4 @@
-//! Thousands of clients at one replica, most of which say nothing, and whether anybody else notices.
+//! Connects thousands of mostly idle clients to one replica and measures the effect on other clients.
 
 use super::{BenchError, Options, quantiles::Quantiles, setup, usage::resident_bytes};
 use crate::{
@@ -19,55 +19,55 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// Clients that begin to connect at a time, while many come one after the other.
+/// Number of concurrent connection attempts while the idle clients connect.
 const AT_A_TIME: usize = 32;
 
-/// Invoices that others make a second, meanwhile.
+/// Invoices per second that the active client creates.
 const OTHERS_PER_S: u32 = 100;
 
-/// Nothing takes this long unless it is broken.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// How long to wait for the replica to close a silent connection.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What thousands of clients came to.
+/// Results of `bench clients`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Clients {
-    /// Connected, and idle.
+pub struct ClientResults {
+    /// Number of idle connected clients.
     pub idle: usize,
-    /// Memory of their replica before they came, in bytes.
+    /// Resident memory of the replica before the idle clients connected, in bytes.
     pub resident_before: u64,
-    /// With them.
+    /// Resident memory of the replica with the idle clients connected, in bytes.
     pub resident_with: u64,
-    /// `AddInvoice` of others at that replica, without them.
+    /// `AddInvoice` latency of an active client before the idle clients connected.
     pub others_before: Quantiles,
-    /// With them.
+    /// `AddInvoice` latency of an active client with the idle clients connected.
     pub others_with: Quantiles,
-    /// Clients that came at once, each with a call.
+    /// Number of clients that connected simultaneously, with one call each.
     pub burst: usize,
-    /// How many of those calls were answered.
+    /// Number of calls in the burst that succeeded.
     pub burst_served: usize,
-    /// Why one of the others was not.
+    /// Error of one failed call in the burst, if any failed.
     pub burst_error: Option<String>,
-    /// When the last of them was, in ms.
+    /// Time until the last call in the burst completed, in milliseconds.
     pub burst_ms: u64,
-    /// Clients that did a handshake and then said nothing.
+    /// Number of clients that completed the TLS handshake and then sent nothing.
     pub silent: usize,
-    /// How many of them were shown out.
+    /// Number of silent clients that the replica disconnected.
     pub silent_closed: usize,
-    /// When the last of them was, in ms.
+    /// Time until the last silent client was disconnected, in milliseconds.
     pub silent_ms: u64,
-    /// Streams of events on one connection that nobody reads.
+    /// Number of unread event streams on one connection.
     pub unread: usize,
-    /// What the next call on that connection was told: nothing if it was answered.
+    /// Error of the next call on the connection with the unread streams, or `None` if the call succeeded.
     pub next_call: Option<String>,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Clients, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<ClientResults, BenchError> {
     let (idle, burst, silent, unread, seconds) =
         if options.quick { (40, 40, 4, 10, 1) } else { (options.clients, 1_000, 200, 1_000, 10) };
-    // This process has the other end of each connection.
+    // This process holds the client end of every connection, so raise its file descriptor limit.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(std::io::Error::from)?;
-    story.say(format!("clients: {idle} idle ones, {burst} at once, {silent} silent ones, at one replica."));
+    story.say(format!("clients: {idle} idle, {burst} in a burst and {silent} silent, on one replica."));
     let cluster = setup::start(options, "clients").await?;
     let replica = &cluster.replicas[0];
     let pid = replica.process.pid();
@@ -76,11 +76,11 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Clients,
     let connected = connect(replica, idle).await?;
     let others_with = others(replica, seconds).await?;
     let resident_with = resident_bytes(pid);
-    story.say(format!("{idle} are connected."));
+    story.say(format!("clients: {idle} idle clients are connected."));
     let (burst_served, burst_error, burst_ms) = at_once(replica, burst).await?;
     let (silent_closed, silent_ms) = say_nothing(replica, silent).await?;
     let next_call = read_nothing(&connected, unread).await;
-    Ok(Clients {
+    Ok(ClientResults {
         idle,
         resident_before,
         resident_with,
@@ -102,13 +102,13 @@ fn client(replica: &Replica) -> Result<ReplicaClient, BenchError> {
     Ok(ReplicaClient::new(replica.grpc, &replica.dir).map_err(ClusterError::from)?)
 }
 
-/// Makes invoices at an even rate, over the connection that there always is.
+/// Creates invoices at a constant rate over the harness's existing connection and returns their latency.
 async fn others(replica: &Replica, seconds: u32) -> Result<Quantiles, BenchError> {
     let mut due = interval(Duration::from_secs(1) / OTHERS_PER_S);
     due.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let mut calls = Vec::new();
     for _ in 0..OTHERS_PER_S * seconds {
-        // From when it was due: a call that waits for another one counts with its wait.
+        // Measure from the scheduled time, so that the latency includes any time spent waiting for another call.
         let began = due.tick().await;
         let client = replica.client.clone();
         calls.push(tokio::spawn(async move {
@@ -128,7 +128,7 @@ async fn others(replica: &Replica, seconds: u32) -> Result<Quantiles, BenchError
     Ok(Quantiles::of(samples))
 }
 
-/// Each has made one call and keeps its connection.
+/// Connects `count` clients. Each makes one call and keeps its connection open.
 async fn connect(replica: &Replica, count: usize) -> Result<Vec<ReplicaClient>, BenchError> {
     let clients = (0..count).map(|_| client(replica)).collect::<Result<Vec<_>, _>>()?;
     let mut calls = stream::iter(clients)
@@ -151,14 +151,14 @@ async fn at_once(replica: &Replica, count: usize) -> Result<(usize, Option<Strin
     Ok((answers.iter().filter(|answer| answer.is_ok()).count(), error, ms_since(began)))
 }
 
-/// Handshakes without a word after them.
+/// Opens TLS connections that send nothing. Returns how many the replica closed, and the elapsed milliseconds.
 async fn say_nothing(replica: &Replica, count: usize) -> Result<(usize, u64), BenchError> {
     let began = Instant::now();
     let mut silent = Vec::new();
     for _ in 0..count {
         silent.push(shake_hands(replica).await?);
     }
-    let ends = join_all(silent.iter_mut().map(|stream| timeout(PATIENCE, stream.read_u8()))).await;
+    let ends = join_all(silent.iter_mut().map(|stream| timeout(TIMEOUT, stream.read_u8()))).await;
     Ok((ends.iter().filter(|end| matches!(end, Ok(Err(_)))).count(), ms_since(began)))
 }
 
@@ -170,7 +170,7 @@ async fn shake_hands(replica: &Replica) -> Result<TlsStream<TcpStream>, BenchErr
     Ok(TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(replica.grpc).await?).await?)
 }
 
-/// Streams of events that nobody reads, on one connection, and a call after them: what it was told.
+/// Opens unread event streams on one connection, then makes a call on it. Returns that call's error, if any.
 async fn read_nothing(connected: &[ReplicaClient], count: usize) -> Option<String> {
     let client = connected.first()?;
     let streams = join_all((0..count).map(|_| client.events(0))).await;

@@ -1,6 +1,6 @@
-//! Offers prepared payments to the simulated LND nodes, so many at a time, and keeps the times.
+//! Submits prepared payments to the simulated LND nodes, with a fixed number in flight, and records their latency.
 
-use super::{BenchError, mint::Payment, quantiles::Quantiles};
+use super::{BenchError, generator::Payment, quantiles::Quantiles};
 use crate::cluster::Cluster;
 use mux_proto::lndsim::v1::{HtlcBatch, TaggedHtlc, Verdict, VerdictBatch, verdict::Kind};
 use serde::Serialize;
@@ -12,62 +12,63 @@ use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Batches on their way to a node, or verdicts on their way back.
+/// Capacity of the queues for HTLC batches to a node and for verdicts from the nodes.
 const BATCHES_MAX: usize = 1_024;
 
-/// Payments that are still open when a measurement ends get this long.
+/// Time allowed for payments that are still pending at the end of a measurement.
 const DRAIN: Duration = Duration::from_secs(60);
 
-/// One simulated LND, as those see it who pay through it.
-struct Lane {
+/// The stream on which HTLCs are submitted to one simulated LND.
+struct NodeStream {
     batches: mpsc::Sender<HtlcBatch>,
     _reader: AbortOnDropHandle<()>,
 }
 
-/// A part's end: which payment, and what became of it.
-type Ended = Result<VerdictBatch, tonic::Status>;
+/// A batch of HTLC outcomes from a simulated LND, or the error of its stream.
+type VerdictResult = Result<VerdictBatch, tonic::Status>;
 
-/// See the [module](self).
-pub(super) struct Driver {
-    lanes: Vec<Lane>,
-    ended: mpsc::Receiver<Ended>,
+/// The load generator, which submits payments and collects their outcomes.
+pub(super) struct LoadDriver {
+    lanes: Vec<NodeStream>,
+    ended: mpsc::Receiver<VerdictResult>,
     next: u64,
 }
 
-/// What became of the payments of one measurement.
+/// Payment outcomes of one measurement.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Counts {
-    /// Offered.
+pub struct PaymentCounts {
+    /// Number of payments submitted.
     pub payments: u64,
-    /// Every part was settled.
+    /// Number of payments whose parts all settled.
     pub settled: u64,
-    /// At least one part was not.
+    /// Number of payments with at least one part that did not settle.
     pub failed: u64,
-    /// Their parts, all told.
+    /// Total number of HTLCs.
     pub htlcs: u64,
-    /// The same by front node.
+    /// Number of HTLCs per front node.
     pub htlcs_by_node: Vec<u64>,
-    /// Parts that were settled.
+    /// Number of settled HTLCs.
     pub htlcs_settled: u64,
-    /// Why parts were not settled.
+    /// Number of unsettled HTLCs per failure reason.
     pub reasons: BTreeMap<String, u64>,
 }
 
-/// One measurement.
+/// Raw results of one measurement.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Run {
-    pub(super) counts: Counts,
-    /// From the first part's offer to the interceptor to the last part's answer, per settled payment.
+    pub(super) counts: PaymentCounts,
+    /// Time from the interception of the first part to the resolution of the last, per settled payment, in
+    /// microseconds.
     pub(super) offered_us: Vec<u64>,
-    /// From the first part's being locked in to the last part's answer.
+    /// Time from the lock-in of the first part to the resolution of the last, per settled payment, in microseconds.
     pub(super) locked_us: Vec<u64>,
-    /// From the first offer to the last answer.
+    /// Time from the first submission to the last resolution.
     pub(super) elapsed: Duration,
 }
 
 impl Run {
-    /// Settled payments a second.
-    #[allow(clippy::cast_precision_loss, reason = "a rate is no exact number")]
+    /// Returns the settled payments per second.
+    #[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
     pub(super) fn rate(&self) -> f64 {
         self.counts.settled as f64 / self.elapsed.as_secs_f64().max(1e-6)
     }
@@ -81,8 +82,8 @@ impl Run {
     }
 }
 
-/// A payment under way.
-struct Open {
+/// A payment in flight.
+struct PendingPayment {
     parts_left: usize,
     locked_us: u64,
     offered_us: u64,
@@ -90,7 +91,7 @@ struct Open {
     all_settled: bool,
 }
 
-impl Driver {
+impl LoadDriver {
     pub(super) async fn open(cluster: &Cluster) -> Result<Self, BenchError> {
         let (ended_to, ended) = mpsc::channel(BATCHES_MAX);
         let mut lanes = Vec::new();
@@ -111,12 +112,12 @@ impl Driver {
                     }
                 }
             });
-            lanes.push(Lane { batches, _reader: AbortOnDropHandle::new(reader) });
+            lanes.push(NodeStream { batches, _reader: AbortOnDropHandle::new(reader) });
         }
         Ok(Self { lanes, ended, next: 0 })
     }
 
-    /// Keeps `window` payments under way until there are no more or the time is over, then waits for the rest.
+    /// Keeps `window` payments in flight until they run out or `limit` expires, then waits for the pending ones.
     pub(super) async fn run(
         &mut self,
         payments: impl IntoIterator<Item = Payment>,
@@ -148,11 +149,13 @@ impl Driver {
         Ok(run)
     }
 
-    /// The next verdicts; waits for at least one.
+    /// Waits for at least one verdict and returns all that are available.
     async fn verdicts(&mut self, deadline: Instant, open: usize) -> Result<Vec<Verdict>, BenchError> {
-        let missing = |what: &str| BenchError::Missing(format!("{what}: {open} payments have no end"));
+        let missing = |what: &str| BenchError::Missing(format!("{what}: {open} payments are still pending"));
         let next = tokio::time::timeout_at(deadline, self.ended.recv()).await;
-        let next = next.map_err(|_| missing("no verdict in time"))?.ok_or_else(|| missing("no LND left"))?;
+        let next = next
+            .map_err(|_| missing("timed out waiting for an HTLC outcome"))?
+            .ok_or_else(|| missing("all simulated LND streams closed"))?;
         let mut all = next.map_err(|status| missing(&status.to_string()))?.verdicts;
         while let Ok(more) = self.ended.try_recv() {
             all.extend(more.map_err(|status| missing(&status.to_string()))?.verdicts);
@@ -163,8 +166,8 @@ impl Driver {
     async fn offer(
         &mut self,
         payments: Vec<Payment>,
-        open: &mut HashMap<u64, Open>,
-        counts: &mut Counts,
+        open: &mut HashMap<u64, PendingPayment>,
+        counts: &mut PaymentCounts,
     ) -> Result<(), BenchError> {
         let mut batches = vec![Vec::new(); self.lanes.len()];
         counts.htlcs_by_node.resize(self.lanes.len(), 0);
@@ -175,7 +178,10 @@ impl Driver {
             counts.htlcs += u64::try_from(payment.parts.len()).unwrap_or(0);
             let parts_left = payment.parts.len();
             let (locked_us, offered_us) = (u64::MAX, u64::MAX);
-            open.insert(tag, Open { parts_left, locked_us, offered_us, ended_us: 0, all_settled: true });
+            open.insert(
+                tag,
+                PendingPayment { parts_left, locked_us, offered_us, ended_us: 0, all_settled: true },
+            );
             for part in payment.parts {
                 counts.htlcs_by_node[part.lane] += 1;
                 batches[part.lane].push(TaggedHtlc { tag, htlc: Some(part.htlc) });
@@ -183,32 +189,36 @@ impl Driver {
         }
         for (lane, htlcs) in self.lanes.iter().zip(batches) {
             if !htlcs.is_empty() {
-                let gone = |_| BenchError::Missing("a simulated LND takes no more HTLCs".into());
+                let gone = |_| {
+                    BenchError::Missing("cannot submit HTLCs: the stream to a simulated LND closed".into())
+                };
                 lane.batches.send(HtlcBatch { htlcs }).await.map_err(gone)?;
             }
         }
         Ok(())
     }
 
-    /// Begins a payment and does not wait for its end; see [`Driver::next_ends`].
+    /// Starts a payment without waiting for its outcome, which [`LoadDriver::next_ends`] returns.
     pub(super) async fn begin(&mut self, payment: Payment) -> Result<u64, BenchError> {
         let tag = self.next;
-        self.offer(vec![payment], &mut HashMap::new(), &mut Counts::default()).await?;
+        self.offer(vec![payment], &mut HashMap::new(), &mut PaymentCounts::default()).await?;
         Ok(tag)
     }
 
-    /// Verdicts on parts of payments that were begun, if there are any before the deadline.
+    /// Returns the next verdicts for started payments, or an empty list if none arrives before the deadline.
     pub(super) async fn next_ends(&mut self, deadline: Instant) -> Result<Vec<Verdict>, BenchError> {
         match tokio::time::timeout_at(deadline, self.ended.recv()).await {
             Err(_) => Ok(Vec::new()),
             Ok(Some(Ok(batch))) => Ok(batch.verdicts),
-            Ok(Some(Err(status))) => Err(BenchError::Missing(format!("a simulated LND: {status}"))),
-            Ok(None) => Err(BenchError::Missing("no simulated LND is left".into())),
+            Ok(Some(Err(status))) => {
+                Err(BenchError::Missing(format!("the stream to a simulated LND failed: {status}")))
+            }
+            Ok(None) => Err(BenchError::Missing("all simulated LND streams closed".into())),
         }
     }
 }
 
-fn note(run: &mut Run, open: &mut HashMap<u64, Open>, verdict: &Verdict) {
+fn note(run: &mut Run, open: &mut HashMap<u64, PendingPayment>, verdict: &Verdict) {
     let Some(payment) = open.get_mut(&verdict.tag) else { return };
     payment.parts_left = payment.parts_left.saturating_sub(1);
     payment.locked_us = payment.locked_us.min(verdict.added_unix_us);
@@ -236,7 +246,7 @@ fn note(run: &mut Run, open: &mut HashMap<u64, Open>, verdict: &Verdict) {
     open.remove(&verdict.tag);
 }
 
-/// The machine's clock, which the simulated LND nodes use too.
+/// Returns the Unix time in microseconds. The simulated LND nodes use the same clock.
 pub(super) fn unix_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)

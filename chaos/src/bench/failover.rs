@@ -1,39 +1,39 @@
-//! How long payers wait after a replica was killed, or stopped without a word.
+//! Measures how long payers wait after a replica is killed (SIGKILL) or paused (SIGSTOP).
 //!
-//! Counted is the time from the signal to the first SETTLE for an HTLC that was locked in after it, at each
-//! front node that cannot be paid through without the victim. An HTLC that a front node fails by itself
-//! because nobody holds its stream is no answer: the payer tries again, every ten milliseconds.
+//! A sample is the time from the signal to the first SETTLE of an HTLC that was locked in after the signal, at each
+//! front node that depends on the failed replica. An HTLC that a front node fails because no interceptor is connected
+//! does not count. The payer retries every 10 ms.
 
 use super::{
     BenchError, Options,
-    drive::{Driver, unix_us},
-    mint::{Mint, Shape},
+    drive::{LoadDriver, unix_us},
+    generator::{PaymentGenerator, PaymentShape},
+    interceptor_gaps::StreamCounts,
     quantiles::Quantiles,
     setup,
-    slots::Slots,
 };
 use crate::{
     cluster::{Cluster, ClusterError},
     story::Story,
 };
-use mux_proto::lndsim::v1::{Verdict, verdict::Kind as Ended};
+use mux_proto::lndsim::v1::{Verdict, verdict::Kind as VerdictKind};
 use serde::Serialize;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
-/// Between two payments through a front node that is waited for.
+/// Interval between probe payments through a front node that has not recovered yet.
 const PROBE_EVERY: Duration = Duration::from_millis(10);
 
-/// Nothing takes this long unless it is broken.
+/// Timeout for the recovery. Only a broken cluster reaches it.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A stopped replica stays stopped at least this long: several election timeouts.
+/// Minimum time for which a replica stays paused: several election timeouts.
 const STOPPED_AT_LEAST: Duration = Duration::from_secs(2);
 
-/// Before the next victim, with everything in order: sessions reported, links at rest.
+/// Delay before the next failure, so that sessions are reported and link assignments are stable.
 const CALM: Duration = Duration::from_millis(500);
 
-/// What happens to whom.
+/// The signal to send and the role of the replica that receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     KillLeader,
@@ -59,11 +59,11 @@ impl Kind {
 
     fn describe(self) -> &'static str {
         match self {
-            Self::KillLeader => "SIGKILL of the leader (holds no link)",
-            Self::KillOwner => "SIGKILL of a link owner (does not lead)",
-            Self::KillBoth => "SIGKILL of the leader that holds the link",
-            Self::StopLeader => "SIGSTOP of the leader (holds no link)",
-            Self::StopOwner => "SIGSTOP of a link owner (does not lead)",
+            Self::KillLeader => "SIGKILL of the leader (not a link owner)",
+            Self::KillOwner => "SIGKILL of a link owner (not the leader)",
+            Self::KillBoth => "SIGKILL of the leader (also the link owner)",
+            Self::StopLeader => "SIGSTOP of the leader (not a link owner)",
+            Self::StopOwner => "SIGSTOP of a link owner (not the leader)",
         }
     }
 
@@ -72,33 +72,33 @@ impl Kind {
     }
 }
 
-/// One kind of failure.
+/// Results for one kind of failure.
 #[derive(Clone, Debug, Serialize)]
-pub struct Failover {
-    /// Its name.
+pub struct FailoverResults {
+    /// Name of the kind, as accepted by `--kind`.
     pub kind: &'static str,
-    /// In words.
+    /// Human-readable description of the failure.
     pub what: &'static str,
-    /// How often it was done.
+    /// Number of repetitions.
     pub times: usize,
-    /// From the signal to the next SETTLE, at every front node concerned.
+    /// Time from the signal to the next SETTLE, at each affected front node.
     pub answered: Quantiles,
-    /// Each of them, in milliseconds, in the order in which they were measured.
+    /// The samples behind `answered`, in milliseconds, in measurement order.
     pub samples_ms: Vec<f64>,
-    /// For how long nobody held a front node's stream, as the node sees it.
+    /// Time for which a front node had no interceptor, as measured by the node.
     pub unheld: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Vec<Failover>, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<Vec<FailoverResults>, BenchError> {
     let unknown = options.kind.iter().find(|name| KINDS.iter().all(|kind| kind.name() != **name));
     if let Some(unknown) = unknown {
         let names = KINDS.map(Kind::name).join(", ");
-        return Err(BenchError::Missing(format!("no kind {unknown}; there are {names}")));
+        return Err(BenchError::Missing(format!("unknown --kind {unknown}: expected one of {names}")));
     }
     let mut cluster = setup::start(options, "failover").await?;
-    let mint = Mint::open(&cluster).await?;
-    let driver = Driver::open(&cluster).await?;
-    let mut plot = Plot { cluster: &mut cluster, mint, driver };
+    let mint = PaymentGenerator::open(&cluster).await?;
+    let driver = LoadDriver::open(&cluster).await?;
+    let mut plot = FailoverScenario { cluster: &mut cluster, mint, driver };
     let mut all = Vec::new();
     for kind in KINDS {
         if !options.kind.is_empty() && options.kind.iter().all(|name| name != kind.name()) {
@@ -112,7 +112,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Vec<Fail
             samples.extend(answered);
             unheld_us.extend(unheld);
         }
-        all.push(Failover {
+        all.push(FailoverResults {
             kind: kind.name(),
             what: kind.describe(),
             times,
@@ -124,19 +124,19 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Vec<Fail
     Ok(all)
 }
 
-struct Plot<'a> {
+struct FailoverScenario<'a> {
     cluster: &'a mut Cluster,
-    mint: Mint,
-    driver: Driver,
+    mint: PaymentGenerator,
+    driver: LoadDriver,
 }
 
-impl Plot<'_> {
-    /// Fails one replica, measures, and brings it back. Until HTLCs were settled again, and for how long streams had no owner;
-    /// both in microseconds.
+impl FailoverScenario<'_> {
+    /// Fails one replica, measures, and restores the replica. Returns the times until HTLCs settled again and the times
+    /// for which streams had no owner, both in microseconds.
     async fn once(&mut self, kind: Kind, number: usize) -> Result<(Vec<u64>, Vec<u64>), BenchError> {
         let (victim, lanes) = self.arrange(kind, number).await?;
         tokio::time::sleep(CALM).await;
-        let slots = Slots::look(self.cluster).await?;
+        let slots = StreamCounts::look(self.cluster).await?;
         let process = &mut self.cluster.replicas[victim].process;
         let began = Instant::now();
         let signalled_us = unix_us();
@@ -157,24 +157,26 @@ impl Plot<'_> {
         Ok((samples, unheld_us))
     }
 
-    /// Puts leadership where the kind wants it. The victim, and the front nodes concerned.
+    /// Moves leadership to where `kind` requires it. Returns the replica to fail and the affected front nodes.
     async fn arrange(&mut self, kind: Kind, number: usize) -> Result<(usize, Vec<usize>), BenchError> {
         let deadline = Instant::now() + setup::READY;
         loop {
             let owners = setup::owners(self.cluster).await?;
             let (leader, victim, lanes) = self.choose(&owners, kind, number)?;
             setup::lead(self.cluster, leader).await?;
-            // A link moves with leadership if its owner is slow to follow the new leader.
+            // A leader change also moves a link if the link owner is slow to follow the new leader.
             if setup::owners(self.cluster).await? == owners {
                 return Ok((victim, lanes));
             }
             if Instant::now() >= deadline {
-                return Err(BenchError::Missing("links move whenever leadership does".into()));
+                return Err(BenchError::Missing(
+                    "cannot set up the failover: every leader transfer also moved a link".into(),
+                ));
             }
         }
     }
 
-    /// The leader to be, the victim, and the front nodes concerned.
+    /// Returns the replica that should lead, the replica to fail, and the affected front nodes.
     fn choose(
         &self,
         owners: &[usize],
@@ -183,7 +185,9 @@ impl Plot<'_> {
     ) -> Result<(usize, usize, Vec<usize>), BenchError> {
         let lane = number % owners.len();
         let idle = (0..self.cluster.replicas.len()).find(|at| !owners.contains(at));
-        let idle = idle.ok_or_else(|| BenchError::Missing("every replica holds a link".into()))?;
+        let idle = idle.ok_or_else(|| {
+            BenchError::Missing("cannot set up the failover: every replica owns a link".into())
+        })?;
         Ok(match kind {
             Kind::KillLeader | Kind::StopLeader => (idle, idle, (0..owners.len()).collect()),
             Kind::KillOwner | Kind::StopOwner => (idle, owners[lane], vec![lane]),
@@ -191,7 +195,7 @@ impl Plot<'_> {
         })
     }
 
-    /// Pays through every front node concerned until each has settled something; waits for the other payments.
+    /// Pays through each affected front node until it settles a payment, then waits for the pending payments.
     async fn probe(&mut self, signalled_us: u64, lanes: &[usize]) -> Result<Vec<u64>, BenchError> {
         let deadline = Instant::now() + ANSWER_DEADLINE;
         let mut waiting: Vec<(usize, BTreeSet<u64>)> =
@@ -202,7 +206,7 @@ impl Plot<'_> {
             for (at, (lane, open)) in waiting.iter_mut().enumerate() {
                 if answered[at].is_none() {
                     number += 1;
-                    let payment = self.mint.payment(number, Shape::SingleAt(*lane))?;
+                    let payment = self.mint.payment(number, PaymentShape::SingleAt(*lane))?;
                     open.insert(self.driver.begin(payment).await?);
                 }
             }
@@ -212,7 +216,7 @@ impl Plot<'_> {
             if Instant::now() >= deadline {
                 let open: usize = waiting.iter().map(|(_, open)| open.len()).sum();
                 return Err(BenchError::Missing(format!(
-                    "{answered:?} after a minute, {open} payments open"
+                    "failover timed out after 60 s: {open} payments pending, recovery times in µs: {answered:?}"
                 )));
             }
             let next_probe = Instant::now() + PROBE_EVERY;
@@ -233,7 +237,7 @@ fn note(
 ) {
     for ((_, open), answered) in waiting.iter_mut().zip(answered) {
         if open.remove(&verdict.tag)
-            && verdict.kind() == Ended::Settled
+            && verdict.kind() == VerdictKind::Settled
             && verdict.added_unix_us >= signalled_us
         {
             let after_us = verdict.ended_unix_us.saturating_sub(signalled_us);
@@ -250,16 +254,16 @@ mod tests {
     fn only_a_settle_of_a_payment_after_the_signal_counts_and_the_first_one() {
         let mut waiting = vec![(0, BTreeSet::from([1, 2, 3, 4])), (1, BTreeSet::from([5]))];
         let mut answered = vec![None, None];
-        let mut tell = |tag, kind: Ended, added_unix_us, ended_unix_us| {
+        let mut tell = |tag, kind: VerdictKind, added_unix_us, ended_unix_us| {
             let verdict =
                 Verdict { tag, kind: kind.into(), added_unix_us, ended_unix_us, ..Verdict::default() };
             note(&verdict, 100, &mut waiting, &mut answered);
             answered.clone()
         };
-        assert_eq!(tell(1, Ended::Settled, 99, 150), [None, None], "locked in before the signal");
-        assert_eq!(tell(2, Ended::FailedByNode, 110, 111), [None, None], "nobody was there");
-        assert_eq!(tell(3, Ended::Settled, 120, 900), [Some(800), None]);
-        assert_eq!(tell(4, Ended::Settled, 130, 850), [Some(750), None]);
-        assert_eq!(tell(5, Ended::Settled, 130, 400), [Some(750), Some(300)]);
+        assert_eq!(tell(1, VerdictKind::Settled, 99, 150), [None, None], "locked in before the signal");
+        assert_eq!(tell(2, VerdictKind::FailedByNode, 110, 111), [None, None], "nobody was there");
+        assert_eq!(tell(3, VerdictKind::Settled, 120, 900), [Some(800), None]);
+        assert_eq!(tell(4, VerdictKind::Settled, 130, 850), [Some(750), None]);
+        assert_eq!(tell(5, VerdictKind::Settled, 130, 400), [Some(750), Some(300)]);
     }
 }

@@ -1,15 +1,15 @@
-//! What a long history costs: memory, disk, restart, throughput.
+//! Measures the effect of a long history on memory, disk usage, restart time and throughput.
 //!
-//! The history is made of real payments: stateless invoices, each paid in one part, decided by the cluster and
-//! confirmed final by the simulated LND nodes at once. Only payers are spared: see [`super::mint`].
+//! The history consists of real payments: stateless invoices, each paid in one part, decided by the cluster and
+//! immediately confirmed as final by the simulated LND nodes. Only the payers' work is skipped; see [`super::generator`].
 
 use super::{
-    BenchError, Options, Saturation,
-    catch_up::{self, CatchUp},
-    drive::Driver,
-    mint::{Mint, Shape},
+    BenchError, Options, SaturationResults,
+    catch_up::{self, CatchUpResults},
+    drive::LoadDriver,
+    generator::{PaymentGenerator, PaymentShape},
     setup,
-    throughput::Bench,
+    throughput::LoadedCluster,
     usage,
 };
 use crate::{
@@ -19,107 +19,112 @@ use crate::{
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
-/// Payments made at a time while the history grows.
+/// Number of payments that are prepared at a time while the history is built.
 const CHUNK: usize = 20_000;
 
-/// Payments under way meanwhile.
+/// Number of payments in flight while the history is built.
 pub(super) const WINDOW: usize = 128;
 
-/// For one chunk.
+/// Timeout for paying one chunk.
 const CHUNK_LIMIT: Duration = Duration::from_secs(600);
 
-/// Measured on the way, so many times.
+/// Number of samples taken while the history is built.
 const POINTS: usize = 10;
 
-/// Payments a second that those made ahead for a measurement must last for.
+/// Highest rate that the prepared payments must sustain for a whole measurement, in payments per second.
 const RATE_MAX: f64 = 6_000.0;
 
-/// How long a replica may take to restart before that is a failure.
+/// Timeout for a replica's restart.
 const RESTART: Duration = Duration::from_secs(120);
 
-/// See the [module](self).
+/// Results of `bench history`.
 #[derive(Clone, Debug, Serialize)]
-pub struct History {
-    /// Settled invoices at the end of the filling.
+pub struct HistoryResults {
+    /// Number of settled invoices in the history.
     pub invoices: usize,
-    /// How long filling took, in seconds.
+    /// Time taken to build the history, in seconds.
     pub filled_s: f64,
-    /// Throughput before it.
-    pub empty: Saturation,
-    /// And after.
-    pub full: Saturation,
-    /// On the way.
-    pub growth: Vec<Point>,
-    /// At the end, by replica.
-    pub replicas: Vec<Size>,
-    /// An empty replica that is added then.
-    pub catch_up: CatchUp,
-    /// Every replica in turn.
-    pub restarts: Vec<Restart>,
-    /// What the payments brought the LND nodes, by their channels.
+    /// Throughput of the empty cluster.
+    pub empty: SaturationResults,
+    /// Throughput with the full history.
+    pub full: SaturationResults,
+    /// Samples taken while the history was built.
+    pub growth: Vec<GrowthSample>,
+    /// Resource usage of each replica with the full history.
+    pub replicas: Vec<ReplicaUsage>,
+    /// Catch-up of an empty replica that is added to the cluster with the full history.
+    pub catch_up: CatchUpResults,
+    /// Restart results for each replica.
+    pub restarts: Vec<RestartResult>,
+    /// Amount that the LND nodes received according to their channel balances, in msat.
     pub received_msat: u64,
-    /// What it must be.
+    /// Amount that the LND nodes should have received, in msat.
     pub expected_msat: u64,
 }
 
-/// The largest replica after this many invoices.
+/// A sample of resource usage at a given number of invoices.
 #[derive(Clone, Debug, Serialize)]
-pub struct Point {
-    /// Settled.
+pub struct GrowthSample {
+    /// Number of invoices so far.
     pub invoices: usize,
     /// Resident memory of the largest replica, in bytes.
     pub resident_bytes: u64,
     /// Disk of the largest replica, in bytes.
     pub disk_bytes: u64,
-    /// Payments a second since the last point, while more were being prepared.
+    /// Payments per second since the previous sample, measured while further payments were being prepared.
     pub payments_per_s: f64,
 }
 
-/// What one replica takes.
+/// Resource usage of one replica.
 #[derive(Clone, Debug, Serialize)]
-pub struct Size {
-    /// Which.
+pub struct ReplicaUsage {
+    /// Name of the replica.
     pub replica: String,
     /// Resident memory (`VmRSS`), in bytes.
     pub resident_bytes: u64,
-    /// Its data directory, in bytes.
+    /// Size of the data directory, in bytes.
     pub disk_bytes: u64,
 }
 
-/// A replica that was ended and started again.
+/// Results of one replica restart.
 #[derive(Clone, Debug, Serialize)]
-pub struct Restart {
-    /// Which.
+pub struct RestartResult {
+    /// Name of the replica.
     pub replica: String,
-    /// How it was ended.
+    /// Signal that stopped the replica.
     pub signal: &'static str,
-    /// From the start of the process until it serves, is in contact with a quorum, and has applied what it had
-    /// applied before; in seconds.
+    /// Time from process start until the replica serves requests, reaches a quorum and has regained its previous
+    /// applied index, in seconds.
     pub ready_s: f64,
-    /// Resident memory then, in bytes.
+    /// Resident memory after the restart, in bytes.
     pub resident_bytes: u64,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<History, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<HistoryResults, BenchError> {
     let mut cluster = setup::start(options, "history").await?;
     setup::owners(&mut cluster).await?;
     let (invoices, seconds) = if options.quick { (500, 1) } else { (options.invoices, options.seconds) };
     let window = options.window.unwrap_or(WINDOW);
     let limit = Duration::from_secs(seconds);
-    let mint = Mint::open(&cluster).await?;
-    let mut bench =
-        Bench { cluster: &cluster, mint, driver: Driver::open(&cluster).await?, settled: 0, parts: 0 };
+    let mint = PaymentGenerator::open(&cluster).await?;
+    let mut bench = LoadedCluster {
+        cluster: &cluster,
+        mint,
+        driver: LoadDriver::open(&cluster).await?,
+        settled: 0,
+        parts: 0,
+    };
     story.say(format!("history: throughput of the empty cluster, {seconds} s."));
-    // Warms everything up and does not count.
-    bench.run(Shape::Single, window, limit / 20, RATE_MAX).await?;
-    let empty = bench.run(Shape::Single, window, limit, RATE_MAX).await?;
+    // Warm-up run; its result is discarded.
+    bench.run(PaymentShape::Single, window, limit / 20, RATE_MAX).await?;
+    let empty = bench.run(PaymentShape::Single, window, limit, RATE_MAX).await?;
     story.say(format!("history: settling {invoices} invoices."));
     let began = Instant::now();
     let growth = fill(&mut bench, invoices, window, story).await?;
     let filled_s = began.elapsed().as_secs_f64();
     story.say(format!("history: throughput after {invoices} invoices, {seconds} s."));
-    let full = bench.run(Shape::Single, window, limit, RATE_MAX).await?;
-    let Bench { mint, mut driver, mut settled, mut parts, .. } = bench;
+    let full = bench.run(PaymentShape::Single, window, limit, RATE_MAX).await?;
+    let LoadedCluster { mint, mut driver, mut settled, mut parts, .. } = bench;
     setup::settled_everywhere(&cluster, settled).await?;
     let replicas = sizes(&cluster);
     let lane = (&mint, &mut driver);
@@ -135,7 +140,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<History,
             restarts.push(restart(&mut cluster, at, signal, story).await?);
         }
     }
-    Ok(History {
+    Ok(HistoryResults {
         invoices,
         filled_s,
         empty,
@@ -149,23 +154,23 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<History,
     })
 }
 
-/// Settles this many invoices; the next ones are made while the former are paid.
-#[allow(clippy::cast_precision_loss, reason = "a rate is no exact number")]
+/// Settles `invoices` invoices, preparing the next chunk while the current one is paid.
+#[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
 pub(super) async fn fill(
-    bench: &mut Bench<'_>,
+    bench: &mut LoadedCluster<'_>,
     invoices: usize,
     window: usize,
     story: &Story,
-) -> Result<Vec<Point>, BenchError> {
+) -> Result<Vec<GrowthSample>, BenchError> {
     let mut growth = Vec::new();
     let (mut done, mut told, mut since) = (0, 0, Instant::now());
     let mint = bench.mint.clone();
-    let mut ready = mint.make(CHUNK.min(invoices), Shape::Single).await?;
+    let mut ready = mint.make(CHUNK.min(invoices), PaymentShape::Single).await?;
     while done < invoices {
         let paid = ready.len();
         let next = CHUNK.min(invoices - done - paid);
         let (run, made) =
-            tokio::join!(bench.driver.run(ready, window, CHUNK_LIMIT), mint.make(next, Shape::Single));
+            tokio::join!(bench.driver.run(ready, window, CHUNK_LIMIT), mint.make(next, PaymentShape::Single));
         let run = run?;
         if run.counts.failed > 0 {
             return Err(BenchError::Missing(format!("payments failed: {:?}", run.counts.reasons)));
@@ -176,7 +181,7 @@ pub(super) async fn fill(
         ready = made?;
         if done == invoices || (done - told) * POINTS >= invoices {
             let sizes = sizes(bench.cluster);
-            let point = Point {
+            let point = GrowthSample {
                 invoices: done,
                 resident_bytes: sizes.iter().map(|size| size.resident_bytes).max().unwrap_or(0),
                 disk_bytes: sizes.iter().map(|size| size.disk_bytes).max().unwrap_or(0),
@@ -194,8 +199,8 @@ pub(super) async fn fill(
     Ok(growth)
 }
 
-pub(super) fn sizes(cluster: &Cluster) -> Vec<Size> {
-    let size = |replica: &crate::cluster::Replica| Size {
+pub(super) fn sizes(cluster: &Cluster) -> Vec<ReplicaUsage> {
+    let size = |replica: &crate::cluster::Replica| ReplicaUsage {
         replica: replica.name.clone(),
         resident_bytes: usage::resident_bytes(replica.process.pid()),
         disk_bytes: usage::disk_bytes(&replica.dir.join("data")),
@@ -208,7 +213,7 @@ pub(super) async fn restart(
     at: usize,
     signal: &'static str,
     story: &Story,
-) -> Result<Restart, BenchError> {
+) -> Result<RestartResult, BenchError> {
     let client = cluster.replicas[at].client.clone();
     let applied = client.status().await.map_err(ClusterError::from)?.applied_index;
     let process = &mut cluster.replicas[at].process;
@@ -231,5 +236,5 @@ pub(super) async fn restart(
     let resident_bytes = usage::resident_bytes(cluster.replicas[at].process.pid());
     story.say(format!("{name} after {signal}: ready in {ready_s:.2} s, {} MiB.", resident_bytes >> 20));
     cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
-    Ok(Restart { replica: name, signal, ready_s, resident_bytes })
+    Ok(RestartResult { replica: name, signal, ready_s, resident_bytes })
 }

@@ -1,41 +1,41 @@
-//! What replicas use while nobody pays: what it costs to be ready.
+//! Measures the CPU and memory usage of replicas without payments.
 
 use super::{BenchError, Options, setup, usage};
 use crate::story::Story;
 use serde::Serialize;
 use std::time::Duration;
 
-/// One for each replica, so that none has less to do than the others.
+/// Number of simulated LND nodes: one per replica, so that every replica owns a link.
 const LNDS: u32 = 3;
 
-/// What begins with the cluster is over after this time.
+/// Time allowed for startup activity to finish.
 const SETTLE: Duration = Duration::from_secs(15);
 
-/// See the [module](self).
+/// Results of `bench idle`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Idle {
-    /// How long they were watched.
+pub struct IdleResults {
+    /// Duration of the measurement, in seconds.
     pub seconds: u64,
-    /// Simulated LND nodes.
+    /// Number of simulated LND nodes.
     pub front_nodes: u32,
-    /// Each of them.
+    /// Resource usage of each replica.
     pub replicas: Vec<IdleReplica>,
 }
 
-/// What one replica uses.
+/// Resource usage of one idle replica.
 #[derive(Clone, Debug, Serialize)]
 pub struct IdleReplica {
-    /// Which.
+    /// Name of the replica.
     pub name: String,
-    /// It has more to do than the others.
+    /// Whether the replica is the leader, which does more work than a follower.
     pub leads: bool,
-    /// Cores used on average, user and system.
+    /// Average number of cores used, user and system time combined.
     pub cores: f64,
     /// Resident memory at the end, in bytes.
     pub resident_bytes: u64,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Idle, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<IdleResults, BenchError> {
     let mut cluster = setup::start_with(options, "idle", (setup::REPLICAS, LNDS)).await?;
     setup::owners(&mut cluster).await?;
     let (settle, watched) = if options.quick {
@@ -45,12 +45,14 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Idle, Be
     };
     tokio::time::sleep(settle).await;
     let leader = cluster.leader().await;
-    story.say(format!("idle: nobody pays for {} s.", watched.as_secs()));
+    story.say(format!("idle: measuring for {} s without payments.", watched.as_secs()));
     let meter = setup::meter(&cluster);
     tokio::time::sleep(watched).await;
     let shares = meter.read();
     if cluster.leader().await != leader {
-        return Err(BenchError::Missing("another replica leads now: this was no idle cluster".into()));
+        return Err(BenchError::Missing(
+            "the idle measurement is invalid: the leader changed during it".into(),
+        ));
     }
     let replicas = cluster.replicas.iter().enumerate().map(|(at, replica)| IdleReplica {
         name: replica.name.clone(),
@@ -58,5 +60,5 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Idle, Be
         cores: shares.iter().filter(|share| share.process == replica.name).map(|share| share.cores).sum(),
         resident_bytes: usage::resident_bytes(replica.process.pid()),
     });
-    Ok(Idle { seconds: watched.as_secs(), front_nodes: LNDS, replicas: replicas.collect() })
+    Ok(IdleResults { seconds: watched.as_secs(), front_nodes: LNDS, replicas: replicas.collect() })
 }

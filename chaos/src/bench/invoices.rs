@@ -1,4 +1,4 @@
-//! Making invoices over the API, as a shop does.
+//! Measures invoice creation through the client API.
 
 use super::{BenchError, Options, quantiles::Quantiles};
 use crate::{cluster::Cluster, story::Story};
@@ -7,24 +7,24 @@ use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use serde::Serialize;
 use std::time::Instant;
 
-/// Calls under way at a time, over all replicas in turn.
+/// Number of concurrent calls, distributed round-robin over the replicas.
 const CALLS: usize = 32;
 
-/// Invoices of each kind.
+/// Number of invoices of each kind.
 const COUNT: usize = 10_000;
 
-/// Invoices of one kind.
+/// Results of creating invoices of one kind.
 #[derive(Clone, Debug, Serialize)]
-pub struct Creation {
-    /// Stored (in the log before it is handed out) or stateless.
+pub struct InvoiceCreationStats {
+    /// `stored` (committed to the Raft log before it is returned) or `stateless`.
     pub kind: &'static str,
-    /// Calls under way at a time.
+    /// Number of concurrent calls.
     pub calls: usize,
-    /// Made.
+    /// Number of invoices created.
     pub made: usize,
-    /// A second.
+    /// Invoices created per second.
     pub per_s: f64,
-    /// Call to answer.
+    /// Latency from request to response.
     pub answered: Quantiles,
 }
 
@@ -32,9 +32,9 @@ pub(super) async fn measure(
     cluster: &Cluster,
     options: &Options,
     story: &Story,
-) -> Result<Vec<Creation>, BenchError> {
+) -> Result<Vec<InvoiceCreationStats>, BenchError> {
     let count = if options.quick { 60 } else { COUNT };
-    story.say(format!("invoices: {count} stored and {count} stateless ones, {CALLS} calls at a time."));
+    story.say(format!("invoices: creating {count} stored and {count} stateless, {CALLS} calls at a time."));
     Ok(vec![make(cluster, count, false).await?, make(cluster, count, true).await?])
 }
 
@@ -47,17 +47,21 @@ pub(super) fn request(stateless: bool) -> AddInvoiceRequest {
     }
 }
 
-pub(super) async fn make(cluster: &Cluster, count: usize, stateless: bool) -> Result<Creation, BenchError> {
+pub(super) async fn make(
+    cluster: &Cluster,
+    count: usize,
+    stateless: bool,
+) -> Result<InvoiceCreationStats, BenchError> {
     make_like(cluster, count, || request(stateless)).await
 }
 
-/// Makes invoices of one kind, each by a request of its own.
-#[allow(clippy::cast_precision_loss, reason = "a rate is no exact number")]
+/// Creates `count` invoices of one kind, calling `request` once for each.
+#[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
 pub(super) async fn make_like(
     cluster: &Cluster,
     count: usize,
     request: impl Fn() -> AddInvoiceRequest,
-) -> Result<Creation, BenchError> {
+) -> Result<InvoiceCreationStats, BenchError> {
     let stateless = request().stateless;
     let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
     let began = Instant::now();
@@ -76,7 +80,7 @@ pub(super) async fn make_like(
         let took = took.map_err(crate::cluster::ClusterError::from)?;
         samples.push(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
-    Ok(Creation {
+    Ok(InvoiceCreationStats {
         kind: if stateless { "stateless" } else { "stored" },
         calls: CALLS,
         made: samples.len(),

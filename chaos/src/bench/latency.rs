@@ -1,9 +1,9 @@
-//! One payment at a time: how long a front node waits for its SETTLE.
+//! Measures how long a front node waits for SETTLE, with one payment in flight.
 
 use super::{
     BenchError, Options,
-    drive::{Driver, Run},
-    mint::{Mint, Shape},
+    drive::{LoadDriver, Run},
+    generator::{PaymentGenerator, PaymentShape},
     quantiles::Quantiles,
     setup,
     usage::CpuShare,
@@ -13,31 +13,31 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Before the measurement, through each link.
+/// Number of warm-up payments through each link.
 const WARM_UP: usize = 200;
 
-/// Between two payments: low load, and no rhythm with the heartbeats.
+/// Delay between payments. It keeps the load low and avoids synchronizing with the Raft heartbeats.
 const PAUSE: Duration = Duration::from_millis(7);
 
-/// For everything at one link.
+/// Timeout for all payments through one link.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// Offered → SETTLE of single-part, auto-settled payments.
+/// Time from interception to SETTLE of single-part, auto-settled payments.
 #[derive(Clone, Debug, Serialize)]
-pub struct Latency {
-    /// Through the front node whose link the leader holds.
+pub struct LatencyResults {
+    /// Latency through the front node whose link the leader owns.
     pub owner_is_leader: Quantiles,
-    /// Through the one whose link a follower holds.
+    /// Latency through the front node whose link a follower owns.
     pub owner_is_follower: Quantiles,
-    /// Of all, settled.
+    /// Total number of settled payments.
     pub settled: u64,
-    /// Of all, not settled.
+    /// Total number of failed payments.
     pub failed: u64,
-    /// What processes used meanwhile.
+    /// CPU usage of each process during the measurement.
     pub cpu: Vec<CpuShare>,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Latency, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<LatencyResults, BenchError> {
     let mut cluster = setup::start(options, "latency").await?;
     let deadline = Instant::now() + setup::READY;
     loop {
@@ -48,22 +48,24 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Latency,
             break;
         }
         if Instant::now() >= deadline {
-            return Err(BenchError::Missing("leader and links do not stay where they were put".into()));
+            return Err(BenchError::Missing(
+                "cannot set up the latency measurement: leadership or links keep moving".into(),
+            ));
         }
     }
     let samples = if options.quick { 50 } else { options.samples };
     story.say(format!("latency: {samples} payments through each link, one at a time."));
-    let mint = Mint::open(&cluster).await?;
-    let mut driver = Driver::open(&cluster).await?;
+    let mint = PaymentGenerator::open(&cluster).await?;
+    let mut driver = LoadDriver::open(&cluster).await?;
     let (warm_up, mut runs) = (WARM_UP.min(samples), [Run::default(), Run::default()]);
     for lane in [0, 1] {
-        let payments = mint.make(warm_up, Shape::SingleAt(lane)).await?;
+        let payments = mint.make(warm_up, PaymentShape::SingleAt(lane)).await?;
         driver.run(payments, 1, LIMIT).await?;
     }
-    let first = mint.make(samples, Shape::SingleAt(0)).await?;
-    let second = mint.make(samples, Shape::SingleAt(1)).await?;
+    let first = mint.make(samples, PaymentShape::SingleAt(0)).await?;
+    let second = mint.make(samples, PaymentShape::SingleAt(1)).await?;
     let meter = setup::meter(&cluster);
-    // In turn, so that whatever disturbs the machine disturbs both.
+    // Alternate between the links, so that noise on the machine affects both equally.
     for pair in first.into_iter().zip(second) {
         for (run, payment) in runs.iter_mut().zip([pair.0, pair.1]) {
             let one = driver.run([payment], 1, LIMIT).await?;
@@ -75,7 +77,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Latency,
     }
     let cpu = meter.read();
     let [leader, follower] = runs;
-    Ok(Latency {
+    Ok(LatencyResults {
         owner_is_leader: leader.offered(),
         owner_is_follower: follower.offered(),
         settled: leader.counts.settled + follower.counts.settled,

@@ -1,15 +1,14 @@
-//! How soon a replica that has lost its disk votes again, with a long history, without anybody doing anything.
+//! Measures how long a replica that lost its disk takes to rejoin automatically as a voter, given a long history.
 //!
-//! One replica alone makes the history, which is several times as fast. Then two more join it.
+//! A single replica builds the history, which is several times faster than with three. Two more replicas then join.
 
 use super::{
     BenchError, Options,
-    catch_up::{self, CatchUp},
-    drive::Driver,
-    history,
-    mint::Mint,
-    setup,
-    throughput::Bench,
+    catch_up::{self, CatchUpResults},
+    drive::LoadDriver,
+    generator::PaymentGenerator,
+    history, setup,
+    throughput::LoadedCluster,
 };
 use crate::{
     cluster::{Cluster, ClusterError, Replica},
@@ -18,44 +17,49 @@ use crate::{
 use serde::Serialize;
 use std::time::Duration;
 
-/// For the two that join.
+/// Timeout for adding each of the two other replicas.
 const JOIN: Duration = Duration::from_secs(600);
 
-/// For one process to end in order.
+/// Timeout for a graceful shutdown.
 const END: Duration = Duration::from_secs(20);
 
-/// See the [module](self).
+/// Results of `bench lost-disk`.
 #[derive(Clone, Debug, Serialize)]
-pub struct LostDisk {
-    /// Settled invoices then.
+pub struct LostDiskResults {
+    /// Number of settled invoices in the history.
     pub invoices: usize,
-    /// From the start of its process with an empty disk until it votes.
-    pub came_back: CatchUp,
+    /// Catch-up from process start with an empty disk until the replica is a voter.
+    pub came_back: CatchUpResults,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<LostDisk, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<LostDiskResults, BenchError> {
     let mut cluster = setup::start_with(options, "lost-disk", (1, setup::LNDS)).await?;
     let invoices = if options.quick { 500 } else { options.invoices };
     let window = options.window.unwrap_or(history::WINDOW);
-    let mint = Mint::open(&cluster).await?;
-    let mut bench =
-        Bench { cluster: &cluster, mint, driver: Driver::open(&cluster).await?, settled: 0, parts: 0 };
+    let mint = PaymentGenerator::open(&cluster).await?;
+    let mut bench = LoadedCluster {
+        cluster: &cluster,
+        mint,
+        driver: LoadDriver::open(&cluster).await?,
+        settled: 0,
+        parts: 0,
+    };
     story.say(format!("lost-disk: settling {invoices} invoices."));
     history::fill(&mut bench, invoices, window, story).await?;
-    let Bench { mint, mut driver, settled, .. } = bench;
-    story.say("lost-disk: two more replicas join.");
+    let LoadedCluster { mint, mut driver, settled, .. } = bench;
+    story.say("lost-disk: adding two replicas.");
     join(&mut cluster).await?;
     let leader = cluster.leader().await;
     let at = if leader == Some(1) { 2 } else { 1 };
     let name = cluster.replicas[at].name.clone();
-    story.say(format!("lost-disk: {name} comes back with an empty disk, under payments."));
+    story.say(format!("lost-disk: restarting {name} with an empty disk, under load."));
     let (came_back, more, _) =
         catch_up::come_back(&mut cluster, at, (&mint, &mut driver), (window, options.quick)).await?;
     setup::settled_everywhere(&cluster, settled + more).await?;
-    Ok(LostDisk { invoices, came_back })
+    Ok(LostDiskResults { invoices, came_back })
 }
 
-/// Two more replicas, with names.
+/// Adds two replicas that are configured by name.
 async fn join(cluster: &mut Cluster) -> Result<(), BenchError> {
     let mut joining = Vec::new();
     for id in [2, 3] {
@@ -66,7 +70,7 @@ async fn join(cluster: &mut Cluster) -> Result<(), BenchError> {
         cluster.restart_replica(at)?;
         joining.push((id, address));
     }
-    // One after the other: members are changed one at a time.
+    // Add the replicas sequentially, because only one membership change can run at a time.
     for (id, address) in joining {
         cluster.replicas[0].client.add_member(id, &address, JOIN).await.map_err(ClusterError::from)?;
     }
@@ -74,7 +78,7 @@ async fn join(cluster: &mut Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Configures a replica by its name, as a pod: `mux-0` begins as replica 1.
+/// Configures a replica by name, like a StatefulSet pod: `mux-0` starts as replica 1.
 fn give_name(replica: &Replica) -> std::io::Result<()> {
     let config = replica.dir.join("muxd.toml");
     let name = format!("mux-{}", replica.id - 1);

@@ -1,4 +1,4 @@
-//! The machine and the program that were measured.
+//! Describes the host and the build that a benchmark ran on.
 
 use super::quantiles::Quantiles;
 use serde::Serialize;
@@ -10,42 +10,42 @@ use std::{
     time::Instant,
 };
 
-/// Writes of the probe.
+/// Number of writes in the disk probe.
 const SYNCS: usize = 300;
 
-/// Of one write, in bytes: about what one payment puts into the log.
+/// Size of one probe write, in bytes: about what one payment adds to the Raft log.
 const SYNC_BYTES: usize = 4096;
 
-/// What was measured, and on what.
+/// The host and the build that a benchmark ran on.
 #[derive(Clone, Debug, Serialize)]
 pub struct Machine {
-    /// Model.
+    /// CPU model.
     pub cpu: String,
-    /// Cores this process may use.
+    /// Number of cores available to this process.
     pub cores: usize,
-    /// In MiB.
+    /// Total memory, in MiB.
     pub memory_mib: u64,
-    /// Release.
+    /// Kernel release.
     pub kernel: String,
-    /// Type and options of the file system under the data.
+    /// Type and mount options of the file system that holds the data.
     pub file_system: String,
-    /// A write of 4 KiB over old data and `fdatasync` there.
+    /// Latency of overwriting 4 KiB and calling `fdatasync` on that file system.
     pub fsync: Quantiles,
-    /// `rustc --version`.
+    /// Output of `rustc --version`.
     pub rustc: String,
-    /// Of this package.
+    /// Version of this package.
     pub version: &'static str,
-    /// Optimised?
+    /// Whether this is an optimized build.
     pub release_build: bool,
-    /// Git commit, if the sources are in a repository; `+` if they were changed.
+    /// Git commit, if the sources are in a repository. A `+` suffix marks uncommitted changes.
     pub commit: String,
 }
 
 impl Machine {
-    /// Looks at the machine, and probes the disk in this directory.
+    /// Inspects the host and probes the disk that holds `dir`.
     ///
     /// # Errors
-    /// If nothing can be written there.
+    /// Fails if `dir` is not writable.
     pub fn look(dir: &Path) -> io::Result<Self> {
         Ok(Self {
             cpu: field("/proc/cpuinfo", "model name"),
@@ -66,7 +66,7 @@ impl Machine {
     }
 }
 
-/// The machine in a line.
+/// Returns a one-line description of the host.
 #[must_use]
 pub fn machine_in_words() -> String {
     let memory = field("/proc/meminfo", "MemTotal");
@@ -85,7 +85,7 @@ fn field(file: &str, key: &str) -> String {
     line.map_or_else(|| "unknown".into(), |value| value.trim().to_owned())
 }
 
-/// From the mount with the longest path above the directory.
+/// Returns the type and options of the innermost mount that contains `dir`.
 fn file_system(dir: &Path) -> String {
     let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
@@ -104,7 +104,7 @@ fn file_system(dir: &Path) -> String {
 
 fn probe(dir: &Path) -> io::Result<Quantiles> {
     let mut file = tempfile::tempfile_in(dir)?;
-    // As in a log that was written before: the file system has nothing to note down but the data.
+    // Preallocate the file, as with a reused log segment, so that the timed writes need no metadata updates.
     file.write_all(&vec![7; SYNCS * SYNC_BYTES])?;
     file.sync_all()?;
     file.rewind()?;
@@ -124,13 +124,14 @@ fn output(program: &str, arguments: &[&str]) -> String {
     text.map_or_else(|| "unknown".into(), |text| String::from_utf8_lossy(&text).trim().to_owned())
 }
 
-/// When it was made, Unix seconds.
+/// Returns the time of the checked-out commit, in Unix seconds.
 #[must_use]
 pub fn commit_time() -> Option<u64> {
     output("git", &["log", "-1", "--format=%ct"]).parse().ok()
 }
 
-/// Of the sources this was built from, which may be gone by now; `+` if they were changed.
+/// Returns the commit of the source directory, or `unknown` if that no longer exists. A `+` suffix marks uncommitted
+/// changes.
 #[must_use]
 pub fn commit() -> String {
     if !Path::new(env!("CARGO_MANIFEST_DIR")).exists() {

@@ -1,15 +1,16 @@
-//! What open invoices cost that nobody pays: memory, disk, the making of more, calls, restarts.
+//! Measures the effect of many unpaid invoices on memory, disk usage, invoice creation, call latency and restart time.
 //!
-//! After the filling, calls begin at a fixed rate whatever becomes of the others, so that a moment in which nothing is answered
-//! is felt by all that fall into it. One client reads pages anywhere in the list meanwhile.
+//! After the invoices are created, calls start at a fixed rate regardless of earlier calls (open loop), so a stall
+//! affects every call that is due during it. One client concurrently reads pages at random positions in the invoice
+//! list.
 
 use super::{
     BenchError, Options,
-    history::{Point, Restart, Size, restart, sizes},
-    invoices::{self, Creation},
+    history::{GrowthSample, ReplicaUsage, RestartResult, restart, sizes},
+    interceptor_gaps::StreamCounts,
+    invoices::{self, InvoiceCreationStats},
     quantiles::Quantiles,
     setup,
-    slots::Slots,
 };
 use crate::{
     cluster::{Cluster, ClusterError},
@@ -20,80 +21,80 @@ use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
-/// Invoices that a rate is measured with.
+/// Number of invoices used to measure a creation rate.
 const SAMPLE: usize = 20_000;
 
-/// Measured on the way, so many times.
+/// Number of samples taken while the invoices are created.
 const POINTS: usize = 10;
 
-/// 100 calls a second.
+/// Interval between calls: 100 calls per second.
 const CALL_EVERY: Duration = Duration::from_millis(10);
 
-/// One for so many that were made expires with the others.
+/// Ratio of open invoices to invoices in the mass expiry.
 const EXPIRES: usize = 10;
 
-/// How long they may take to end.
+/// Timeout for the mass expiry to complete.
 const ENDS: Duration = Duration::from_secs(600);
 
-/// Invoices on a page.
+/// Number of invoices per page.
 const PAGE: u32 = 20;
 
-/// See the [module](self).
+/// Results of `bench open`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Open {
-    /// Open invoices at the end of the filling.
+pub struct OpenInvoiceResults {
+    /// Number of open invoices created.
     pub invoices: usize,
-    /// How long filling took, in seconds.
+    /// Time taken to create the open invoices, in seconds.
     pub filled_s: f64,
-    /// Making invoices before it.
-    pub empty: Creation,
-    /// And after.
-    pub full: Creation,
-    /// On the way.
-    pub growth: Vec<Point>,
-    /// Invoices made at 100 a second, from when each was due to its answer.
+    /// Invoice creation in the empty cluster.
+    pub empty: InvoiceCreationStats,
+    /// Invoice creation with all open invoices present.
+    pub full: InvoiceCreationStats,
+    /// Samples taken while the invoices were created.
+    pub growth: Vec<GrowthSample>,
+    /// Latency of invoice creation at 100 calls per second, measured from each call's scheduled time.
     pub calls: Quantiles,
-    /// Pages read by one client meanwhile.
+    /// Latency of the pages that one client read concurrently.
     pub pages: Quantiles,
-    /// Many that expire together.
-    pub expiry: Expiry,
-    /// Streams of LND nodes that moved since the filling began.
+    /// Results of the mass expiry.
+    pub expiry: ExpiryResults,
+    /// Number of LND streams that changed owner since invoice creation began.
     pub streams_moved: usize,
-    /// Elections since then.
+    /// Number of elections since invoice creation began.
     pub elections: u64,
-    /// At the end, by replica.
-    pub replicas: Vec<Size>,
-    /// Every replica in turn.
-    pub restarts: Vec<Restart>,
+    /// Resource usage of each replica at the end.
+    pub replicas: Vec<ReplicaUsage>,
+    /// Restart results for each replica.
+    pub restarts: Vec<RestartResult>,
 }
 
-/// Invoices that expire in one moment.
+/// Results for a batch of invoices that expire simultaneously.
 #[derive(Clone, Debug, Serialize)]
-pub struct Expiry {
-    /// So many.
+pub struct ExpiryResults {
+    /// Number of invoices in the batch.
     pub invoices: usize,
-    /// From then on until none of them was open.
+    /// Time from the expiry until no invoice of the batch was open, in seconds.
     pub ended_after_s: f64,
-    /// As [`Open::calls`], in the first seconds of that time.
+    /// Latency measured like [`OpenInvoiceResults::calls`], during the first seconds after the expiry.
     pub calls: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Open, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<OpenInvoiceResults, BenchError> {
     let mut cluster = setup::start(options, "open").await?;
     setup::owners(&mut cluster).await?;
     let (invoices, sample, seconds) =
         if options.quick { (500, 60, 1) } else { (options.invoices, SAMPLE, options.seconds) };
-    story.say(format!("open: making {sample} invoices in the empty cluster."));
-    // Warms everything up and does not count.
+    story.say(format!("open: creating {sample} invoices in the empty cluster."));
+    // Warm-up run; its result is discarded.
     invoices::make(&cluster, sample / 10, false).await?;
     let empty = invoices::make(&cluster, sample, false).await?;
-    let (streams, term) = (Slots::look(&cluster).await?, term(&cluster).await?);
-    story.say(format!("open: making {invoices} invoices that nobody pays."));
+    let (streams, term) = (StreamCounts::look(&cluster).await?, term(&cluster).await?);
+    story.say(format!("open: creating {invoices} invoices that stay unpaid."));
     let began = Instant::now();
     let growth = fill(&cluster, invoices, story).await?;
     let filled_s = began.elapsed().as_secs_f64();
     let full = invoices::make(&cluster, sample, false).await?;
-    story.say(format!("open: 100 calls a second, and pages anywhere, for {seconds} s."));
+    story.say(format!("open: 100 calls per second and random page reads for {seconds} s."));
     let (calls, pages) = call(&cluster, Duration::from_secs(seconds)).await?;
     let expiry = expire(&cluster, invoices.div_ceil(EXPIRES), (seconds, full.per_s), story).await?;
     let streams_moved = streams.unheld_us(&cluster).await?.len();
@@ -105,7 +106,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Open, Be
             restarts.push(restart(&mut cluster, at, signal, story).await?);
         }
     }
-    Ok(Open {
+    Ok(OpenInvoiceResults {
         invoices,
         filled_s,
         empty,
@@ -126,20 +127,20 @@ async fn term(cluster: &Cluster) -> Result<u64, BenchError> {
     Ok(status.map_err(ClusterError::from)?.term)
 }
 
-async fn fill(cluster: &Cluster, invoices: usize, story: &Story) -> Result<Vec<Point>, BenchError> {
+async fn fill(cluster: &Cluster, invoices: usize, story: &Story) -> Result<Vec<GrowthSample>, BenchError> {
     let (mut growth, mut done) = (Vec::new(), 0);
     while done < invoices {
         let made = invoices::make(cluster, invoices.div_ceil(POINTS).min(invoices - done), false).await?;
         done += made.made;
         let sizes = sizes(cluster);
-        let point = Point {
+        let point = GrowthSample {
             invoices: done,
             resident_bytes: sizes.iter().map(|size| size.resident_bytes).max().unwrap_or(0),
             disk_bytes: sizes.iter().map(|size| size.disk_bytes).max().unwrap_or(0),
             payments_per_s: made.per_s,
         };
         story.say(format!(
-            "open: {done} made, {:.0}/s; the largest replica has {} MiB in memory, {} MiB on disk.",
+            "open: {done} created, {:.0}/s; the largest replica has {} MiB in memory, {} MiB on disk.",
             made.per_s,
             point.resident_bytes >> 20,
             point.disk_bytes >> 20
@@ -149,22 +150,22 @@ async fn fill(cluster: &Cluster, invoices: usize, story: &Story) -> Result<Vec<P
     Ok(growth)
 }
 
-/// Makes invoices that expire at the same time, and waits until all have.
+/// Creates invoices that expire at the same time, and waits until all have expired.
 async fn expire(
     cluster: &Cluster,
     invoices: usize,
     (seconds, per_s): (u64, f64),
     story: &Story,
-) -> Result<Expiry, BenchError> {
+) -> Result<ExpiryResults, BenchError> {
     let open = || async {
         let status = cluster.replicas[0].client.status().await.map_err(ClusterError::from)?;
         Ok::<_, BenchError>(status.invoices_by_state.get("open").copied().unwrap_or(0))
     };
     let before = open().await?;
-    #[allow(clippy::cast_precision_loss, reason = "about so long")]
+    #[allow(clippy::cast_precision_loss, reason = "the duration is an estimate")]
     let making = Duration::from_secs_f64(invoices as f64 / per_s * 1.5 + 3.0);
     let moment = Instant::now() + making;
-    story.say(format!("open: {invoices} more, which expire in {} s.", making.as_secs()));
+    story.say(format!("open: creating {invoices} more invoices that expire in {} s.", making.as_secs()));
     let request = || AddInvoiceRequest {
         expiry_secs: moment.saturating_duration_since(Instant::now()).as_secs().max(1),
         ..invoices::request(false)
@@ -175,16 +176,16 @@ async fn expire(
     let made = u64::try_from(calls.count).unwrap_or(u64::MAX);
     while open().await? > before.saturating_add(made) {
         if moment.elapsed() > ENDS {
-            return Err(BenchError::Missing("invoices that have expired are open".into()));
+            return Err(BenchError::Missing("invoices are still open 10 minutes after their expiry".into()));
         }
         tokio::time::sleep(CALL_EVERY).await;
     }
     let ended_after_s = moment.elapsed().as_secs_f64();
-    story.say(format!("open: they had ended after {ended_after_s:.1} s."));
-    Ok(Expiry { invoices, ended_after_s, calls })
+    story.say(format!("open: all invoices of the batch had expired after {ended_after_s:.1} s."));
+    Ok(ExpiryResults { invoices, ended_after_s, calls })
 }
 
-/// Makes invoices at a fixed rate and reads pages beside, one after the other.
+/// Creates invoices at a fixed rate while one client reads pages sequentially. Returns the latency of both.
 async fn call(cluster: &Cluster, time: Duration) -> Result<(Quantiles, Quantiles), BenchError> {
     let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
     let reader = clients[0].clone();
@@ -193,7 +194,7 @@ async fn call(cluster: &Cluster, time: Duration) -> Result<(Quantiles, Quantiles
     let reading = async move {
         let (mut samples, mut at) = (Vec::new(), newest);
         while Instant::now() < until {
-            // Anywhere, and each time somewhere else.
+            // Pick a pseudo-random position in the list.
             at = at.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let after_add_index = (at >> 20) % newest.max(1) + 1;
             let request = ListInvoicesRequest {

@@ -1,10 +1,10 @@
-//! What a proxy beside LND takes: memory with as many open HTLCs as a node with many channels can have, and for how long LND's
-//! seat is empty when the proxy is restarted. What it adds to an HTLC's way is the difference of `bench latency` with `--proxies`
-//! and without.
+//! Measures the proxy's memory with the maximum number of pending HTLCs on a node with many channels, and how long
+//! LND's interceptor slot is empty when the proxy restarts. To get the latency that the proxy adds, compare `bench
+//! latency` with and without `--proxies`.
 
 use super::{
-    BenchError, Options, drive::Driver, mint::Mint, mint::Shape, quantiles::Quantiles, setup, slots::Slots,
-    usage::resident_bytes,
+    BenchError, Options, drive::LoadDriver, generator::PaymentGenerator, generator::PaymentShape,
+    interceptor_gaps::StreamCounts, quantiles::Quantiles, setup, usage::resident_bytes,
 };
 use crate::{
     cluster::{Cluster, ClusterError, fetch, until},
@@ -13,45 +13,45 @@ use crate::{
 use serde::Serialize;
 use std::time::Duration;
 
-/// HTLCs of each channel. It can have 483 in one direction, and payments are not spread quite evenly.
+/// Number of HTLCs per channel. The limit is 483 per direction, and payments are not spread exactly evenly.
 const HTLCS_MAX: usize = 480;
 
 const CHANNELS: u32 = 100;
 
-/// An orderly end takes no longer.
+/// Timeout for a graceful shutdown.
 const END_WITHIN: Duration = Duration::from_secs(10);
 
-/// Between two restarts, with everything in order.
+/// Delay between two restarts, after the cluster is healthy.
 const CALM: Duration = Duration::from_millis(300);
 
-/// See the [module](self).
+/// Results of `bench proxy`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Proxy {
-    /// Open HTLCs at one node, with all replicas away.
+pub struct ProxyResults {
+    /// Number of pending HTLCs at one node while all replicas are down.
     pub htlcs: usize,
-    /// The proxy's memory before there was any.
+    /// Resident memory of the proxy without HTLCs, in bytes.
     pub idle_bytes: u64,
-    /// And with all of them.
+    /// Resident memory of the proxy with all HTLCs pending, in bytes.
     pub resident_bytes: u64,
-    /// How often a proxy was replaced in each way.
+    /// Number of proxy restarts of each kind.
     pub restarts: usize,
-    /// For how long nobody sat in LND's seat when another process took over, as the node sees it.
+    /// Time for which LND's interceptor slot was empty during a hot restart, as measured by the node.
     pub handed_over: Quantiles,
-    /// The same when the standby took over after SIGKILL of the active process.
+    /// Time for which the slot was empty when the standby took over after SIGKILL of the active process.
     pub killed: Quantiles,
-    /// The same with two `--standby peer` processes, as in the sidecar set-up.
+    /// Time for which the slot was empty after SIGKILL with two `--standby peer` processes, as in the sidecar setup.
     pub killed_peer: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Proxy, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<ProxyResults, BenchError> {
     let htlcs = if options.quick { 1_000 } else { HTLCS_MAX * CHANNELS as usize };
     let restarts = if options.quick { 2 } else { options.kills };
     let options = Options { proxies: true, channels: CHANNELS, ..options.clone() };
     let mut cluster = setup::start(&options, "proxy").await?;
-    let mint = Mint::open(&cluster).await?;
-    let mut driver = Driver::open(&cluster).await?;
+    let mint = PaymentGenerator::open(&cluster).await?;
+    let mut driver = LoadDriver::open(&cluster).await?;
 
-    story.say(format!("proxy: another one takes over, {restarts} times."));
+    story.say(format!("proxy: hot restart, {restarts} times."));
     let handed_over = unheld(&mut cluster, restarts, true).await?;
     story.say(format!("proxy: SIGKILL, and the standby takes over, {restarts} times."));
     let killed = unheld(&mut cluster, restarts, false).await?;
@@ -61,8 +61,8 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Proxy, B
     }
     let killed_peer = unheld(&mut cluster, restarts, false).await?;
 
-    story.say(format!("proxy: {htlcs} HTLCs at one node, and no replica."));
-    let payments = mint.make(htlcs, Shape::SingleAt(0)).await?;
+    story.say(format!("proxy: {htlcs} pending HTLCs at one node, with all replicas down."));
+    let payments = mint.make(htlcs, PaymentShape::SingleAt(0)).await?;
     for replica in &mut cluster.replicas {
         replica.process.kill().await.map_err(ClusterError::from)?;
     }
@@ -72,14 +72,14 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Proxy, B
     }
     let metrics = cluster.lnds[0].proxy.as_ref().map(|proxy| proxy.metrics);
     let shown = format!("mux_proxy_htlcs{{client=\"cluster\"}} {htlcs}\n");
-    until("the proxy has all of them", setup::READY, || async {
+    until("the proxy holds all HTLCs", setup::READY, || async {
         let page = fetch(metrics?, "/metrics").await.ok()?;
         String::from_utf8_lossy(&page).contains(&shown).then_some(())
     })
     .await
     .map_err(ClusterError::from)?;
     let resident_bytes = memory(&cluster);
-    Ok(Proxy { htlcs, idle_bytes, resident_bytes, restarts, handed_over, killed, killed_peer })
+    Ok(ProxyResults { htlcs, idle_bytes, resident_bytes, restarts, handed_over, killed, killed_peer })
 }
 
 async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result<Quantiles, BenchError> {
@@ -87,10 +87,11 @@ async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result
     for number in 0..times {
         setup::healthy(cluster).await?;
         tokio::time::sleep(CALM).await;
-        let slots = Slots::look(cluster).await?;
+        let slots = StreamCounts::look(cluster).await?;
         let at = number % cluster.lnds.len();
         let proxy = cluster.lnds[at].proxy.as_mut();
-        let proxy = proxy.ok_or_else(|| BenchError::Missing("there is no proxy".into()))?;
+        let proxy = proxy
+            .ok_or_else(|| BenchError::Missing("cannot restart the proxy: the LND node has none".into()))?;
         if hands_over {
             proxy.hand_over(END_WITHIN).await?;
         } else {

@@ -1,27 +1,27 @@
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// What many measurements come to, in milliseconds; by the nearest rank, so each was measured.
+/// Latency percentiles, in milliseconds. They use the nearest-rank method, so each is an actual sample.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Quantiles {
-    /// How many there are.
+    /// Number of samples.
     pub count: usize,
-    /// Half are not above it.
+    /// The median.
     pub p50_ms: f64,
-    /// 90 % are not.
+    /// The 90th percentile.
     pub p90_ms: f64,
-    /// 95 %.
+    /// The 95th percentile.
     pub p95_ms: f64,
-    /// 99 %.
+    /// The 99th percentile.
     pub p99_ms: f64,
-    /// 99.9 %.
+    /// The 99.9th percentile.
     pub p999_ms: f64,
-    /// The greatest.
+    /// The maximum.
     pub max_ms: f64,
 }
 
 impl Quantiles {
-    /// Of microseconds, in any order.
+    /// Computes the percentiles of unsorted samples in microseconds.
     #[must_use]
     pub fn of(mut samples_us: Vec<u64>) -> Self {
         samples_us.sort_unstable();
@@ -42,7 +42,7 @@ impl Quantiles {
     }
 }
 
-/// Microseconds in milliseconds.
+/// Converts microseconds to milliseconds.
 #[allow(clippy::cast_precision_loss, reason = "2^53 µs are 285 years")]
 pub(super) fn ms(us: u64) -> f64 {
     us as f64 / 1_000.0

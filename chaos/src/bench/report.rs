@@ -1,55 +1,57 @@
-//! What is told at the end: tables for people, a line for machines.
+//! The benchmark report, printed as Markdown tables and as one line of JSON.
 
 use super::{
-    Api, CatchUp, Clients, CpuShare, Expiry, Failover, History, Idle, Latency, LostDisk, Machine, Open,
-    Options, Point, Proxy, Quantiles, Restart, Restarts, Saturation, Throughput, setup,
+    ApiResults, CatchUpResults, ClientResults, CpuShare, ExpiryResults, FailoverResults, GrowthSample,
+    HistoryResults, IdleResults, LatencyResults, LostDiskResults, Machine, OpenInvoiceResults, Options,
+    ProxyResults, Quantiles, RestartResult, RollingRestartResults, SaturationResults, ThroughputResults,
+    setup,
 };
 use crate::story::Story;
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 use serde::Serialize;
 
-/// Everything that was measured.
+/// Results of all measurements that ran.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// On what.
+    /// The host and the build.
     pub machine: Machine,
-    /// With what settings, in words.
+    /// Names and descriptions of the relevant settings.
     pub settings: Vec<(&'static str, String)>,
-    /// The small counts of `--quick`: the figures mean nothing.
+    /// Whether `--quick` was set, in which case the figures are not meaningful.
     pub quick: bool,
-    /// `bench idle`.
+    /// Results of `bench idle`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub idle: Option<Idle>,
-    /// `bench latency`.
+    pub idle: Option<IdleResults>,
+    /// Results of `bench latency`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub latency: Option<Latency>,
-    /// `bench throughput`.
+    pub latency: Option<LatencyResults>,
+    /// Results of `bench throughput`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub throughput: Option<Throughput>,
-    /// `bench failover`.
+    pub throughput: Option<ThroughputResults>,
+    /// Results of `bench failover`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub failover: Option<Vec<Failover>>,
-    /// `bench restart`.
+    pub failover: Option<Vec<FailoverResults>>,
+    /// Results of `bench restart`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub restarts: Option<Restarts>,
-    /// `bench api`.
+    pub restarts: Option<RollingRestartResults>,
+    /// Results of `bench api`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub api: Option<Api>,
-    /// `bench clients`.
+    pub api: Option<ApiResults>,
+    /// Results of `bench clients`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub clients: Option<Clients>,
-    /// `bench history`.
+    pub clients: Option<ClientResults>,
+    /// Results of `bench history`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub history: Option<History>,
-    /// `bench lost-disk`.
+    pub history: Option<HistoryResults>,
+    /// Results of `bench lost-disk`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub lost_disk: Option<LostDisk>,
-    /// `bench open`.
+    pub lost_disk: Option<LostDiskResults>,
+    /// Results of `bench open`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub open: Option<Open>,
-    /// `bench proxy`.
+    pub open: Option<OpenInvoiceResults>,
+    /// Results of `bench proxy`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub proxy: Option<Proxy>,
+    pub proxy: Option<ProxyResults>,
 }
 
 impl Report {
@@ -72,7 +74,7 @@ impl Report {
         }
     }
 
-    /// For people, as Markdown.
+    /// Prints the report as Markdown.
     pub(super) fn print(&self, story: &Story) {
         story.print("");
         self.print_machine(story);
@@ -100,8 +102,8 @@ impl Report {
         if let Some(history) = &self.history {
             print_history(story, history);
         }
-        if let Some(LostDisk { invoices, came_back }) = &self.lost_disk {
-            let who = format!("\nA replica that has lost its disk after {invoices} invoices, by itself");
+        if let Some(LostDiskResults { invoices, came_back }) = &self.lost_disk {
+            let who = format!("\nAutomatic rejoin after a disk loss, with {invoices} invoices");
             print_catch_up(story, &who, came_back);
         }
         if let Some(open) = &self.open {
@@ -111,14 +113,14 @@ impl Report {
             print_proxy(story, proxy);
         }
         if self.quick || !self.machine.release_build {
-            story.print("\nThese figures mean nothing: --quick, or a build without optimisation.");
+            story.print("\nThese figures are not meaningful: this run used --quick or a debug build.");
         }
     }
 
     fn print_machine(&self, story: &Story) {
         let machine = &self.machine;
         story.print(&format!(
-            "{} cores of {}, {} MiB, Linux {}, {}; a 4 KiB write with fdatasync there: p50 {} ms, p99 {} ms. {}, version {}, commit {}.",
+            "{} cores of {}, {} MiB, Linux {}, {}; 4 KiB write with fdatasync: p50 {} ms, p99 {} ms. {}, version {}, commit {}.",
             machine.cores,
             machine.cpu,
             machine.memory_mib,
@@ -136,7 +138,7 @@ impl Report {
     }
 }
 
-/// A table whose columns but the first are figures.
+/// Creates a table with all columns except the first aligned right.
 pub(super) fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN).set_header(header);
@@ -146,12 +148,12 @@ pub(super) fn table(header: &[&str]) -> Table {
     table
 }
 
-/// The five that are told of every distribution.
+/// Formats p50, p90, p95, p99 and the maximum.
 pub(super) fn five(quantiles: &Quantiles) -> [String; 5] {
     [quantiles.p50_ms, quantiles.p90_ms, quantiles.p95_ms, quantiles.p99_ms, quantiles.max_ms].map(number)
 }
 
-/// A figure without more digits than it deserves.
+/// Formats a number with about three significant digits.
 pub(super) fn number(value: f64) -> String {
     match value {
         value if value >= 100.0 => format!("{value:.0}"),
@@ -166,10 +168,10 @@ fn row(name: &str, count: usize, quantiles: &Quantiles) -> Vec<String> {
     row
 }
 
-fn print_idle(story: &Story, idle: &Idle) {
-    let mut all = table(&["Nobody pays", "CPU, % of a core", "memory MiB"]);
+fn print_idle(story: &Story, idle: &IdleResults) {
+    let mut all = table(&["Idle cluster", "CPU, % of a core", "memory MiB"]);
     for replica in &idle.replicas {
-        let role = if replica.leads { "leads" } else { "follows" };
+        let role = if replica.leads { "leader" } else { "follower" };
         all.add_row([
             format!("{} ({role})", replica.name),
             number(replica.cores * 100.0),
@@ -180,9 +182,9 @@ fn print_idle(story: &Story, idle: &Idle) {
     story.print(&format!("{} front nodes, {} s.", idle.front_nodes, idle.seconds));
 }
 
-fn print_latency(story: &Story, latency: &Latency) {
+fn print_latency(story: &Story, latency: &LatencyResults) {
     let mut table =
-        table(&["Offered → SETTLE, low load (ms)", "payments", "p50", "p90", "p95", "p99", "max"]);
+        table(&["Intercepted → SETTLE, low load (ms)", "payments", "p50", "p90", "p95", "p99", "max"]);
     let (leader, follower) = (&latency.owner_is_leader, &latency.owner_is_follower);
     table.add_row(row("link owner is leader", leader.count, leader));
     table.add_row(row("link owner is follower", follower.count, follower));
@@ -194,8 +196,8 @@ fn print_latency(story: &Story, latency: &Latency) {
     }
 }
 
-fn print_throughput(story: &Story, throughput: &Throughput) {
-    let mut rates = table(&["Saturation", "payments/s", "under way", "p50 ms", "p90", "p95", "p99", "max"]);
+fn print_throughput(story: &Story, throughput: &ThroughputResults) {
+    let mut rates = table(&["Saturation", "payments/s", "in flight", "p50 ms", "p90", "p95", "p99", "max"]);
     for (name, saturation) in
         [("single-part", &throughput.single), ("4 parts over 2 nodes", &throughput.four_parts)]
     {
@@ -206,16 +208,8 @@ fn print_throughput(story: &Story, throughput: &Throughput) {
     story.print(&format!("\n{rates}"));
     print_saturation(story, "single-part", &throughput.single);
     print_saturation(story, "4 parts", &throughput.four_parts);
-    let mut made = table(&[
-        "Invoices over the API",
-        "per second",
-        "calls at a time",
-        "p50 ms",
-        "p90",
-        "p95",
-        "p99",
-        "max",
-    ]);
+    let mut made =
+        table(&["Invoice creation", "per second", "concurrent calls", "p50 ms", "p90", "p95", "p99", "max"]);
     for creation in &throughput.invoices {
         let mut row = vec![creation.kind.to_owned(), number(creation.per_s), creation.calls.to_string()];
         row.extend(five(&creation.answered));
@@ -228,9 +222,9 @@ fn print_throughput(story: &Story, throughput: &Throughput) {
     ));
 }
 
-pub(super) fn print_saturation(story: &Story, name: &str, saturation: &Saturation) {
+pub(super) fn print_saturation(story: &Story, name: &str, saturation: &SaturationResults) {
     let counts = &saturation.counts;
-    // Unlike a rate it does not depend on who else uses the machine.
+    // Unlike the payment rate, CPU time per payment does not depend on other load on the machine.
     let us_per_payment = |share: &CpuShare| share.cores / saturation.payments_per_s.max(1e-6) * 1e6;
     let cpu: Vec<String> = saturation
         .cpu
@@ -259,26 +253,26 @@ pub(super) fn print_saturation(story: &Story, name: &str, saturation: &Saturatio
     }
 }
 
-fn print_failover(story: &Story, failover: &[Failover]) {
+fn print_failover(story: &Story, failover: &[FailoverResults]) {
     let mut all = table(&["Until the next HTLC is settled (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
     for kind in failover {
         all.add_row(row(kind.what, kind.times, &kind.answered));
     }
     story.print(&format!("\n{all}"));
-    let mut unheld = table(&["Nobody holds the stream (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
+    let mut unheld = table(&["Interceptor slot empty (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
     for kind in failover.iter().filter(|kind| kind.unheld.count > 0) {
         unheld.add_row(row(kind.what, kind.unheld.count, &kind.unheld));
     }
     story.print(&format!("\n{unheld}"));
 }
 
-fn print_api(story: &Story, api: &Api) {
+fn print_api(story: &Story, api: &ApiResults) {
     let mut all = table(&["Applications (ms)", "n", "p50", "p90", "p95", "p99", "max"]);
     for (what, calls) in [
         ("stored invoices", &api.stored),
         ("stateless invoices", &api.stateless),
         ("lookups, linearizable", &api.lookups),
-        ("the same, a connection to each replica", &api.shared_lookups),
+        ("lookups, one shared connection per replica", &api.shared_lookups),
     ] {
         all.add_row(row(
             &format!("{what}: {}/s", number(calls.per_s)),
@@ -296,19 +290,20 @@ fn print_api(story: &Story, api: &Api) {
     story.print(&format!("\n{all}"));
 }
 
-fn print_clients(story: &Story, clients: &Clients) {
-    let mut others = table(&["AddInvoice of others (ms)", "calls", "p50", "p90", "p95", "p99", "max"]);
+fn print_clients(story: &Story, clients: &ClientResults) {
+    let mut others =
+        table(&["AddInvoice by an active client (ms)", "calls", "p50", "p90", "p95", "p99", "max"]);
     let (before, with) = (&clients.others_before, &clients.others_with);
-    others.add_row(row("before", before.count, before));
+    others.add_row(row("without idle clients", before.count, before));
     others.add_row(row(&format!("with {} idle clients", clients.idle), with.count, with));
     story.print(&format!("\n{others}"));
     story.print(&format!(
-        "Memory of their replica: {} MiB before, {} MiB with them.",
+        "Replica memory: {} MiB without the idle clients, {} MiB with them.",
         mib(clients.resident_before),
         mib(clients.resident_with)
     ));
     story.print(&format!(
-        "{} of {} clients that came at once were served within {} ms; {} of {} silent ones were shown out within {} ms.",
+        "{} of {} clients in a burst were served within {} ms; {} of {} silent clients were disconnected within {} ms.",
         clients.burst_served,
         clients.burst,
         clients.burst_ms,
@@ -317,20 +312,20 @@ fn print_clients(story: &Story, clients: &Clients) {
         clients.silent_ms
     ));
     if let Some(error) = &clients.burst_error {
-        story.print(&format!("One that was not served: {error}"));
+        story.print(&format!("Example error from the burst: {error}"));
     }
     let next = clients.next_call.as_deref().unwrap_or("answered");
     story.print(&format!("The call after {} unread streams on one connection: {next}.", clients.unread));
 }
 
-fn print_proxy(story: &Story, proxy: &Proxy) {
+fn print_proxy(story: &Story, proxy: &ProxyResults) {
     let mut all = table(&["Restarts of a proxy (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
     all.add_row(row("interceptor slot empty: reload", proxy.handed_over.count, &proxy.handed_over));
     all.add_row(row("interceptor slot empty: SIGKILL", proxy.killed.count, &proxy.killed));
     all.add_row(row("interceptor slot empty: SIGKILL, peers", proxy.killed_peer.count, &proxy.killed_peer));
     story.print(&format!("\n{all}"));
     story.print(&format!(
-        "{} restarts of a proxy. Its memory: {} MiB, with {} open HTLCs {} MiB.",
+        "{} proxy restarts of each kind. Proxy memory: {} MiB when idle; with {} pending HTLCs, {} MiB.",
         proxy.restarts,
         mib(proxy.idle_bytes),
         proxy.htlcs,
@@ -338,14 +333,14 @@ fn print_proxy(story: &Story, proxy: &Proxy) {
     ));
 }
 
-fn print_restarts(story: &Story, restarts: &Restarts) {
-    let how = if restarts.abruptly { "Replicas fail" } else { "Restarts in order" };
+fn print_restarts(story: &Story, restarts: &RollingRestartResults) {
+    let how = if restarts.abruptly { "Replica failures" } else { "Graceful restarts" };
     let mut all = table(&[&format!("{how}, under load (ms)"), "times", "p50", "p90", "p95", "p99", "max"]);
-    all.add_row(row("nobody holds the stream", restarts.unheld.count, &restarts.unheld));
-    all.add_row(row("payments that are settled", restarts.answered.count, &restarts.answered));
+    all.add_row(row("interceptor slot empty", restarts.unheld.count, &restarts.unheld));
+    all.add_row(row("latency of settled payments", restarts.answered.count, &restarts.answered));
     story.print(&format!("\n{all}"));
     story.print(&format!(
-        "{} times, {} payments at {}/s: {} settled, {} of them at a second front node; {} failed.",
+        "{} restarts, {} payments at {}/s: {} settled, {} of them at a second front node; {} failed.",
         restarts.times,
         restarts.payments,
         number(restarts.payments_per_s),
@@ -358,14 +353,14 @@ fn print_restarts(story: &Story, restarts: &Restarts) {
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "MiB of a replica")]
+#[allow(clippy::cast_precision_loss, reason = "sizes are approximate")]
 fn mib(bytes: u64) -> String {
     number(bytes as f64 / f64::from(1 << 20))
 }
 
-fn print_catch_up(story: &Story, who: &str, catch_up: &CatchUp) {
+fn print_catch_up(story: &Story, who: &str, catch_up: &CatchUpResults) {
     story.print(&format!(
-        "{who}: a voter after {} s, {} MiB in memory, {} MiB on disk; {} payments/s and p99 {} ms for {} s meanwhile.",
+        "{who}: a voter after {} s, {} MiB in memory, {} MiB on disk; {} payments/s and p99 {} ms during {} s of load.",
         number(catch_up.voter_s),
         mib(catch_up.resident_bytes),
         mib(catch_up.disk_bytes),
@@ -375,8 +370,8 @@ fn print_catch_up(story: &Story, who: &str, catch_up: &CatchUp) {
     ));
 }
 
-fn print_each_restart(story: &Story, all: &[Restart]) {
-    let mut restarts = table(&["Restart", "ready after s", "memory MiB then"]);
+fn print_each_restart(story: &Story, all: &[RestartResult]) {
+    let mut restarts = table(&["Restart", "seconds until ready", "memory MiB"]);
     for restart in all {
         restarts.add_row([
             format!("{} {}", restart.replica, restart.signal),
@@ -387,7 +382,7 @@ fn print_each_restart(story: &Story, all: &[Restart]) {
     story.print(&format!("\n{restarts}"));
 }
 
-fn print_growth(story: &Story, invoices: &str, rate: &str, points: &[Point]) {
+fn print_growth(story: &Story, invoices: &str, rate: &str, points: &[GrowthSample]) {
     let mut growth = table(&[invoices, "memory MiB", "disk MiB", rate]);
     for point in points {
         growth.add_row([
@@ -400,13 +395,13 @@ fn print_growth(story: &Story, invoices: &str, rate: &str, points: &[Point]) {
     story.print(&format!("\n{growth}"));
 }
 
-fn print_open(story: &Story, open: &Open) {
-    print_growth(story, "Open invoices", "made/s meanwhile", &open.growth);
+fn print_open(story: &Story, open: &OpenInvoiceResults) {
+    print_growth(story, "Open invoices", "created/s", &open.growth);
     let mut calls =
-        table(&["With all of them open (ms)", "calls", "p50", "p90", "p95", "p99", "max", "p99.9"]);
+        table(&["With all invoices open (ms)", "calls", "p50", "p90", "p95", "p99", "max", "p99.9"]);
     for (name, times) in [
-        ("new invoice, 100 a second", &open.calls),
-        ("page anywhere", &open.pages),
+        ("new invoice, 100 per second", &open.calls),
+        ("random page", &open.pages),
         ("new invoice while others expire", &open.expiry.calls),
     ] {
         let mut row = row(name, times.count, times);
@@ -417,19 +412,19 @@ fn print_open(story: &Story, open: &Open) {
     print_each_restart(story, &open.restarts);
     let change = (open.full.per_s / open.empty.per_s - 1.0) * 100.0;
     story.print(&format!(
-        "New invoices: {}/s empty, {}/s with {} open ones ({change:+.1} %). {} streams moved, {} elections.",
+        "New invoices: {}/s in the empty cluster, {}/s with {} open invoices ({change:+.1} %). {} streams moved, {} elections.",
         number(open.empty.per_s),
         number(open.full.per_s),
         open.invoices,
         open.streams_moved,
         open.elections
     ));
-    let Expiry { invoices, ended_after_s, .. } = &open.expiry;
-    story.print(&format!("{invoices} that expired together had ended after {} s.", number(*ended_after_s)));
+    let ExpiryResults { invoices, ended_after_s, .. } = &open.expiry;
+    story.print(&format!("Expiring {invoices} invoices at once took {} s.", number(*ended_after_s)));
 }
 
-fn print_history(story: &Story, history: &History) {
-    print_growth(story, "Settled invoices", "payments/s meanwhile", &history.growth);
+fn print_history(story: &Story, history: &HistoryResults) {
+    print_growth(story, "Settled invoices", "payments/s", &history.growth);
     print_each_restart(story, &history.restarts);
     for size in &history.replicas {
         story.print(&format!(
@@ -440,10 +435,10 @@ fn print_history(story: &Story, history: &History) {
             history.invoices
         ));
     }
-    print_catch_up(story, "An empty replica that is added then", &history.catch_up);
+    print_catch_up(story, "Catch-up of a new replica", &history.catch_up);
     let change = (history.full.payments_per_s / history.empty.payments_per_s - 1.0) * 100.0;
     story.print(&format!(
-        "Throughput: {} payments/s empty, {} after {} invoices ({change:+.1} %).",
+        "Throughput: {} payments/s in the empty cluster, {} after {} invoices ({change:+.1} %).",
         number(history.empty.payments_per_s),
         number(history.full.payments_per_s),
         history.invoices

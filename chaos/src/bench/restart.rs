@@ -1,15 +1,17 @@
-//! What payers notice when one replica after the other is restarted in order (SIGTERM), as for an upgrade, or fails without a word.
+//! Measures the effect on payers of a rolling restart (SIGTERM), as in an upgrade, or of replicas that fail abruptly in
+//! turn.
 //!
-//! Payments begin at a fixed rate, whatever becomes of the others. One that a front node refuses by itself, because nobody holds
-//! its stream, is made once more through the next node, as payers do it; it has failed when each has refused it.
+//! Payments start at a fixed rate regardless of earlier payments (open loop). If a front node fails a payment because
+//! no interceptor is connected, the payer retries through the next node. A payment counts as failed when every node has
+//! failed it.
 
 use super::{
     BenchError, Options,
-    drive::Driver,
-    mint::{Mint, Shape},
+    drive::LoadDriver,
+    generator::{PaymentGenerator, PaymentShape},
+    interceptor_gaps::StreamCounts,
     quantiles::{Quantiles, us_since},
     setup,
-    slots::Slots,
 };
 use crate::{
     cluster::{Cluster, ClusterError, Replica},
@@ -24,61 +26,61 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// 200 payments a second.
+/// Interval between payments: 200 payments per second.
 const PAY_EVERY: Duration = Duration::from_millis(5);
 
-/// More than a replica takes to hand over and end.
+/// Timeout for a replica to hand over its roles and exit.
 const END_WITHIN: Duration = Duration::from_secs(20);
 
-/// How long a replica stands still: longer than the others wait for it.
-const STANDS_STILL: Duration = Duration::from_secs(3);
+/// How long a replica is paused: longer than the other replicas wait for it.
+const PAUSE_DURATION: Duration = Duration::from_secs(3);
 
-/// Between two restarts, with everything in order.
+/// Delay between two restarts, after the cluster is healthy.
 const CALM: Duration = Duration::from_millis(500);
 
-/// Payments that are open when the last replica is back get this long.
+/// Time allowed for payments that are still pending after the last restart.
 const DRAIN: Duration = Duration::from_secs(60);
 
-/// What came of it.
+/// Results of `bench restart`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Restarts {
-    /// Replicas that were restarted.
+pub struct RollingRestartResults {
+    /// Number of restarts.
     pub times: usize,
-    /// They were killed, or stood still.
+    /// Whether the replicas were killed or paused instead of shut down gracefully.
     pub abruptly: bool,
-    /// For how long nobody held a front node's stream, as the node sees it.
+    /// Time for which a front node had no interceptor, as measured by the node.
     pub unheld: Quantiles,
-    /// From the beginning of a payment to its settled HTLC.
+    /// Time from the start of a payment to the settlement of its HTLC.
     pub answered: Quantiles,
-    /// Payments made meanwhile.
+    /// Number of payments started.
     pub payments: u64,
-    /// How many began in a second.
+    /// Payments started per second.
     pub payments_per_s: f64,
-    /// Settled, at whichever front node.
+    /// Number of payments that settled at any front node.
     pub settled: u64,
-    /// Of these, after another front node had refused them.
+    /// Number of payments that settled only after a retry through another front node.
     pub settled_elsewhere: u64,
-    /// Neither.
+    /// Number of payments that failed.
     pub failed: u64,
-    /// Why.
+    /// Number of failed payments per reason.
     pub reasons: BTreeMap<String, u64>,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Restarts, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<RollingRestartResults, BenchError> {
     let mut cluster = setup::start(options, "restart").await?;
     let times = if options.quick { cluster.replicas.len() } else { options.kills };
     let signal = if options.abruptly { "SIGKILL or SIGSTOP" } else { "SIGTERM" };
-    story.say(format!("restart: {signal} to one replica after the other, {times} times, under load."));
+    story.say(format!("restart: {signal} to each replica in turn, {times} times, under load."));
     let mut payers = Payers {
-        mint: Mint::open(&cluster).await?,
-        driver: Driver::open(&cluster).await?,
+        mint: PaymentGenerator::open(&cluster).await?,
+        driver: LoadDriver::open(&cluster).await?,
         nodes: cluster.lnds.len(),
         open: HashMap::new(),
         made: 0,
-        ends: Ends::default(),
+        ends: PaymentOutcomes::default(),
     };
     setup::healthy(&mut cluster).await?;
-    let slots = Slots::look(&cluster).await?;
+    let slots = StreamCounts::look(&cluster).await?;
     let over = AtomicBool::new(false);
     let restarted = async {
         let restarted = restart_all(&mut cluster, times, options.abruptly).await;
@@ -89,10 +91,10 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Restarts
     tokio::try_join!(restarted, payers.pay_until(&over))?;
     let seconds = began.elapsed().as_secs_f64();
     let unheld = Quantiles::of(slots.unheld_us(&cluster).await?);
-    let Ends { payments, settled, settled_elsewhere, failed, reasons, answered_us } = payers.ends;
-    #[allow(clippy::cast_precision_loss, reason = "a rate is no exact number")]
+    let PaymentOutcomes { payments, settled, settled_elsewhere, failed, reasons, answered_us } = payers.ends;
+    #[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
     let payments_per_s = payments as f64 / seconds.max(1e-6);
-    Ok(Restarts {
+    Ok(RollingRestartResults {
         times,
         abruptly: options.abruptly,
         unheld,
@@ -113,7 +115,7 @@ async fn restart_all(cluster: &mut Cluster, times: usize, abruptly: bool) -> Res
         if abruptly && (number / cluster.replicas.len()) % 2 == 1 {
             let process = &mut cluster.replicas[at].process;
             process.pause().map_err(ClusterError::from)?;
-            tokio::time::sleep(STANDS_STILL).await;
+            tokio::time::sleep(PAUSE_DURATION).await;
             process.resume().map_err(ClusterError::from)?;
         } else {
             end(&mut cluster.replicas[at], abruptly).await?;
@@ -130,13 +132,13 @@ async fn end(replica: &mut Replica, abruptly: bool) -> Result<(), BenchError> {
     }
     let status = replica.process.terminate(END_WITHIN).await.map_err(ClusterError::from)?;
     if !status.success() {
-        return Err(BenchError::Missing(format!("{} ended with {status}", replica.name)));
+        return Err(BenchError::Missing(format!("graceful shutdown of {} failed: {status}", replica.name)));
     }
     Ok(())
 }
 
 #[derive(Debug, Default)]
-struct Ends {
+struct PaymentOutcomes {
     payments: u64,
     settled: u64,
     settled_elsewhere: u64,
@@ -145,21 +147,21 @@ struct Ends {
     answered_us: Vec<u64>,
 }
 
-/// A payment under way.
+/// A payment attempt in flight.
 #[derive(Clone, Copy, Debug)]
-struct Try {
+struct PaymentAttempt {
     since: Instant,
     node: usize,
     refused_by: usize,
 }
 
 struct Payers {
-    mint: Mint,
-    driver: Driver,
+    mint: PaymentGenerator,
+    driver: LoadDriver,
     nodes: usize,
-    open: HashMap<u64, Try>,
+    open: HashMap<u64, PaymentAttempt>,
     made: usize,
-    ends: Ends,
+    ends: PaymentOutcomes,
 }
 
 impl Payers {
@@ -173,12 +175,19 @@ impl Payers {
                     return Ok(());
                 }
                 if Instant::now() > *drained_by.get_or_insert(next + DRAIN) {
-                    return Err(BenchError::Missing(format!("{} payments have no end", self.open.len())));
+                    return Err(BenchError::Missing(format!(
+                        "{} payments are still pending 60 s after the last restart",
+                        self.open.len()
+                    )));
                 }
             } else {
                 self.ends.payments += 1;
-                self.begin(Try { since: Instant::now(), node: self.made % self.nodes, refused_by: 0 })
-                    .await?;
+                self.begin(PaymentAttempt {
+                    since: Instant::now(),
+                    node: self.made % self.nodes,
+                    refused_by: 0,
+                })
+                .await?;
             }
             while Instant::now() < next {
                 for verdict in self.driver.next_ends(next).await? {
@@ -190,22 +199,27 @@ impl Payers {
         }
     }
 
-    async fn begin(&mut self, payment: Try) -> Result<(), BenchError> {
+    async fn begin(&mut self, payment: PaymentAttempt) -> Result<(), BenchError> {
         self.made += 1;
-        let made = self.mint.payment(self.made, Shape::SingleAt(payment.node))?;
+        let made = self.mint.payment(self.made, PaymentShape::SingleAt(payment.node))?;
         let tag = self.driver.begin(made).await?;
         self.open.insert(tag, payment);
         Ok(())
     }
 
-    /// What became of a payment: whether it is made once more.
-    fn note(&mut self, verdict: &Verdict) -> Option<Try> {
+    /// Records a payment's outcome. Returns the next attempt if the payment should be retried.
+    fn note(&mut self, verdict: &Verdict) -> Option<PaymentAttempt> {
         let payment = self.open.remove(&verdict.tag)?;
         note(&mut self.ends, payment, self.nodes, verdict)
     }
 }
 
-fn note(ends: &mut Ends, payment: Try, nodes: usize, verdict: &Verdict) -> Option<Try> {
+fn note(
+    ends: &mut PaymentOutcomes,
+    payment: PaymentAttempt,
+    nodes: usize,
+    verdict: &Verdict,
+) -> Option<PaymentAttempt> {
     let refused_by = payment.refused_by + 1;
     match verdict.kind() {
         Kind::Settled => {
@@ -214,7 +228,7 @@ fn note(ends: &mut Ends, payment: Try, nodes: usize, verdict: &Verdict) -> Optio
             ends.settled_elsewhere += u64::from(payment.refused_by > 0);
         }
         Kind::FailedByNode if refused_by < nodes => {
-            return Some(Try { node: (payment.node + 1) % nodes, refused_by, ..payment });
+            return Some(PaymentAttempt { node: (payment.node + 1) % nodes, refused_by, ..payment });
         }
         kind => {
             ends.failed += 1;
@@ -231,11 +245,11 @@ mod tests {
 
     #[test]
     fn a_payment_has_failed_when_each_node_has_refused_it_or_the_payee_has() {
-        let mut ends = Ends::default();
+        let mut ends = PaymentOutcomes::default();
         let mut tell = |payment, kind: Kind| {
             note(&mut ends, payment, 2, &Verdict { kind: kind.into(), ..Verdict::default() })
         };
-        let first = Try { since: Instant::now(), node: 1, refused_by: 0 };
+        let first = PaymentAttempt { since: Instant::now(), node: 1, refused_by: 0 };
         assert!(tell(first, Kind::Settled).is_none());
         let second = tell(first, Kind::FailedByNode).unwrap();
         assert_eq!((second.node, second.refused_by), (0, 1));

@@ -1,25 +1,25 @@
-//! The cluster that is measured, and what all measurements do with it.
+//! Starts the benchmark cluster and provides helpers that all measurements share.
 
 use super::{BenchError, Options, usage::CpuMeter};
 use crate::cluster::{Cluster, ClusterError, ClusterOptions, Executable, until};
 use std::{path::PathBuf, time::Duration};
 
-/// How long the cluster may take to come to what is asked of it.
+/// Timeout for the cluster to reach a requested state.
 pub(super) const READY: Duration = Duration::from_secs(60);
 
-/// Replicas and simulated LND nodes, unless a measurement says otherwise.
+/// Default numbers of replicas and simulated LND nodes.
 pub(super) const REPLICAS: u16 = 3;
 pub(super) const LNDS: u32 = 2;
 
-/// How long links may take to be spread again: a leader evens them out after two minutes.
+/// Timeout for links to be spread over the replicas. The leader rebalances them after two minutes.
 const SPREAD: Duration = Duration::from_secs(180);
 
-/// Starts a fresh cluster for a measurement of this name.
+/// Starts a new cluster for the measurement `name`.
 pub(super) async fn start(options: &Options, name: &str) -> Result<Cluster, BenchError> {
     start_with(options, name, (REPLICAS, LNDS)).await
 }
 
-/// The same, with so many replicas and simulated LND nodes.
+/// Starts a new cluster with the given numbers of replicas and simulated LND nodes.
 pub(super) async fn start_with(
     options: &Options,
     name: &str,
@@ -33,12 +33,12 @@ pub(super) async fn start_with(
     setup.for_load = true;
     setup.dir = options.dir.as_ref().map(|dir| dir.join(name));
     if let Some(dir) = setup.dir.as_ref().filter(|dir| dir.exists()) {
-        return Err(BenchError::Missing(format!("{} exists already: choose another --dir", dir.display())));
+        return Err(BenchError::Missing(format!("{} already exists: choose another --dir", dir.display())));
     }
     Ok(Cluster::start(setup).await?)
 }
 
-/// Where a cluster's data will be: for the probe of the disk.
+/// Returns the directory that will hold the cluster's data, for the disk probe.
 pub(super) fn data_root(options: &Options) -> Result<PathBuf, BenchError> {
     match &options.dir {
         Some(dir) => {
@@ -49,7 +49,7 @@ pub(super) fn data_root(options: &Options) -> Result<PathBuf, BenchError> {
     }
 }
 
-/// The settings that count, in words.
+/// Returns descriptions of the settings that affect the results.
 pub(super) fn settings(options: &Options) -> Vec<(&'static str, String)> {
     let timing = mux_raft::replica::Timing::default();
     vec![
@@ -60,12 +60,12 @@ pub(super) fn settings(options: &Options) -> Vec<(&'static str, String)> {
             "election timeout",
             format!("{}–{} ms", timing.election_min.as_millis(), timing.election_max.as_millis()),
         ),
-        ("invoices", "stateless, auto-settled, issued ahead; onions by LDK, made ahead".into()),
-        ("everything else", "as by default".into()),
+        ("invoices", "stateless, auto-settled, issued in advance; onions built in advance by LDK".into()),
+        ("everything else", "defaults".into()),
     ]
 }
 
-/// CPU time from now on, of every process.
+/// Starts measuring the CPU time of every process.
 pub(super) fn meter(cluster: &Cluster) -> CpuMeter {
     let replicas = cluster.replicas.iter().map(|replica| (replica.name.clone(), replica.process.pid()));
     let lnds = cluster.lnds.iter().map(|lnd| (format!("lnd-{}", lnd.alias), lnd.process.pid()));
@@ -75,7 +75,7 @@ pub(super) fn meter(cluster: &Cluster) -> CpuMeter {
     CpuMeter::start(replicas.chain(lnds).chain(proxies).chain(own).collect())
 }
 
-/// Which replica holds each simulated LND's link; waits until no replica holds two.
+/// Waits until no replica owns two links, then returns the link owner of each simulated LND.
 pub(super) async fn owners(cluster: &mut Cluster) -> Result<Vec<usize>, BenchError> {
     let nodes: Vec<_> = cluster.lnds.iter().map(|lnd| lnd.node).collect();
     let deadline = tokio::time::Instant::now() + SPREAD;
@@ -88,18 +88,21 @@ pub(super) async fn owners(cluster: &mut Cluster) -> Result<Vec<usize>, BenchErr
         let mut distinct = owners.clone();
         distinct.sort_unstable();
         distinct.dedup();
-        // Behind proxies links are spread after minutes, and one who has several is as good a victim.
+        // With proxies, rebalancing takes minutes, and a replica that owns several links is an equally good failover
+        // target.
         if distinct.len() == nodes.len() || cluster.lnds.iter().all(|lnd| lnd.proxy.is_some()) {
             return Ok(owners);
         }
         if tokio::time::Instant::now() >= deadline {
-            return Err(BenchError::Missing("the links are not spread over the replicas".into()));
+            return Err(BenchError::Missing(
+                "timed out waiting for the links to be spread over the replicas".into(),
+            ));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Hands leadership to this replica and waits until all know.
+/// Transfers leadership to replica `at` and waits until all replicas know the new leader.
 pub(super) async fn lead(cluster: &mut Cluster, at: usize) -> Result<(), BenchError> {
     let deadline = tokio::time::Instant::now() + READY;
     loop {
@@ -116,13 +119,13 @@ pub(super) async fn lead(cluster: &mut Cluster, at: usize) -> Result<(), BenchEr
         if tokio::time::Instant::now() >= deadline {
             let name = &cluster.replicas[at].name;
             let why = asked.map_or_else(String::new, |error| format!(": {error}"));
-            return Err(BenchError::Missing(format!("{name} does not get to lead{why}")));
+            return Err(BenchError::Missing(format!("timed out transferring leadership to {name}{why}")));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-/// What the LND nodes have received so far, by their channels.
+/// Returns the amount that the LND nodes have received so far, according to their channel balances.
 pub(super) async fn received_msat(cluster: &Cluster) -> Result<u64, BenchError> {
     let mut sum = 0;
     for lnd in &cluster.lnds {
@@ -131,7 +134,7 @@ pub(super) async fn received_msat(cluster: &Cluster) -> Result<u64, BenchError> 
     Ok(sum)
 }
 
-/// Waits until every replica says that this many invoices are settled.
+/// Waits until every replica reports `count` settled invoices.
 pub(super) async fn settled_everywhere(cluster: &Cluster, count: u64) -> Result<(), BenchError> {
     for replica in &cluster.replicas {
         let client = &replica.client;
@@ -147,7 +150,7 @@ pub(super) async fn settled_everywhere(cluster: &Cluster, count: u64) -> Result<
     Ok(())
 }
 
-/// Waits until every replica has applied everything, and every link is up.
+/// Waits until every replica has caught up and every link is up.
 pub(super) async fn healthy(cluster: &mut Cluster) -> Result<(), BenchError> {
     cluster.wait_ready(READY).await.map_err(ClusterError::from)?;
     let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();

@@ -1,10 +1,10 @@
-//! As many payments as the cluster takes, and the making of invoices.
+//! Measures the maximum payment rate and the invoice creation rate.
 
 use super::{
     BenchError, Options,
-    drive::{Counts, Driver},
-    invoices::{self, Creation},
-    mint::{Mint, Shape},
+    drive::{LoadDriver, PaymentCounts},
+    generator::{PaymentGenerator, PaymentShape},
+    invoices::{self, InvoiceCreationStats},
     quantiles::Quantiles,
     setup,
     usage::CpuShare,
@@ -13,102 +13,107 @@ use crate::{cluster::Cluster, story::Story};
 use serde::Serialize;
 use std::time::Duration;
 
-/// Parts of a split payment.
+/// Number of parts of a multi-part payment.
 const PARTS: usize = 4;
 
-/// Payments under way that are tried, least first.
+/// Window sizes (payments in flight) to try, in ascending order.
 const WINDOWS: [usize; 5] = [32, 64, 128, 256, 512];
 
-/// How long each is tried.
+/// Duration of the trial for each window size.
 const TRIAL: Duration = Duration::from_secs(4);
 
-/// A window whose payments wait longer than this is too large.
+/// Highest acceptable p99 latency for a window size, in milliseconds.
 const P99_MAX_MS: f64 = 100.0;
 
-/// Payments of one trial are made for at most this rate, so that the first ones do not run out.
+/// Assumed payments per second for the first trial, high enough that the prepared payments do not run out.
 const RATE_AT_FIRST: usize = 4_000;
 
-/// See the [module](self).
+/// Results of `bench throughput`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Throughput {
-    /// Payments of one part, half through each front node.
-    pub single: Saturation,
-    /// Payments of four parts, two through each.
-    pub four_parts: Saturation,
-    /// Invoices made over the API.
-    pub invoices: Vec<Creation>,
-    /// What all payments brought the LND nodes, by their channels.
+pub struct ThroughputResults {
+    /// Single-part payments, half through each front node.
+    pub single: SaturationResults,
+    /// Four-part payments, with two parts through each front node.
+    pub four_parts: SaturationResults,
+    /// Invoice creation through the API.
+    pub invoices: Vec<InvoiceCreationStats>,
+    /// Amount that the LND nodes received according to their channel balances, in msat.
     pub received_msat: u64,
-    /// What it must be.
+    /// Amount that the LND nodes should have received, in msat.
     pub expected_msat: u64,
 }
 
-/// The most that was got.
+/// Results of a run at saturation.
 #[derive(Clone, Debug, Serialize)]
-pub struct Saturation {
-    /// Payments under way at a time.
+pub struct SaturationResults {
+    /// Number of payments in flight.
     pub window: usize,
-    /// Settled payments a second.
+    /// Settled payments per second.
     pub payments_per_s: f64,
-    /// How long it went on.
+    /// Duration of the run, in seconds.
     pub seconds: f64,
-    /// From the first part's offer to the interceptor to the last part's answer.
+    /// Time from the interception of the first part to the resolution of the last part.
     pub offered_to_settled: Quantiles,
-    /// From the first part's being locked in at the LND node, waiting for its turn there included.
+    /// Time from the lock-in of the first part to the resolution of the last part, including queueing in the LND node.
     pub locked_to_settled: Quantiles,
-    /// What became of the payments.
-    pub counts: Counts,
-    /// Who used the machine.
+    /// Payment outcomes.
+    pub counts: PaymentCounts,
+    /// CPU usage of each process.
     pub cpu: Vec<CpuShare>,
-    /// Payments a second and p99 with other windows.
-    pub tried: Vec<Trial>,
+    /// Results of the trials with each window size.
+    pub tried: Vec<WindowTrial>,
 }
 
-/// One window that was tried.
+/// Results of the trial with one window size.
 #[derive(Clone, Debug, Serialize)]
-pub struct Trial {
-    /// Payments under way at a time.
+pub struct WindowTrial {
+    /// Number of payments in flight.
     pub window: usize,
-    /// Settled payments a second.
+    /// Settled payments per second.
     pub payments_per_s: f64,
-    /// Offered → last answer.
+    /// 99th percentile of the time from interception to the resolution of the last part, in milliseconds.
     pub p99_ms: f64,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Throughput, BenchError> {
+pub(super) async fn measure(options: &Options, story: &Story) -> Result<ThroughputResults, BenchError> {
     let mut cluster = setup::start(options, "throughput").await?;
     setup::owners(&mut cluster).await?;
-    let mint = Mint::open(&cluster).await?;
-    let mut bench =
-        Bench { cluster: &cluster, mint, driver: Driver::open(&cluster).await?, settled: 0, parts: 0 };
-    let single = bench.saturate(Shape::Single, options, story).await?;
-    let four_parts = bench.saturate(Shape::Parts(PARTS), options, story).await?;
+    let mint = PaymentGenerator::open(&cluster).await?;
+    let mut bench = LoadedCluster {
+        cluster: &cluster,
+        mint,
+        driver: LoadDriver::open(&cluster).await?,
+        settled: 0,
+        parts: 0,
+    };
+    let single = bench.saturate(PaymentShape::Single, options, story).await?;
+    let four_parts = bench.saturate(PaymentShape::Parts(PARTS), options, story).await?;
     let (settled, parts) = (bench.settled, bench.parts);
     let expected_msat = bench.mint.received_msat(parts);
     setup::settled_everywhere(&cluster, settled).await?;
     let received_msat = setup::received_msat(&cluster).await?;
     let invoices = invoices::measure(&cluster, options, story).await?;
-    Ok(Throughput { single, four_parts, invoices, received_msat, expected_msat })
+    Ok(ThroughputResults { single, four_parts, invoices, received_msat, expected_msat })
 }
 
-/// A cluster under load, and how much it has settled.
-pub(super) struct Bench<'a> {
+/// A cluster under load, with its counts of settled payments and HTLCs.
+pub(super) struct LoadedCluster<'a> {
     pub(super) cluster: &'a Cluster,
-    pub(super) mint: Mint,
-    pub(super) driver: Driver,
+    pub(super) mint: PaymentGenerator,
+    pub(super) driver: LoadDriver,
     pub(super) settled: u64,
     pub(super) parts: u64,
 }
 
-impl Bench<'_> {
-    /// Finds the window with the highest rate whose payments do not wait too long, and measures with it.
+impl LoadedCluster<'_> {
+    /// Finds the window size with the highest rate at an acceptable p99 latency, then measures with it.
     pub(super) async fn saturate(
         &mut self,
-        shape: Shape,
+        shape: PaymentShape,
         options: &Options,
         story: &Story,
-    ) -> Result<Saturation, BenchError> {
-        story.say(format!("throughput: {shape:?}, looking for the best number of payments under way."));
+    ) -> Result<SaturationResults, BenchError> {
+        story.say(format!("throughput: {shape:?}, searching for the best number of payments in flight."));
         let trial = if options.quick { Duration::from_millis(500) } else { TRIAL };
         let windows: Vec<usize> = match options.window {
             Some(window) => vec![window],
@@ -116,7 +121,7 @@ impl Bench<'_> {
             None => WINDOWS.to_vec(),
         };
         let (mut tried, mut rate) = (Vec::new(), RATE_AT_FIRST as f64);
-        // The first trial warms everything up and does not count.
+        // The first trial is a warm-up; its result is discarded.
         for window in windows.first().into_iter().chain(&windows) {
             let result = self.run(shape, *window, trial, rate).await?;
             rate = rate.max(result.payments_per_s * 1.5);
@@ -128,9 +133,9 @@ impl Bench<'_> {
         let best = best.unwrap_or(&tried[0]);
         let (window, expected) = (best.window, best.payments_per_s * 1.3);
         let seconds = Duration::from_secs(if options.quick { 1 } else { options.seconds });
-        story.say(format!("throughput: {shape:?}, {window} under way, {} s.", seconds.as_secs()));
+        story.say(format!("throughput: {shape:?}, {window} in flight, {} s.", seconds.as_secs()));
         let mut result = self.run(shape, window, seconds, expected).await?;
-        let trial = |result: &Saturation| Trial {
+        let trial = |result: &SaturationResults| WindowTrial {
             window: result.window,
             payments_per_s: result.payments_per_s,
             p99_ms: result.offered_to_settled.p99_ms,
@@ -139,19 +144,19 @@ impl Bench<'_> {
         Ok(result)
     }
 
-    /// One measurement with payments made ahead for this rate.
+    /// Runs one measurement, after preparing enough payments for `rate` payments per second.
     #[allow(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "a rate times a time is a count"
+        reason = "rate times duration is a small positive count"
     )]
     pub(super) async fn run(
         &mut self,
-        shape: Shape,
+        shape: PaymentShape,
         window: usize,
         limit: Duration,
         rate: f64,
-    ) -> Result<Saturation, BenchError> {
+    ) -> Result<SaturationResults, BenchError> {
         let count = ((rate * limit.as_secs_f64()) as usize).max(window);
         let payments = self.mint.make(count, shape).await?;
         let meter = setup::meter(self.cluster);
@@ -159,7 +164,7 @@ impl Bench<'_> {
         let cpu = meter.read();
         self.settled += run.counts.settled;
         self.parts += run.counts.htlcs_settled;
-        Ok(Saturation {
+        Ok(SaturationResults {
             window,
             payments_per_s: run.rate(),
             seconds: run.elapsed.as_secs_f64(),

@@ -1,4 +1,4 @@
-//! What processes use, from `/proc` (Linux). What cannot be read counts as nothing.
+//! Reads the resource usage of processes from `/proc` (Linux). Unreadable values count as zero.
 
 use serde::Serialize;
 use std::{fs, path::Path};
@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 /// `USER_HZ`: the unit of CPU times in `/proc`, 100 on every Linux that Rust runs on.
 const TICKS_PER_S: f64 = 100.0;
 
-/// Resident memory now, in bytes (`VmRSS`).
+/// Returns the current resident memory (`VmRSS`), in bytes.
 pub(super) fn resident_bytes(pid: u32) -> u64 {
     status_kib(pid, "VmRSS:").saturating_mul(1024)
 }
@@ -17,7 +17,7 @@ fn status_kib(pid: u32, key: &str) -> u64 {
     line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// CPU time so far, user and system, in seconds.
+/// Returns the user and system CPU time so far, in seconds.
 fn cpu_seconds(pid: u32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The name in parentheses may contain anything; utime and stime are fields 14 and 15.
@@ -26,7 +26,7 @@ fn cpu_seconds(pid: u32) -> f64 {
     ticks / TICKS_PER_S
 }
 
-/// What a directory's files take on disk, in bytes.
+/// Returns the disk space used by the files in a directory tree, in bytes.
 pub(super) fn disk_bytes(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -38,12 +38,12 @@ pub(super) fn disk_bytes(dir: &Path) -> u64 {
     sizes.sum()
 }
 
-/// The CPU time of a process over a measurement.
+/// CPU usage of one process during a measurement.
 #[derive(Clone, Debug, Serialize)]
 pub struct CpuShare {
-    /// Which process.
+    /// Name of the process.
     pub process: String,
-    /// Cores used on average.
+    /// Average number of cores used.
     pub cores: f64,
 }
 

@@ -1,6 +1,6 @@
-//! Whether the tests find deliberate bugs: `mutants --help`.
+//! Mutation tests: checks that the test tools detect deliberate bugs. See `mutants --help`.
 
-// All randomness of this program follows from seeds. That is why nothing else may be built with this file.
+// This module derives all randomness in the process from seeds, so only simulation programs may include it.
 #[path = "../sim/entropy/symbols.rs"]
 mod symbols;
 
@@ -8,14 +8,14 @@ use clap::Parser as _;
 use mux_chaos::mutants::{MutantsArgs, STORAGE, mutants};
 use std::process::ExitCode;
 
-/// A simulation is one thread that makes small things and forgets them.
+/// A faster allocator, because a simulation is a single thread that makes many small, short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let arguments = std::env::args_os();
     match std::env::args_os().nth(1).as_deref().and_then(std::ffi::OsStr::to_str) {
-        // The storage suite with a mutant in it, itself with mounts of its own, and the children of that.
+        // The storage suite with a mutant enabled, its re-execution in a mount namespace, and its child processes.
         Some(STORAGE) => mux_chaos::storage::main(arguments.skip(1).collect()),
         Some("--inside" | "write" | "read") => mux_chaos::storage::main(arguments.collect()),
         _ => mutants(&MutantsArgs::parse()),

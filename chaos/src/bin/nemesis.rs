@@ -1,4 +1,4 @@
-//! `cargo run --release --bin nemesis`: a cluster of real processes, tormented. See `--help`.
+//! `cargo run --release --bin nemesis`: injects faults into a cluster of real processes. See `--help`.
 
 use std::process::ExitCode;
 

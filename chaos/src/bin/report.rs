@@ -1,4 +1,4 @@
-//! `cargo run --release --bin report`: what the tools found, as a page. See `--help`.
+//! `cargo run --release --bin report`: renders `chaos/bugs.toml` as `chaos/REPORT.md`. See `--help`.
 
 use std::process::ExitCode;
 

@@ -1,6 +1,6 @@
 //! The deterministic simulation: `simulate --help`.
 
-// All randomness of this program follows from seeds. That is why nothing else may be built with this file.
+// This module derives all randomness in the process from seeds, so only simulation programs may include it.
 #[path = "../sim/entropy/symbols.rs"]
 mod symbols;
 
@@ -8,7 +8,7 @@ use clap::Parser as _;
 use mux_chaos::sim::command::{SimulateArgs, simulate};
 use std::process::ExitCode;
 
-/// A simulation is one thread that makes small things and forgets them.
+/// A faster allocator, because a simulation is a single thread that makes many small, short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -6,15 +6,15 @@ use std::fmt;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// The first argument of a process that is the storage suite.
+/// The first argument that makes the `mutants` program run as the storage suite.
 pub const STORAGE: &str = "__storage";
-/// As often something happens to the replica: the least in which every point that must be met has its turn.
+/// Number of rounds: the minimum that reaches every required fault point.
 pub(super) const ROUNDS: u64 = ROUNDS_THAT_COUNT;
 pub(super) const SEED: &str = "1";
 
-/// Mutants that the storage suite is tried on: what one replica alone acknowledged is not there after a power cut. Not all
-/// that one replica alone can have: the others are left to the simulation. (What is cut off is cut off because of another
-/// leader: `truncate-not-persisted` needs more than one.)
+/// The mutants that run in the storage suite. Each makes a single replica lose acknowledged data in a power cut. The
+/// other disk mutants are left to the simulation. For example, `truncate-not-persisted` needs several replicas, because
+/// only another leader causes a truncation.
 const TRIED: &[Mutant] = &[
     Mutant::AckBeforeSync,
     Mutant::VoteNotPersisted,
@@ -23,70 +23,70 @@ const TRIED: &[Mutant] = &[
     Mutant::ArchiveNotSynced,
 ];
 
-/// What the storage suite came to.
+/// The result of a storage suite run.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum OnDisk {
-    /// Something was not as it had been acknowledged; the first such thing, after this real time.
+pub(super) enum StorageResult {
+    /// The suite found a violation. Holds the first violation and the wall-clock duration of the run.
     Noticed { what: String, seconds: f64 },
-    /// Everything was as it had been acknowledged.
+    /// The suite found no violation.
     Nothing { seconds: f64 },
-    /// This machine cannot show it.
+    /// The suite cannot run on this machine.
     NotRun,
-    /// It has no result.
+    /// The suite failed without a result.
     Failed(String),
 }
 
-impl fmt::Display for OnDisk {
+impl fmt::Display for StorageResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Noticed { what, seconds } => write!(f, "in {seconds:.1} s: {what}"),
-            Self::Nothing { seconds } => write!(f, "NOTHING in {seconds:.1} s"),
-            Self::NotRun => f.write_str("not run: this machine cannot make the file system"),
+            Self::Nothing { seconds } => write!(f, "NO VIOLATION in {seconds:.1} s"),
+            Self::NotRun => f.write_str("not run: this machine cannot create the test file system"),
             Self::Failed(why) => write!(f, "NO RESULT: {why}"),
         }
     }
 }
 
-/// What the suite prints last.
+/// The relevant part of the JSON that the suite prints on its last line.
 #[derive(Deserialize)]
-struct Verdict {
+struct StorageReport {
     violations: Vec<String>,
 }
 
-/// Whether the storage suite is tried on it.
+/// Returns whether `mutant` also runs in the storage suite.
 pub(super) fn concerns(mutant: Mutant) -> bool {
     TRIED.contains(&mutant)
 }
 
-/// Runs the storage suite, on a real file system that loses what is not synced.
-pub(super) fn run(mutant: Option<Mutant>) -> OnDisk {
-    tried(mutant).unwrap_or_else(|error| OnDisk::Failed(format!("{error:#}")))
+/// Runs the storage suite on a real file system that loses unsynced data.
+pub(super) fn run(mutant: Option<Mutant>) -> StorageResult {
+    tried(mutant).unwrap_or_else(|error| StorageResult::Failed(format!("{error:#}")))
 }
 
-fn tried(mutant: Option<Mutant>) -> anyhow::Result<OnDisk> {
-    let mut command = Command::new(std::env::current_exe().context("finding this program")?);
+fn tried(mutant: Option<Mutant>) -> anyhow::Result<StorageResult> {
+    let mut command = Command::new(std::env::current_exe().context("cannot locate the current executable")?);
     command.args([STORAGE, "--rounds", &ROUNDS.to_string(), "--seed", SEED, "--json"]).env_remove(VARIABLE);
     if let Some(mutant) = mutant {
         command.env(VARIABLE, mutant.name());
     }
     let started = Instant::now();
-    let output = command.stderr(Stdio::inherit()).output().context("starting the storage suite")?;
+    let output = command.stderr(Stdio::inherit()).output().context("cannot start the storage suite")?;
     if output.status.code() == Some(NOT_RUN.into()) {
-        return Ok(OnDisk::NotRun);
+        return Ok(StorageResult::NotRun);
     }
     let text = String::from_utf8_lossy(&output.stdout);
     let last = text.trim_end().lines().last().unwrap_or_default();
-    let ended = || format!("the storage suite ended with {} and no report", output.status);
-    let verdict: Verdict = serde_json::from_str(last).with_context(ended)?;
+    let ended = || format!("the storage suite exited without a report ({})", output.status);
+    let verdict: StorageReport = serde_json::from_str(last).with_context(ended)?;
     let seconds = started.elapsed().as_secs_f64();
     Ok(match verdict.violations.into_iter().next() {
-        Some(what) => OnDisk::Noticed { what: without_place(&what), seconds },
-        None => OnDisk::Nothing { seconds },
+        Some(what) => StorageResult::Noticed { what: without_place(&what), seconds },
+        None => StorageResult::Nothing { seconds },
     })
 }
 
-/// Without the directories in which the file system was made: they are another machine's for whoever reads it.
+/// Strips the temporary directory from paths, because it means nothing on another machine.
 fn without_place(what: &str) -> String {
     let short = |word: &str| match word.find("/mnt/") {
         Some(at) if word.starts_with('/') => word.get(at + 1..).unwrap_or_default().to_owned(),

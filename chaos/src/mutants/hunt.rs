@@ -1,4 +1,4 @@
-use super::report::Found;
+use super::report::MutantResult;
 use crate::sim::command::Child;
 use mux_raft::mutant::Mutant;
 use parking_lot::Mutex;
@@ -6,50 +6,50 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// What is wrong with a seed.
+/// The reason why a seed did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Problem {
-    /// Something that must not happen: a panic of a replica is among these.
+enum SeedFailure {
+    /// The simulation found a violation. A replica panic counts as one.
     Violation(String),
-    /// There is no report: no process could be started, it hangs, it ended without one.
+    /// There is no report, because the simulation process failed to start, hung, or exited without one.
     Error(String),
 }
 
-/// What a seed shows.
-fn problem_of(result: Result<Vec<String>, String>) -> Option<Problem> {
+/// Classifies the result of one seed.
+fn problem_of(result: Result<Vec<String>, String>) -> Option<SeedFailure> {
     match result {
-        Ok(violations) => violations.into_iter().next().map(Problem::Violation),
-        Err(error) => Some(Problem::Error(error)),
+        Ok(violations) => violations.into_iter().next().map(SeedFailure::Violation),
+        Err(error) => Some(SeedFailure::Error(error)),
     }
 }
 
-/// By what it was caught.
-struct Caught {
+/// The seed and the violation that exposed a mutant.
+struct Detection {
     seed: u64,
     how: String,
     seconds: f64,
 }
 
-/// Looks for mutants.
+/// Runs mutants in the simulation until they are detected.
 #[derive(Debug)]
-pub(super) struct Hunter {
+pub(super) struct MutantRunner {
     first_seed: u64,
     time: Duration,
     budget: Duration,
     jobs: usize,
-    /// What is wrong with a seed that has no mutant, by seed. It is the same for all mutants.
-    sound: Mutex<BTreeMap<u64, Option<Problem>>>,
+    /// The result of each seed without a mutant, cached because it is the same for all mutants.
+    sound: Mutex<BTreeMap<u64, Option<SeedFailure>>>,
 }
 
-impl Hunter {
+impl MutantRunner {
     pub(super) fn new(first_seed: u64, time: Duration, budget: Duration, jobs: usize) -> Self {
         Self { first_seed, time, budget, jobs, sound: Mutex::default() }
     }
 
-    /// Runs seeds with the mutant until one is not as it must be, then the same ones without it.
-    pub(super) fn hunt(&self, mutant: Mutant) -> Found {
+    /// Runs seeds with the mutant until one fails, then runs the same seeds without the mutant.
+    pub(super) fn hunt(&self, mutant: Mutant) -> MutantResult {
         let (started, next) = (Instant::now(), AtomicU64::new(self.first_seed));
-        let caught: Mutex<Option<Caught>> = Mutex::new(None);
+        let caught: Mutex<Option<Detection>> = Mutex::new(None);
         let errors = Mutex::new(BTreeMap::new());
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
@@ -58,18 +58,18 @@ impl Hunter {
                         let seed = next.fetch_add(1, Ordering::Relaxed);
                         let how = match self.problem(seed, Some(mutant)) {
                             None => continue,
-                            Some(Problem::Violation(how)) => how,
-                            Some(Problem::Error(error)) => {
+                            Some(SeedFailure::Violation(how)) => how,
+                            Some(SeedFailure::Error(error)) => {
                                 errors.lock().insert(seed, format!("seed {seed}: {error}"));
-                                // The next one would most likely come to the same.
+                                // The next seed would most likely fail in the same way.
                                 return;
                             }
                         };
                         let after = started.elapsed();
                         let mut caught = caught.lock();
-                        // Of those that run at the same time the first seed counts.
+                        // If several parallel seeds detect the mutant, report the lowest.
                         if caught.as_ref().is_none_or(|other| seed < other.seed) {
-                            *caught = Some(Caught { seed, how, seconds: after.as_secs_f64() });
+                            *caught = Some(Detection { seed, how, seconds: after.as_secs_f64() });
                         }
                     }
                 });
@@ -80,7 +80,7 @@ impl Hunter {
         let last = caught.as_ref().map_or_else(|| end.saturating_sub(1), |caught| caught.seed);
         let (unsound, without) = self.unsound(self.first_seed..=last);
         let errors: Vec<_> = errors.into_inner().into_values().chain(without).collect();
-        Found {
+        MutantResult {
             name: mutant.name(),
             description: mutant.what(),
             caught: caught.is_some() && unsound.is_empty() && errors.is_empty(),
@@ -94,7 +94,7 @@ impl Hunter {
         }
     }
 
-    /// What is wrong with these seeds although nothing is planted, and which of them have no result.
+    /// Runs `seeds` without a mutant. Returns their violations, and the errors of seeds without a result.
     fn unsound(&self, seeds: std::ops::RangeInclusive<u64>) -> (Vec<String>, Vec<String>) {
         let known: Vec<u64> = self.sound.lock().keys().copied().collect();
         let todo: Vec<u64> = seeds.clone().filter(|seed| !known.contains(seed)).collect();
@@ -117,15 +117,19 @@ impl Hunter {
         for (seed, problem) in sound.range(seeds) {
             match problem {
                 None => {}
-                Some(Problem::Violation(how)) => unsound.push(format!("seed {seed} without it: {how}")),
-                Some(Problem::Error(error)) => errors.push(format!("seed {seed} without it: {error}")),
+                Some(SeedFailure::Violation(how)) => {
+                    unsound.push(format!("seed {seed} without the mutant: {how}"))
+                }
+                Some(SeedFailure::Error(error)) => {
+                    errors.push(format!("seed {seed} without the mutant: {error}"))
+                }
             }
         }
         (unsound, errors)
     }
 
-    /// What is wrong with a seed.
-    fn problem(&self, seed: u64, mutant: Option<Mutant>) -> Option<Problem> {
+    /// Runs one seed and returns its problem, if any.
+    fn problem(&self, seed: u64, mutant: Option<Mutant>) -> Option<SeedFailure> {
         let child =
             Child { seed, time: self.time, trace: false, mutant: mutant.map(Mutant::name), doctored: false };
         problem_of(child.run().map(|report| report.outcome.violations))
@@ -140,17 +144,17 @@ mod tests {
     fn a_seed_without_a_report_catches_nothing() {
         assert_eq!(problem_of(Ok(Vec::new())), None);
         let violations = vec!["lost".to_owned(), "twice".to_owned()];
-        assert_eq!(problem_of(Ok(violations)), Some(Problem::Violation("lost".into())));
-        assert_eq!(problem_of(Err("it hangs".into())), Some(Problem::Error("it hangs".into())));
+        assert_eq!(problem_of(Ok(violations)), Some(SeedFailure::Violation("lost".into())));
+        assert_eq!(problem_of(Err("it hangs".into())), Some(SeedFailure::Error("it hangs".into())));
     }
 
     #[test]
     fn a_hunt_whose_seeds_have_no_report_has_errors_and_has_caught_nothing() {
-        // This test's program knows nothing of seeds: it ends without a report.
-        let hunter = Hunter::new(3, Duration::from_secs(1), Duration::from_secs(60), 1);
-        let found = hunter.hunt(Mutant::ALL[0]);
+        // The test binary does not accept the seed arguments, so it exits without a report.
+        let runner = MutantRunner::new(3, Duration::from_secs(1), Duration::from_secs(60), 1);
+        let found = runner.hunt(Mutant::ALL[0]);
         assert!(!found.caught && found.seed.is_none() && found.unsound.is_empty(), "{found}");
         assert!(found.errors.iter().any(|error| error.starts_with("seed 3: ")), "{found}");
-        assert!(found.errors.iter().any(|error| error.starts_with("seed 3 without it: ")), "{found}");
+        assert!(found.errors.iter().any(|error| error.starts_with("seed 3 without the mutant: ")), "{found}");
     }
 }

@@ -1,52 +1,52 @@
-use super::disk::{OnDisk, ROUNDS, SEED};
+use super::disk::{ROUNDS, SEED, StorageResult};
 use crate::provenance::Provenance;
 use comfy_table::{Table, presets::ASCII_MARKDOWN};
 use serde::Serialize;
 use std::fmt;
 
-/// Longer texts are cut in the table.
+/// Maximum length of a table cell, in characters. Longer texts are truncated.
 const HOW_CHARS_MAX: usize = 160;
 
-/// A text as it may stand in a table: a bar would be the end of the cell.
+/// Truncates and escapes `text` for a Markdown table cell.
 fn cell(text: &str) -> String {
     let text = text.replace('\n', " ").replace('|', "\\|");
     let short: String = text.chars().take(HOW_CHARS_MAX).collect();
     if short.len() < text.len() { format!("{short} …") } else { text }
 }
 
-/// What became of a mutant.
+/// The test result for one mutant.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Found {
+pub(super) struct MutantResult {
     pub(super) name: &'static str,
     pub(super) description: &'static str,
     pub(super) caught: bool,
-    /// What was noticed.
+    /// The violation that exposed the mutant.
     pub(super) how: Option<String>,
     pub(super) seed: Option<u64>,
-    /// How many seeds it lived through, the one that caught it included.
+    /// Number of seeds that ran, including the one that detected the mutant.
     pub(super) seeds: u64,
-    /// Real time since the first of them was started.
+    /// Wall-clock time since the first seed started, in seconds.
     pub(super) seconds: f64,
-    /// Seeds that fail without it as well: they catch nothing.
+    /// Seeds that also fail without the mutant, and therefore prove nothing.
     pub(super) unsound: Vec<String>,
-    /// Seeds that came to no result, with it or without: neither do they.
+    /// Seeds that produced no result, with or without the mutant.
     pub(super) errors: Vec<String>,
-    /// What the storage suite says, if it is one of the disk.
-    pub(super) on_disk: Option<OnDisk>,
+    /// The result of the storage suite, for a disk mutant.
+    pub(super) on_disk: Option<StorageResult>,
 }
 
-impl Found {
-    /// Nobody found it, or not everybody who should have.
+impl MutantResult {
+    /// Returns whether any tool that should have detected the mutant did not.
     fn survived(&self) -> bool {
-        !self.caught || matches!(self.on_disk, Some(OnDisk::Nothing { .. } | OnDisk::Failed(_)))
+        !self.caught || matches!(self.on_disk, Some(StorageResult::Nothing { .. } | StorageResult::Failed(_)))
     }
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for MutantResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, seeds, seconds) = (self.name, self.seeds, self.seconds);
         match (self.seed, &self.how) {
-            (None, _) if !self.errors.is_empty() => write!(f, "{name}: NO RESULT of {seeds} seeds")?,
+            (None, _) if !self.errors.is_empty() => write!(f, "{name}: NO RESULT from {seeds} seeds")?,
             (Some(seed), Some(how)) => write!(f, "{name}: seed {seed} in {seconds:.1} s: {how}")?,
             _ => write!(f, "{name}: SURVIVED {seeds} seeds in {seconds:.1} s")?,
         }
@@ -58,24 +58,24 @@ impl fmt::Display for Found {
     }
 }
 
-/// What became of all.
+/// The test results for all mutants.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     run: Provenance,
-    /// Simulated seconds of a seed.
+    /// Simulated seconds per seed.
     seconds: u64,
     budget_seconds: u64,
-    mutants: Vec<Found>,
-    /// What the storage suite says without any, if it was asked.
-    sound_on_disk: Option<OnDisk>,
+    mutants: Vec<MutantResult>,
+    /// The result of the storage suite without a mutant, if the suite ran.
+    sound_on_disk: Option<StorageResult>,
 }
 
 impl Report {
-    pub(super) fn new(seconds: u64, budget_seconds: u64, sound_on_disk: Option<OnDisk>) -> Self {
+    pub(super) fn new(seconds: u64, budget_seconds: u64, sound_on_disk: Option<StorageResult>) -> Self {
         Self { run: Provenance::here(), seconds, budget_seconds, mutants: Vec::new(), sound_on_disk }
     }
 
-    pub(super) fn add(&mut self, found: Found) {
+    pub(super) fn add(&mut self, found: MutantResult) {
         self.mutants.push(found);
     }
 
@@ -83,9 +83,10 @@ impl Report {
         self.mutants.iter().filter(|found| found.survived()).count()
     }
 
-    /// All were caught, and by what is silent without them.
+    /// Returns whether all mutants were detected and the storage suite passes without them.
     pub(super) fn is_good(&self) -> bool {
-        let unsound = matches!(self.sound_on_disk, Some(OnDisk::Noticed { .. } | OnDisk::Failed(_)));
+        let unsound =
+            matches!(self.sound_on_disk, Some(StorageResult::Noticed { .. } | StorageResult::Failed(_)));
         self.survivors() == 0 && !unsound
     }
 
@@ -95,12 +96,12 @@ impl Report {
 
     pub(super) fn table(&self) -> Table {
         let mut table = Table::new();
-        let header = ["Mutant", "What is wrong", "Noticed", "Seed", "Seeds", "Time"];
+        let header = ["Mutant", "Bug", "Violation", "Seed", "Seeds", "Time"];
         table.load_preset(ASCII_MARKDOWN).set_header(header);
         for found in &self.mutants {
             let seed = found.seed.map_or_else(|| "–".to_owned(), |seed| seed.to_string());
             let how = match (&found.how, found.unsound.first(), found.errors.first()) {
-                (_, Some(problem), _) => format!("NOTHING SHOWN: {problem}"),
+                (_, Some(problem), _) => format!("INCONCLUSIVE: {problem}"),
                 (_, None, Some(error)) => format!("NO RESULT: {error}"),
                 (Some(how), None, None) => how.clone(),
                 (None, None, None) => "SURVIVED".to_owned(),
@@ -112,10 +113,10 @@ impl Report {
         table
     }
 
-    /// What the storage suite says of those of the disk.
+    /// Returns the table of storage suite results for the disk mutants.
     fn disk_table(&self) -> Table {
         let mut table = Table::new();
-        table.load_preset(ASCII_MARKDOWN).set_header(["Mutant", "Noticed"]);
+        table.load_preset(ASCII_MARKDOWN).set_header(["Mutant", "Violation"]);
         let sound = self.sound_on_disk.iter().map(|on_disk| ("none".to_owned(), on_disk));
         let mutants = self.mutants.iter();
         let mutants =
@@ -126,20 +127,20 @@ impl Report {
         table
     }
 
-    /// The page that is kept with the sources.
+    /// Renders `chaos/MUTANTS.md`.
     pub(super) fn markdown(&self) -> String {
         let (all, left) = (self.mutants.len(), self.survivors());
         let (caught, seconds, budget) = (all - left, self.seconds, self.budget_seconds);
         let machine = &self.run.machine;
         format!(
-            "# Deliberate bugs, and what finds them\n\nWritten by `cargo run --release -p mux-chaos --features mutants \
-             --bin mutants -- --markdown FILE`, on {machine}.\n\nEach bug of `raft/src/mutant.rs` is planted alone and lives \
-             through seeds of the simulation, {seconds} simulated seconds with faults each, until something is noticed, or \
-             {budget} s have passed. Every seed up to the one that caught it was run without any bug, too, and \
-             passed.\n\n{caught} of {all} were caught. *Seeds*: how many it took. *Time*: real time until then. `--only \
-             NAME --seed S` shows one again, as long as the sources are the same.\n\n{}\n\n## On a real disk\n\nThe storage \
-             suite is tried on these of them, too: a real file system, shut down so that it forgets what was not synced \
-             ({ROUNDS} rounds, seed {SEED}).\n\n{}\n",
+            "# Mutation tests\n\nGenerated by `cargo run --release -p mux-chaos --features mutants --bin mutants -- \
+             --markdown FILE`, on {machine}.\n\nEach deliberate bug in `raft/src/mutant.rs` is enabled alone. The simulation \
+             then runs seeds, each with {seconds} simulated seconds of faults, until it finds a violation or {budget} s have \
+             passed. Every seed up to the one that caught the bug also passed without it.\n\n{caught} of {all} were caught. \
+             *Seeds* is the number of seeds needed, and *Time* the wall-clock time. `--only NAME --seed S` reproduces a result \
+             as long as the sources are unchanged.\n\n{}\n\n## On a real disk\n\nThe following mutants also run in the storage \
+             suite, on a real file system that is shut down so that it loses unsynced data ({ROUNDS} rounds, seed \
+             {SEED}).\n\n{}\n",
             self.table(),
             self.disk_table()
         )
@@ -150,8 +151,8 @@ impl Report {
 mod tests {
     use super::*;
 
-    fn found(name: &'static str, seed: Option<u64>) -> Found {
-        Found {
+    fn found(name: &'static str, seed: Option<u64>) -> MutantResult {
+        MutantResult {
             name,
             description: "x",
             caught: seed.is_some(),
@@ -169,7 +170,7 @@ mod tests {
     fn one_with_an_error_is_told_as_that_and_is_not_good() {
         let mut report = Report::new(30, 120, None);
         let errors = vec!["seed 1: it hangs".to_owned()];
-        report.add(Found { caught: false, errors, ..found("one", None) });
+        report.add(MutantResult { caught: false, errors, ..found("one", None) });
         assert!(report.markdown().contains("NO RESULT: seed 1: it hangs"), "{}", report.markdown());
         assert!(!report.is_good(), "the exit code tells it");
     }

@@ -1,83 +1,83 @@
-//! The command line.
+//! Command-line arguments of `nemesis`.
 
 use clap::{Parser, ValueEnum};
 use std::path::PathBuf;
 
-/// Torments a cluster of real processes, each replica in a network namespace of its own, while clients pay, settle,
-/// cancel and look; then compares what they saw with what was promised.
+/// Inject faults into a cluster of real processes, with each replica in its own network namespace, while clients pay,
+/// settle, cancel and look up invoices. Then check the clients' observations against the cluster's guarantees.
 ///
-/// Exit codes: 0 everything that was promised was kept; 1 something was not; 5 nothing was found, but some kind of fault that
-/// this machine allows never happened, or there was nothing to judge, so the run does not count; 4 it could not be run; 2 the
-/// command line is wrong.
+/// Exit codes: 0 all guarantees held; 1 a guarantee was violated; 2 invalid command line; 4 the run could not be
+/// executed; 5 no violation, but the run does not count, because a fault kind that this machine supports never occurred
+/// or there was no activity to check.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "nemesis", version)]
 pub struct Arguments {
-    /// How long faults are made, in minutes.
+    /// Duration of fault injection, in minutes.
     #[arg(long, default_value_t = 3.0, value_name = "M")]
     pub minutes: f64,
-    /// Of everything that is left to chance. Printed if it is not given.
+    /// Seed for all random choices. By default, a random seed is chosen and printed.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Print one JSON object with the result as the last line.
+    /// Print the result as a JSON object on the last line.
     #[arg(long)]
     pub json: bool,
-    /// Only these kinds of faults, by their names in the report.
+    /// Inject only these fault kinds, named as in the report.
     #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     pub kinds: Vec<String>,
-    /// After so many seconds of faults everything is mended and must recover; the next round follows. In one
-    /// round the cluster settles by itself, in the next an application does, in the third faults come one at a time.
+    /// Seconds of fault injection per round. After each round, all faults are lifted and the cluster must recover.
+    /// Rounds rotate through three modes: auto-settle, settlement by an application, and one fault at a time.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     pub round: u64,
-    /// Where the processes run.
+    /// How to connect the processes.
     #[arg(long, value_enum, default_value_t = Network::Auto)]
     pub network: Network,
-    /// A `muxd proxy` stands beside each LND node.
+    /// Run a `muxd proxy` next to each LND node.
     #[arg(long)]
     pub proxies: bool,
-    /// An older `muxd`, for the faults in which versions change. Without it this one stands in, as it was at the first
+    /// An older `muxd` binary for the mixed-version faults. By default, this build is used, limited to the first
     /// feature level.
     #[arg(long, value_name = "PATH")]
     pub previous: Option<PathBuf>,
-    /// The commit that it is of, for the report: it does not tell itself.
+    /// The commit of the --previous binary, for the report. The binary does not report its own commit.
     #[arg(long, value_name = "COMMIT", requires = "previous")]
     pub previous_commit: Option<String>,
-    /// Build that binary from the last commit of the version before this one.
+    /// Build the older binary from the last commit of the previous version.
     #[arg(long, conflicts_with = "previous")]
     pub build_previous: bool,
     /// Keep data and logs here instead of in a temporary directory. Must be empty or absent.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Falsifies what was seen before it is checked: the checks must notice.
+    /// Falsify these observations before checking them, to test that the checkers detect it.
     #[arg(long, value_enum, value_delimiter = ',', hide = true)]
-    pub doctor: Vec<Doctor>,
-    /// It runs in namespaces of its own, made by the run of this number.
+    pub doctor: Vec<Falsification>,
+    /// Internal: this process already runs in the namespaces that the run with this id created.
     #[arg(long, hide = true, value_name = "RUN")]
     pub inside: Option<u32>,
-    /// Only tries whether zones can be made.
+    /// Internal: only test whether network namespaces can be created.
     #[arg(long, hide = true)]
     pub probe: bool,
 }
 
-/// Where the processes run.
+/// How the processes are connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Network {
-    /// In zones where they can be made, else on loopback.
+    /// Use network namespaces if possible, otherwise loopback.
     Auto,
-    /// Each in a network namespace of its own, or not at all.
+    /// Run each process in its own network namespace (zone), and fail if that is not possible.
     Zones,
-    /// On loopback, with relays between them.
+    /// Run all processes on loopback, connected through relays.
     Loopback,
 }
 
-/// What is falsified.
+/// An observation that can be falsified to test a checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Doctor {
-    /// A lookup that finds nothing.
+pub enum Falsification {
+    /// Add a lookup that does not find an existing invoice.
     History,
-    /// A payment that was settled and is not.
+    /// Remove the settled parts from a settled payment.
     Ledger,
-    /// An event that nobody saw.
+    /// Remove an event from one subscriber's stream.
     Events,
-    /// A change that a webhook's receiver was told of, and is not in its notes.
+    /// Remove a delivery from the webhook receiver's records.
     Webhooks,
 }

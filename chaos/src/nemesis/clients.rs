@@ -1,9 +1,12 @@
-//! Those who use the cluster while it is tormented, and write down what they see.
+//! Clients that use the cluster during fault injection and record what they observe.
 //!
-//! * `cases` make invoices that several clients look up, settle, cancel and pay at once: the history;
-//! * `application` settles and cancels what is accepted, when the cluster does not by itself;
-//! * `watcher` follows the events, `probe` pays through one LND all the time, to see for how long nothing goes;
-//! * further load of all kinds, also of payers who cheat, is the demo's.
+//! * `cases` creates invoices that several clients look up, settle, cancel and pay concurrently. These calls form the
+//!   history for the linearizability check.
+//! * `application` settles or cancels accepted invoices when auto-settle is off.
+//! * `watcher` follows the event stream.
+//! * `probe` pays continuously through one LND node to measure downtime.
+//!
+//! The demo's load generator adds further payments, including dishonest ones.
 
 pub(crate) mod application;
 pub(crate) mod cases;
@@ -22,7 +25,7 @@ use crate::{
     ledger::InvoiceView,
 };
 use mux_raft::types::{PaymentHash, Preimage};
-use outcome::{Heard, heard};
+use outcome::{CallEffect, effect};
 use parking_lot::Mutex;
 use rand::{Rng as _, rngs::StdRng};
 use roster::Roster;
@@ -33,37 +36,37 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
-/// Before a call that came to nothing is repeated, at any replica.
+/// Delay before a failed call is retried at a random replica.
 const TRY_AGAIN: Duration = Duration::from_millis(80);
 
-/// How long a client tries to get an answer that it can believe.
+/// How long a client retries a call to get a definite result.
 const TRY_FOR: Duration = Duration::from_secs(20);
 
-/// Preimages of invoices that nobody had decided: whose, and where.
-pub(crate) type Shown = Arc<Mutex<Vec<String>>>;
+/// Descriptions of lookups that revealed a preimage before the decision to settle.
+pub(crate) type PreimageLeaks = Arc<Mutex<Vec<String>>>;
 
-/// What all clients of a round share.
+/// State shared by all clients of a round.
 #[derive(Clone)]
 pub(crate) struct Clients {
-    /// Whom to ask.
+    /// The replicas that clients can call.
     pub(crate) roster: Roster,
-    /// What was asked, and answered.
+    /// The recorded calls and their results.
     pub(crate) history: History,
-    /// Invoices whose whole history is known.
+    /// Invoices for which every call is recorded.
     pub(crate) known: Arc<Mutex<BTreeSet<PaymentHash>>>,
-    /// Of hold invoices: their applications settle with them.
+    /// Preimages of hold invoices, which the application needs to settle them.
     pub(crate) preimages: Arc<Mutex<BTreeMap<PaymentHash, Preimage>>>,
-    /// The cluster settles by itself.
+    /// Whether auto-settle is on.
     pub(crate) auto_settle: bool,
-    /// The share of accepted sets that the application does not look at.
+    /// Fraction of accepted HTLC sets that the application ignores.
     pub(crate) overlooks: f64,
-    /// What nobody may ever be shown, and was.
-    pub(crate) shown: Shown,
-    /// The round is over: no new work shall begin.
+    /// Preimages that were revealed too early. Each entry is a violation.
+    pub(crate) shown: PreimageLeaks,
+    /// Becomes true when the round is over and clients must not start new work.
     pub(crate) over: watch::Receiver<bool>,
 }
 
-/// What a client does to an invoice.
+/// An operation that resolves an invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Deed {
     Settle,
@@ -71,23 +74,23 @@ pub(crate) enum Deed {
 }
 
 impl Clients {
-    /// See `over`.
+    /// Returns whether the round is over.
     pub(crate) fn is_over(&self) -> bool {
         *self.over.borrow()
     }
 
-    /// The call is written down if the whole history of its invoice is.
+    /// Records the start of a call if its invoice is part of the history.
     fn invoke(&self, hash: PaymentHash, action: Action) -> Option<Pending> {
         let known = self.known.lock().contains(&hash);
         known.then(|| self.history.invoke(hash, action))
     }
 
-    /// Of a hold invoice.
+    /// Returns the preimage of a hold invoice.
     fn preimage_of(&self, hash: &PaymentHash) -> Option<Preimage> {
         self.preimages.lock().get(hash).cloned()
     }
 
-    /// The hash of a new preimage, for a hold invoice.
+    /// Generates and stores a preimage for a hold invoice, and returns its hash.
     pub(crate) fn new_hold(&self, rng: &mut StdRng) -> PaymentHash {
         let preimage = Preimage(rng.random());
         let hash = preimage.payment_hash();
@@ -95,7 +98,8 @@ impl Clients {
         hash
     }
 
-    /// Settles or cancels, at one replica after the other, until it is done or refused; `false`: not known in time.
+    /// Settles or cancels an invoice, retrying at random replicas until the call succeeds or is refused. Returns
+    /// `false` if there was no definite result in time.
     pub(crate) async fn insist(&self, hash: PaymentHash, deed: Deed, rng: &mut StdRng) -> bool {
         let deadline = Instant::now() + TRY_FOR;
         while Instant::now() < deadline {
@@ -121,20 +125,20 @@ impl Clients {
             },
             Deed::Cancel => client.cancel(hash, "").await,
         };
-        let heard = heard(&result);
+        let effect = effect(&result);
         if let Some(pending) = pending {
-            match heard {
-                Heard::Done => pending.returned(Outcome::Done),
-                Heard::Refused => pending.returned(Outcome::Refused),
-                Heard::Nothing => pending.withdrawn(),
-                // The call stays in the history without an answer.
-                Heard::Unknown => drop(pending),
+            match effect {
+                CallEffect::Done => pending.returned(Outcome::Done),
+                CallEffect::Refused => pending.returned(Outcome::Refused),
+                CallEffect::Nothing => pending.withdrawn(),
+                // The call stays in the history with an unknown outcome.
+                CallEffect::Unknown => drop(pending),
             }
         }
-        matches!(heard, Heard::Done | Heard::Refused)
+        matches!(effect, CallEffect::Done | CallEffect::Refused)
     }
 
-    /// One linearizable read at this replica.
+    /// Performs one linearizable lookup at this replica and records it.
     pub(crate) async fn look(
         &self,
         client: &ReplicaClient,
@@ -145,7 +149,7 @@ impl Clients {
         if let Ok(Some(invoice)) = &result
             && InvoiceView::from(invoice).shows_too_early()
         {
-            let text = format!("invoice {hash} is {:?}, and its preimage is shown", invoice.state());
+            let text = format!("invoice {hash} revealed its preimage in state {:?}", invoice.state());
             self.shown.lock().push(text);
         }
         let state = result.map(|invoice| invoice.map(|invoice| invoice.state()));
@@ -164,16 +168,16 @@ impl Clients {
 }
 
 fn model_state(state: mux_proto::mux::v1::InvoiceState) -> Option<mux_raft::machine::model::InvoiceState> {
-    use mux_proto::mux::v1::InvoiceState as Told;
-    use mux_raft::machine::model::InvoiceState as Known;
+    use mux_proto::mux::v1::InvoiceState as ApiState;
+    use mux_raft::machine::model::InvoiceState as ModelState;
     Some(match state {
-        Told::Unspecified => return None,
-        Told::Open => Known::Open,
-        Told::Accepted => Known::Accepted,
-        Told::Settling => Known::Settling,
-        Told::Settled => Known::Settled,
-        Told::Partial => Known::Partial,
-        Told::Canceled => Known::Canceled,
-        Told::Expired => Known::Expired,
+        ApiState::Unspecified => return None,
+        ApiState::Open => ModelState::Open,
+        ApiState::Accepted => ModelState::Accepted,
+        ApiState::Settling => ModelState::Settling,
+        ApiState::Settled => ModelState::Settled,
+        ApiState::Partial => ModelState::Partial,
+        ApiState::Canceled => ModelState::Canceled,
+        ApiState::Expired => ModelState::Expired,
     })
 }

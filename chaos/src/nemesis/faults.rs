@@ -1,23 +1,24 @@
-//! Faults: which, when, to whom, and back.
+//! Schedules, injects and lifts faults.
 //!
-//! A `deck` says from the seed what comes when; the `engine` owns the cluster, begins each fault, looks after those
-//! that go on (several at a time, or one: `alone`), ends them, and notices replicas that end by themselves. Whom a fault hits is decided
-//! when it begins, so that without a plan to the contrary a majority always works.
+//! `schedule` derives the order and timing of faults from the seed. `engine` owns the cluster, starts and ends each
+//! fault, and detects replicas that exit unexpectedly. Faults normally overlap; `isolated` injects one at a time. A
+//! fault's target is chosen when the fault starts, so that a majority keeps working unless the fault is meant to
+//! prevent that.
 
-mod alone;
 mod begin;
-mod deck;
 mod disk;
 mod engine;
+mod isolated;
 mod kind;
 mod lnd;
-mod replacing;
+mod replacement;
+mod schedule;
 mod target;
 mod versions;
 
-pub(crate) use deck::Deck;
 pub(crate) use disk::SlowDisk;
-pub(crate) use engine::{Engine, Happened, Toolbox};
+pub(crate) use engine::{FaultEngine, FaultRecord, FaultResources};
 pub(crate) use kind::Kind;
 pub(crate) use lnd::mine;
-pub(crate) use versions::Upgrade;
+pub(crate) use schedule::FaultSchedule;
+pub(crate) use versions::UpgradePhase;

@@ -1,20 +1,22 @@
-//! What lies between the processes: relays that delay and cut, and either zones that drop packets or plain loopback.
+//! The network between the processes: relays that delay and cut connections, on top of either zones (network
+//! namespaces, which can drop packets) or plain loopback.
 //!
-//! Every process reaches every other through the relay in front of it, which knows who connects: in zones by the
-//! address, on loopback by the process that has the socket.
+//! Every connection to a process passes through that process's relay. The relay identifies the caller by its address in
+//! zones, and by the process that owns the socket on loopback.
 
+mod conditions;
 mod pids;
 mod relay;
-mod wires;
 mod zones;
 
-pub(crate) use wires::{Way, Wire, both};
+pub(crate) use conditions::{Condition, Direction, both};
 
 use crate::cluster::{Host, Site, Spot};
 use async_trait::async_trait;
+use conditions::NetworkFaults;
 use parking_lot::Mutex;
-use pids::Pids;
-use relay::{Ends, Relay, Sources, State};
+use pids::ProcessTable;
+use relay::{CallerLookup, ConditionMap, Relay, RelayEndpoints};
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
@@ -22,102 +24,102 @@ use std::{
     sync::Arc,
 };
 use tokio::sync::watch;
-use wires::Wires;
 use zones::Zones;
 
-/// Size of the file systems that can be filled. A replica needs a fraction of it.
+/// Size of a fillable file system, in KiB. A replica needs only a fraction of it.
 const SMALL_KIB: u64 = 1 << 20;
 
-/// While a replica writes much, what is used grows between the look and the order, which is refused then.
+/// Number of attempts to shrink a file system. An attempt fails if the replica writes more between measuring and
+/// resizing.
 const FILL_TRIES: usize = 20;
 
-/// Room that is left on a full one, so that what is written goes wrong in the middle of something.
+/// Space left on a full file system, in KiB, so that a write fails partway through.
 const LEFT_KIB: u64 = 64;
 
-/// See the [module](self).
+/// The test network, with its relays and its active faults.
 #[derive(Debug)]
 pub(crate) struct Net {
-    ground: Ground,
-    wires: Mutex<Wires>,
-    state: watch::Sender<State>,
+    backend: NetworkBackend,
+    wires: Mutex<NetworkFaults>,
+    state: watch::Sender<ConditionMap>,
     relays: Mutex<Vec<Relay>>,
-    /// Replicas whose data is on a file system of their own that can be filled.
+    /// Mount points of the fillable file systems, by replica id.
     small: Mutex<BTreeMap<u64, PathBuf>>,
 }
 
 #[derive(Debug)]
-enum Ground {
+enum NetworkBackend {
     Zones(Mutex<Zones>),
-    Loopback(Arc<Pids>),
+    Loopback(Arc<ProcessTable>),
 }
 
-struct ByAddress;
+struct AddressLookup;
 
-impl Sources for ByAddress {
+impl CallerLookup for AddressLookup {
     fn source(&self, peer: SocketAddr) -> Option<Host> {
         zones::owner(peer.ip())
     }
 }
 
-impl Sources for Pids {
+impl CallerLookup for ProcessTable {
     fn source(&self, peer: SocketAddr) -> Option<Host> {
         self.owner(peer)
     }
 }
 
 impl Net {
-    /// Zones, in this process's own namespaces; `run` is in all names.
+    /// Creates a network of zones inside this process's own namespaces. All names include `run`.
     ///
     /// # Errors
-    /// They cannot be made here.
+    /// Fails if this host cannot create network namespaces.
     pub(crate) fn zones(run: u32) -> std::io::Result<Self> {
-        Ok(Self::on(Ground::Zones(Mutex::new(Zones::open(run)?))))
+        Ok(Self::on(NetworkBackend::Zones(Mutex::new(Zones::open(run)?))))
     }
 
-    /// Makes what a run needs once: whether it can be made here.
+    /// Performs each network setup step once, to test whether this host supports it.
     ///
     /// # Errors
-    /// It cannot.
+    /// Fails if any step fails.
     pub(crate) async fn try_out(&self) -> std::io::Result<()> {
         let (one, other) = (Host::Replica(1), Host::Lnd(1));
         for host in [one, other] {
             let spot = self.spot(host).await?;
             self.reached(host, SocketAddr::new(spot.ip, 1)).await?;
         }
-        self.impose(1, both(one, other).to_vec(), Wire::Severed)?;
+        self.impose(1, both(one, other).to_vec(), Condition::Severed)?;
         self.lift(1)
     }
 
-    /// Loopback, with relays only.
+    /// Creates a loopback network that uses only relays.
     pub(crate) fn loopback() -> Self {
-        Self::on(Ground::Loopback(Arc::default()))
+        Self::on(NetworkBackend::Loopback(Arc::default()))
     }
 
-    fn on(ground: Ground) -> Self {
+    fn on(backend: NetworkBackend) -> Self {
         Self {
-            ground,
+            backend,
             wires: Mutex::default(),
-            state: watch::Sender::new(State::new()),
+            state: watch::Sender::new(ConditionMap::new()),
             relays: Mutex::default(),
             small: Mutex::default(),
         }
     }
 
-    /// Whether there are zones.
+    /// Returns whether the network uses zones.
     pub(crate) fn has_zones(&self) -> bool {
-        matches!(self.ground, Ground::Zones(_))
+        matches!(self.backend, NetworkBackend::Zones(_))
     }
 
-    /// Where every replica reaches what listens in this process. No fault is between them.
+    /// Returns the address at which replicas reach this process's listeners. Faults do not affect that path.
     pub(crate) fn here(&self) -> IpAddr {
-        match self.ground {
-            Ground::Zones(_) => zones::HERE.into(),
-            Ground::Loopback(_) => Spot::here().ip,
+        match self.backend {
+            NetworkBackend::Zones(_) => zones::HERE.into(),
+            NetworkBackend::Loopback(_) => Spot::here().ip,
         }
     }
 
-    /// A fault changes ways, until it is [lifted](Net::lift).
-    pub(crate) fn impose(&self, fault: u64, ways: Vec<Way>, wire: Wire) -> std::io::Result<()> {
+    /// Applies a fault to the given directions until it is [lifted](Net::lift).
+    pub(crate) fn impose(&self, fault: u64, ways: Vec<Direction>, wire: Condition) -> std::io::Result<()> {
         let state = {
             let mut wires = self.wires.lock();
             wires.impose(fault, ways, wire);
@@ -126,7 +128,7 @@ impl Net {
         self.apply(state)
     }
 
-    /// A fault's changes end.
+    /// Removes a fault's effects.
     pub(crate) fn lift(&self, fault: u64) -> std::io::Result<()> {
         let state = {
             let mut wires = self.wires.lock();
@@ -136,41 +138,41 @@ impl Net {
         self.apply(state)
     }
 
-    fn apply(&self, mut state: State) -> std::io::Result<()> {
-        if let Ground::Zones(zones) = &self.ground {
+    fn apply(&self, mut state: ConditionMap) -> std::io::Result<()> {
+        if let NetworkBackend::Zones(zones) = &self.backend {
             zones.lock().sever(state.iter())?;
-            // The packets vanish on their way; the relay has nothing to do with it.
-            state.retain(|_, wire| *wire != Wire::Severed);
+            // Routing rules drop these packets, so the relay does not need to block them.
+            state.retain(|_, wire| *wire != Condition::Severed);
         }
         self.state.send_replace(state);
         Ok(())
     }
 
-    /// The replicas whose file system can be filled.
+    /// Returns the replicas whose file system can be filled.
     pub(crate) fn small_disks(&self) -> Vec<u64> {
         self.small.lock().keys().copied().collect()
     }
 
-    /// This replica is gone for good: the next new one gets the file system that can be filled.
+    /// Releases a removed replica's fillable file system, so that the next new replica gets one.
     pub(crate) fn forget(&self, id: u64) {
         if let Some(path) = self.small.lock().remove(&id) {
-            // Its directory cannot be removed otherwise; the namespace's end unmounts it at the latest.
+            // Unmount so that the directory can be removed. On failure, the mount disappears with the namespace.
             let _ = zones::unmount_small(&path);
         }
     }
 
-    /// Copies what is in file systems of the run's own beside them: they end with it.
+    /// Copies each tmpfs to a sibling directory, because the mounts disappear with the run.
     pub(crate) fn keep_small(&self) -> std::io::Result<()> {
         self.small.lock().values().try_for_each(|path| zones::copy_small(path))
     }
 
-    /// Leaves next to no room on a replica's file system, or makes room again.
+    /// Shrinks a replica's file system until it is almost full, or restores its size.
     ///
     /// # Errors
-    /// It has none of its own, or the system says no.
+    /// Fails if the replica has no fillable file system or the remount fails.
     pub(crate) fn fill(&self, id: u64, full: bool) -> std::io::Result<()> {
         let path = self.small.lock().get(&id).cloned();
-        let path = path.ok_or_else(|| std::io::Error::other("no file system of its own"))?;
+        let path = path.ok_or_else(|| std::io::Error::other("the replica has no fillable file system"))?;
         if !full {
             return zones::resize_small(&path, SMALL_KIB);
         }
@@ -186,7 +188,7 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for path in self.small.lock().values() {
-            // Its directory cannot be removed otherwise; the namespace's end unmounts it at the latest.
+            // Unmount so that the directory can be removed. On failure, the mount disappears with the namespace.
             let _ = zones::unmount_small(path);
         }
     }
@@ -200,18 +202,20 @@ fn used_kib(path: &Path) -> std::io::Result<u64> {
 #[async_trait]
 impl Site for Net {
     async fn spot(&self, host: Host) -> std::io::Result<Spot> {
-        match &self.ground {
-            Ground::Zones(zones) => zones.lock().spot(host),
-            Ground::Loopback(_) => Ok(Spot::here()),
+        match &self.backend {
+            NetworkBackend::Zones(zones) => zones.lock().spot(host),
+            NetworkBackend::Loopback(_) => Ok(Spot::here()),
         }
     }
 
     async fn reached(&self, host: Host, listener: SocketAddr) -> std::io::Result<SocketAddr> {
-        let (listen, sources): (_, Arc<dyn Sources>) = match &self.ground {
-            Ground::Zones(zones) => (zones.lock().relay(host, listener.port())?, Arc::new(ByAddress)),
-            Ground::Loopback(pids) => (SocketAddr::new(listener.ip(), 0), pids.clone()),
+        let (listen, sources): (_, Arc<dyn CallerLookup>) = match &self.backend {
+            NetworkBackend::Zones(zones) => {
+                (zones.lock().relay(host, listener.port())?, Arc::new(AddressLookup))
+            }
+            NetworkBackend::Loopback(pids) => (SocketAddr::new(listener.ip(), 0), pids.clone()),
         };
-        let ends = Ends { host, target: listener, sources };
+        let ends = RelayEndpoints { host, target: listener, sources };
         let relay = Relay::start(listen, ends, self.state.subscribe()).await?;
         let address = relay.address();
         self.relays.lock().push(relay);
@@ -219,8 +223,8 @@ impl Site for Net {
     }
 
     fn prepare(&self, host: Host, data_dir: &Path) -> std::io::Result<()> {
-        let (Ground::Zones(_), Host::Replica(id)) = (&self.ground, host) else { return Ok(()) };
-        // One is enough, and the others keep real disks.
+        let (NetworkBackend::Zones(_), Host::Replica(id)) = (&self.backend, host) else { return Ok(()) };
+        // One fillable file system is enough. The other replicas use the real disk.
         let mut small = self.small.lock();
         if small.is_empty() {
             zones::mount_small(data_dir, SMALL_KIB)?;
@@ -230,7 +234,7 @@ impl Site for Net {
     }
 
     fn started(&self, host: Host, pid: u32) {
-        if let Ground::Loopback(pids) = &self.ground {
+        if let NetworkBackend::Loopback(pids) = &self.backend {
             pids.set(host, pid);
         }
     }

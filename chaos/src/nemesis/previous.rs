@@ -1,14 +1,15 @@
-//! An older `muxd`, built from this repository's past.
+//! Builds an older `muxd` from this repository's history.
 
 use std::{
     path::{Path, PathBuf},
     process::Command,
 };
 
-/// Builds the last one of the version before this, in release, below the target directory, and says which commit it is of.
+/// Makes a release build of the previous version's last commit under the target directory. Returns the binary and the
+/// commit.
 ///
 /// # Errors
-/// There is no repository, it does not reach back to that commit, or that does not build.
+/// Fails if there is no Git repository, its history lacks that commit, or the build fails.
 pub(super) fn build() -> std::io::Result<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let root = std::fs::canonicalize(root)?;
@@ -32,13 +33,13 @@ pub(super) fn build() -> std::io::Result<(PathBuf, String)> {
     Ok((target.join("release").join("muxd"), commit))
 }
 
-/// Which one this is: its version, and its commit if that was told.
+/// Describes a binary by its version and, if known, its commit.
 pub(super) fn name(binary: &Path, commit: Option<&str>) -> String {
     let version = output(Command::new(binary).arg("--version"));
-    let version = version.map_or_else(|_| "muxd (no version told)".to_owned(), |text| text.trim().to_owned());
+    let version = version.map_or_else(|_| "muxd (unknown version)".to_owned(), |text| text.trim().to_owned());
     match commit {
-        Some(commit) => format!("{version} of commit {commit}"),
-        None => format!("{version} of a commit that was not told"),
+        Some(commit) => format!("{version} from commit {commit}"),
+        None => format!("{version} from an unknown commit"),
     }
 }
 
@@ -57,11 +58,11 @@ mod tests {
 
     #[test]
     fn a_binary_is_named_by_what_it_says_and_by_the_commit_that_is_told() {
-        // Any program that tells its version.
+        // Any program that supports `--version` will do.
         let cargo = Path::new(env!("CARGO"));
         assert!(name(cargo, Some("abc1234")).starts_with("cargo "), "{}", name(cargo, None));
-        assert!(name(cargo, Some("abc1234")).ends_with(" of commit abc1234"));
+        assert!(name(cargo, Some("abc1234")).ends_with(" from commit abc1234"));
         let none = name(Path::new("no such program"), None);
-        assert_eq!(none, "muxd (no version told) of a commit that was not told");
+        assert_eq!(none, "muxd (unknown version) from an unknown commit");
     }
 }

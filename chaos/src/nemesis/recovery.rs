@@ -1,6 +1,6 @@
-//! The end of a round: all faults are over, and within a bound everything must work again, through every replica.
+//! The end of a round. All faults are lifted, and every replica must serve payments again within a time limit.
 
-use super::{NemesisError, clients::roster::Roster, faults::Engine, round::World};
+use super::{NemesisError, clients::roster::Roster, faults::FaultEngine, round::RunContext};
 use crate::{
     cluster::{ClusterError, ReplicaClient},
     ledger::check::Violation,
@@ -14,26 +14,26 @@ use mux_raft::types::PaymentHash;
 use std::time::Duration;
 use tokio::{task::JoinSet, time::Instant};
 
-/// How long it may take until every replica works again.
+/// Timeout for every replica to work again.
 const HEAL_MAX: Duration = Duration::from_secs(60);
 
-/// How long the payments that are under way may take to end.
+/// Timeout for the payments in flight to resolve.
 const REST_MAX: Duration = Duration::from_secs(240);
 
-/// After this long only what is on chain has not ended, and waits for blocks.
+/// Time after which only on-chain HTLCs, which need blocks, should still be pending.
 const CHAIN_AFTER: Duration = Duration::from_secs(8);
 
-/// Blocks found at a time, and between them, until then.
+/// Number of blocks mined at a time, and the interval between them, while HTLCs are on chain.
 const BLOCKS: u32 = 12;
 const BLOCKS_EVERY: Duration = Duration::from_secs(2);
 
-/// Before a call is repeated.
+/// Delay before a call is retried.
 const TRY_AGAIN: Duration = Duration::from_millis(50);
 
-/// What is paid to see that it works.
+/// Amount of the test payment, in msat.
 const FRESH_MSAT: u64 = 90_000;
 
-/// Who settles from now on.
+/// Turns auto-settle on or off, retrying at each replica in turn.
 pub(super) async fn set_auto_settle(roster: &Roster, auto_settle: bool) -> Result<(), NemesisError> {
     let deadline = Instant::now() + HEAL_MAX;
     let settings = Settings { auto_settle: Some(auto_settle), ..Settings::default() };
@@ -48,21 +48,27 @@ pub(super) async fn set_auto_settle(roster: &Roster, auto_settle: bool) -> Resul
     Ok(())
 }
 
-/// How long it took until an invoice was made, paid and seen as settled through each replica, in milliseconds.
-pub(super) async fn heal(engine: &mut Engine, world: &World, payer: &Payer) -> Result<u64, Violation> {
+/// Creates, pays and looks up an invoice through each replica. Returns the milliseconds until all were settled.
+pub(super) async fn heal(
+    engine: &mut FaultEngine,
+    world: &RunContext,
+    payer: &Payer,
+) -> Result<u64, Violation> {
     let began = Instant::now();
     let violation = |evidence: String| Violation { rule: "not_healed", evidence };
     engine.cluster.wait_ready(HEAL_MAX).await.map_err(|error| violation(error.to_string()))?;
     let mut paid = JoinSet::new();
     for (id, client) in world.roster.all() {
-        // Who was refused during the faults may remember it.
+        // Reset the payer's memory of failures during the faults.
         let payer = payer.forgiving();
         paid.spawn(async move {
             let fresh = tokio::time::timeout(HEAL_MAX, fresh(&client, &payer)).await;
             match fresh {
                 Ok(Ok(())) => Ok(()),
                 Ok(Err(why)) => Err(format!("replica-{id}: {why}")),
-                Err(_) => Err(format!("replica-{id}: no invoice was made, paid and settled in {HEAL_MAX:?}")),
+                Err(_) => Err(format!(
+                    "replica-{id}: could not create, pay and settle an invoice within {HEAL_MAX:?}"
+                )),
             }
         });
     }
@@ -98,8 +104,8 @@ async fn fresh(client: &ReplicaClient, payer: &Payer) -> Result<(), String> {
     }
 }
 
-/// Waits for everything that is under way, and mines while channels are on chain.
-pub(super) async fn rest(engine: &mut Engine, mut work: JoinSet<()>) -> Vec<Violation> {
+/// Waits for all clients to finish, and mines blocks while channels are closing on chain.
+pub(super) async fn rest(engine: &mut FaultEngine, mut work: JoinSet<()>) -> Vec<Violation> {
     let began = Instant::now();
     let mut mined = began + CHAIN_AFTER;
     let mut violations = Vec::new();
@@ -113,20 +119,20 @@ pub(super) async fn rest(engine: &mut Engine, mut work: JoinSet<()>) -> Vec<Viol
             Ok(Some(Ok(()))) | Err(_) => {}
         }
         if began.elapsed() > REST_MAX {
-            let evidence = format!("{} clients, {REST_MAX:?} after all faults", work.len());
+            let evidence = format!("{} clients are still busy {REST_MAX:?} after the last fault", work.len());
             violations.push(Violation { rule: "no_rest", evidence });
             return violations;
         }
         if mined.elapsed() >= BLOCKS_EVERY && Instant::now() > mined && any_on_chain(engine).await {
             mined = Instant::now();
-            // A node that does not answer is asked again.
+            // If a node does not respond, the next iteration retries.
             let _ = super::faults::mine(&engine.cluster.lnds, BLOCKS).await;
         }
     }
 }
 
-/// Whether a channel has been closed and not everything of it is decided.
-async fn any_on_chain(engine: &Engine) -> bool {
+/// Returns whether any closed channel is not yet fully resolved.
+async fn any_on_chain(engine: &FaultEngine) -> bool {
     for lnd in &engine.cluster.lnds {
         let Ok(state) = lnd.state().await else { return true };
         let waits = |status| matches!(status, Status::Closing | Status::ForceClosed);

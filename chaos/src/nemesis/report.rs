@@ -1,4 +1,4 @@
-//! How it is told: to people, and to machines.
+//! The nemesis report, as text and as JSON.
 
 use super::{Arguments, faults::Kind, previous, verdict::Verdict, waits};
 use crate::{demo::percentile, provenance::Provenance, story::Story};
@@ -9,26 +9,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Violations shown to people; machines get them all.
+/// Maximum number of violations in the text output. The JSON contains all of them.
 const SHOWN_MAX: usize = 20;
 
-/// A kind of fault that this machine does not allow.
+/// A fault kind that this machine does not support.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Skipped {
+pub(super) struct SkippedKind {
     pub(super) kind: Kind,
     pub(super) why: String,
 }
 
-/// How long something took.
+/// Percentiles of a set of durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Times {
+pub(super) struct DurationStats {
     count: usize,
     p50_ms: u64,
     p95_ms: u64,
     max_ms: u64,
 }
 
-impl Times {
+impl DurationStats {
     fn of(sorted: &[u64]) -> Option<Self> {
         let max_ms = *sorted.last()?;
         Some(Self {
@@ -40,42 +40,42 @@ impl Times {
     }
 }
 
-/// The whole of it.
+/// The results of a run.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     run: Provenance,
     seed: u64,
-    /// Asked for.
+    /// Requested duration of fault injection, in minutes.
     minutes: f64,
-    /// Of faults that were made: fewer if the run ended early, by what it found.
+    /// Actual duration of fault injection, in minutes. It is shorter if a violation ended the run early.
     minutes_run: f64,
     repeat: String,
-    /// In zones, or why not.
+    /// Whether the run used network namespaces. If not, `no_zones_because` gives the reason.
     zones: bool,
     no_zones_because: Option<String>,
     versions: String,
-    /// Of the minutes that were run, for how long these ran side by side: 0 where there was only one.
+    /// Seconds of fault injection during which two versions ran side by side.
     mixed_versions_seconds: u64,
-    /// The older `muxd`, if there is one.
+    /// Description of the older `muxd`, if one was used.
     previous: Option<String>,
     clocks: &'static str,
-    /// Kinds of faults that had to happen, and how often they did.
+    /// Number of occurrences of each required fault kind.
     faults_by_kind: BTreeMap<Kind, usize>,
-    left_out: Vec<Skipped>,
-    /// Every kind happened.
+    left_out: Vec<SkippedKind>,
+    /// Whether the run is conclusive: every fault kind occurred and there was activity to check.
     pub(super) counts: bool,
-    /// Of [`Verdict::waits_ms`], and of how many values.
-    failover: BTreeMap<String, Times>,
-    heal: Option<Times>,
+    /// Percentiles and sample counts of [`Verdict::waits_ms`].
+    failover: BTreeMap<String, DurationStats>,
+    heal: Option<DurationStats>,
     dir: PathBuf,
     #[serde(flatten)]
     pub(super) verdict: Verdict,
 }
 
-/// The command that does the same again, as far as chance is concerned.
+/// Returns the command that repeats the run with the same random choices.
 pub(super) fn repeat(arguments: &Arguments, zones: bool) -> String {
     let mut text = format!(
-        "Again: cargo run --release --bin nemesis -- --minutes {} --round {} --seed {}",
+        "To reproduce: cargo run --release --bin nemesis -- --minutes {} --round {} --seed {}",
         arguments.minutes,
         arguments.round,
         arguments.seed.unwrap_or_default()
@@ -86,7 +86,7 @@ pub(super) fn repeat(arguments: &Arguments, zones: bool) -> String {
     if arguments.proxies {
         text.push_str(" --proxies");
     }
-    // Which kinds are possible, and so which come when, depends on it.
+    // The network mode determines the possible fault kinds, and therefore the schedule.
     text.push_str(if zones { " --network zones" } else { " --network loopback" });
     if let Some(previous) = &arguments.previous {
         text.push_str(&format!(" --previous {}", previous.display()));
@@ -102,7 +102,7 @@ impl Report {
         arguments: &Arguments,
         loopback: Option<String>,
         kinds: &[Kind],
-        left_out: Vec<Skipped>,
+        left_out: Vec<SkippedKind>,
         verdict: Verdict,
         dir: &Path,
     ) -> Self {
@@ -115,14 +115,14 @@ impl Report {
         let commit = arguments.previous_commit.as_deref();
         let previous = arguments.previous.as_ref().map(|path| previous::name(path, commit));
         let versions = match &previous {
-            Some(name) => format!("this one and {name}"),
-            None => "this one, and as it was at the first feature level".into(),
+            Some(name) => format!("this build and {name}"),
+            None => "this build, with and without a limit to the first feature level".into(),
         };
         Self {
             run: Provenance::here(),
             seed: arguments.seed.unwrap_or_default(),
             minutes: arguments.minutes,
-            minutes_run: verdict.tormented.as_secs_f64() / 60.0,
+            minutes_run: verdict.fault_time.as_secs_f64() / 60.0,
             repeat: repeat(arguments, loopback.is_none()),
             zones: loopback.is_none(),
             no_zones_because: loopback,
@@ -136,23 +136,24 @@ impl Report {
             failover: verdict
                 .waits_ms
                 .iter()
-                .filter_map(|(cause, waits)| Some((cause.clone(), Times::of(waits)?)))
+                .filter_map(|(cause, waits)| Some((cause.clone(), DurationStats::of(waits)?)))
                 .collect(),
-            heal: Times::of(&healed),
+            heal: DurationStats::of(&healed),
             dir: dir.to_owned(),
             verdict,
         }
     }
 
-    /// For people.
-    pub(super) fn tell(&self, story: &Story) {
+    /// Prints the report as text.
+    pub(super) fn print(&self, story: &Story) {
         let mut table = Table::new();
         table.load_preset(UTF8_FULL_CONDENSED);
-        table.set_header(["fault", "times", "left out", "longest wait: n", "p50", "p95", "max"]);
+        table.set_header(["fault", "times", "skipped", "longest wait: n", "p50", "p95", "max"]);
         let dash = || "–".to_owned();
         let row = |cause: &str, times: String, left_out: String| {
             let waits = self.failover.get(cause);
-            let ms = |of: fn(&Times) -> u64| waits.map_or_else(dash, |waits| format!("{} ms", of(waits)));
+            let ms =
+                |of: fn(&DurationStats) -> u64| waits.map_or_else(dash, |waits| format!("{} ms", of(waits)));
             let count = waits.map_or(0, |waits| waits.count).to_string();
             let (p50, p95, max) = (ms(|one| one.p50_ms), ms(|one| one.p95_ms), ms(|one| one.max_ms));
             [cause.to_owned(), times, left_out, count, p50, p95, max]
@@ -168,10 +169,10 @@ impl Report {
             }
         }
         story.print(&format!("\n{table}"));
-        story.print(waits::POPULATION);
+        story.print(waits::TABLE_NOTE);
         if let Some(heal) = self.heal {
             story.print(&format!(
-                "Time to heal after each round: p50 {} ms, p95 {} ms, max {} ms.",
+                "Recovery time after each round: p50 {} ms, p95 {} ms, max {} ms.",
                 heal.p50_ms, heal.p95_ms, heal.max_ms
             ));
         }
@@ -181,15 +182,15 @@ impl Report {
             self.mixed_versions_seconds,
             self.minutes_run * 60.0
         ));
-        self.tell_payments(story);
-        self.tell_verdict(story);
+        self.print_payments(story);
+        self.print_verdict(story);
     }
 
-    fn tell_payments(&self, story: &Story) {
+    fn print_payments(&self, story: &Story) {
         let totals = &self.verdict.payments;
         story.print(&format!(
-            "{} payments ({} HTLCs): {} settled, {} failed as they must or may, {} though they were right, {} in part, \
-             {} without an end. {} of {} forwards passed.",
+            "{} payments ({} HTLCs): {} settled, {} failed as expected or allowed, {} failed although valid, {} settled partially, \
+             {} unresolved. {} of {} forwards succeeded.",
             totals.payments,
             totals.htlcs,
             totals.settled,
@@ -202,18 +203,18 @@ impl Report {
         ));
         story.print(&format!("{}.", self.verdict.ways));
         story.print(&format!(
-            "{} calls on {} invoices, {} of unknown outcome; {} events for each of the subscribers.",
+            "{} calls on {} invoices, {} with unknown outcome; {} events per subscriber.",
             self.verdict.calls, self.verdict.invoices, self.verdict.calls_unknown, self.verdict.events
         ));
         story.print(&self.verdict.webhooks.to_string());
     }
 
-    fn tell_verdict(&self, story: &Story) {
+    fn print_verdict(&self, story: &Story) {
         for left_out in &self.left_out {
-            story.print(&format!("LEFT OUT: {}: {}", left_out.kind.name(), left_out.why));
+            story.print(&format!("SKIPPED: {}: {}", left_out.kind.name(), left_out.why));
         }
         if let Some(why) = &self.no_zones_because {
-            story.print(&format!("ON LOOPBACK, WITHOUT ZONES: {why}"));
+            story.print(&format!("ON LOOPBACK, WITHOUT NETWORK NAMESPACES: {why}"));
         }
         for violation in self.verdict.violations.iter().take(SHOWN_MAX) {
             story.print(&format!("VIOLATION {}: {}", violation.rule, violation.evidence));
@@ -227,22 +228,22 @@ impl Report {
             return;
         }
         if self.counts {
-            story.print("Everything that was promised was kept.");
+            story.print("All guarantees held.");
             return;
         }
         if !self.verdict.saw_something() {
-            story.print("Nothing was found, but the run DOES NOT COUNT: no call, no event or no settled payment was seen");
+            story.print("No violations, but the run DOES NOT COUNT: it needs at least one call, event and settled payment");
             return;
         }
         let never = self.faults_by_kind.iter().filter(|(_, count)| **count == 0);
         let never: Vec<_> = never.map(|(kind, _)| kind.name()).collect();
         story.print(&format!(
-            "Nothing was found, but the run DOES NOT COUNT: these never happened: {}",
+            "No violations, but the run DOES NOT COUNT: these never happened: {}",
             never.join(", ")
         ));
     }
 
-    /// Beside the files that are kept.
+    /// Writes the verdict and the non-linearizable histories next to the kept data and logs.
     pub(super) fn write_evidence(&self, dir: &Path) -> std::io::Result<()> {
         std::fs::write(dir.join("verdict.json"), serde_json::to_vec_pretty(self)?)?;
         std::fs::write(dir.join("histories.txt"), self.verdict.histories.join("\n"))
@@ -262,16 +263,15 @@ mod tests {
     #[test]
     fn the_command_that_does_it_again_names_the_network_that_was_used() {
         let asked = arguments(&["--minutes", "2", "--seed", "7", "--kinds", "kill,pause"]);
-        let again =
-            "Again: cargo run --release --bin nemesis -- --minutes 2 --round 60 --seed 7 --kinds kill,pause";
+        let again = "To reproduce: cargo run --release --bin nemesis -- --minutes 2 --round 60 --seed 7 --kinds kill,pause";
         assert_eq!(repeat(&asked, true), format!("{again} --network zones"));
         assert_eq!(repeat(&asked, false), format!("{again} --network loopback"));
     }
 
     #[test]
     fn the_minutes_are_those_that_were_run() {
-        let (tormented, mixed_versions) = (Duration::from_secs(90), Duration::from_millis(41_900));
-        let verdict = Verdict { tormented, mixed_versions, ..Verdict::default() };
+        let (fault_time, mixed_versions) = (Duration::from_secs(90), Duration::from_millis(41_900));
+        let verdict = Verdict { fault_time, mixed_versions, ..Verdict::default() };
         let asked = arguments(&["--minutes", "15"]);
         let report = Report::new(&asked, None, &[], Vec::new(), verdict, Path::new("x"));
         let told = serde_json::to_value(&report).unwrap();

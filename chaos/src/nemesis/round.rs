@@ -1,11 +1,11 @@
-//! One round: clients at work, faults, recovery, and a look at what the clients saw.
+//! One round: start the clients, inject faults, recover, and check the clients' observations.
 
 use super::{
-    Doctor, NemesisError,
-    clients::{Clients, Shown, application, cases, probe, roster::Roster, watcher::Watcher},
-    faults::{Deck, Engine},
+    Falsification, NemesisError,
+    clients::{Clients, PreimageLeaks, application, cases, probe, roster::Roster, watcher::Watcher},
+    faults::{FaultEngine, FaultSchedule},
     recovery,
-    verdict::{self, Told},
+    verdict::{self, RoundResults},
     waits,
     webhook::Webhook,
 };
@@ -26,64 +26,65 @@ use std::{
 use tokio::{sync::watch, task::JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Invoices of the history at a time.
+/// Number of concurrent invoices in the linearizability history.
 const CASES: u64 = 4;
 
-/// Payments of the further load at a time.
+/// Number of concurrent background payments.
 const PAYERS: usize = 3;
 
-/// Who pay, each with a memory of what failed: enough that one refusal does not keep the others from paying.
+/// Number of simulated payers. Each remembers its failures, so there must be enough that one failure does not stop the
+/// load.
 const PEOPLE: usize = 30;
 
-/// Between two payments of one of them: two cores are busy and not drowned.
+/// Delay between two payments of one background task. It keeps two cores busy without overloading them.
 const PAUSE: Duration = Duration::from_millis(60);
 
-/// One payment in so many is a forward that is none of the cluster's business.
+/// One in this many payments is a forward that is not addressed to the cluster.
 const FORWARD_EVERY: usize = 7;
 
-/// Subscribers; the first is the application's.
+/// Number of event subscribers. The first one feeds the application.
 const WATCHERS: u64 = 3;
 
-/// What all rounds share.
-pub(super) struct World {
+/// State shared by all rounds.
+pub(super) struct RunContext {
     pub(super) roster: Roster,
     pub(super) ledger: Arc<Ledger>,
     pub(super) story: Story,
     pub(super) seed: u64,
-    /// `None`: replicas of another binary may lead, which need not know of webhooks.
+    /// `None` if the replicas run an external binary, which may not support webhooks.
     pub(super) webhook: Option<Webhook>,
 }
 
-/// What a round is like.
+/// The parameters of one round.
 pub(super) struct RoundPlan {
-    /// From 0.
+    /// Number of the round, starting at 0.
     pub(super) number: u64,
-    /// The cluster settles by itself.
+    /// Whether auto-settle is on.
     pub(super) auto_settle: bool,
-    /// Faults come one at a time, each after everybody can pay again.
+    /// Whether faults are injected one at a time, each after payments have recovered.
     pub(super) alone: bool,
-    /// Of the faults.
+    /// Duration of fault injection.
     pub(super) duration: Duration,
-    /// What is falsified before it is checked.
-    pub(super) doctor: Vec<Doctor>,
+    /// Observations to falsify before they are checked.
+    pub(super) doctor: Vec<Falsification>,
 }
 
 impl RoundPlan {
-    fn seed(&self, world: &World, who: u64) -> u64 {
+    fn seed(&self, world: &RunContext, who: u64) -> u64 {
         world.seed.wrapping_add(self.number << 16).wrapping_add(who)
     }
 }
 
-/// Runs it. `watched` is what each subscriber saw last in the rounds before.
+/// Runs one round. `watched` holds each subscriber's last event from the previous rounds.
 pub(super) async fn run(
-    engine: &mut Engine,
-    deck: &mut Deck,
-    world: &World,
+    engine: &mut FaultEngine,
+    schedule: &mut FaultSchedule,
+    world: &RunContext,
     plan: &RoundPlan,
     watched: &mut Vec<Option<Seen>>,
-) -> Result<Told, NemesisError> {
-    let who = if plan.auto_settle { "the cluster settles by itself" } else { "an application settles" };
-    let how = if plan.alone { "faults one at a time" } else { "faults" };
+) -> Result<RoundResults, NemesisError> {
+    let who = if plan.auto_settle { "auto-settle is on" } else { "an application settles" };
+    let how = if plan.alone { "isolated faults" } else { "overlapping faults" };
     world.story.say(format!("Round {}: {:?} of {how}; {who}.", plan.number + 1, plan.duration));
     recovery::set_auto_settle(&world.roster, plan.auto_settle).await?;
     let (over, is_over) = watch::channel(false);
@@ -94,7 +95,7 @@ pub(super) async fn run(
         preimages: Arc::default(),
         auto_settle: plan.auto_settle,
         overlooks: 0.0,
-        shown: Shown::default(),
+        shown: PreimageLeaks::default(),
         over: is_over,
     };
     let seed = |who| plan.seed(world, who);
@@ -102,7 +103,7 @@ pub(super) async fn run(
     let load = load.remembering(PEOPLE);
     let (watchers, application) = watch_events(&clients, watched, seed(2));
     let mut work = JoinSet::new();
-    let doubles = cases::Doubles::default();
+    let doubles = cases::IdempotencyViolations::default();
     for case in 0..CASES {
         let payer = load.payer().clone();
         work.spawn(cases::run(clients.clone(), payer, doubles.clone(), seed(100 + case)));
@@ -112,36 +113,36 @@ pub(super) async fn run(
         work.spawn(pay(clients.clone(), load.clone(), next.clone()));
     }
     let mut beats = Vec::new();
-    // With an application in between it would be measured, too.
+    // Probe only with auto-settle, because the application's delays would distort the measurement.
     for (lnd, who) in engine.cluster.lnds.iter().zip(200..).filter(|_| plan.auto_settle) {
-        let own = probe::Beats::default();
+        let own = probe::SettlementTimes::default();
         beats.push(own.clone());
         work.spawn(probe::run(clients.clone(), load.payer().clone(), lnd.node, own, seed(who)));
     }
 
     let so_far = engine.happened.len();
     if plan.alone {
-        engine.torment_alone(deck, plan.duration, &beats).await?;
+        engine.inject_isolated(schedule, plan.duration, &beats).await?;
     } else {
-        engine.torment(deck, plan.duration).await?;
+        engine.inject(schedule, plan.duration).await?;
     }
     engine.finish().await?;
     let healed = recovery::heal(engine, world, load.payer()).await;
     over.send_replace(true);
-    let mut told = Told::default();
-    told.heal(healed);
-    told.violations.extend(recovery::rest(engine, work).await);
-    told.violations.append(&mut engine.violations);
+    let mut results = RoundResults::default();
+    results.heal(healed);
+    results.violations.extend(recovery::rest(engine, work).await);
+    results.violations.append(&mut engine.violations);
     let beats: Vec<_> = beats.iter().map(|beats| beats.lock().clone()).collect();
-    told.waits_ms = waits::attribute(&engine.happened[so_far..], &beats);
-    verdict::check_events(engine, &watchers, &plan.doctor, &mut told).await;
+    results.waits_ms = waits::attribute(&engine.happened[so_far..], &beats);
+    verdict::check_events(engine, &watchers, &plan.doctor, &mut results).await;
     drop(application);
     *watched = watchers.iter().map(|watcher| watcher.seen().last().cloned()).collect();
-    // The next round's first subscriber goes on where this one is.
-    told.changes = watchers.first().map(Watcher::changes).unwrap_or_default();
-    verdict::check_history(&clients, &doubles, plan, &mut told).await;
-    world.story.say(told.summary());
-    Ok(told)
+    // The first subscriber of the next round resumes where this one stopped.
+    results.changes = watchers.first().map(Watcher::changes).unwrap_or_default();
+    verdict::check_history(&clients, &doubles, plan, &mut results).await;
+    world.story.say(results.summary());
+    Ok(results)
 }
 
 fn watch_events(
@@ -154,17 +155,17 @@ fn watch_events(
     for (number, at) in (1..=WATCHERS).zip(0..) {
         let before = watched.get(at).cloned().flatten();
         let roster = clients.roster.clone();
-        let (watcher, told) =
+        let (watcher, receiver) =
             Watcher::start(&format!("subscriber {number}"), roster, before, seed + 10 * number);
         watchers.push(watcher);
-        accepted.push(told);
+        accepted.push(receiver);
     }
-    // The others only watch: nobody listens to them.
+    // Only the first subscriber feeds the application. The other receivers are dropped.
     let application = application::run(clients.clone(), accepted.swap_remove(0), seed);
     (watchers, AbortOnDropHandle::new(tokio::spawn(application)))
 }
 
-/// One payer after the other, also such as do not do what the invoice says.
+/// Makes background payments sequentially, including dishonest ones that violate the invoice's terms.
 async fn pay(clients: Clients, load: Load, next: Arc<AtomicUsize>) {
     while !clients.is_over() {
         let number = next.fetch_add(1, Ordering::Relaxed);
@@ -173,7 +174,7 @@ async fn pay(clients: Clients, load: Load, next: Arc<AtomicUsize>) {
         } else {
             Mix { honest: false }.job(number)
         };
-        // An invoice that cannot be had is no payment: the cluster was without a quorum for a moment.
+        // Invoice creation can fail while the cluster has no quorum. That does not count as a payment.
         let _ = load.run(job).await;
         tokio::time::sleep(PAUSE).await;
     }

@@ -1,12 +1,12 @@
-//! One run from its first process to its verdict.
+//! One run, from starting the cluster to reporting the verdict.
 
 use super::{
-    Arguments, DOES_NOT_COUNT, Doctor, NemesisError, VIOLATED,
+    Arguments, DOES_NOT_COUNT, Falsification, NemesisError, VIOLATED,
     clients::roster::Roster,
-    faults::{Deck, Engine, Kind, SlowDisk, Toolbox, Upgrade},
+    faults::{FaultEngine, FaultResources, FaultSchedule, Kind, SlowDisk, UpgradePhase},
     net::Net,
-    report::{self, Report, Skipped},
-    round::{self, RoundPlan, World},
+    report::{self, Report, SkippedKind},
+    round::{self, RoundPlan, RunContext},
     verdict::{self, Verdict},
     webhook::Webhook,
 };
@@ -19,28 +19,31 @@ use crate::{
 use mux_raft::machine::level::FIRST;
 use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
 
-/// How long an incomplete set may wait here, milliseconds: shorter than by default, so that it happens.
+/// Timeout for incomplete HTLC sets, in milliseconds. It is shorter than the default so that timeouts occur during a
+/// run.
 const MPP_TIMEOUT_MS: u64 = 20_000;
 
-/// Runs, and tells.
+/// Executes the run and prints its report.
 pub(super) async fn run(
     arguments: Arguments,
     net: Net,
     run: u32,
     loopback: Option<String>,
 ) -> Result<ExitCode, NemesisError> {
-    // Before anything else: what is checked out at the end may be another commit.
+    // Record the commit first, because the checkout may change during the run.
     drop(Provenance::here());
-    let story = Story::begin("Nemesis: three replicas and two simulated LND nodes as processes, tormented.");
+    let story = Story::begin("Nemesis: injecting faults into three replica and two simulated LND processes.");
     let seed = arguments.seed.unwrap_or_default();
     story.print(&format!("Seed {seed}. {}", report::repeat(&arguments, loopback.is_none())));
     let (mut kinds, mut skipped) = kinds(&arguments, &net)?;
     match &loopback {
-        None => story.print("Every process has a network namespace of its own; the replicas' are zones."),
+        None => {
+            story.print("Every process runs in its own network namespace, and each replica in its own zone.")
+        }
         Some(why) => {
             story.print(&format!(
-                "ATTENTION: NO ZONES ({why}). All processes are on loopback, with relays between them: partitions are \
-                 made there, not by lost packets, and some kinds of faults are left out."
+                "ATTENTION: NO ZONES ({why}). All processes run on loopback instead of in network namespaces. \
+                 Relays simulate partitions instead of dropping packets, and some fault kinds are skipped."
             ));
         }
     }
@@ -58,17 +61,18 @@ pub(super) async fn run(
     }
     let cluster = Box::pin(Cluster::start(options)).await?;
     let slow = slow_disk(run, &cluster, &mut kinds, &mut skipped);
-    let toolbox = Toolbox { previous: arguments.previous.clone(), slow };
+    let toolbox = FaultResources { previous: arguments.previous.clone(), slow };
     for left_out in &skipped {
         story.print(&format!("ATTENTION: NO {}: {}.", left_out.kind.name().to_uppercase(), left_out.why));
     }
     let roster = Roster::default();
     roster.set(&cluster);
     let webhook = webhook(&cluster, site.here(), &roster, &story).await?;
-    let mut engine = Engine::new(cluster, site, roster.clone(), toolbox, story.clone());
-    let world = World { roster, ledger: Arc::new(Ledger::default()), story: story.clone(), seed, webhook };
-    let told = rounds(&mut engine, &world, kinds.clone(), &arguments).await;
-    let verdict = match told {
+    let mut engine = FaultEngine::new(cluster, site, roster.clone(), toolbox, story.clone());
+    let world =
+        RunContext { roster, ledger: Arc::new(Ledger::default()), story: story.clone(), seed, webhook };
+    let results = rounds(&mut engine, &world, kinds.clone(), &arguments).await;
+    let verdict = match results {
         Ok(verdict) => verdict,
         Err(error) => {
             keep(&mut engine);
@@ -80,7 +84,7 @@ pub(super) async fn run(
         keep(&mut engine);
         report.write_evidence(engine.cluster.dir())?;
     }
-    report.tell(&story);
+    report.print(&story);
     if arguments.json {
         story.print(&serde_json::to_string(&report).map_err(std::io::Error::from)?);
     }
@@ -91,8 +95,8 @@ pub(super) async fn run(
     })
 }
 
-/// Registered before the first fault, if the cluster can have it then. `None`: the replicas are of another binary, which need not
-/// know webhooks nor their settings.
+/// Starts the webhook receiver, and waits for its registration before the first fault if the feature level allows that.
+/// Returns `None` if the replicas run an external binary, which may not support webhooks or their settings.
 async fn webhook(
     cluster: &Cluster,
     ip: IpAddr,
@@ -105,18 +109,18 @@ async fn webhook(
     }
     let webhook = Webhook::start(ip, roster.clone(), story.clone(), options.seed).await?;
     if !options.start_as.is_old() {
-        // Faults would keep the feature level from rising for a while.
+        // Wait now, because faults would delay the feature level upgrade that webhooks need.
         webhook.wait_registered().await;
     }
     Ok(Some(webhook))
 }
 
-/// What makes disks slow, where that is asked for and can be done.
+/// Creates the disk throttle if the slow-disk fault is selected and the host supports it.
 fn slow_disk(
     run: u32,
     cluster: &Cluster,
     kinds: &mut Vec<Kind>,
-    skipped: &mut Vec<Skipped>,
+    skipped: &mut Vec<SkippedKind>,
 ) -> Option<SlowDisk> {
     if !kinds.contains(&Kind::SlowDisk) {
         return None;
@@ -124,20 +128,20 @@ fn slow_disk(
     match SlowDisk::open(run, cluster.dir()) {
         Ok(slow) => Some(slow),
         Err(error) => {
-            let why = format!("no throttle of block IO that may be used: {error}");
-            skipped.push(Skipped { kind: Kind::SlowDisk, why });
+            let why = format!("block I/O throttling is not available: {error}");
+            skipped.push(SkippedKind { kind: Kind::SlowDisk, why });
             kinds.retain(|kind| *kind != Kind::SlowDisk);
             None
         }
     }
 }
 
-fn keep(engine: &mut Engine) {
+fn keep(engine: &mut FaultEngine) {
     engine.keep_files();
     eprintln!("nemesis: data and logs are kept in {}", engine.cluster.dir().display());
 }
 
-/// What all replicas are at first, if versions are to change.
+/// Returns the older version that all replicas start with in a mixed-version run.
 fn older(arguments: &Arguments) -> StartAs {
     match &arguments.previous {
         Some(binary) => StartAs { binary: Some(binary.clone()), ..StartAs::default() },
@@ -145,13 +149,15 @@ fn older(arguments: &Arguments) -> StartAs {
     }
 }
 
-/// What is asked for, as far as it can be done without looking at the disk; and what cannot.
-fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<Kind>, Vec<Skipped>), NemesisError> {
+/// Splits the requested fault kinds into possible and skipped ones. Disk throttling is checked separately.
+fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<Kind>, Vec<SkippedKind>), NemesisError> {
     let mut wanted = Vec::new();
     for name in &arguments.kinds {
         let known = Kind::ALL.map(Kind::name).join(", ");
         let kind = Kind::named(name);
-        wanted.push(kind.ok_or_else(|| NemesisError::Usage(format!("no kind {name:?}; there are {known}")))?);
+        wanted.push(kind.ok_or_else(|| {
+            NemesisError::Usage(format!("unknown fault kind {name:?}: expected one of {known}"))
+        })?);
     }
     if wanted.is_empty() {
         wanted = Kind::ALL.to_vec();
@@ -160,28 +166,29 @@ fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<Kind>, Vec<Skipped>), 
     wanted.retain(|kind| {
         let possible = net.has_zones() || !kind.needs_zones();
         if !possible {
-            skipped.push(Skipped { kind: *kind, why: "it needs zones with mounts of their own".into() });
+            skipped
+                .push(SkippedKind { kind: *kind, why: "this fault needs a private mount namespace".into() });
         }
         possible
     });
     Ok((wanted, skipped))
 }
 
-/// Whether the cluster settles by itself in the round of this number, and whether faults come one at a time: only then the
-/// time without payments says something about a fault, and it is measured only where no application is in between.
+/// Returns whether round `number` uses auto-settle, and whether it injects one fault at a time. Downtime can be
+/// attributed only to isolated faults, and is measured only with auto-settle.
 fn turn(number: u64) -> (bool, bool) {
     (number % 3 != 1, number % 3 == 2)
 }
 
 async fn rounds(
-    engine: &mut Engine,
-    world: &World,
+    engine: &mut FaultEngine,
+    world: &RunContext,
     kinds: Vec<Kind>,
     arguments: &Arguments,
 ) -> Result<Verdict, NemesisError> {
     let first = engine.cluster.replicas[0].client.clone();
     first.set_mpp_timeout(MPP_TIMEOUT_MS).await.map_err(crate::cluster::ClusterError::from)?;
-    let mut deck = Deck::new(kinds, world.seed);
+    let mut schedule = FaultSchedule::new(kinds, world.seed);
     let whole = Duration::try_from_secs_f64(arguments.minutes * 60.0)
         .map_err(|error| NemesisError::Usage(format!("--minutes: {error}")))?;
     let mut left = whole;
@@ -194,25 +201,25 @@ async fn rounds(
         left -= duration;
         let doctor = if left.is_zero() { arguments.doctor.clone() } else { Vec::new() };
         let (auto_settle, alone) = turn(number);
-        engine.upgrade = Upgrade::at(verdict.tormented, whole);
+        engine.upgrade = UpgradePhase::at(verdict.fault_time, whole);
         let plan = RoundPlan { number, auto_settle, alone, duration, doctor };
-        let told = Box::pin(round::run(engine, &mut deck, world, &plan, &mut watched)).await?;
-        verdict.tormented += plan.duration;
-        verdict.add(told);
+        let results = Box::pin(round::run(engine, &mut schedule, world, &plan, &mut watched)).await?;
+        verdict.fault_time += plan.duration;
+        verdict.add(results);
         number += 1;
         if !verdict.violations.is_empty() {
-            // What comes after it would only bury it.
+            // Stop here, because later rounds would obscure the evidence.
             break;
         }
     }
-    let falsify = arguments.doctor.contains(&Doctor::Ledger);
-    verdict::reckon(engine, world, &mut verdict, falsify).await?;
+    let falsify = arguments.doctor.contains(&Falsification::Ledger);
+    verdict::reconcile(engine, world, &mut verdict, falsify).await?;
     match &world.webhook {
         Some(webhook) => {
             let last = watched.first().cloned().flatten();
             webhook.judge(engine, last, &arguments.doctor, &mut verdict).await;
         }
-        None => verdict.webhooks.left_out = Some("the previous muxd need not know of them".into()),
+        None => verdict.webhooks.left_out = Some("the previous muxd may not support them".into()),
     }
     Ok(verdict)
 }

@@ -1,11 +1,12 @@
-//! What came out: what clients saw against what was promised, and everybody's books.
+//! Checks the clients' observations against the guarantees, and reconciles the ledgers of payers, LND nodes and
+//! replicas.
 
 use super::{
-    Doctor, NemesisError,
-    clients::{Clients, cases::Doubles, watcher::Watcher},
-    faults::{Engine, Happened, Kind},
-    round::{RoundPlan, World},
-    ways, webhook,
+    Falsification, NemesisError, availability,
+    clients::{Clients, cases::IdempotencyViolations, watcher::Watcher},
+    faults::{FaultEngine, FaultRecord, Kind},
+    round::{RoundPlan, RunContext},
+    webhook,
 };
 use crate::{
     check::{
@@ -27,33 +28,33 @@ use mux_raft::types::PaymentHash;
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
-/// How long subscribers may take to see the last event.
+/// Timeout for subscribers to receive the last event.
 const EVENTS_MAX: Duration = Duration::from_secs(30);
 
-/// How long everything may take to come to rest at the end.
+/// Timeout for the cluster to become idle at the end of the run.
 const REST_MAX: Duration = Duration::from_secs(90);
 
-/// What one round leaves.
+/// The results of one round.
 #[derive(Debug, Default)]
-pub(super) struct Told {
-    /// What was not as promised.
+pub(super) struct RoundResults {
+    /// Violated guarantees.
     pub(super) violations: Vec<Violation>,
-    /// From the end of the last fault until everything worked, milliseconds.
+    /// Recovery time after the last fault ended, in milliseconds.
     pub(super) healed_ms: Option<u64>,
-    /// For how long nobody could pay, see [`super::waits`].
+    /// Payment downtime by cause, in milliseconds. See [`super::waits`].
     pub(super) waits_ms: BTreeMap<String, Vec<u64>>,
-    /// Invoices, calls, and calls of unknown outcome of the history.
+    /// Numbers of invoices, calls, and calls with unknown outcome in the history.
     pub(super) history: (usize, usize, usize),
-    /// Events that each subscriber saw.
+    /// Number of events that each subscriber received.
     pub(super) events: usize,
-    /// How invoices changed by them.
+    /// The invoice changes in those events.
     pub(super) changes: Vec<Change>,
-    /// In a form that can be read.
+    /// Non-linearizable histories, formatted as text.
     pub(super) histories: Vec<String>,
 }
 
-impl Told {
-    /// How the recovery went.
+impl RoundResults {
+    /// Records the recovery time, or the failure to recover.
     pub(super) fn heal(&mut self, healed: Result<u64, Violation>) {
         match healed {
             Ok(ms) => self.healed_ms = Some(ms),
@@ -61,12 +62,13 @@ impl Told {
         }
     }
 
-    /// For people.
+    /// Returns a one-line summary.
     pub(super) fn summary(&self) -> String {
         let (invoices, calls, unknown) = self.history;
-        let healed = self.healed_ms.map_or_else(|| "NOT healed".into(), |ms| format!("healed in {ms} ms"));
+        let healed =
+            self.healed_ms.map_or_else(|| "NOT recovered".into(), |ms| format!("recovered in {ms} ms"));
         format!(
-            "{healed}; {calls} calls ({unknown} of unknown outcome) on {invoices} invoices and {} events checked: {} \
+            "{healed}; {calls} calls ({unknown} with unknown outcome) on {invoices} invoices and {} events checked: {} \
              violations.",
             self.events,
             self.violations.len()
@@ -74,65 +76,65 @@ impl Told {
     }
 }
 
-/// What the whole run came to.
+/// The results of the whole run.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Verdict {
-    /// What was not as promised.
+    /// Violated guarantees.
     pub(super) violations: Vec<Violation>,
-    /// Histories that no order of the calls explains.
+    /// Non-linearizable histories, formatted as text.
     #[serde(skip)]
     pub(super) histories: Vec<String>,
-    /// For how long faults were made.
+    /// Total duration of fault injection.
     #[serde(skip)]
-    pub(super) tormented: Duration,
-    /// Of that, for how long replicas of two versions ran side by side.
+    pub(super) fault_time: Duration,
+    /// Duration of fault injection during which two versions ran side by side.
     #[serde(skip)]
     pub(super) mixed_versions: Duration,
-    /// By round.
+    /// Recovery time of each round, in milliseconds.
     pub(super) healed_ms: Vec<u64>,
-    /// Invoices of the history.
+    /// Number of invoices in the history.
     pub(super) invoices: usize,
-    /// Calls of the history.
+    /// Number of calls in the history.
     pub(super) calls: usize,
-    /// Of these, those of unknown outcome.
+    /// Number of calls in the history with unknown outcome.
     pub(super) calls_unknown: usize,
-    /// Events that each subscriber saw.
+    /// Number of events that each subscriber received.
     pub(super) events: usize,
-    /// The load's payments.
+    /// Payment totals.
     pub(super) payments: Totals,
-    /// What happened.
-    pub(super) faults: Vec<Happened>,
-    /// Turns that came to nothing: one of the kind still waited to be possible, or it was not when it should have come alone.
+    /// The injected faults.
+    pub(super) faults: Vec<FaultRecord>,
+    /// Number of skipped faults per kind. See [`FaultEngine::skipped`].
     pub(super) left_out_turns: BTreeMap<Kind, u64>,
-    /// For how long nobody could pay, by the fault that is to blame, in order, milliseconds: see [`super::waits`].
+    /// Payment downtime by cause, in milliseconds, ascending. See [`super::waits`].
     pub(super) waits_ms: BTreeMap<String, Vec<u64>>,
-    /// Whether those who could pay were paid.
+    /// Results of the check that payers with an available route could pay.
     pub(super) ways: Counts,
-    /// What a webhook's receiver was told.
-    pub(super) webhooks: webhook::Told,
-    /// How invoices changed, as a subscriber saw it.
+    /// Results of the webhook check.
+    pub(super) webhooks: webhook::DeliveryStats,
+    /// Invoice changes that one subscriber received.
     #[serde(skip)]
     pub(super) changes: Changes,
 }
 
 impl Verdict {
-    /// Whether there was anything to judge.
+    /// Returns whether there was any activity to check.
     pub(super) fn saw_something(&self) -> bool {
         self.calls > 0 && self.events > 0 && self.payments.settled > 0
     }
 
-    /// One more round.
-    pub(super) fn add(&mut self, told: Told) {
-        let (invoices, calls, unknown) = told.history;
-        self.violations.extend(told.violations);
-        self.histories.extend(told.histories);
-        self.healed_ms.extend(told.healed_ms);
+    /// Adds the results of one round.
+    pub(super) fn add(&mut self, results: RoundResults) {
+        let (invoices, calls, unknown) = results.history;
+        self.violations.extend(results.violations);
+        self.histories.extend(results.histories);
+        self.healed_ms.extend(results.healed_ms);
         self.invoices += invoices;
         self.calls += calls;
         self.calls_unknown += unknown;
-        self.events += told.events;
-        self.changes.extend(told.changes.into_iter().map(|change| (change.sequence, change)));
-        for (cause, waits) in told.waits_ms {
+        self.events += results.events;
+        self.changes.extend(results.changes.into_iter().map(|change| (change.sequence, change)));
+        for (cause, waits) in results.waits_ms {
             let all = self.waits_ms.entry(cause).or_default();
             all.extend(waits);
             all.sort_unstable();
@@ -140,42 +142,45 @@ impl Verdict {
     }
 }
 
-/// Everybody must have seen everything, in order, and the same.
+/// Checks that all subscribers received all events, in order and with the same contents.
 pub(super) async fn check_events(
-    engine: &mut Engine,
+    engine: &mut FaultEngine,
     watchers: &[Watcher],
-    doctor: &[Doctor],
-    told: &mut Told,
+    doctor: &[Falsification],
+    results: &mut RoundResults,
 ) {
     let known = engine.cluster.statuses().await.iter().map(|status| status.event_sequence).max();
     let Some(newest) = known else {
-        let evidence = "no replica says how many events there are".to_owned();
-        return told.violations.push(Violation { rule: "events_unchecked", evidence });
+        let evidence = "no replica reported its last event sequence number".to_owned();
+        return results.violations.push(Violation { rule: "events_unchecked", evidence });
     };
     for watcher in watchers {
         let seen = until("a subscriber has seen every event", EVENTS_MAX, || {
             std::future::ready((watcher.last() >= newest).then_some(()))
         });
         if seen.await.is_err() {
-            let evidence =
-                format!("{} saw {} of {newest} within {EVENTS_MAX:?}", watcher.name(), watcher.last());
-            told.violations.push(Violation { rule: "events_missing", evidence });
+            let evidence = format!(
+                "{} received {} of {newest} events within {EVENTS_MAX:?}",
+                watcher.name(),
+                watcher.last()
+            );
+            results.violations.push(Violation { rule: "events_missing", evidence });
         }
     }
     let mut seen: Vec<_> = watchers.iter().map(|watcher| (watcher.name(), watcher.seen())).collect();
-    if doctor.contains(&Doctor::Events)
+    if doctor.contains(&Falsification::Events)
         && let Some((_, events)) = seen.first_mut()
     {
         events.remove(events.len() / 2);
     }
-    told.events = seen.first().map_or(0, |(_, events)| events.len());
+    results.events = seen.first().map_or(0, |(_, events)| events.len());
     let from_start: Vec<_> = watchers.iter().map(Watcher::asked_for_all).collect();
     if let Err(fault) = judge_events(&seen, &from_start, newest) {
-        told.violations.push(Violation { rule: "events", evidence: fault.to_string() });
+        results.violations.push(Violation { rule: "events", evidence: fault.to_string() });
     }
 }
 
-/// Who asked for everything from the first event on must have seen that one, too; who went on after another one began with it.
+/// Checks the event streams. Only subscribers that started from the beginning must have received the first event.
 fn judge_events(
     seen: &[(&str, Vec<Seen>)],
     from_start: &[bool],
@@ -187,54 +192,59 @@ fn judge_events(
     events::check(all())
 }
 
-/// Some order of the calls on each invoice must explain all answers.
-pub(super) async fn check_history(clients: &Clients, doubles: &Doubles, plan: &RoundPlan, told: &mut Told) {
+/// Checks that the calls on each invoice are linearizable, and reports idempotency and preimage violations.
+pub(super) async fn check_history(
+    clients: &Clients,
+    doubles: &IdempotencyViolations,
+    plan: &RoundPlan,
+    results: &mut RoundResults,
+) {
     for evidence in doubles.lock().drain(..) {
-        told.violations.push(Violation { rule: "repeated_call_differs", evidence });
+        results.violations.push(Violation { rule: "repeated_call_differs", evidence });
     }
     for evidence in clients.shown.lock().drain(..) {
-        told.violations.push(Violation { rule: "preimage_shown_undecided", evidence });
+        results.violations.push(Violation { rule: "preimage_shown_undecided", evidence });
     }
     let history = clients.history.clone();
-    if plan.doctor.contains(&Doctor::History)
+    if plan.doctor.contains(&Falsification::History)
         && let Some(hash) = history.calls().into_keys().next()
     {
         history.invoke(hash, Action::Lookup).returned(Outcome::NotFound);
     }
     let (calls, unknown) = history.counts();
-    told.history = (history.calls().len(), calls, unknown);
+    results.history = (history.calls().len(), calls, unknown);
     let model = InvoiceModel { auto_settle: plan.auto_settle, known: false };
-    // Long histories take their time.
-    judge(tokio::task::spawn_blocking(move || history.violations(&model)).await, told);
+    // Checking a long history is slow, so run it on a blocking thread.
+    judge(tokio::task::spawn_blocking(move || history.violations(&model)).await, results);
 }
 
-/// What the check of the histories came to. One that came to nothing shows nothing.
+/// Records the result of the linearizability check. A check that did not complete counts as a violation.
 fn judge<E: std::fmt::Display>(
     found: Result<Vec<(PaymentHash, Stuck, Vec<InvoiceCall>)>, E>,
-    told: &mut Told,
+    results: &mut RoundResults,
 ) {
     match found {
         Ok(found) => {
             for (hash, stuck, calls) in found {
                 let text = readable(hash, stuck, &calls);
                 let evidence = format!("invoice {hash}");
-                told.violations.push(Violation { rule: "not_linearizable", evidence });
-                told.histories.push(text);
+                results.violations.push(Violation { rule: "not_linearizable", evidence });
+                results.histories.push(text);
             }
         }
         Err(error) => {
-            told.violations.push(Violation { rule: "history_unchecked", evidence: error.to_string() });
+            results.violations.push(Violation { rule: "history_unchecked", evidence: error.to_string() });
         }
     }
 }
 
-/// A history that no order explains, by the time of the calls.
+/// Formats a non-linearizable history, ordered by invocation time.
 fn readable(hash: PaymentHash, stuck: Stuck, calls: &[InvoiceCall]) -> String {
     let mut numbered: Vec<_> = calls.iter().enumerate().collect();
     numbered.sort_by_key(|(_, call)| call.invoked);
     let mut text = format!(
-        "Invoice {hash}: no order of these calls explains all answers; {} of {} at best.\n\
-         Moments only order: what came later has a greater one.\n",
+        "Invoice {hash}: not linearizable; the best ordering explains {} of {} calls.\n\
+         Timestamps are logical and show only the order.\n",
         stuck.explained,
         calls.len()
     );
@@ -249,14 +259,14 @@ fn readable(hash: PaymentHash, stuck: Stuck, calls: &[InvoiceCall]) -> String {
     text
 }
 
-/// Everybody's books at the end of the run.
-pub(super) async fn reckon(
-    engine: &mut Engine,
-    world: &World,
+/// Reconciles the ledgers of payers, LND nodes and replicas at the end of the run.
+pub(super) async fn reconcile(
+    engine: &mut FaultEngine,
+    world: &RunContext,
     verdict: &mut Verdict,
     falsify: bool,
 ) -> Result<(), NemesisError> {
-    world.story.say("Comparing the books of payers, LND nodes and replicas.");
+    world.story.say("Reconciling the ledgers of payers, LND nodes and replicas.");
     let mut payments = world.ledger.snapshot();
     let file = engine.cluster.dir().join("payments.json");
     std::fs::write(file, serde_json::to_vec(&payments).map_err(std::io::Error::from)?)?;
@@ -269,7 +279,7 @@ pub(super) async fn reckon(
     }
     verdict.violations.extend(check(&payments, &view));
     let nodes: Vec<_> = engine.cluster.lnds.iter().map(|lnd| lnd.node).collect();
-    let open = ways::open(&nodes, &engine.happened);
+    let open = availability::open(&nodes, &engine.happened);
     let judged = judge_ways(&payments, &view.lnds, &open, TAKEN_WITHIN_MS);
     verdict.ways = judged.counts;
     let unexcused = judged.unexcused.into_iter();
@@ -302,12 +312,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_check_of_the_histories_that_panics_is_a_violation() {
-        let mut told = Told::default();
-        judge(Ok::<_, String>(Vec::new()), &mut told);
-        assert!(told.violations.is_empty());
+        let mut results = RoundResults::default();
+        judge(Ok::<_, String>(Vec::new()), &mut results);
+        assert!(results.violations.is_empty());
         let panicked = tokio::task::spawn_blocking(|| -> Vec<_> { panic!("as meant by this test") }).await;
-        judge(panicked, &mut told);
-        assert_eq!(told.violations[0].rule, "history_unchecked");
-        assert!(told.violations[0].evidence.contains("panic"), "{:?}", told.violations);
+        judge(panicked, &mut results);
+        assert_eq!(results.violations[0].rule, "history_unchecked");
+        assert!(results.violations[0].evidence.contains("panic"), "{:?}", results.violations);
     }
 }

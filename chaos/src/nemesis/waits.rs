@@ -1,32 +1,33 @@
-//! For how long nobody could pay through an LND node, and which fault that is due to.
+//! Measures how long payments through an LND node were unavailable, and attributes that time to a fault.
 
-use super::{clients::probe::longest_wait, faults::Happened};
+use super::{clients::probe::longest_wait, faults::FaultRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// After a fault has ended it may still be felt, milliseconds. Faults with less than that between them are felt at once.
-pub(super) const FELT_MS: u64 = 3_000;
+/// How long a fault's effects may last after it ends, in milliseconds. Faults closer together than this count as
+/// overlapping.
+pub(super) const AFTEREFFECT_MS: u64 = 3_000;
 
-/// Under which waits are told that more than one fault may be to blame for.
-pub(crate) const SEVERAL: &str = "several at once";
+/// The key for waits that more than one fault may have caused.
+pub(super) const SEVERAL: &str = "several at once";
 
-/// What a table of waits is of, for people.
-pub(crate) const POPULATION: &str = "Waits: the longest time between two payments that a probe settled through one LND \
-    node, some of it during the fault; one value (n) for each fault that was alone from its beginning until 3 s after its \
-    end, and for each LND node that it concerns: its own, all if it hits the leader or all replicas, those whose links \
-    the replica owns if it hits another one. A wait that several faults may be to blame for is in the last row.";
+/// The explanation printed below the table of waits.
+pub(super) const TABLE_NOTE: &str = "Waits: the longest gap between two settled probe payments through one LND \
+    node that overlaps the fault. There is one sample (n) per affected LND node for each fault that ran alone until 3 s after \
+    it ended. An LND fault affects that node, a fault of the leader or of all replicas affects all nodes, and a fault of \
+    another replica affects the nodes whose links it owns. The last row holds waits with several possible causes.";
 
-/// Unix milliseconds: from a fault's beginning until it is not felt any more.
+/// A time interval in Unix milliseconds, such as from a fault's start until its effects end.
 #[derive(Clone, Copy, Debug)]
-struct Stretch {
+struct Interval {
     from_ms: u64,
     to_ms: u64,
 }
 
-impl Stretch {
-    fn of(happened: &Happened) -> Self {
+impl Interval {
+    fn of(happened: &FaultRecord) -> Self {
         let to_ms = match happened.ended_ms {
             0 => u64::MAX,
-            ended_ms => ended_ms.max(happened.began_ms).saturating_add(FELT_MS),
+            ended_ms => ended_ms.max(happened.began_ms).saturating_add(AFTEREFFECT_MS),
         };
         Self { from_ms: happened.began_ms, to_ms }
     }
@@ -36,22 +37,22 @@ impl Stretch {
     }
 }
 
-/// The waits of one round, milliseconds, in order: by the kind of the fault that alone was felt then, or under [`SEVERAL`].
-/// `beats`: when the payments through each LND node were settled.
-pub(super) fn attribute(faults: &[Happened], beats: &[Vec<u64>]) -> BTreeMap<String, Vec<u64>> {
+/// Returns the sorted waits of one round in milliseconds, keyed by the only fault kind in effect, or by [`SEVERAL`].
+/// `beats` holds the settlement times of the probe payments through each LND node.
+pub(super) fn attribute(faults: &[FaultRecord], beats: &[Vec<u64>]) -> BTreeMap<String, Vec<u64>> {
     let mut waits: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    // Two faults that are felt at once are felt in the same wait, which is one.
+    // Overlapping faults share the same wait, which must be counted only once.
     let mut told = BTreeSet::new();
     for happened in faults.iter().filter(|happened| happened.kind.disturbs()) {
-        let stretch = Stretch::of(happened);
+        let stretch = Interval::of(happened);
         let others: Vec<_> =
-            faults.iter().filter(|other| other.number != happened.number).map(Stretch::of).collect();
+            faults.iter().filter(|other| other.number != happened.number).map(Interval::of).collect();
         let is_alone = !others.iter().any(|other| other.meets(stretch));
         for (lnd, beats) in beats.iter().enumerate() {
             let Some((began_ms, ended_ms)) = longest_wait(beats, stretch.from_ms, stretch.to_ms) else {
                 continue;
             };
-            let wait = Stretch { from_ms: began_ms, to_ms: ended_ms };
+            let wait = Interval { from_ms: began_ms, to_ms: ended_ms };
             let is_its_own = is_alone && !others.iter().any(|other| other.meets(wait));
             if is_its_own && happened.concerns.contains(&lnd) {
                 waits.entry(happened.kind.name().to_owned()).or_default().push(ended_ms - began_ms);
@@ -69,8 +70,8 @@ mod tests {
     use super::*;
     use crate::nemesis::faults::Kind;
 
-    fn fault(number: u64, kind: Kind, began_ms: u64, ended_ms: u64, concerns: &[usize]) -> Happened {
-        Happened {
+    fn fault(number: u64, kind: Kind, began_ms: u64, ended_ms: u64, concerns: &[usize]) -> FaultRecord {
+        FaultRecord {
             number,
             kind,
             what: String::new(),
@@ -81,7 +82,7 @@ mod tests {
         }
     }
 
-    fn waits(faults: &[Happened], beats: &[&[u64]]) -> Vec<(String, Vec<u64>)> {
+    fn waits(faults: &[FaultRecord], beats: &[&[u64]]) -> Vec<(String, Vec<u64>)> {
         let beats: Vec<_> = beats.iter().map(|beats| beats.to_vec()).collect();
         attribute(faults, &beats).into_iter().collect()
     }
@@ -89,7 +90,7 @@ mod tests {
     #[test]
     fn a_fault_that_is_alone_has_the_longest_wait_of_the_lnd_node_that_it_concerns_and_no_other() {
         let kill = fault(1, Kind::LndKill, 10_000, 10_500, &[1]);
-        // The other one's wait is longer; and this one's is, too, where no fault is felt any more.
+        // The other node has a longer wait, and so does this node after the fault's effects have ended.
         let beats: [&[u64]; 2] = [&[9_000, 16_000], &[9_900, 11_000, 11_100, 13_400, 29_000]];
         assert_eq!(
             waits(std::slice::from_ref(&kill), &beats),

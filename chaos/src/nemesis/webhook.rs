@@ -1,14 +1,15 @@
-//! A webhook of the cluster: registered as soon as the cluster can have one, to a receiver in this process that is busy or slow now
-//! and then. At the end it must have been told of everything that subscribers of events saw.
+//! Tests webhook delivery. A webhook is registered as soon as the cluster supports it, with a receiver in this process
+//! that is occasionally busy or slow. By the end of the run, the receiver must have every change that the event
+//! subscribers saw.
 
 use super::{
-    Doctor,
+    Falsification,
     clients::{
         hook::{self, Registered},
         roster::Roster,
         watcher::Watcher,
     },
-    faults::Engine,
+    faults::FaultEngine,
     verdict::Verdict,
 };
 use crate::{
@@ -35,45 +36,45 @@ use std::{
 use tokio::{sync::watch, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a cluster in which all is well and nobody is old may take to have a webhook.
+/// Timeout for registering a webhook in a healthy cluster without old replicas.
 const REGISTER_MAX: Duration = Duration::from_secs(30);
 
-/// How long everything may take to be told at the end, or to be seen by a subscriber.
-const TELL_MAX: Duration = Duration::from_secs(90);
+/// Timeout for the remaining events to reach the receiver or a subscriber at the end of the run.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// See the [module](self).
+/// The test webhook and its receiver.
 pub(super) struct Webhook {
     roster: Roster,
     receiver: Arc<Receiver>,
-    /// It has no whims any more.
+    /// When set, the receiver stops rejecting and delaying deliveries.
     is_calm: Arc<AtomicBool>,
     registered: watch::Receiver<Option<Registered>>,
     _registering: AbortOnDropHandle<()>,
 }
 
-/// What came of it.
+/// Results of the webhook check.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Told {
-    /// Why there was nothing to judge.
+pub(super) struct DeliveryStats {
+    /// The reason why the check was skipped, if it was.
     pub(super) left_out: Option<String>,
-    /// Changes of invoices that the receiver was told of.
+    /// Number of invoice changes delivered to the receiver.
     told: usize,
-    /// Deliveries of what it had.
+    /// Number of duplicate deliveries.
     repeated: u64,
-    /// Deliveries that it did not take, on purpose.
+    /// Number of deliveries that the receiver deliberately rejected.
     turned_away: u64,
-    /// Deliveries that it kept waiting, on purpose.
+    /// Number of deliveries that the receiver deliberately delayed.
     kept_waiting: u64,
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for DeliveryStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.left_out {
-            Some(why) => write!(f, "LEFT OUT: webhooks: {why}"),
+            Some(why) => write!(f, "SKIPPED: webhooks: {why}"),
             None => write!(
                 f,
-                "A webhook's receiver was told of {} changes of invoices, {} times of one that it had; it turned {} deliveries \
-                 away and kept {} waiting.",
+                "The webhook receiver got {} invoice changes and {} duplicates; it rejected {} deliveries \
+                 and delayed {}.",
                 self.told, self.repeated, self.turned_away, self.kept_waiting
             ),
         }
@@ -81,10 +82,10 @@ impl fmt::Display for Told {
 }
 
 impl Webhook {
-    /// Listens at this address, and asks for a webhook until there is one.
+    /// Starts the receiver on `ip`, and registers the webhook in the background.
     ///
     /// # Errors
-    /// It cannot listen.
+    /// Fails if the receiver cannot listen.
     pub(super) async fn start(ip: IpAddr, roster: Roster, story: Story, seed: u64) -> std::io::Result<Self> {
         let is_calm = Arc::new(AtomicBool::new(false));
         let calm = Arc::clone(&is_calm);
@@ -96,24 +97,25 @@ impl Webhook {
         let (asks, expects) = (roster.clone(), Arc::clone(&receiver));
         let registering = AbortOnDropHandle::new(tokio::spawn(async move {
             let registered = hook::register(&asks, &expects, StdRng::seed_from_u64(seed)).await;
-            story.say(format!("A webhook is registered, and told of all after event {}.", registered.after));
+            story.say(format!("A webhook is registered for all events after event {}.", registered.after));
             sender.send_replace(Some(registered));
         }));
         Ok(Self { roster, receiver, is_calm, registered, _registering: registering })
     }
 
-    /// Waits until there is one, in a cluster of this version alone. If there is none in time, [`Webhook::judge`] says so.
+    /// Waits for the registration in a cluster without old replicas. [`Webhook::judge`] reports a timeout.
     pub(super) async fn wait_registered(&self) {
         let mut registered = self.registered.clone();
         let _ = timeout(REGISTER_MAX, registered.wait_for(Option::is_some)).await;
     }
 
-    /// Waits until everything is told, and compares. `last`: what the subscriber saw last whose changes the verdict has.
+    /// Waits for all deliveries and compares them with the events. `last` is the last event of the subscriber whose
+    /// changes are in the verdict.
     pub(super) async fn judge(
         &self,
-        engine: &mut Engine,
+        engine: &mut FaultEngine,
         last: Option<Seen>,
-        doctor: &[Doctor],
+        doctor: &[Falsification],
         verdict: &mut Verdict,
     ) {
         let is_any_old = engine.cluster.replicas.iter().any(|replica| replica.start_as.is_old());
@@ -122,9 +124,10 @@ impl Webhook {
         }
         let Some(registered) = *self.registered.borrow() else {
             if is_any_old {
-                verdict.webhooks.left_out = Some("a replica was old to the end: the cluster had none".into());
+                verdict.webhooks.left_out =
+                    Some("not supported, because a replica ran the old version until the end".into());
             } else {
-                let evidence = format!("the cluster had no webhook within {REGISTER_MAX:?}");
+                let evidence = format!("could not register a webhook within {REGISTER_MAX:?}");
                 verdict.violations.push(Violation { rule: "webhook_not_registered", evidence });
             }
             return;
@@ -136,7 +139,7 @@ impl Webhook {
                 let compared = self.compare(registered, newest, last, doctor, verdict).await;
                 compared.map_err(|late| late.to_string())
             }
-            None => Err("no replica says how many events there are".into()),
+            None => Err("no replica reported its last event sequence number".into()),
         };
         if let Err(evidence) = judged {
             verdict.violations.push(Violation { rule: "webhook_unchecked", evidence });
@@ -148,30 +151,30 @@ impl Webhook {
         registered: Registered,
         newest: u64,
         last: Option<Seen>,
-        doctor: &[Doctor],
+        doctor: &[Falsification],
         verdict: &mut Verdict,
     ) -> Result<(), WaitError> {
         let mut happened = std::mem::take(&mut verdict.changes);
-        // What happened after the last round.
+        // Collect the events that occurred after the last round.
         let (watcher, _) = Watcher::start("the last subscriber", self.roster.clone(), last, newest);
         see(&watcher, newest).await?;
         note(&mut happened, &watcher);
-        // Later events may be about no change, and are told to nobody.
+        // Later events may not be invoice changes, in which case they are not delivered.
         let due = happened.range(..=newest).next_back().map_or(0, |(sequence, _)| *sequence);
         if let Err(late) = self.delivered(registered.id, due).await {
             verdict.violations.push(Violation { rule: "webhook_late", evidence: late.to_string() });
         }
         let mut notes = self.receiver.notes();
-        if doctor.contains(&Doctor::Webhooks) && !notes.told.is_empty() {
+        if doctor.contains(&Falsification::Webhooks) && !notes.told.is_empty() {
             notes.told.remove(notes.told.len() / 2);
         }
-        // Changes go on, and it may have been told of one that the subscriber had not seen.
+        // Invoices keep changing, so the receiver may be ahead of the subscriber.
         see(&watcher, notes.told.iter().map(|change| change.sequence).max().unwrap_or(0)).await?;
         note(&mut happened, &watcher);
         let faults = webhooks::check(&happened, (registered.after, newest), &notes.told);
         let faults = faults.iter().map(ToString::to_string).chain(notes.wrong);
         verdict.violations.extend(faults.map(|evidence| Violation { rule: "webhook", evidence }));
-        verdict.webhooks = Told {
+        verdict.webhooks = DeliveryStats {
             left_out: None,
             told: notes.told.len(),
             repeated: notes.repeated,
@@ -181,9 +184,9 @@ impl Webhook {
         Ok(())
     }
 
-    /// Waits until the cluster says that everything up to this event is delivered.
+    /// Waits until the cluster reports that all events up to `due` are delivered.
     async fn delivered(&self, id: u64, due: u64) -> Result<(), WaitError> {
-        until(&format!("event {due} is told to webhook {id}"), TELL_MAX, || async {
+        until(&format!("event {due} is delivered to webhook {id}"), DELIVERY_TIMEOUT, || async {
             for (_, client) in self.roster.all() {
                 if let Ok(all) = client.list_webhooks().await {
                     let mut all = all.iter();
@@ -202,5 +205,5 @@ fn note(happened: &mut Changes, watcher: &Watcher) {
 
 async fn see(watcher: &Watcher, sequence: u64) -> Result<(), WaitError> {
     let seen = || std::future::ready((watcher.last() >= sequence).then_some(()));
-    until(&format!("{} has seen event {sequence}", watcher.name()), TELL_MAX, seen).await
+    until(&format!("{} has seen event {sequence}", watcher.name()), DELIVERY_TIMEOUT, seen).await
 }

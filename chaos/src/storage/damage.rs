@@ -4,54 +4,54 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-/// What a disk loses or confuses at a time.
+/// Size of the unit that a disk loses or misplaces, in bytes.
 const PAGE_BYTES: u64 = 4096;
 
-/// How often a page is looked for whose loss can be seen, before a bit is flipped instead.
+/// Number of attempts to find a page whose corruption changes the file, before falling back to a bit flip.
 const PAGE_TRIES: usize = 16;
 
-/// What is done to a file.
+/// A kind of file corruption.
 #[derive(Clone, Copy, Debug)]
-enum Harm {
+enum Corruption {
     Cut,
     Flip,
     Zero,
     Swap,
 }
 
-/// Of ten: single bits and cuts are what most files can suffer.
-const HARMS: [Harm; 10] = [
-    Harm::Cut,
-    Harm::Cut,
-    Harm::Flip,
-    Harm::Flip,
-    Harm::Flip,
-    Harm::Flip,
-    Harm::Zero,
-    Harm::Zero,
-    Harm::Swap,
-    Harm::Swap,
+/// The corruption kinds, repeated by weight. Bit flips and truncation apply to most files.
+const CORRUPTIONS: [Corruption; 10] = [
+    Corruption::Cut,
+    Corruption::Cut,
+    Corruption::Flip,
+    Corruption::Flip,
+    Corruption::Flip,
+    Corruption::Flip,
+    Corruption::Zero,
+    Corruption::Zero,
+    Corruption::Swap,
+    Corruption::Swap,
 ];
 
-/// Flips a bit of some file, cuts one short, zeroes a page or swaps two. Says what was done.
+/// Corrupts a random file: flips a bit, truncates it, zeroes a page or swaps two pages. Returns a description.
 pub(super) fn inflict(data: &Path, random: &mut impl Rng) -> anyhow::Result<String> {
     let mut files = Vec::new();
     collect(data, &mut files)?;
     files.retain(|(_, bytes)| *bytes > 0);
     files.sort();
-    anyhow::ensure!(!files.is_empty(), "{} holds nothing", data.display());
+    anyhow::ensure!(!files.is_empty(), "{} contains no files to corrupt", data.display());
     let (path, bytes) = files.swap_remove(random.random_range(0..files.len()));
     let name = path.strip_prefix(data).unwrap_or(&path).display().to_string();
     let file = OpenOptions::new().read(true).write(true).open(&path)?;
-    let done = match HARMS[random.random_range(0..HARMS.len())] {
-        Harm::Cut => Some(cut(&file, bytes, random)?),
-        Harm::Flip => None,
-        Harm::Zero => zero(&file, bytes, random)?,
-        Harm::Swap => swap(&file, bytes, random)?,
+    let done = match CORRUPTIONS[random.random_range(0..CORRUPTIONS.len())] {
+        Corruption::Cut => Some(cut(&file, bytes, random)?),
+        Corruption::Flip => None,
+        Corruption::Zero => zero(&file, bytes, random)?,
+        Corruption::Swap => swap(&file, bytes, random)?,
     };
     let what = match done {
         Some(what) => what,
-        // A file too small or too empty for pages has bits all the same.
+        // Fall back to a bit flip if the file has no suitable pages.
         None => flip(&file, bytes, random)?,
     };
     Ok(format!("{name}: {what}"))
@@ -60,7 +60,7 @@ pub(super) fn inflict(data: &Path, random: &mut impl Rng) -> anyhow::Result<Stri
 fn cut(file: &File, bytes: u64, random: &mut impl Rng) -> anyhow::Result<String> {
     let at = random.random_range(0..bytes);
     file.set_len(at)?;
-    Ok(format!("cut to {at} of {bytes} bytes"))
+    Ok(format!("truncated to {at} of {bytes} bytes"))
 }
 
 fn flip(file: &File, bytes: u64, random: &mut impl Rng) -> anyhow::Result<String> {
@@ -71,7 +71,7 @@ fn flip(file: &File, bytes: u64, random: &mut impl Rng) -> anyhow::Result<String
     Ok(format!("bit {bit} of byte {at} of {bytes} flipped"))
 }
 
-/// A page comes back as zeros: the last one may be no whole one. `None`: all that were looked at are.
+/// Zeroes a page, which may be the partial last one. Returns `None` if all sampled pages were already zero.
 fn zero(file: &File, bytes: u64, random: &mut impl Rng) -> anyhow::Result<Option<String>> {
     let pages = bytes.div_ceil(PAGE_BYTES);
     for _ in 0..PAGE_TRIES {
@@ -85,7 +85,7 @@ fn zero(file: &File, bytes: u64, random: &mut impl Rng) -> anyhow::Result<Option
     Ok(None)
 }
 
-/// Two whole pages are in each other's place. `None`: there are no two that differ among those that were looked at.
+/// Swaps two whole pages. Returns `None` if no sampled pair differed.
 fn swap(file: &File, bytes: u64, random: &mut impl Rng) -> anyhow::Result<Option<String>> {
     let pages = bytes / PAGE_BYTES;
     if pages < 2 {
@@ -103,7 +103,7 @@ fn swap(file: &File, bytes: u64, random: &mut impl Rng) -> anyhow::Result<Option
     Ok(None)
 }
 
-/// A page, or what the file has of it.
+/// Reads a page. The last page of the file may be partial.
 fn read(file: &File, number: u64, bytes: u64) -> anyhow::Result<Vec<u8>> {
     let from = number * PAGE_BYTES;
     let mut page = vec![0; usize::try_from(PAGE_BYTES.min(bytes - from))?];
@@ -124,7 +124,7 @@ fn collect(dir: &Path, files: &mut Vec<(PathBuf, u64)>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Puts a copy of a directory in another's place.
+/// Replaces the directory `to` with a copy of `from`.
 pub(super) fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
     use rand::{SeedableRng as _, rngs::StdRng};
 
-    /// A file of these bytes, after something was done to it.
+    /// Applies `harm` to a file with the contents `before`, and returns the new contents.
     fn after(before: &[u8], harm: impl FnOnce(&File, u64, &mut StdRng)) -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_page_with_something_in_it_is_zeroed_and_the_length_stays() {
-        // One whole page of zeros, then what is left: only that can be zeroed.
+        // The first page is all zeros, so only the partial second page can be zeroed.
         let mut before = vec![0; 5_000];
         before[4_500] = 7;
         let found = after(&before, |file, bytes, random| {

@@ -7,40 +7,40 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Small, so that it fills soon.
+/// Size of the disk image, in bytes. It is small so that it fills quickly.
 const IMAGE_BYTES: u64 = 192 << 20;
 
-/// `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH` (Linux, fs/ext4/ext4.h).
+/// A Python script that calls `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH` (Linux, fs/ext4/ext4.h).
 const SHUT_DOWN: &str = "
 import fcntl, os, struct, sys
 fd = os.open(sys.argv[1], os.O_RDONLY)
 fcntl.ioctl(fd, 0x8004587d, struct.pack('I', 2))
 ";
 
-/// A busy file system is let go of within this time.
+/// Timeout for unmounting a busy file system.
 const UNMOUNT: Duration = Duration::from_secs(10);
 
-/// An ext4 of its own, on a loop device.
+/// A private ext4 file system on a loop device.
 #[derive(Debug)]
 pub(super) struct Disk {
     dir: TempDir,
-    /// What it is made of, if it can break down.
+    /// The in-memory backing file, for a disk whose writes can be made to fail.
     medium: Option<OwnedFd>,
     mounted: bool,
 }
 
-/// Why this machine cannot have one; `None`: it can.
+/// Returns the reason why this machine cannot create a test disk, if any.
 pub(super) fn obstacle() -> Option<String> {
     for program in ["mkfs.ext4", "e2fsck", "mount", "umount", "python3"] {
         let found = Command::new(program).arg("--version").output().is_ok();
         if !found {
-            return Some(format!("{program} is missing"));
+            return Some(format!("{program} is not installed"));
         }
     }
     Disk::new()
         .and_then(|_| Disk::that_can_break())
         .err()
-        .map(|error| format!("no file system of its own can be made: {error:#}"))
+        .map(|error| format!("cannot create a test file system: {error:#}"))
 }
 
 impl Disk {
@@ -48,7 +48,7 @@ impl Disk {
         Self::on(None)
     }
 
-    /// One in memory, whose writes can be made to fail.
+    /// Creates an in-memory disk whose writes can be made to fail.
     pub(super) fn that_can_break() -> anyhow::Result<Self> {
         let medium = memfd_create("disk", MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC)?;
         ftruncate(&medium, IMAGE_BYTES)?;
@@ -67,7 +67,7 @@ impl Disk {
         Ok(disk)
     }
 
-    /// The file that is its device, for other programs.
+    /// Returns the path of the backing file, for use by other programs.
     fn image(&self) -> PathBuf {
         match &self.medium {
             None => self.dir.path().join("image"),
@@ -75,25 +75,25 @@ impl Disk {
         }
     }
 
-    /// From now on every write to it fails (EIO). It can still be read.
+    /// Makes all further writes fail with EIO. Reads still work.
     pub(super) fn break_down(&self) -> anyhow::Result<()> {
-        let medium = self.medium.as_ref().context("this disk cannot break down")?;
+        let medium = self.medium.as_ref().context("cannot inject write errors: the disk is not in memory")?;
         Ok(fcntl_add_seals(medium, SealFlags::FUTURE_WRITE)?)
     }
 
-    /// Another one with what the broken one has, read anew: what was only in memory is gone.
+    /// Replaces the broken disk with a repaired copy. Data that was only in the page cache is lost.
     pub(super) fn replace(&mut self) -> anyhow::Result<()> {
         self.unmount()?;
         let (broken, medium) = (self.image(), self.medium.take());
         std::fs::copy(broken, self.image())?;
         drop(medium);
         let checked = Command::new("e2fsck").arg("-fy").arg(self.image()).output().context("e2fsck")?;
-        // 1: it has repaired something.
+        // Exit code 1 means that e2fsck repaired errors.
         ensure!(matches!(checked.status.code(), Some(0 | 1)), "e2fsck: {}", checked.status);
         self.mount()
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub(super) fn path(&self) -> PathBuf {
         self.dir.path().join("mnt")
     }
@@ -106,7 +106,7 @@ impl Disk {
 
     pub(super) fn unmount(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
-        // The kernel may hold it for a moment after its last user has ended.
+        // The kernel may keep the file system busy briefly after its last user exits.
         while let Err(error) = run("umount", &[&self.path()]) {
             ensure!(started.elapsed() < UNMOUNT, "{error:#}");
             std::thread::sleep(Duration::from_millis(20));
@@ -115,18 +115,18 @@ impl Disk {
         Ok(())
     }
 
-    /// As when the power goes: what was not synced is gone, and from now on every write fails.
+    /// Simulates a power cut: unsynced data is lost, and all further writes fail.
     pub(super) fn cut_power(&self) -> anyhow::Result<()> {
         run("python3", &[Path::new("-c"), Path::new(SHUT_DOWN), &self.path()])
     }
 
-    /// As when the machine starts again. What was written before in peace is on the disk then.
+    /// Remounts the file system, as after a reboot. Without a preceding power cut, this flushes all earlier writes.
     pub(super) fn power_on(&mut self) -> anyhow::Result<()> {
         self.unmount()?;
         self.mount()
     }
 
-    /// Leaves no room.
+    /// Fills the file system completely.
     pub(super) fn fill(&self) -> anyhow::Result<()> {
         let mut filler = File::create(self.path().join("filler"))?;
         let block = vec![0x5a; 1 << 16];

@@ -3,38 +3,38 @@ use mux_raft::types::PaymentHash;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What the replica has acknowledged so far, as its children tell it, a line each.
+/// Everything that the replica has acknowledged so far, collected from the writer processes' output.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Acknowledged {
-    /// Invoices that were added.
+pub(super) struct Acknowledgements {
+    /// Numbers of the added invoices.
     pub(super) added: BTreeSet<u64>,
-    /// Of these, those that were canceled.
+    /// Numbers of the canceled invoices.
     pub(super) canceled: BTreeSet<u64>,
-    /// The highest term that it has led in.
+    /// The highest term in which the replica was leader.
     pub(super) term: u64,
 }
 
-/// One thing that was acknowledged.
+/// One acknowledgement, printed as one line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Line {
+pub(super) enum AckLine {
     Added(u64),
     Canceled(u64),
     Leads { term: u64 },
 }
 
-impl Acknowledged {
-    pub(super) fn take(&mut self, line: Line) {
+impl Acknowledgements {
+    pub(super) fn take(&mut self, line: AckLine) {
         match line {
-            Line::Added(number) => drop(self.added.insert(number)),
-            Line::Canceled(number) => drop(self.canceled.insert(number)),
-            Line::Leads { term } => self.term = self.term.max(term),
+            AckLine::Added(number) => drop(self.added.insert(number)),
+            AckLine::Canceled(number) => drop(self.canceled.insert(number)),
+            AckLine::Leads { term } => self.term = self.term.max(term),
         }
     }
 
-    pub(super) fn lines(&self) -> impl Iterator<Item = Line> {
-        let added = self.added.iter().map(|number| Line::Added(*number));
-        let canceled = self.canceled.iter().map(|number| Line::Canceled(*number));
-        added.chain(canceled).chain([Line::Leads { term: self.term }])
+    pub(super) fn lines(&self) -> impl Iterator<Item = AckLine> {
+        let added = self.added.iter().map(|number| AckLine::Added(*number));
+        let canceled = self.canceled.iter().map(|number| AckLine::Canceled(*number));
+        added.chain(canceled).chain([AckLine::Leads { term: self.term }])
     }
 
     pub(super) fn count(&self) -> usize {
@@ -42,7 +42,7 @@ impl Acknowledged {
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for AckLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Added(number) => write!(f, "added {number}"),
@@ -52,7 +52,7 @@ impl fmt::Display for Line {
     }
 }
 
-impl std::str::FromStr for Line {
+impl std::str::FromStr for AckLine {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
@@ -60,19 +60,19 @@ impl std::str::FromStr for Line {
             Some(("added", number)) => Self::Added(number.parse()?),
             Some(("canceled", number)) => Self::Canceled(number.parse()?),
             Some(("leads", term)) => Self::Leads { term: term.parse()? },
-            _ => bail!("{text:?} is no line of this protocol"),
+            _ => bail!("invalid acknowledgement line {text:?}"),
         })
     }
 }
 
-/// Of an invoice's number.
+/// Returns the payment hash of the invoice with this number.
 pub(super) fn hash_of(number: u64) -> PaymentHash {
     let mut bytes = [0xa4; 32];
     bytes[..8].copy_from_slice(&number.to_be_bytes());
     PaymentHash(bytes)
 }
 
-/// An invoice's text: of different lengths, and different everywhere, so that a page of another one is noticed.
+/// Returns an invoice's text. Length and contents vary with the number, so that a misplaced page is detected.
 pub(super) fn text_of(number: u64) -> String {
     let length = 100 + usize::try_from(number % 23).unwrap_or(0) * 120;
     (0_u64..).map(|at| char::from(b'a' + ((number * 31 + at * 7) % 26) as u8)).take(length).collect()
@@ -84,13 +84,15 @@ mod tests {
 
     #[test]
     fn what_is_told_is_read_again() {
-        let mut known = Acknowledged::default();
-        for line in [Line::Added(3), Line::Canceled(3), Line::Leads { term: 7 }, Line::Leads { term: 6 }] {
+        let mut known = Acknowledgements::default();
+        for line in
+            [AckLine::Added(3), AckLine::Canceled(3), AckLine::Leads { term: 7 }, AckLine::Leads { term: 6 }]
+        {
             known.take(line.to_string().parse().unwrap());
         }
         let told: Vec<_> = known.lines().collect();
-        assert_eq!(told, [Line::Added(3), Line::Canceled(3), Line::Leads { term: 7 }]);
-        assert!("added".parse::<Line>().is_err() && "lost 3".parse::<Line>().is_err());
+        assert_eq!(told, [AckLine::Added(3), AckLine::Canceled(3), AckLine::Leads { term: 7 }]);
+        assert!("added".parse::<AckLine>().is_err() && "lost 3".parse::<AckLine>().is_err());
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! The child that looks whether everything is there.
+//! The child process that verifies that all acknowledged data is present.
 
-use super::ledger::{Acknowledged, hash_of, text_of};
+use super::ledger::{Acknowledgements, hash_of, text_of};
 use super::writer::{SNAPSHOTS, led, start};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::model::InvoiceState;
@@ -10,18 +10,18 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Events read at a time.
+/// Number of events read at a time.
 const EVENTS: usize = 1_000;
 
-/// A replica looks at its archive within this time: here that is small.
+/// Timeout for the replica to verify its archive, which is small in this suite.
 const CHECKED_WITHIN: Duration = Duration::from_secs(60);
 
-/// What of what is wrong is told, at most.
-const TOLD: usize = 10;
+/// Maximum number of discrepancies to print.
+const PRINTED_MAX: usize = 10;
 
-/// Prints `good`, `refused …` or `bad …`.
+/// Verifies the data directory and prints `good`, `refused …` or `bad …`.
 pub(super) fn main(dir: &Path) -> ExitCode {
-    let mut expected = Acknowledged::default();
+    let mut expected = Acknowledgements::default();
     for line in std::io::stdin().lock().lines().map_while(Result::ok) {
         match line.parse() {
             Ok(line) => expected.take(line),
@@ -59,33 +59,41 @@ pub(super) fn main(dir: &Path) -> ExitCode {
                 ExitCode::SUCCESS
             }
             Ok(wrong) => {
-                println!("bad {} things: {}", wrong.len(), wrong[..wrong.len().min(TOLD)].join("; "));
+                println!(
+                    "bad {} discrepancies: {}",
+                    wrong.len(),
+                    wrong[..wrong.len().min(PRINTED_MAX)].join("; ")
+                );
                 ExitCode::FAILURE
             }
         }
     })
 }
 
-/// As `muxd` does: a panic anywhere ends it. What it says then is a refusal only if it says what is damaged.
+/// Exits on a panic in any thread, as `muxd` does. The panic counts as a refusal only if it identifies the corrupted
+/// file.
 fn exit_on_panic() {
     std::panic::set_hook(Box::new(|info| {
         let place = info.location().map_or_else(String::new, ToString::to_string);
-        let text = info.payload_as_str().unwrap_or("no text").replace('\n', " ");
+        let text = info.payload_as_str().unwrap_or("no message").replace('\n', " ");
         match mux_raft::replica::blame() {
             Some(blame) => println!("refused {blame}: panic at {place}: {text}"),
-            None => println!("bad it panicked and did not say what is damaged: {place}: {text}"),
+            None => {
+                println!("bad the replica panicked without identifying the corrupted file: {place}: {text}")
+            }
         }
         std::process::exit(1);
     }));
 }
 
-/// [`look`], until the replica itself has looked at all that it has: damage that it finds counts as noticed.
-async fn look_at_all(replica: &Replica, expected: &Acknowledged) -> Result<Vec<String>, String> {
+/// Runs [`look`], then waits for the replica's own archive verification. Corruption that the replica finds counts as
+/// detected.
+async fn look_at_all(replica: &Replica, expected: &Acknowledgements) -> Result<Vec<String>, String> {
     let mut wrong = look(replica, expected).await?;
     let deadline = Instant::now() + CHECKED_WITHIN;
     while !replica.archive_is_checked() {
         if Instant::now() >= deadline {
-            wrong.push("it has not looked at its archive".into());
+            wrong.push("the replica did not finish verifying its archive".into());
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -93,20 +101,23 @@ async fn look_at_all(replica: &Replica, expected: &Acknowledged) -> Result<Vec<S
     Ok(wrong)
 }
 
-/// What is not as it was acknowledged.
+/// Returns the differences between the replica's state and the acknowledgements.
 ///
 /// # Errors
-/// Damage was noticed while it was read. The replica stops then.
-async fn look(replica: &Replica, expected: &Acknowledged) -> Result<Vec<String>, String> {
+/// Fails if the replica detects corruption during a read. The replica then stops.
+async fn look(replica: &Replica, expected: &Acknowledgements) -> Result<Vec<String>, String> {
     let mut wrong = Vec::new();
     match led(replica).await {
         Some(term) if term > expected.term => {}
-        Some(term) => wrong.push(format!("it leads in term {term} again, after {}", expected.term)),
-        None => return Ok(vec!["it does not come to lead".to_owned()]),
+        Some(term) => wrong.push(format!(
+            "the replica is leader in term {term}, but had already led in term {}",
+            expected.term
+        )),
+        None => return Ok(vec!["the replica did not become leader".to_owned()]),
     }
-    // Everything that was committed is applied when the barrier has passed.
+    // After the read barrier, all committed entries are applied.
     if let Err(error) = replica.read_barrier().await {
-        return Ok(vec![format!("no barrier: {error}")]);
+        return Ok(vec![format!("the read barrier failed: {error}")]);
     }
     for number in &expected.added {
         wrong.extend(amiss(replica, *number, expected.canceled.contains(number))?);
@@ -120,15 +131,15 @@ fn amiss(replica: &Replica, number: u64, canceled: bool) -> Result<Option<String
     let Some(found) = found else { return Ok(Some(format!("invoice {number} is lost"))) };
     let (text, state) = (found.invoice.payment_request, found.invoice.state);
     Ok(if text != text_of(number) {
-        Some(format!("invoice {number} has another text"))
+        Some(format!("invoice {number} has the wrong payment request"))
     } else if canceled && state != InvoiceState::Canceled {
-        Some(format!("invoice {number} is {state:?} again"))
+        Some(format!("invoice {number} was canceled but is now {state:?}"))
     } else {
         None
     })
 }
 
-/// Events are numbered from 1 without a hole, from the archive into memory.
+/// Checks that events are numbered from 1 without gaps, across the archive and memory.
 fn gap(replica: &Replica) -> Result<Option<String>, String> {
     let mut last = 0;
     loop {

@@ -4,34 +4,34 @@ use comfy_table::{Table, presets::ASCII_MARKDOWN};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// What a run came to.
+/// The results of a run.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
     pub(super) run: Provenance,
     pub(super) seed: u64,
-    /// Rounds by kind.
+    /// Number of rounds per kind.
     pub(super) rounds: BTreeMap<Kind, u64>,
-    /// How often the power went, or the process was killed, at each point.
+    /// Number of power cuts and kills at each fault point.
     pub(super) points: BTreeMap<&'static str, u64>,
-    /// Points that must be met and were not, in a run that is long enough.
+    /// Required fault points and conditions that a sufficiently long run did not reach.
     pub(super) missed: Vec<&'static str>,
-    /// Damaged directories that were refused, and those that the damage did no harm.
+    /// Numbers of corrupted data directories that the replica refused, and in which the corruption was harmless.
     pub(super) refused: u64,
     pub(super) unharmed: u64,
-    /// Rounds in which a write of the log was really short: some of it was written, the rest refused.
+    /// Number of rounds in which a log write was actually short: partly written, with the rest rejected.
     pub(super) short: u64,
-    /// Acknowledgements that the replica made, each once: what it may have lost is among these.
+    /// Number of distinct acknowledgements that the replica made.
     pub(super) acknowledged: u64,
-    /// How often one was looked for: after every round all of the data directory's so far.
+    /// Number of acknowledgement checks. Each round rechecks all acknowledgements for the current data directory.
     pub(super) looked_for: u64,
-    /// Of these looks, those after rounds with nothing amiss.
+    /// Number of acknowledgement checks in rounds without a violation.
     pub(super) found: u64,
-    /// What was not as it was acknowledged.
+    /// Differences from the acknowledged state, and other misbehavior.
     pub(super) violations: Vec<String>,
 }
 
 impl Report {
-    /// So many acknowledgements were looked for at once, and the reader said this.
+    /// Records the reader's result for a check of this many acknowledgements.
     pub(super) fn looked(&mut self, acknowledgements: u64, said: &str) {
         self.looked_for += acknowledgements;
         match said {
@@ -44,21 +44,21 @@ impl Report {
         self.violations.is_empty() && self.missed.is_empty()
     }
 
-    /// Too short to show anything.
+    /// Returns whether the run has too few rounds to be conclusive.
     fn is_short(&self) -> bool {
         self.rounds.values().sum::<u64>() < ROUNDS_THAT_COUNT
     }
 
     fn acknowledgements(&self) -> String {
         format!(
-            "Acknowledgements: {} were made. After every round all so far were looked for: {} looks, {} found.",
+            "Acknowledgements: {} in total, all rechecked after every round: {} checks, {} passed.",
             self.acknowledged, self.looked_for, self.found
         )
     }
 
     pub(super) fn print(&self, json: bool) {
         let mut table = Table::new();
-        table.load_preset(ASCII_MARKDOWN).set_header(["What happened", "times"]);
+        table.load_preset(ASCII_MARKDOWN).set_header(["Fault", "times"]);
         for (kind, times) in &self.rounds {
             table.add_row([kind.text().to_owned(), times.to_string()]);
         }
@@ -67,7 +67,7 @@ impl Report {
         }
         println!("\n{table}");
         println!(
-            "Damaged directories: {} refused, {} unharmed. Writes cut short: {}.",
+            "Corrupted data directories: {} refused, {} harmless. Short writes: {}.",
             self.refused, self.unharmed, self.short
         );
         println!("{}", self.acknowledgements());
@@ -75,10 +75,10 @@ impl Report {
             println!("VIOLATION: {violation}");
         }
         if !self.missed.is_empty() {
-            println!("The run does not count: never: {}.", self.missed.join(", "));
+            println!("The run does not count, because these never occurred: {}.", self.missed.join(", "));
         }
         if self.is_short() {
-            println!("Fewer than {ROUNDS_THAT_COUNT} rounds: a look, and not a run that counts.");
+            println!("Fewer than {ROUNDS_THAT_COUNT} rounds: this is only a smoke test.");
         }
         if json {
             println!("{}", serde_json::to_string(self).unwrap_or_default());
@@ -97,7 +97,7 @@ mod tests {
         report.looked(5, "good");
         report.acknowledged += 5;
         let told = report.acknowledgements();
-        assert!(told.contains("5 were made") && told.contains("8 looks, 8 found"), "{told}");
+        assert!(told.contains("5 in total") && told.contains("8 checks, 8 passed"), "{told}");
         assert!(report.violations.is_empty());
     }
 
@@ -105,12 +105,12 @@ mod tests {
     fn what_was_looked_for_where_something_was_lost_is_not_told_as_found() {
         let mut report = Report::default();
         report.looked(3, "good");
-        report.looked(4, "bad 1 things: invoice 2 is lost");
+        report.looked(4, "bad 1 discrepancies: invoice 2 is lost");
         report.acknowledged += 4;
         let json = serde_json::to_value(&report).unwrap();
         for (field, count) in [("acknowledged", 4), ("looked_for", 7), ("found", 3)] {
             assert_eq!(json[field], count, "{field}");
         }
-        assert_eq!(report.violations, ["bad 1 things: invoice 2 is lost"]);
+        assert_eq!(report.violations, ["bad 1 discrepancies: invoice 2 is lost"]);
     }
 }

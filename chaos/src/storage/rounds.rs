@@ -1,8 +1,8 @@
 use super::damage::{copy, inflict};
 use super::disk::Disk;
-use super::ledger::Acknowledged;
+use super::ledger::Acknowledgements;
+use super::point_schedule::PointSchedule;
 use super::report::Report;
-use super::turns::Turns;
 use super::writer::log_of;
 use crate::provenance::Provenance;
 use anyhow::{Context as _, bail};
@@ -15,8 +15,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-/// Points that one replica alone meets: at every start, or again and again.
-pub(crate) const POINTS: [&str; 20] = [
+/// The fault points that a single replica reaches, either at every start or repeatedly.
+const POINTS: [&str; 20] = [
     "apply.answered",
     "apply.applied",
     "apply.begin",
@@ -39,53 +39,53 @@ pub(crate) const POINTS: [&str; 20] = [
     "vote.saved",
 ];
 
-/// From so many rounds on every point has had its turn; fewer do not count.
+/// Minimum number of rounds in which every fault point gets a turn. Shorter runs are inconclusive.
 pub(crate) const ROUNDS_THAT_COUNT: u64 = 35;
 
-/// Rounds on one file system; then a new one, before it is full. Not a multiple of the turns that kinds take (20): each
-/// comes early on one disk and late on another. (The report
-/// reads what older runs printed with it.)
-pub(crate) const ROUNDS_PER_DISK: usize = 14;
+/// Number of rounds per file system, which is replaced before it fills up. This is not a multiple of the 20-round cycle
+/// of fault kinds, so each kind occurs early on one disk and late on another.
+const ROUNDS_PER_DISK: usize = 14;
 
-/// A point is met within this time, or it does not count.
-const MEETS: Duration = Duration::from_secs(15);
+/// Timeout for the writer to reach a fault point. After that, the point counts as not reached.
+const REACH_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// After the power is cut the child still gets this long: what it acknowledges now must be there, too.
+/// How long the writer keeps running after a power cut. Anything that it acknowledges in this time must survive too.
 const AFTERWARDS: Duration = Duration::from_millis(200);
 
-/// How long a child may take to notice that there is no room.
-const NOTICES: Duration = Duration::from_secs(30);
+/// Timeout for the writer to detect a disk fault.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How much longer its log's file may get at most where a write is to be short: less than what is kept of the log.
+/// Maximum growth of the log file before a short write, in bytes. It is less than the retained part of the log.
 const SHORT_BYTES: u64 = 200_000;
-/// As often a write is tried to be cut short in one round.
+/// Maximum number of attempts to cause a short write in one round.
 const SHORT_TRIES: usize = 8;
 
-/// Turns of those that are not in every other round; what is left over is damage.
+/// Length of the cycle of fault kinds in the odd rounds. Slots without a kind of their own are corruption rounds.
 const TURNS: usize = 10;
 
-/// Places that are damaged in a round, each alone, until one does harm: a byte that nobody reads shows nothing.
+/// Maximum number of corruptions per round. They are tried separately until one has an effect, because corrupting an
+/// unused byte tests nothing.
 const DAMAGED_MAX: usize = 4;
 
-/// What happens to the replica in a round.
+/// The fault that a round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Kind {
-    /// The power goes at a random moment.
+    /// A power cut at a random time.
     PowerAtRandom,
-    /// The power goes at a named point.
+    /// A power cut at a named fault point.
     PowerAtPoint,
-    /// SIGKILL at a random moment.
+    /// SIGKILL at a random time.
     KillAtRandom,
-    /// SIGKILL at a named point.
+    /// SIGKILL at a named fault point.
     KillAtPoint,
-    /// There is no room left.
+    /// The disk fills up.
     Full,
-    /// From some moment on the disk takes nothing any more (EIO), and is replaced by a copy.
+    /// The disk starts failing all writes (EIO), and is then replaced by a copy.
     Broken,
-    /// A write of its log is cut short, and the rest refused (RLIMIT_FSIZE).
+    /// A write to the Raft log is short, and later writes are rejected (`RLIMIT_FSIZE`).
     Short,
-    /// A bit flips, a file is cut short, a page is zeroed or two change places, while it is down.
+    /// While the replica is down, a bit is flipped, a file is truncated, a page is zeroed, or two pages are swapped.
     Damage,
 }
 
@@ -101,9 +101,10 @@ impl Kind {
         Self::Broken,
     ];
 
-    /// Of the round of this number.
+    /// Returns the fault kind for this round number.
     fn of(round: usize) -> Self {
-        // Named points are what matters most: every other round. Four in ten of the others are damage: there are many bytes.
+        // Power cuts at fault points matter most, so they take every other round. Corruption takes four in ten of the
+        // remaining rounds, because there are many bytes to cover.
         if round.is_multiple_of(2) {
             return Self::PowerAtPoint;
         }
@@ -114,29 +115,29 @@ impl Kind {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::PowerAtRandom => "power cut at a random moment",
-            Self::PowerAtPoint => "power cut at a named point",
+            Self::PowerAtPoint => "power cut at a fault point",
             Self::KillAtRandom => "SIGKILL at a random moment",
-            Self::KillAtPoint => "SIGKILL at a named point",
-            Self::Full => "no room left",
-            Self::Broken => "a disk that takes no more (EIO)",
-            Self::Short => "a short write of the log, then refusals",
-            Self::Damage => "a bit, a page or the end of a file damaged while it was down",
+            Self::KillAtPoint => "SIGKILL at a fault point",
+            Self::Full => "disk full",
+            Self::Broken => "write errors (EIO)",
+            Self::Short => "short write to the Raft log, then write errors",
+            Self::Damage => "file corruption while the replica was down",
         }
     }
 }
 
-/// All rounds.
+/// Runs all rounds.
 ///
 /// # Errors
-/// The run could not be made. What the replica did wrong is in the report.
+/// Fails if the run could not be executed. Misbehavior of the replica goes into the report instead.
 pub(super) fn run(rounds: usize, seed: u64) -> anyhow::Result<Report> {
     let mut run = Run {
         random: StdRng::seed_from_u64(seed),
         report: Report { run: Provenance::here(), seed, ..Report::default() },
         disk: Disk::new()?,
-        known: Acknowledged::default(),
+        known: Acknowledgements::default(),
         next: 0,
-        turns: Turns::new(&POINTS),
+        turns: PointSchedule::new(&POINTS),
     };
     for round in 0..rounds {
         if round > 0 && round.is_multiple_of(ROUNDS_PER_DISK) {
@@ -156,11 +157,11 @@ pub(super) fn run(rounds: usize, seed: u64) -> anyhow::Result<Report> {
     run.report.points.clone_from(run.turns.met());
     run.report.missed = run.turns.missed();
     if run.report.rounds.contains_key(&Kind::Short) && run.report.short == 0 {
-        run.report.missed.push("a write that was really short");
+        run.report.missed.push("a short write");
     }
-    // One alone may well have done no harm.
+    // Require this only of a long run, because a single corruption may well be harmless.
     if rounds as u64 >= ROUNDS_THAT_COUNT && run.report.refused == 0 {
-        run.report.missed.push("damage that was refused");
+        run.report.missed.push("corruption that the replica detected");
     }
     Ok(run.report)
 }
@@ -169,17 +170,17 @@ struct Run {
     random: StdRng,
     report: Report,
     disk: Disk,
-    known: Acknowledged,
-    /// The first number that no child has used.
+    known: Acknowledgements,
+    /// The first invoice number that no writer has used.
     next: u64,
-    turns: Turns,
+    turns: PointSchedule,
 }
 
 impl Run {
-    /// Nothing is acknowledged on it yet, and numbers begin again.
+    /// Switches to an empty disk, and resets the acknowledgements and invoice numbers.
     fn new_disk(&mut self) -> anyhow::Result<()> {
         self.report.acknowledged += self.known.count() as u64;
-        (self.disk, self.known, self.next) = (Disk::new()?, Acknowledged::default(), 0);
+        (self.disk, self.known, self.next) = (Disk::new()?, Acknowledgements::default(), 0);
         Ok(())
     }
 
@@ -188,7 +189,7 @@ impl Run {
             Kind::PowerAtPoint | Kind::KillAtPoint => self.at_point(kind),
             Kind::PowerAtRandom | Kind::KillAtRandom => {
                 let mut writer = self.writer(&[])?;
-                writer.until(&mut self.known, MEETS, |line| line.starts_with("leads"))?;
+                writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("leads"))?;
                 let after = Duration::from_millis(self.random.random_range(20..900));
                 writer.for_as_long_as(&mut self.known, after)?;
                 self.stop(writer, kind == Kind::PowerAtRandom)?;
@@ -206,18 +207,18 @@ impl Run {
         let point = self.turns.next();
         let nth = self.random.random_range(1..=often(point));
         let mut writer = self.writer(&["--point", point, "--nth", &nth.to_string()])?;
-        let met = writer.until(&mut self.known, MEETS, |line| line.starts_with("point"))?;
+        let met = writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("point"))?;
         self.stop(writer, kind == Kind::PowerAtPoint)?;
         if met {
             self.turns.was_met(point);
         }
         self.look()?;
-        let not = if met { "" } else { ", not met" };
+        let not = if met { "" } else { ", not reached" };
         Ok(format!("{} {point} ({nth}){not}", kind.text()))
     }
 
-    /// A write is cut short. Where the log writes at that moment is chance: it may be refused as a whole instead, which must do
-    /// no harm either, and then another is tried.
+    /// Causes a short write. Depending on where the log writes next, the write may be rejected entirely instead. That
+    /// must be harmless too, and leads to another attempt.
     fn short(&mut self) -> anyhow::Result<String> {
         let (before, mut told) = (self.report.short, String::new());
         for _ in 0..SHORT_TRIES {
@@ -229,69 +230,78 @@ impl Run {
         Ok(told)
     }
 
-    /// A write comes back with less than it was given, and what follows is refused: the replica stops, and at its next start
-    /// what was written of it must not be taken for whole. In half of the rounds the power goes, too.
+    /// Limits the file size so that one write is short and later ones are rejected. The replica must stop, and must not
+    /// treat the partial write as complete at its next start. Half of the attempts also cut the power.
     fn short_once(&mut self) -> anyhow::Result<String> {
-        // Odd: no block and no segment ends there.
+        // Use an odd size, so that the limit is not on a block or segment boundary.
         let more = self.random.random_range(1..SHORT_BYTES) | 1;
         let power = self.random.random_bool(0.5);
         let mut writer = self.writer(&["--short", &more.to_string()])?;
-        writer.until(&mut self.known, MEETS, |line| line.starts_with("limit"))?;
+        writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("limit"))?;
         let limit = writer.last.strip_prefix("limit ").and_then(|limit| limit.parse::<u64>().ok());
-        let limit = limit.with_context(|| format!("no limit was told but {:?}", writer.last))?;
-        let noticed = writer.until(&mut self.known, NOTICES, |line| line.starts_with("stopped"))?;
+        let limit = limit.with_context(|| {
+            format!("expected the file size limit from the writer, got {:?}", writer.last)
+        })?;
+        let noticed = writer.until(&mut self.known, DETECTION_TIMEOUT, |line| line.starts_with("stopped"))?;
         let why = writer.last.clone();
-        // The rest is refused from there on: a file that ends at the limit was written to in part.
+        // Writes beyond the limit are rejected, so a file that ends exactly at the limit received a partial write.
         let bytes = std::fs::metadata(log_of(&self.disk.path()))?.len();
         self.stop(writer, power)?;
         let was_short = bytes == limit;
         self.report.short += u64::from(was_short);
         if !noticed || !why.contains("File too large") || !why.contains("check the disk") {
-            self.report.violations.push(format!("a write was cut short, and all it said was {why:?}"));
+            self.report
+                .violations
+                .push(format!("the replica did not report the short write; last output: {why:?}"));
         }
         self.look()?;
         let (what, then) = (Kind::Short.text(), if power { ", then a power cut" } else { "" });
-        let not = if was_short { "" } else { ", NOT SHORT but refused" };
+        let not = if was_short { "" } else { ", NOT SHORT: rejected entirely" };
         Ok(format!("{what}, after {more} more bytes{not}{then}"))
     }
 
     fn full(&mut self) -> anyhow::Result<String> {
         let mut writer = self.writer(&[])?;
-        writer.until(&mut self.known, MEETS, |line| line.starts_with("leads"))?;
+        writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("leads"))?;
         self.disk.fill()?;
-        let noticed = writer.until(&mut self.known, NOTICES, |line| line.starts_with("stopped"))?;
+        let noticed = writer.until(&mut self.known, DETECTION_TIMEOUT, |line| line.starts_with("stopped"))?;
         let why = writer.last.clone();
         self.stop(writer, false)?;
         self.disk.make_room()?;
         if !noticed || !why.contains("No space left") || !why.contains("check the disk") {
-            self.report.violations.push(format!("no room left, and all it said was {why:?}"));
+            self.report
+                .violations
+                .push(format!("the replica did not report the full disk; last output: {why:?}"));
         }
         self.look()?;
         Ok(Kind::Full.text().to_owned())
     }
 
-    /// The data directory moves to a disk that then fails all writes at once, also those that the file system had put off.
+    /// Moves the data directory to a disk that then fails all writes, including those that the file system has
+    /// deferred.
     fn broken(&mut self) -> anyhow::Result<String> {
         let mut disk = Disk::that_can_break()?;
         if self.disk.path().join("data").exists() {
             copy(&self.disk.path().join("data"), &disk.path().join("data"))?;
         }
-        // What was copied is on the disk before it breaks.
+        // Flush the copy before the disk fails.
         disk.power_on()?;
         self.disk = disk;
         let mut writer = self.writer(&[])?;
-        writer.until(&mut self.known, MEETS, |line| line.starts_with("leads"))?;
+        writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("leads"))?;
         let after = Duration::from_millis(self.random.random_range(20..900));
         writer.for_as_long_as(&mut self.known, after)?;
         self.disk.break_down()?;
-        let noticed = writer.until(&mut self.known, NOTICES, |line| line.starts_with("stopped"))?;
+        let noticed = writer.until(&mut self.known, DETECTION_TIMEOUT, |line| line.starts_with("stopped"))?;
         let why = writer.last.clone();
         self.stop(writer, false)?;
         self.disk.replace()?;
-        // ext4 turns read-only when its journal cannot be written, which may come first.
+        // ext4 becomes read-only when it cannot write its journal, which may happen first.
         let told = ["Input/output error", "Read-only file system"].iter().any(|fault| why.contains(fault));
         if !noticed || !told || !why.contains("check the disk") {
-            self.report.violations.push(format!("the disk took no more, and all it said was {why:?}"));
+            self.report
+                .violations
+                .push(format!("the replica did not report the write errors; last output: {why:?}"));
         }
         self.look()?;
         Ok(format!("{} after {} ms", Kind::Broken.text(), after.as_millis()))
@@ -300,7 +310,7 @@ impl Run {
     fn damage(&mut self) -> anyhow::Result<String> {
         let (data, sound) = (self.disk.path().join("data"), self.disk.path().join("sound"));
         if self.known.count() == 0 {
-            // Else nothing could be lost.
+            // Without acknowledged data there would be nothing to lose.
             self.write_some()?;
         }
         copy(&data, &sound)?;
@@ -308,7 +318,7 @@ impl Run {
         for _ in 0..DAMAGED_MAX {
             let what = inflict(&data, &mut self.random)?;
             let said = self.read()?;
-            // The looker has led, if it was not refused; what it wrote is of no interest.
+            // Restore the intact copy. This also discards what the reader wrote as leader.
             copy(&sound, &data)?;
             told = format!("{what}: {}", said.chars().take(150).collect::<String>());
             if said != "good" {
@@ -321,18 +331,18 @@ impl Run {
             self.report.unharmed += 1;
         }
         std::fs::remove_dir_all(&sound)?;
-        // What was copied is on the disk before the next power cut.
+        // Flush the restored copy before the next power cut.
         self.disk.power_on()?;
         self.look()?;
         Ok(told)
     }
 
-    /// Until something is acknowledged.
+    /// Runs a writer until it acknowledges an invoice.
     fn write_some(&mut self) -> anyhow::Result<()> {
         let mut writer = self.writer(&[])?;
-        writer.until(&mut self.known, MEETS, |line| line.starts_with("added"))?;
+        writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("added"))?;
         self.stop(writer, false)?;
-        anyhow::ensure!(self.known.count() > 0, "nothing is acknowledged within {MEETS:?}");
+        anyhow::ensure!(self.known.count() > 0, "the writer acknowledged nothing within {REACH_TIMEOUT:?}");
         Ok(())
     }
 
@@ -346,12 +356,12 @@ impl Run {
             self.disk.power_on()?;
         }
         self.next = self.known.added.last().map_or(self.next, |last| self.next.max(last + 1));
-        // Those under way may have been written, too.
+        // Skip the invoice numbers that were in flight, because they may have been written too.
         self.next += 1_000;
         Ok(())
     }
 
-    /// Everything must be there.
+    /// Verifies all acknowledgements and records the result.
     fn look(&mut self) -> anyhow::Result<()> {
         let said = self.read()?;
         self.report.looked(self.known.count() as u64, &said);
@@ -360,16 +370,17 @@ impl Run {
 
     fn read(&self) -> anyhow::Result<String> {
         let mut reader = child(&[Path::new("read"), &self.disk.path()])?;
-        let mut stdin = reader.stdin.take().context("it has no input")?;
+        let mut stdin = reader.stdin.take().context("the reader process has no stdin pipe")?;
         let lines: String = self.known.lines().map(|line| format!("{line}\n")).collect();
-        // It may be refused before it reads.
+        // The reader may exit before it reads its input.
         let _ = stdin.write_all(lines.as_bytes());
         drop(stdin);
         let output = reader.wait_with_output()?;
         let said = String::from_utf8_lossy(&output.stdout);
         let said =
             said.lines().find(|line| ["good", "bad ", "refused "].iter().any(|word| line.starts_with(word)));
-        Ok(said.map_or_else(|| format!("it said nothing and ended with {}", output.status), str::to_owned))
+        Ok(said
+            .map_or_else(|| format!("the reader exited without a result ({})", output.status), str::to_owned))
     }
 
     fn writer(&self, further: &[&str]) -> anyhow::Result<Writer> {
@@ -380,13 +391,13 @@ impl Run {
     }
 }
 
-/// How often a child surely meets a point, about.
+/// Returns roughly how many times a writer is certain to reach this fault point.
 fn often(point: &str) -> u64 {
     match point {
-        // A lone replica votes when it starts, and no more.
+        // A single replica votes only when it starts.
         "vote.saved" => 1,
         "log.garbage" => 4,
-        // Every entry meets the log's and the state's, a snapshot now and then the others.
+        // Every entry passes the log and apply points. Only occasional snapshots pass the others.
         _ if point.starts_with("log.") || point.starts_with("apply.") => 80,
         _ => 4,
     }
@@ -396,10 +407,10 @@ fn child(arguments: &[&Path]) -> anyhow::Result<Child> {
     let program = std::env::current_exe()?;
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    command.spawn().context("starting a child")
+    command.spawn().context("cannot start a child process")
 }
 
-/// A child that writes, and what it says.
+/// A writer process and its output.
 struct Writer {
     child: Child,
     lines: Receiver<String>,
@@ -408,7 +419,7 @@ struct Writer {
 
 impl Writer {
     fn new(mut child: Child) -> anyhow::Result<Self> {
-        let stdout: ChildStdout = child.stdout.take().context("it has no output")?;
+        let stdout: ChildStdout = child.stdout.take().context("the writer process has no stdout pipe")?;
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
@@ -420,10 +431,10 @@ impl Writer {
         Ok(Self { child, lines, last: String::new() })
     }
 
-    /// Takes what it says until a line is the one that is waited for. Whether it came in time.
+    /// Consumes the writer's output until a line matches. Returns whether that happened in time.
     fn until(
         &mut self,
-        known: &mut Acknowledged,
+        known: &mut Acknowledgements,
         within: Duration,
         is_it: impl Fn(&str) -> bool,
     ) -> anyhow::Result<bool> {
@@ -440,13 +451,13 @@ impl Writer {
         }
     }
 
-    fn for_as_long_as(&mut self, known: &mut Acknowledged, time: Duration) -> anyhow::Result<()> {
+    fn for_as_long_as(&mut self, known: &mut Acknowledgements, time: Duration) -> anyhow::Result<()> {
         self.until(known, time, |_| false).map(|_| ())
     }
 
-    fn take(&mut self, known: &mut Acknowledged, line: String) -> anyhow::Result<bool> {
+    fn take(&mut self, known: &mut Acknowledgements, line: String) -> anyhow::Result<bool> {
         if line.starts_with("refused") {
-            bail!("the writer: {line}");
+            bail!("the writer failed to start: {line}");
         }
         if let Ok(line) = line.parse() {
             known.take(line);
@@ -455,8 +466,8 @@ impl Writer {
         Ok(true)
     }
 
-    /// Kills it, and takes what it had said.
-    fn end(mut self, known: &mut Acknowledged) -> anyhow::Result<()> {
+    /// Kills the writer and consumes its remaining output.
+    fn end(mut self, known: &mut Acknowledgements) -> anyhow::Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         while let Ok(line) = self.lines.recv() {

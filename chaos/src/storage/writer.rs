@@ -1,13 +1,13 @@
-//! The child that writes until something happens to it.
+//! The child process that runs a replica and writes to it until a fault occurs.
 
-use super::ledger::{Line, hash_of, text_of};
+use super::ledger::{AckLine, hash_of, text_of};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{CancelScope, NewInvoice};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_raft::machine::{Command, Reply};
 use mux_raft::network::{Lane, Net, PeerChannel};
 use mux_raft::replica::{
-    Founding, Replica, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
+    BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
 };
 use mux_raft::types::{Msat, PaymentSecret, ReplicaId};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
@@ -21,39 +21,39 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Status;
 
-/// Proposals at a time.
+/// Number of concurrent proposals.
 const PROPOSERS: usize = 12;
 
-/// Far away: nothing expires meanwhile.
+/// Invoice lifetime, in milliseconds. It is long enough that nothing expires during a run.
 const EXPIRES_IN_MS: u64 = 365 * 24 * 3_600_000;
 
-/// How long an only replica may take to lead.
+/// Timeout for a single replica to become leader.
 pub(super) const LEADS: Duration = Duration::from_secs(20);
 
-/// Snapshots all the time: most of what may go wrong is here.
+/// Very frequent snapshots, because most of the risky code paths involve them.
 pub(super) const SNAPSHOTS: SnapshotConfig =
     SnapshotConfig { logs_since_last: 150, keep_logs: 100, purge_batch: 30 };
 
-/// None at all, so that nothing of the log becomes free, and its file grows.
+/// No snapshots, so that no log space is reused and the log file keeps growing.
 const NO_SNAPSHOTS: SnapshotConfig =
     SnapshotConfig { logs_since_last: 10_000_000, keep_logs: 10_000_000, purge_batch: 30 };
 
-/// Where the log of the replica with its files below this directory is.
+/// Returns the path of the Raft log file of the replica under `dir`.
 pub(super) fn log_of(dir: &Path) -> PathBuf {
     dir.join("data/log/db")
 }
 
-/// A cluster of one reaches nobody.
+/// The network of a single-replica cluster, which has no peers.
 #[derive(Debug)]
-struct Alone;
+struct NoPeers;
 
-impl Net for Alone {
+impl Net for NoPeers {
     fn channel(&self, target: ReplicaId, _: &str, _: Lane) -> Result<PeerChannel, Status> {
         Err(Status::unavailable(format!("there is no replica {target}")))
     }
 }
 
-/// Starts the only replica of a cluster, with all its files below this directory.
+/// Starts a single-replica cluster with all its files under `dir`.
 pub(super) async fn start(dir: &Path, snapshot: SnapshotConfig) -> Result<Arc<Replica>, StartError> {
     let none = Path::new("");
     let config = ReplicaConfig {
@@ -62,7 +62,7 @@ pub(super) async fn start(dir: &Path, snapshot: SnapshotConfig) -> Result<Arc<Re
         data_dir: dir.join("data"),
         listen: ([127, 0, 0, 1], 0).into(),
         initial_members: BTreeMap::from([(1, "nowhere:1".to_owned())]),
-        founding: Founding::default(),
+        founding: BootstrapPolicy::default(),
         comes_back: false,
         tls: TlsPaths {
             ca: none.into(),
@@ -74,17 +74,17 @@ pub(super) async fn start(dir: &Path, snapshot: SnapshotConfig) -> Result<Arc<Re
         snapshot,
         wall_offset_ms: 0,
     };
-    Replica::start_with(config, Wiring { net: Some(Arc::new(Alone)), ..Wiring::default() }).await
+    Replica::start_with(config, Wiring { net: Some(Arc::new(NoPeers)), ..Wiring::default() }).await
 }
 
-/// Waits until it leads, and returns the term.
+/// Waits until the replica is leader, and returns the term.
 pub(super) async fn led(replica: &Replica) -> Option<u64> {
     let mut status = replica.status();
     let leads = status.wait_for(|status| status.leads);
     Some(tokio::time::timeout(LEADS, leads).await.ok()?.ok()?.term)
 }
 
-/// A panic at a point would be reported; a thread that never goes on is not.
+/// Blocks the thread that reaches `point` for the `nth` time. A panic would be reported, but a blocked thread is not.
 fn stop_at(point: String, nth: u64) {
     let met = AtomicU64::new(0);
     mux_raft::fault::on_threads_without(Some(Arc::new(move |name| {
@@ -99,14 +99,14 @@ fn stop_at(point: String, nth: u64) {
 
 fn say(what: std::fmt::Arguments<'_>) {
     let mut out = std::io::stdout().lock();
-    // The parent is gone: so is this child, soon.
+    // A write error means that the parent has exited, and this child will follow soon.
     let _ = writeln!(out, "{what}").and_then(|()| out.flush());
 }
 
-/// From now on no file may get longer than the log's is now and so many bytes: a write that goes beyond is short, the next
-/// one refused (EFBIG).
+/// Limits all files to the log's current size plus `more` bytes. A write across the limit is short, and the next one
+/// fails with EFBIG.
 fn limit(dir: &Path, more: u64) -> std::io::Result<u64> {
-    // Its signal would end the process instead. Once there is a handler, it stays.
+    // Handle SIGXFSZ, which would otherwise kill the process. The handler stays installed after the drop.
     let ignored = SignalKind::from_raw(Signal::XFSZ.as_raw());
     drop(signal(ignored)?);
     let limit = std::fs::metadata(log_of(dir))?.len() + more;
@@ -132,8 +132,8 @@ pub(super) fn main(dir: &Path, first: u64, point: Option<(String, u64)>, short: 
         };
         let write = async {
             let Some(term) = led(&replica).await else { return };
-            say(format_args!("{}", Line::Leads { term }));
-            // Until the first leader of all has said what time it is, everything is long past.
+            say(format_args!("{}", AckLine::Leads { term }));
+            // Wait until the first leader has set the log time. Before that, new invoices would expire immediately.
             let mut applied = replica.cell().watch();
             while replica.state().read(|state| state.time_ms()) == 0 {
                 if applied.changed().await.is_err() {
@@ -151,14 +151,14 @@ pub(super) fn main(dir: &Path, first: u64, point: Option<(String, u64)>, short: 
             futures::future::join_all(proposers).await;
         };
         tokio::select! {
-            () = write => say(format_args!("stopped without a word")),
+            () = write => say(format_args!("stopped without a reason")),
             reason = replica.stopped() => say(format_args!("stopped {reason}")),
         }
         ExitCode::FAILURE
     })
 }
 
-/// Adds invoices and cancels every other one, which sends it to the archive, until that fails.
+/// Adds invoices and cancels every second one, which moves it to the archive, until a proposal fails.
 async fn propose(replica: &Replica, next: &AtomicU64) {
     loop {
         let number = next.fetch_add(1, Ordering::SeqCst);
@@ -179,14 +179,14 @@ async fn propose(replica: &Replica, next: &AtomicU64) {
         };
         let added = replica.propose(Command::AddInvoice(Box::new(invoice)), None).await;
         match added.map(|committed| committed.reply) {
-            Ok(Reply::InvoiceAdded { .. }) => say(format_args!("{}", Line::Added(number))),
+            Ok(Reply::InvoiceAdded { .. }) => say(format_args!("{}", AckLine::Added(number))),
             Ok(other) => return say(format_args!("stopped {other:?} for invoice {number}")),
             Err(_) => return std::future::pending().await,
         }
         if number.is_multiple_of(2) {
             let cancel = Command::CancelInvoice { hash: hash_of(number), scope: CancelScope::Invoice };
             match replica.propose(cancel, None).await.map(|committed| committed.reply) {
-                Ok(Reply::Done) => say(format_args!("{}", Line::Canceled(number))),
+                Ok(Reply::Done) => say(format_args!("{}", AckLine::Canceled(number))),
                 Ok(other) => return say(format_args!("stopped {other:?} for the cancel of {number}")),
                 Err(_) => return std::future::pending().await,
             }

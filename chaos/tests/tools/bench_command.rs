@@ -1,4 +1,4 @@
-//! The benchmark's command, with small counts: what it reports, not how fast it was.
+//! Runs `bench --quick` and checks the structure of its report, not the speed.
 
 use serde_json::Value;
 use std::process::Command;
@@ -15,7 +15,7 @@ fn count(value: &Value, name: &str) -> u64 {
     value[name].as_u64().unwrap_or_else(|| panic!("{name} in {value}"))
 }
 
-/// Everything that was measured is told, in order, and some of it took time.
+/// Asserts that the sample count matches and that the percentiles are ascending and positive.
 fn assert_quantiles(value: &Value, samples: u64) {
     assert_eq!(count(value, "count"), samples, "{value}");
     let names = ["p50_ms", "p90_ms", "p95_ms", "p99_ms", "max_ms"];
@@ -23,7 +23,7 @@ fn assert_quantiles(value: &Value, samples: u64) {
     assert!(all.is_sorted() && all[0] > 0.0, "{value}");
 }
 
-/// Every payment has an end, and none failed.
+/// Asserts that every payment settled.
 fn assert_saturation(value: &Value, parts: u64) {
     let counts = &value["counts"];
     let payments = count(counts, "payments");
@@ -96,7 +96,7 @@ fn an_idle_cluster_is_measured_by_replica() {
 fn every_kind_of_failover_is_measured_once() {
     let report = bench(&["failover", "--quick", "--json"]);
     let kinds = report["failover"].as_array().unwrap();
-    // Without a leader nobody can be paid at either node; without a link owner, not through its own.
+    // Losing the leader affects both front nodes. Losing a link owner affects only that owner's node.
     let expected =
         [("kill-leader", 2), ("kill-owner", 1), ("kill-both", 1), ("stop-leader", 2), ("stop-owner", 1)];
     for (kind, (name, samples)) in kinds.iter().zip(expected) {

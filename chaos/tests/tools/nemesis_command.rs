@@ -1,10 +1,10 @@
-//! The nemesis's command, for less than a minute and on loopback: that it breaks things, that payments are made
-//! meanwhile, and that its verdict depends on what was seen.
+//! Runs `nemesis` on loopback for under a minute. Checks that it injects faults, that payments continue, and that it
+//! detects falsified observations.
 
 use serde_json::Value;
 use std::process::Command;
 
-/// Runs it on loopback; its exit code, what it told, and its last line.
+/// Runs the nemesis on loopback. Returns its exit code, its output and the JSON on its last line.
 fn nemesis(arguments: &[&str]) -> (Option<i32>, String, Value) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nemesis"));
     verdict(command.args(["--network", "loopback", "--json"]).args(arguments))
@@ -28,7 +28,7 @@ fn count(value: &Value, path: &str) -> u64 {
 fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
     const KINDS: [&str; 6] = ["kill", "pause", "minority-leader", "half-open", "lnd-restart", "block"];
     let kinds = KINDS.join(",");
-    // Three rounds: the cluster settles by itself, then an application does, then faults come one at a time.
+    // Three rounds: auto-settle, settlement by an application, and isolated faults.
     let arguments = ["--minutes", "0.9", "--round", "18", "--seed", "11", "--kinds", &kinds];
     let (code, text, report) = nemesis(&arguments);
     assert_eq!(code, Some(0), "{:#}", report["violations"]);
@@ -45,7 +45,7 @@ fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
     }
     assert_eq!(report["counts"], true);
     let waits = report["failover"].as_object().unwrap();
-    // Which of them it is told by is up to the machine: on a slow one more faults meet.
+    // The fault kind that a wait is attributed to depends on the machine: more faults overlap on a slow one.
     assert!(waits.values().any(|times| count(times, "/max_ms") > 0), "{waits:?}");
     assert_eq!(count(&report, "/heal/count"), 3, "one a round");
     for what in ["/payments/settled", "/invoices", "/calls", "/events", "/webhooks/told"] {
@@ -57,14 +57,14 @@ fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
 #[test]
 fn where_no_zones_can_be_made_it_says_why_and_runs_on_loopback() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nemesis"));
-    // Nothing that makes them is found.
+    // Hide the programs that create network namespaces.
     command.env("PATH", "/nonexistent");
     command.args(["--json", "--minutes", "0.08", "--seed", "12", "--kinds", "block"]);
     let (_, text, report) = verdict(&mut command);
     assert_eq!(report["violations"], Value::Array(Vec::new()));
     assert_eq!(report["zones"], false);
     let why = report["no_zones_because"].as_str().unwrap();
-    assert!(why.contains("unshare (util-linux) cannot be started"), "{why}");
+    assert!(why.contains("cannot start unshare (util-linux)"), "{why}");
     assert!(text.contains("ATTENTION: NO ZONES") && text.contains(why), "{text}");
 }
 
@@ -79,12 +79,12 @@ fn a_falsified_history_ledger_event_stream_or_webhook_is_found_and_the_evidence_
     for rule in ["not_linearizable", "events", "received_unpaid", "webhook"] {
         assert!(rules.contains(&rule), "{rule} in {rules:?}");
     }
-    // One each, and what follows from it: nothing else was wrong.
+    // Each falsification causes one violation plus its consequences, and nothing else fails.
     for rule in ["not_linearizable", "webhook"] {
         assert_eq!(rules.iter().filter(|one| **one == rule).count(), 1, "{rules:?}");
     }
     assert!(text.contains("does not fit"), "the history is told in a readable form");
-    assert!(text.contains("Seed 12. Again: cargo run --release --bin nemesis -- --minutes 0.08"));
+    assert!(text.contains("Seed 12. To reproduce: cargo run --release --bin nemesis -- --minutes 0.08"));
     let dir = std::path::PathBuf::from(report["dir"].as_str().unwrap());
     for file in ["verdict.json", "histories.txt", "payments.json", "logs/replica-1.log"] {
         assert!(dir.join(file).exists(), "{file}");

@@ -1,5 +1,5 @@
-//! `storage`: a short run of it. Power cuts need root, loop devices, mkfs.ext4 and python3; where they cannot be had
-//! the command must say that nothing was shown.
+//! A short run of `storage`. Power cuts need root, loop devices, mkfs.ext4 and python3. Without them, the command must
+//! report that it did not run.
 
 use serde_json::Value;
 use std::process::Command;
@@ -14,7 +14,7 @@ fn what_was_acknowledged_is_found_after_power_cuts_or_the_command_says_that_it_c
     println!("{said}{}", String::from_utf8_lossy(&output.stderr));
     if output.status.code() == Some(3) {
         assert!(said.contains("NOT RUN"), "{said}");
-        println!("nothing was shown on this machine");
+        println!("the storage suite cannot run on this machine");
         return;
     }
     assert!(output.status.success(), "{}", output.status);
@@ -26,10 +26,10 @@ fn what_was_acknowledged_is_found_after_power_cuts_or_the_command_says_that_it_c
         assert!(rounds(kind) > 0, "{kind}");
     }
     assert_eq!(report["short"], 1, "a write was really short");
-    assert!(said.contains("Again: cargo run --release --bin storage -- --rounds 21 --seed"), "{said}");
+    assert!(said.contains("To reproduce: cargo run --release --bin storage -- --rounds 21 --seed"), "{said}");
     assert!(report["found"].as_u64().unwrap() > 100, "{report}");
-    // Not every byte matters, and of some file every one does.
+    // Some corrupted bytes are harmless, but in some files every byte matters.
     let (refused, unharmed) = (report["refused"].as_u64().unwrap(), report["unharmed"].as_u64().unwrap());
     assert!(refused >= 1 && refused + unharmed >= 4, "{report}");
-    assert!(said.contains("a look, and not a run that counts"), "{said}");
+    assert!(said.contains("only a smoke test"), "{said}");
 }

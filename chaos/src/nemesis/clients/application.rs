@@ -1,5 +1,5 @@
-//! The application of a cluster that does not settle by itself: it hears of a set that is accepted, and settles it,
-//! at once or after a while, or cancels the invoice.
+//! The merchant application for rounds without auto-settle. For each accepted HTLC set it either settles, immediately
+//! or after a delay, or cancels the invoice.
 
 use super::{Clients, Deed};
 use mux_raft::types::PaymentHash;
@@ -7,14 +7,14 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinSet};
 
-/// Sets that are dealt with at a time.
+/// Maximum number of HTLC sets that are handled concurrently.
 const AT_A_TIME: usize = 64;
 
-/// Longest time that it thinks about one.
+/// Maximum delay before the application handles an HTLC set.
 const THINKS_MAX: Duration = Duration::from_secs(3);
 
-/// Deals with accepted sets for ever. Whether any are left over to it is the cluster's setting; for invoices of the
-/// history it also tries where the cluster settles by itself, and must be refused or agreed with.
+/// Handles accepted HTLC sets until the channel closes. With auto-settle on, it still calls settle or cancel for
+/// invoices in the history, and the cluster must either refuse the call or agree with it.
 pub(crate) async fn run(clients: Clients, mut accepted: mpsc::Receiver<PaymentHash>, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut dealt = JoinSet::new();
@@ -32,7 +32,7 @@ pub(crate) async fn run(clients: Clients, mut accepted: mpsc::Receiver<PaymentHa
 
 async fn deal_with(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
     let known = clients.known.lock().contains(&hash);
-    // Whatever is not in the history is settled: its payer's expectation says so.
+    // Always settle invoices outside the history, because their payers expect that.
     let deed = if known && rng.random_bool(0.15) { Deed::Cancel } else { Deed::Settle };
     if known && rng.random_bool(clients.overlooks) {
         return;
@@ -40,6 +40,6 @@ async fn deal_with(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
     if known && rng.random_bool(0.3) {
         tokio::time::sleep(THINKS_MAX.mul_f64(rng.random())).await;
     }
-    // What is not dealt with in time is given back, and the payer tries again.
+    // If the call does not succeed in time, the HTLC set is failed back and the payer retries.
     clients.insist(hash, deed, &mut rng).await;
 }

@@ -1,7 +1,7 @@
-//! Invoices whose whole history is written down: made, looked up at all replicas, paid once or twice, settled and
-//! cancelled in flight.
+//! Invoices whose complete history is recorded. Each is created, looked up at all replicas, paid once or twice, and
+//! settled or cancelled while the payment is in flight.
 
-use super::{Clients, Deed, Heard, TRY_AGAIN, TRY_FOR, heard};
+use super::{CallEffect, Clients, Deed, TRY_AGAIN, TRY_FOR, effect};
 use crate::{
     check::invoice::{Action, Outcome},
     ledger::Expectation,
@@ -14,34 +14,34 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
 
-/// Clients that look an invoice up.
+/// Number of clients that poll each invoice.
 const LOOKERS: usize = 2;
 
-/// Longest time between two looks of one of them.
+/// Maximum delay between two lookups by one client.
 const LOOK_EVERY_MAX: Duration = Duration::from_millis(700);
 
-/// More looks of one of them would make the search for an order long, and tell no more.
+/// Maximum number of lookups per client. More would slow down the linearizability check without adding information.
 const LOOKS_MAX: usize = 25;
 
-/// Looks after the end, each at any replica: nothing moves any more.
+/// Number of final lookups at random replicas, after the invoice has stopped changing.
 const LAST_LOOKS: usize = 2;
 
-/// What happens to an invoice.
+/// The scenario for one invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Script {
-    /// Paid in so many parts.
+enum InvoiceScenario {
+    /// The invoice is paid in this number of parts.
     Pay(usize),
-    /// The same, of a hold invoice: the application brings the preimage, or cancels.
+    /// A hold invoice is paid in this number of parts. The application supplies the preimage or cancels.
     Hold(usize),
-    /// Two payers pay it at once.
+    /// Two payers pay the invoice concurrently.
     PayTwice,
-    /// Paid, and cancelled at some time meanwhile.
+    /// The invoice is cancelled at a random time during the payment.
     CancelInFlight,
-    /// Cancelled, then paid.
+    /// The invoice is cancelled and then paid.
     PayCanceled,
 }
 
-impl Script {
+impl InvoiceScenario {
     fn draw(rng: &mut StdRng) -> Self {
         match rng.random_range(0..10) {
             0..=1 => Self::Pay(1),
@@ -54,27 +54,27 @@ impl Script {
     }
 }
 
-/// Calls that were repeated with their idempotency key, and were not answered as before.
-pub(crate) type Doubles = Arc<Mutex<Vec<String>>>;
+/// Descriptions of calls that returned a different result when repeated with the same idempotency key.
+pub(crate) type IdempotencyViolations = Arc<Mutex<Vec<String>>>;
 
-/// One case after the other until the round is over.
-pub(crate) async fn run(clients: Clients, payer: Payer, doubles: Doubles, seed: u64) {
+/// Runs scenarios sequentially until the round is over.
+pub(crate) async fn run(clients: Clients, payer: Payer, doubles: IdempotencyViolations, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     while !clients.is_over() {
-        let case = Case { clients: &clients, payer: &payer, doubles: &doubles };
+        let case = ScenarioRunner { clients: &clients, payer: &payer, doubles: &doubles };
         case.once(&mut rng).await;
     }
 }
 
-struct Case<'a> {
+struct ScenarioRunner<'a> {
     clients: &'a Clients,
     payer: &'a Payer,
-    doubles: &'a Doubles,
+    doubles: &'a IdempotencyViolations,
 }
 
-impl Case<'_> {
+impl ScenarioRunner<'_> {
     async fn once(&self, rng: &mut StdRng) {
-        let script = Script::draw(rng);
+        let script = InvoiceScenario::draw(rng);
         let Some((invoice, hash)) = self.add(script, rng).await else { return };
         let mut lookers = JoinSet::new();
         for _ in 0..LOOKERS {
@@ -84,37 +84,43 @@ impl Case<'_> {
         lookers.shutdown().await;
         for _ in 0..LAST_LOOKS {
             let client = self.clients.roster.any(rng);
-            // A look without an answer tells nothing.
+            // A failed lookup adds nothing to the history.
             let _ = self.clients.look(&client, hash).await;
         }
     }
 
-    async fn play(&self, script: Script, invoice: &AddInvoiceResponse, hash: PaymentHash, rng: &mut StdRng) {
-        // In none of them it is certain that the application does not cancel.
+    async fn play(
+        &self,
+        script: InvoiceScenario,
+        invoice: &AddInvoiceResponse,
+        hash: PaymentHash,
+        rng: &mut StdRng,
+    ) {
+        // The application may cancel in any scenario, so any payment outcome is acceptable.
         let plan = |label: &str, parts| {
             PaymentPlan::new(label, invoice.payment_request.clone(), parts).expecting(Expectation::Any)
         };
         let soon = Duration::from_millis(rng.random_range(0..1_500));
         let mut other = StdRng::from_rng(rng);
         match script {
-            Script::Pay(parts) => self.pay(&plan("history", parts)).await,
-            Script::Hold(parts) => self.pay(&plan(crate::ledger::check::HOLD_LABEL, parts)).await,
-            Script::PayTwice => {
-                // In one part each: parts of two payers could make up one set.
+            InvoiceScenario::Pay(parts) => self.pay(&plan("history", parts)).await,
+            InvoiceScenario::Hold(parts) => self.pay(&plan(crate::ledger::check::HOLD_LABEL, parts)).await,
+            InvoiceScenario::PayTwice => {
+                // Use single-part payments, because parts from two payers could combine into one HTLC set.
                 let (one, two) = (plan("history, first of two", 1), plan("history, second of two", 1));
                 tokio::join!(self.pay(&one), async {
                     tokio::time::sleep(soon / 8).await;
                     self.pay(&two).await;
                 });
             }
-            Script::CancelInFlight => {
+            InvoiceScenario::CancelInFlight => {
                 let slow = plan("history, cancelled in flight", 3).slowly(soon / 2);
                 tokio::join!(self.pay(&slow), async {
                     tokio::time::sleep(soon).await;
                     self.clients.insist(hash, Deed::Cancel, &mut other).await;
                 });
             }
-            Script::PayCanceled => {
+            InvoiceScenario::PayCanceled => {
                 let certain = self.clients.insist(hash, Deed::Cancel, &mut other).await;
                 let expect = if certain { Expectation::Fail } else { Expectation::Any };
                 self.pay(&plan("history, cancelled before", 1).expecting(expect)).await;
@@ -123,13 +129,18 @@ impl Case<'_> {
     }
 
     async fn pay(&self, plan: &PaymentPlan) {
-        // An invoice without a hint that can be used is possible; then nothing is paid.
+        // The invoice may have no usable route hint, in which case nothing is paid.
         let _ = self.payer.pay(plan).await;
     }
 
-    /// Makes an invoice at one replica after the other, with one key; and asks for it once more.
-    async fn add(&self, script: Script, rng: &mut StdRng) -> Option<(AddInvoiceResponse, PaymentHash)> {
-        let held = matches!(script, Script::Hold(_)).then(|| self.clients.new_hold(rng));
+    /// Creates an invoice, retrying at random replicas with one idempotency key, then repeats the call to check
+    /// idempotency.
+    async fn add(
+        &self,
+        script: InvoiceScenario,
+        rng: &mut StdRng,
+    ) -> Option<(AddInvoiceResponse, PaymentHash)> {
+        let held = matches!(script, InvoiceScenario::Hold(_)).then(|| self.clients.new_hold(rng));
         let request = AddInvoiceRequest {
             amount_msat: rng.random_range(20_000..2_000_000),
             what: Some(What::Description("nemesis".into())),
@@ -149,26 +160,26 @@ impl Case<'_> {
         };
         let hash = PaymentHash::try_from(made.hash.as_ref()).ok()?;
         if held.is_some_and(|held| held != hash) {
-            // A replica of an older version knows no hold invoices, and made one of its own.
+            // An older replica does not support hold invoices and created a regular invoice with its own hash.
             return None;
         }
         self.clients.history.answered(hash, Action::Add, since, Outcome::Done);
         self.clients.known.lock().insert(hash);
         let again = self.clients.roster.any(rng).add_invoice(request).await;
-        match (heard(&again), again) {
-            (Heard::Done, Ok(again)) if again.hash == made.hash => {}
-            (Heard::Nothing | Heard::Unknown, _) => {}
-            (_, again) => self.doubles.lock().push(format!("{hash}: asked again, {again:?}")),
+        match (effect(&again), again) {
+            (CallEffect::Done, Ok(again)) if again.hash == made.hash => {}
+            (CallEffect::Nothing | CallEffect::Unknown, _) => {}
+            (_, again) => self.doubles.lock().push(format!("{hash}: the repeated call returned {again:?}")),
         }
         Some((made, hash))
     }
 }
 
-/// Looks at any replica, again and again, until it is ended.
+/// Polls the invoice at random replicas, up to [`LOOKS_MAX`] times.
 async fn look(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
     for _ in 0..LOOKS_MAX {
         let client = clients.roster.any(&mut rng);
-        // A look without an answer tells nothing.
+        // A failed lookup adds nothing to the history.
         let _ = clients.look(&client, hash).await;
         tokio::time::sleep(LOOK_EVERY_MAX.mul_f64(rng.random())).await;
     }

@@ -1,37 +1,38 @@
-//! How applications get a webhook, and what their receiver does to deliveries.
+//! Registers a webhook and chooses the faults that its receiver applies to deliveries.
 
 use super::roster::Roster;
 use crate::receiver::{Receiver, Whim};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 
-/// Deliveries in a hundred that are not taken, and that have to wait.
+/// Percentages of deliveries that the receiver rejects and delays.
 const BUSY: u32 = 5;
 const SLOW: u32 = 3;
 
-/// Nothing is turned away more often: each time the cluster waits three times as long.
+/// Maximum number of rejections per event. The cluster's retry delay triples with each one.
 const BUSY_MAX: u32 = 2;
 
-/// How long one has to wait, milliseconds, at most.
+/// Maximum delay of a slow delivery, in milliseconds.
 const SLOW_MAX_MS: u64 = 1_500;
 
-/// Before the cluster is asked again for a webhook: it may have none while a replica is old.
+/// Delay before registration is retried. Webhooks may be unavailable while a replica runs an old version.
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 
-/// A webhook that the cluster has.
+/// A registered webhook.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Registered {
     pub(crate) id: u64,
-    /// It is told of every event after this one.
+    /// The webhook receives every event after this sequence number.
     pub(crate) after: u64,
 }
 
-/// Asks any replica for a webhook until there is one.
+/// Registers a webhook, retrying at random replicas until it succeeds.
 pub(crate) async fn register(roster: &Roster, receiver: &Receiver, mut rng: StdRng) -> Registered {
     let mut attempt = 0_u64;
     loop {
         attempt += 1;
-        // A path for each: one that got no answer may have made a webhook all the same, whose secret nobody knows.
+        // Use a new path per attempt, because a call without a response may still have created a webhook with an
+        // unknown secret.
         let path = format!("/{attempt}");
         if let Ok(added) = roster.any(&mut rng).add_webhook(&receiver.url(&path)).await
             && let Some(webhook) = added.webhook
@@ -43,7 +44,7 @@ pub(crate) async fn register(roster: &Roster, receiver: &Receiver, mut rng: StdR
     }
 }
 
-/// What the receiver does to an event that came so often before: the same in every run of a seed.
+/// Returns the receiver's fault for an event that was already delivered `before` times. Deterministic for a seed.
 pub(crate) fn whim(seed: u64, sequence: u64, before: u32) -> Whim {
     let mut rng = StdRng::seed_from_u64(seed ^ (sequence << 8) ^ u64::from(before));
     match rng.random_range(0..100) {

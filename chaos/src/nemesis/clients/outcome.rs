@@ -1,34 +1,34 @@
-//! What an answer, or none, means for a history.
+//! Classifies the result of a call for the linearizability history.
 
 use crate::cluster::CallError;
 use tonic::Code;
 
-/// What a call came to.
+/// The effect of a call, as far as the client can tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Heard {
-    /// It is done.
+pub(super) enum CallEffect {
+    /// The call succeeded.
     Done,
-    /// The invoice is not in a state for it, or nobody knows the invoice.
+    /// The call was refused, because the invoice is unknown or in the wrong state.
     Refused,
-    /// It did nothing: it was not sent, or the replica promises so (`UNAVAILABLE`, see docs/api.md).
+    /// The call had no effect: it was never sent, or the replica returned `UNAVAILABLE` (see docs/api.md).
     Nothing,
-    /// It may have been done, or may still be.
+    /// The call may have taken effect, or may still take effect.
     Unknown,
 }
 
-/// By the documented meaning of each code; what the connection says of itself says nothing about the call.
-pub(super) fn heard<T>(result: &Result<T, CallError>) -> Heard {
+/// Classifies a result by the documented meaning of its status code. A transport error leaves the outcome unknown.
+pub(super) fn effect<T>(result: &Result<T, CallError>) -> CallEffect {
     let error = match result {
-        Ok(_) => return Heard::Done,
-        Err(error) if error.never_sent() => return Heard::Nothing,
+        Ok(_) => return CallEffect::Done,
+        Err(error) if error.never_sent() => return CallEffect::Nothing,
         Err(error) => error,
     };
     match error.said() {
-        Some(Code::FailedPrecondition | Code::NotFound) => Heard::Refused,
-        // A wish to settle is kept although it is not carried out yet.
-        Some(Code::Unavailable) if error.to_string().contains("not decided") => Heard::Unknown,
-        Some(Code::Unavailable) => Heard::Nothing,
-        _ => Heard::Unknown,
+        Some(Code::FailedPrecondition | Code::NotFound) => CallEffect::Refused,
+        // The settle request is stored and may be carried out later.
+        Some(Code::Unavailable) if error.to_string().contains("not decided") => CallEffect::Unknown,
+        Some(Code::Unavailable) => CallEffect::Nothing,
+        _ => CallEffect::Unknown,
     }
 }
 
@@ -39,14 +39,17 @@ mod tests {
 
     #[test]
     fn only_a_replicas_own_words_end_the_doubt() {
-        let heard = |status: Status| heard::<()>(&Err(status.into()));
-        assert_eq!(heard(Status::failed_precondition("settled")), Heard::Refused);
-        assert_eq!(heard(Status::unavailable("no leader")), Heard::Nothing);
-        assert_eq!(heard(Status::unavailable("not decided: no height; the wish is kept")), Heard::Unknown);
-        assert_eq!(heard(Status::aborted("outcome unknown")), Heard::Unknown);
+        let effect = |status: Status| effect::<()>(&Err(status.into()));
+        assert_eq!(effect(Status::failed_precondition("settled")), CallEffect::Refused);
+        assert_eq!(effect(Status::unavailable("no leader")), CallEffect::Nothing);
+        assert_eq!(
+            effect(Status::unavailable("not decided: no height; the wish is kept")),
+            CallEffect::Unknown
+        );
+        assert_eq!(effect(Status::aborted("outcome unknown")), CallEffect::Unknown);
         let broken = std::io::Error::new(std::io::ErrorKind::BrokenPipe, "broken");
-        assert_eq!(heard(Status::from_error(Box::new(broken))), Heard::Unknown);
-        assert_eq!(super::heard::<()>(&Err(CallError::NoAnswer("late".into()))), Heard::Unknown);
-        assert_eq!(super::heard::<()>(&Ok(())), Heard::Done);
+        assert_eq!(effect(Status::from_error(Box::new(broken))), CallEffect::Unknown);
+        assert_eq!(super::effect::<()>(&Err(CallError::NoAnswer("late".into()))), CallEffect::Unknown);
+        assert_eq!(super::effect::<()>(&Ok(())), CallEffect::Done);
     }
 }

@@ -1,4 +1,4 @@
-//! Somebody who always pays through one front node, to see for how long nobody can.
+//! A payer that pays continuously through one front node to measure how long payments are unavailable.
 
 use super::Clients;
 use crate::{
@@ -12,23 +12,29 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::mpsc, task::JoinSet};
 
-/// Between two of its payments: the grain of what is measured.
+/// Delay between two probe payments, which is the resolution of the measurement.
 const EVERY: Duration = Duration::from_millis(100);
 
-/// Between attempts of one payment.
+/// Delay between attempts of one payment.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(25);
 
-/// Invoices made ahead: without a leader there may be none to be had.
+/// Number of invoices created in advance, because creation may fail while there is no leader.
 const AHEAD: usize = 64;
 
-/// Before another replica is asked for an invoice.
+/// Delay before invoice creation is retried at another replica.
 const TRY_NEXT: Duration = Duration::from_millis(50);
 
-/// When its payments were settled, Unix milliseconds, in order.
-pub(crate) type Beats = Arc<Mutex<Vec<u64>>>;
+/// Settlement times of the probe's payments, in Unix milliseconds, ascending.
+pub(crate) type SettlementTimes = Arc<Mutex<Vec<u64>>>;
 
 /// Pays until the round is over.
-pub(crate) async fn run(clients: Clients, payer: Payer, front: NodePubkey, beats: Beats, seed: u64) {
+pub(crate) async fn run(
+    clients: Clients,
+    payer: Payer,
+    front: NodePubkey,
+    beats: SettlementTimes,
+    seed: u64,
+) {
     let mut rng = StdRng::seed_from_u64(seed);
     let (sender, mut invoices) = mpsc::channel(AHEAD);
     let mut minting = JoinSet::new();
@@ -72,8 +78,8 @@ async fn mint(clients: Clients, sender: mpsc::Sender<String>, mut rng: StdRng) {
     }
 }
 
-/// The longest time between two settled payments of which some lies in this stretch: when it began, and when it ended. `None`:
-/// it was never paid before or never after.
+/// Returns the start and end of the longest gap between two settled payments that overlaps the given interval, or
+/// `None` if no gap overlaps it.
 pub(crate) fn longest_wait(beats: &[u64], from_ms: u64, to_ms: u64) -> Option<(u64, u64)> {
     let pairs = beats.windows(2).filter(|pair| pair[0] <= to_ms && pair[1] >= from_ms);
     pairs.map(|pair| (pair[0], pair[1])).max_by_key(|(began_ms, ended_ms)| ended_ms - began_ms)

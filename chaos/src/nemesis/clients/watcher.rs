@@ -1,5 +1,5 @@
-//! Subscribers to the events: at any replica, and when a stream breaks or falls silent on at another one after the
-//! last event that was seen.
+//! Event subscribers. Each subscribes at a random replica. When its stream breaks or stalls, it resumes at another
+//! replica after the last event that it received.
 
 use super::roster::Roster;
 use crate::{
@@ -14,22 +14,22 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-/// A stream without an event for this long is left: its replica may be stopped, which no connection tells soon.
+/// A stream is abandoned after this long without an event, because a paused replica's connection does not fail quickly.
 const SILENT: Duration = Duration::from_secs(2);
 
-/// Before another replica is asked.
+/// Delay before subscribing at another replica.
 const TRY_NEXT: Duration = Duration::from_millis(50);
 
-/// Events after which a stream is left on purpose, at most.
+/// Maximum number of events after which a subscriber deliberately switches streams.
 const LEAVE_AFTER_MAX: u32 = 400;
 
-/// Accepted sets that the application has not looked at; it then reads no further events.
+/// Capacity of the queue of accepted HTLC sets for the application. The subscriber stops reading while it is full.
 const ACCEPTED: usize = 256;
 
-/// One subscriber. Gone when dropped.
+/// An event subscriber. Dropping it stops its task.
 pub(crate) struct Watcher {
     name: String,
-    /// It asked for everything from the first event on.
+    /// Whether the subscriber requested all events from the first one.
     from_start: bool,
     seen: Arc<Mutex<Vec<Seen>>>,
     changes: Arc<Mutex<Vec<Change>>>,
@@ -37,8 +37,8 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Begins after the last event that was seen, or with the first there is. Every set that is accepted is also told to
-    /// the receiver.
+    /// Subscribes after the event `before`, or from the first event. The returned receiver yields the payment hash of
+    /// every accepted HTLC set.
     pub(crate) fn start(
         name: &str,
         roster: Roster,
@@ -51,33 +51,39 @@ impl Watcher {
         let seen = Arc::new(Mutex::new(before.into_iter().collect()));
         let changes = Arc::default();
         let rng = StdRng::seed_from_u64(seed);
-        let watching =
-            Watching { roster, rng, seen: Arc::clone(&seen), changes: Arc::clone(&changes), accepted, last };
+        let watching = WatcherTask {
+            roster,
+            rng,
+            seen: Arc::clone(&seen),
+            changes: Arc::clone(&changes),
+            accepted,
+            last,
+        };
         let task = AbortOnDropHandle::new(tokio::spawn(watching.run()));
         (Self { name: name.to_owned(), from_start, seen, changes, _task: task }, receiver)
     }
 
-    /// For people.
+    /// Returns the subscriber's name for messages.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether it asked for everything from the first event on.
+    /// Returns whether the subscriber requested all events from the first one.
     pub(crate) fn asked_for_all(&self) -> bool {
         self.from_start
     }
 
-    /// The number of its last event.
+    /// Returns the sequence number of the last event received.
     pub(crate) fn last(&self) -> u64 {
         self.seen.lock().last().map_or(0, |seen| seen.sequence)
     }
 
-    /// What it saw, after the event with which it began.
+    /// Returns the received events, preceded by the event that the subscriber resumed after, if any.
     pub(crate) fn seen(&self) -> Vec<Seen> {
         self.seen.lock().clone()
     }
 
-    /// How invoices changed by all that [`Watcher::seen`] had before this was asked.
+    /// Returns the invoice changes. They cover at least the events that an earlier call of [`Watcher::seen`] returned.
     pub(crate) fn changes(&self) -> Vec<Change> {
         self.changes.lock().clone()
     }
@@ -85,7 +91,7 @@ impl Watcher {
 
 #[cfg(test)]
 impl Watcher {
-    /// One that has seen this, and sees nothing more.
+    /// Creates a subscriber that has received these events and receives no more.
     pub(crate) fn having(name: &str, seen: Vec<Seen>) -> Self {
         let task = AbortOnDropHandle::new(tokio::spawn(std::future::pending()));
         let (seen, changes) = (Arc::new(Mutex::new(seen)), Arc::default());
@@ -93,7 +99,7 @@ impl Watcher {
     }
 }
 
-struct Watching {
+struct WatcherTask {
     roster: Roster,
     rng: StdRng,
     seen: Arc<Mutex<Vec<Seen>>>,
@@ -102,7 +108,7 @@ struct Watching {
     last: u64,
 }
 
-impl Watching {
+impl WatcherTask {
     async fn run(mut self) {
         loop {
             self.follow().await;
@@ -110,7 +116,7 @@ impl Watching {
         }
     }
 
-    /// One stream, until it breaks, falls silent or was enough.
+    /// Reads one stream until it breaks, stalls, or has delivered a random number of events.
     async fn follow(&mut self) {
         let client = self.roster.any(&mut self.rng);
         let subscribed = tokio::time::timeout(SILENT, client.events(self.last)).await;
@@ -122,15 +128,15 @@ impl Watching {
     }
 
     async fn note(&mut self, event: SubscribeEventsResponse) {
-        // Out of order or not is for the checker to say.
+        // The checker verifies the order later.
         self.last = event.sequence;
-        // First: whoever goes on after the last event that was seen must have all changes up to it.
+        // Record the change first, so that a subscriber resuming after the last recorded event misses no change.
         self.changes.lock().extend(webhooks::change(&event));
         self.seen.lock().push(Seen { sequence: event.sequence, what: text(&event) });
         if event.kind() == EventKind::Accepted
             && let Ok(hash) = PaymentHash::try_from(event.hash.as_ref())
         {
-            // Nobody listens to a subscriber that only watches.
+            // Only the application's subscriber has a receiver for this channel.
             let _ = self.accepted.send(hash).await;
         }
     }

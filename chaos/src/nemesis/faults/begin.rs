@@ -1,54 +1,54 @@
-//! How each fault begins.
+//! Starts each kind of fault.
 
 use super::{
     Kind,
-    alone::Whom,
-    deck::Planned,
-    engine::{Active, CycleAt, Engine, Happened, LOOK_EVERY, Stage},
+    engine::{ActiveFault, FaultEngine, FaultRecord, LOOK_EVERY, RestartStep, Stage},
+    isolated::FaultTarget,
     lnd,
-    replacing::Replacing,
+    replacement::Replacement,
+    schedule::PlannedFault,
 };
 use crate::{
     cluster::{ClusterError, Host},
     ledger::unix_ms,
-    nemesis::net::{Way, Wire, both},
+    nemesis::net::{Condition, Direction, both},
 };
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Delays, one way, milliseconds: up to near an election timeout there and back.
+/// Range of one-way delays, in milliseconds. The longest round trip is close to an election timeout.
 const DELAY_MS: std::ops::Range<u64> = 10..140;
 
-/// How wrong clocks are, milliseconds: within and far beyond what the log's clock follows by itself.
+/// Clock offsets, in milliseconds, both within and far beyond the step that the log clock accepts without a majority.
 const SKEWS_MS: [i64; 6] = [-600_000, -40_000, -5_000, 5_000, 40_000, 600_000];
 
-/// What has begun, for people; whom it hit, and what is to be undone.
-pub(super) type Begun = Option<(String, Whom, Stage)>;
+/// A started fault's description, target and state, or `None` if the fault is not possible now.
+pub(super) type StartedFault = Option<(String, FaultTarget, Stage)>;
 
-impl Engine {
-    /// Begins a fault; `false`: it is not possible at the moment.
-    pub(super) async fn begin(&mut self, planned: Planned) -> Result<bool, ClusterError> {
+impl FaultEngine {
+    /// Starts a fault. Returns `false` if it is not possible now.
+    pub(super) async fn begin(&mut self, planned: PlannedFault) -> Result<bool, ClusterError> {
         let standing = self.standing().await;
         let began_ms = unix_ms();
         let lasts = planned.lasts;
-        let Some((what, whom, stage)) = self.try_begin(planned).await? else {
+        let Some((what, target, stage)) = self.try_begin(planned).await? else {
             return Ok(false);
         };
         self.story.say(format!("{}: {what}", planned.kind.name()));
         let lies_behind = matches!(stage, Stage::Dead(ref ids) if ids.is_empty());
         let ended_ms = if lies_behind { unix_ms() } else { 0 };
-        let concerns = standing.concerned(whom);
-        let hits = (0..self.cluster.lnds.len()).filter(|lnd| whom.is_lnd(*lnd)).collect();
-        let Planned { number, kind, .. } = planned;
-        self.happened.push(Happened { number, kind, what, began_ms, ended_ms, concerns, hits });
+        let concerns = standing.concerned(target);
+        let hits = (0..self.cluster.lnds.len()).filter(|lnd| target.is_lnd(*lnd)).collect();
+        let PlannedFault { number, kind, .. } = planned;
+        self.happened.push(FaultRecord { number, kind, what, began_ms, ended_ms, concerns, hits });
         if !lies_behind {
             let wait = if lasts.is_zero() { LOOK_EVERY } else { lasts };
-            self.active.push(Active { planned, due: Instant::now() + wait, stage });
+            self.active.push(ActiveFault { planned, due: Instant::now() + wait, stage });
         }
         Ok(true)
     }
 
-    async fn try_begin(&mut self, planned: Planned) -> Result<Begun, ClusterError> {
+    async fn try_begin(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         match planned.kind {
             Kind::Kill | Kind::Pause => self.stop_one(planned).await,
             Kind::Rolling => Ok(self.roll(planned.kind)),
@@ -70,50 +70,50 @@ impl Engine {
         }
     }
 
-    async fn stop_one(&mut self, planned: Planned) -> Result<Begun, ClusterError> {
+    async fn stop_one(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let Some((id, name)) = self.chosen(planned.chance, true).await else { return Ok(None) };
         let Some(at) = self.place(id) else { return Ok(None) };
         let process = &mut self.cluster.replicas[at].process;
         if planned.kind == Kind::Kill {
             process.kill().await?;
             let stage = Stage::Dead(vec![id]);
-            return Ok(Some((format!("{name}, for {:?}", planned.lasts), Whom::Replica(id), stage)));
+            return Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), stage)));
         }
         process.pause()?;
-        Ok(Some((format!("{name}, for {:?}", planned.lasts), Whom::Replica(id), Stage::Paused(id))))
+        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), Stage::Paused(id))))
     }
 
-    /// Whom, and for people with what it does at the moment.
+    /// Chooses a replica. Returns its id and its name, with a marker if it is the leader.
     async fn chosen(&mut self, chance: u64, costs: bool) -> Option<(u64, String)> {
         self.chosen_but(chance, costs, &[]).await
     }
 
-    /// See [`Engine::choose_but`].
+    /// Works like [`FaultEngine::chosen`], but excludes the replicas in `but`. See [`FaultEngine::choose_but`].
     async fn chosen_but(&mut self, chance: u64, costs: bool, but: &[u64]) -> Option<(u64, String)> {
         let id = self.choose_but(chance, costs, but).await?;
         let at = self.place(id)?;
         let leads = self.cluster.leader().await == Some(at);
         let name = &self.cluster.replicas[at].name;
-        Some((id, if leads { format!("{name} (leads)") } else { name.clone() }))
+        Some((id, if leads { format!("{name} (leader)") } else { name.clone() }))
     }
 
     pub(super) fn is_going_on(&self, kinds: &[Kind]) -> bool {
         self.active.iter().any(|active| kinds.contains(&active.planned.kind))
     }
 
-    fn roll(&mut self, kind: Kind) -> Begun {
+    fn roll(&mut self, kind: Kind) -> StartedFault {
         if self.is_going_on(&[kind, Kind::Replace, Kind::OtherVersion]) {
             return None;
         }
         let all = self.cluster.replicas.iter().map(|replica| replica.id).collect();
-        let stage = Stage::Cycle { left: all, at: CycleAt::Between };
-        Some(("all replicas, one after the other".into(), Whom::All, stage))
+        let stage = Stage::Cycle { left: all, at: RestartStep::Between };
+        Some(("all replicas, one at a time".into(), FaultTarget::All, stage))
     }
 
-    async fn part(&mut self, planned: Planned) -> Result<Begun, ClusterError> {
+    async fn part(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let chance = if planned.kind == Kind::MinorityLeader { 0 } else { planned.chance };
         let Some((id, name)) = self.chosen(chance, true).await else { return Ok(None) };
-        let leads = name.ends_with("(leads)");
+        let leads = name.ends_with("(leader)");
         if planned.kind == Kind::MinorityLeader && !leads {
             return Ok(None);
         }
@@ -122,14 +122,14 @@ impl Engine {
         if planned.kind == Kind::Partition {
             others.extend(self.lnds());
         }
-        let (ways, how): (Vec<Way>, _) = match (planned.kind, planned.chance % 2) {
-            (Kind::OneWay, 0) => (others.iter().map(|other| (own, *other)).collect(), "is not heard"),
-            (Kind::OneWay, _) => (others.iter().map(|other| (*other, own)).collect(), "does not hear"),
-            _ => (others.iter().flat_map(|other| both(own, *other)).collect(), "is cut off"),
+        let (ways, how): (Vec<Direction>, _) = match (planned.kind, planned.chance % 2) {
+            (Kind::OneWay, 0) => (others.iter().map(|other| (own, *other)).collect(), "cannot send"),
+            (Kind::OneWay, _) => (others.iter().map(|other| (*other, own)).collect(), "cannot receive"),
+            _ => (others.iter().flat_map(|other| both(own, *other)).collect(), "is isolated"),
         };
-        self.net.impose(planned.number, ways, Wire::Severed)?;
+        self.net.impose(planned.number, ways, Condition::Severed)?;
         let what = format!("{name} {how}, for {:?}", planned.lasts);
-        Ok(Some((what, Whom::Replica(id), Stage::Ways(Some(id)))))
+        Ok(Some((what, FaultTarget::Replica(id), Stage::Network(Some(id)))))
     }
 
     fn others(&self, id: u64) -> Vec<Host> {
@@ -141,8 +141,9 @@ impl Engine {
         (1..).take(self.cluster.lnds.len()).map(Host::Lnd).collect()
     }
 
-    /// Ways that are bad, of somebody who still counts or is out of touch.
-    async fn disturb(&mut self, planned: Planned) -> Result<Begun, ClusterError> {
+    /// Degrades the connections of one replica. Depending on the fault kind, the replica may still count towards the
+    /// quorum.
+    async fn disturb(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let chance = planned.chance;
         let costs = !matches!(planned.kind, Kind::LndCut | Kind::Delay);
         let Some((id, name)) = self.chosen(chance, costs).await else { return Ok(None) };
@@ -152,67 +153,72 @@ impl Engine {
         let lnd = lnds[lnd_at];
         let everybody: Vec<_> = self.others(id).into_iter().chain(lnds).collect();
         let all = || everybody.iter().flat_map(|other| both(own, *other)).collect::<Vec<_>>();
-        let mut whom = Whom::Replica(id);
+        let mut target = FaultTarget::Replica(id);
         let (ways, wire, out, how) = match planned.kind {
             Kind::LndCut => {
-                whom = Whom::Link { replica: id, lnd: lnd_at };
-                (both(own, lnd).to_vec(), Wire::Severed, None, format!("and {lnd} are parted"))
+                target = FaultTarget::Link { replica: id, lnd: lnd_at };
+                (both(own, lnd).to_vec(), Condition::Severed, None, format!("and {lnd} are partitioned"))
             }
             Kind::Delay => {
                 let delay_ms = DELAY_MS.start + chance % (DELAY_MS.end - DELAY_MS.start);
                 let delay = Duration::from_millis(delay_ms);
-                (all(), Wire::Delayed(delay), None, format!("is {delay:?} away"))
+                (all(), Condition::Delayed(delay), None, format!("has {delay:?} of added latency"))
             }
             Kind::HalfOpen => {
                 let other = everybody[usize::try_from(chance / 8).unwrap_or(0) % everybody.len()];
                 let way = if chance.is_multiple_of(2) { (own, other) } else { (other, own) };
                 let out = matches!(other, Host::Replica(_)).then_some(id);
                 if let Some(lnd) = self.lnds().iter().position(|lnd| *lnd == other) {
-                    whom = Whom::Link { replica: id, lnd };
+                    target = FaultTarget::Link { replica: id, lnd };
                 }
-                (vec![way], Wire::Stalled, out, format!("and {other}: nothing from {} to {}", way.0, way.1))
+                (
+                    vec![way],
+                    Condition::Stalled,
+                    out,
+                    format!("and {other}: no traffic from {} to {}", way.0, way.1),
+                )
             }
-            _ => (all(), Wire::Cut, Some(id), "gets no connection".to_owned()),
+            _ => (all(), Condition::Cut, Some(id), "has all connections reset".to_owned()),
         };
         self.net.impose(planned.number, ways, wire)?;
-        Ok(Some((format!("{name} {how}, for {:?}", planned.lasts), whom, Stage::Ways(out))))
+        Ok(Some((format!("{name} {how}, for {:?}", planned.lasts), target, Stage::Network(out))))
     }
 
-    fn fill(&mut self) -> Result<Begun, ClusterError> {
+    fn fill(&mut self) -> Result<StartedFault, ClusterError> {
         let free = self.free();
         let id = self.net.small_disks().into_iter().find(|id| free.contains(id) && self.may_lose(*id));
         let Some((id, at)) = id.and_then(|id| Some((id, self.place(id)?))) else { return Ok(None) };
         let log_from = std::fs::metadata(self.cluster.replicas[at].process.log())?.len();
         self.net.fill(id, true)?;
         let stage = Stage::Full { id, mended: false, log_from };
-        Ok(Some((format!("replica-{id}"), Whom::Replica(id), stage)))
+        Ok(Some((format!("replica-{id}"), FaultTarget::Replica(id), stage)))
     }
 
-    async fn slow(&mut self, planned: Planned) -> Result<Begun, ClusterError> {
+    async fn slow(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let in_memory = self.net.small_disks();
         let chosen = self.chosen_but(planned.chance, false, &in_memory).await;
         let Some((id, name)) = chosen else { return Ok(None) };
         let (Some(slow), Some(at)) = (&self.toolbox.slow, self.place(id)) else { return Ok(None) };
         slow.impose(planned.number, self.cluster.replicas[at].process.pid())?;
-        Ok(Some((format!("{name}, for {:?}", planned.lasts), Whom::Replica(id), Stage::Slow)))
+        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), Stage::Slow)))
     }
 
-    async fn skew(&mut self, planned: Planned) -> Result<Begun, ClusterError> {
-        // Another binary knows nothing of it.
+    async fn skew(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
+        // An external binary does not support the clock offset.
         let others = self.cluster.replicas.iter().filter(|replica| replica.start_as.binary.is_some());
         let others: Vec<u64> = others.map(|replica| replica.id).collect();
         let Some((id, name)) = self.chosen_but(planned.chance, true, &others).await else { return Ok(None) };
         let at = usize::try_from(planned.chance / 3).unwrap_or(0) % SKEWS_MS.len();
         self.restart_with_offset(id, SKEWS_MS[at]).await?;
-        Ok(Some((format!("{name}, by {} ms", SKEWS_MS[at]), Whom::Replica(id), Stage::Skewed(id))))
+        Ok(Some((format!("{name}, by {} ms", SKEWS_MS[at]), FaultTarget::Replica(id), Stage::Skewed(id))))
     }
 
-    async fn kill_all(&mut self) -> Result<Begun, ClusterError> {
+    async fn kill_all(&mut self) -> Result<StartedFault, ClusterError> {
         if self.is_going_on(&[Kind::Replace]) {
             return Ok(None);
         }
         let free = self.free();
-        // The others are out of action as it is; without a majority of these it would be no outage.
+        // The other replicas are already impaired. An outage needs a working majority to kill.
         if free.len() * 2 <= self.cluster.replicas.len() {
             return Ok(None);
         }
@@ -221,29 +227,29 @@ impl Engine {
                 self.cluster.replicas[at].process.kill().await?;
             }
         }
-        Ok(Some((format!("replicas {free:?}"), Whom::All, Stage::Dead(free))))
+        Ok(Some((format!("replicas {free:?}"), FaultTarget::All, Stage::Dead(free))))
     }
 
-    async fn begin_replacing(&mut self, planned: Planned) -> Result<Begun, ClusterError> {
+    async fn begin_replacing(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         if self.is_going_on(&[Kind::Rolling, Kind::Replace, Kind::OtherVersion]) {
             return Ok(None);
         }
         let id = self.next_id;
         self.next_id += 1;
         let (_, address) = Box::pin(self.cluster.start_another(id, &[])).await?;
-        // Applications may ask it from its first moment on: it knows nothing yet, and must say so.
+        // Clients may call the new replica immediately. It has no state yet and must report that.
         self.roster.set(&self.cluster);
-        let replacing = Replacing::begin(id, address, planned.chance, &self.roster);
-        Ok(Some((format!("replica-{id} comes"), Whom::All, Stage::Replacing(replacing))))
+        let replacing = Replacement::begin(id, address, planned.chance, &self.roster);
+        Ok(Some((format!("adding replica-{id}"), FaultTarget::All, Stage::Replacement(replacing))))
     }
 
-    async fn hit_lnd(&mut self, planned: Planned) -> Result<Begun, ClusterError> {
+    async fn hit_lnd(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let at = usize::try_from(planned.chance).unwrap_or(usize::MAX) % self.cluster.lnds.len();
         let alias = self.cluster.lnds[at].alias.clone();
         let over = Stage::Dead(Vec::new());
         if planned.kind == Kind::LndKill {
             self.cluster.restart_lnd(at).await?;
-            return Ok(Some((alias, Whom::Lnd(at), over)));
+            return Ok(Some((alias, FaultTarget::Lnd(at), over)));
         }
         let lnd = &self.cluster.lnds[at];
         let done = match planned.kind {
@@ -255,6 +261,6 @@ impl Engine {
             _ => lnd::mine(&self.cluster.lnds, 1).await,
         };
         let stage = if planned.kind == Kind::LostSettle { Stage::Limited(at) } else { over };
-        Ok(done.map(|what| (format!("{alias}{what}"), Whom::Lnd(at), stage)))
+        Ok(done.map(|what| (format!("{alias}{what}"), FaultTarget::Lnd(at), stage)))
     }
 }

@@ -1,5 +1,5 @@
-//! Slow disks: by the kernel's throttle of block IO (cgroup v1), if there is one that may be used. And full ones: whether
-//! that is what a replica ended for.
+//! Disk faults. Slows down a disk with the kernel's block I/O throttle (cgroup v1), where available, and checks whether
+//! a full disk caused a replica's exit.
 
 use parking_lot::Mutex;
 use rustix::fs::{major, minor};
@@ -8,46 +8,46 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Where the throttle is.
+/// Mount point of the blkio cgroup controller.
 const ROOT: &str = "/sys/fs/cgroup/blkio";
 
-/// Writes a second that a slow disk does, and bytes.
+/// Limits of a slow disk, in writes per second and bytes per second.
 const WRITES: u64 = 25;
 const BYTES: u64 = 2 << 20;
 
-/// What the system says when there is no room (ENOSPC).
+/// The system's error text for ENOSPC.
 const NO_ROOM: &str = "No space left on device";
 
-/// What a process has written into its log since the log had so many bytes.
+/// Returns the contents of a log file from byte offset `bytes`.
 pub(super) fn said_since(log: &Path, bytes: u64) -> String {
     let all = std::fs::read(log).unwrap_or_default();
     let since = all.get(usize::try_from(bytes).unwrap_or(usize::MAX)..).unwrap_or_default();
     String::from_utf8_lossy(since).into_owned()
 }
 
-/// Whether a replica that said this ended for want of room.
+/// Returns whether this log output shows that the replica ran out of disk space.
 pub(super) fn is_to_blame(said: &str) -> bool {
     said.contains(NO_ROOM)
 }
 
-/// A group of processes whose writes are slow. Gone when dropped, if they are out of it.
+/// A cgroup whose processes have throttled writes. Dropping it releases the processes and removes the cgroup.
 #[derive(Debug)]
 pub(crate) struct SlowDisk {
     group: PathBuf,
-    /// By fault: whose.
+    /// The throttled process id of each fault, by fault number.
     slow: Mutex<BTreeMap<u64, u32>>,
 }
 
 impl SlowDisk {
-    /// The name of a run's group.
+    /// Returns the path of a run's cgroup.
     pub(crate) fn group(run: u32) -> PathBuf {
         Path::new(ROOT).join(format!("mux-nemesis-{run}"))
     }
 
-    /// For the disk that this directory is on.
+    /// Creates a throttle for the disk that holds `directory`.
     ///
     /// # Errors
-    /// There is no such throttle here, or not for this disk.
+    /// Fails if this host or this disk does not support the throttle.
     pub(crate) fn open(run: u32, directory: &Path) -> std::io::Result<Self> {
         let device = rustix::fs::stat(directory)?.st_dev;
         let device = format!("{}:{}", major(device), minor(device));
@@ -61,18 +61,18 @@ impl SlowDisk {
         Ok(slow)
     }
 
-    /// This process's writes are slow from now on.
+    /// Starts throttling this process's writes.
     pub(crate) fn impose(&self, fault: u64, pid: u32) -> std::io::Result<()> {
         std::fs::write(self.group.join("cgroup.procs"), pid.to_string())?;
         self.slow.lock().insert(fault, pid);
         Ok(())
     }
 
-    /// They are as before.
+    /// Stops throttling the process of this fault.
     pub(crate) fn lift(&self, fault: u64) -> std::io::Result<()> {
         let Some(pid) = self.slow.lock().remove(&fault) else { return Ok(()) };
         match std::fs::write(Path::new(ROOT).join("cgroup.procs"), pid.to_string()) {
-            // It has ended meanwhile.
+            // The process has already exited.
             Err(error) if error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error()) => Ok(()),
             other => other,
         }
@@ -82,7 +82,7 @@ impl SlowDisk {
 impl Drop for SlowDisk {
     fn drop(&mut self) {
         for fault in self.slow.lock().keys().copied().collect::<Vec<_>>() {
-            // Then the group cannot be removed either, which whoever started the run tries again.
+            // If this fails, the cgroup cannot be removed either. The parent process retries the removal.
             let _ = self.lift(fault);
         }
         let _ = std::fs::remove_dir(&self.group);
@@ -97,9 +97,9 @@ mod tests {
         time::{Duration, Instant},
     };
 
-    /// Synced writes of a process of its own.
+    /// Times synced writes in a child process.
     fn write(directory: &Path, slow: Option<&SlowDisk>) -> Duration {
-        // It is slowed before it begins.
+        // The child waits on stdin so that it is throttled before it writes.
         let script = "read go; exec dd if=/dev/zero of=\"$0\" bs=4k count=25 oflag=dsync status=none";
         let mut command = Command::new("sh");
         command.args(["-c", script]).arg(directory.join("written")).stdin(std::process::Stdio::piped());
@@ -129,14 +129,14 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_slow() {
-        // Beside the executable: the temporary directory may be in memory.
+        // Use the executable's directory, because the temporary directory may be in memory.
         let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let slow = match SlowDisk::open(std::process::id(), directory.path()) {
             Ok(slow) => slow,
-            Err(error) => return println!("NOT TESTED: no throttle of block IO that may be used: {error}"),
+            Err(error) => return println!("NOT TESTED: block I/O throttling is not available: {error}"),
         };
         let (free, slowed) = (write(directory.path(), None), write(directory.path(), Some(&slow)));
-        // 25 writes at 25 a second; a bucket may let some through at once.
+        // 25 writes at 25 per second. The token bucket may let a few through at once.
         assert!(slowed > Duration::from_millis(500) && slowed > 2 * free, "{slowed:?}, else {free:?}");
     }
 }

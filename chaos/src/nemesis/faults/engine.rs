@@ -1,11 +1,11 @@
-//! Begins faults, looks after them, ends them.
+//! Starts faults, advances them, and ends them.
 
 use super::{
     Kind,
-    deck::Planned,
     disk::SlowDisk,
-    replacing::Replacing,
-    versions::{SideBySide, Upgrade},
+    replacement::Replacement,
+    schedule::PlannedFault,
+    versions::{MixedVersionTimer, UpgradePhase},
 };
 use crate::{
     cluster::{Cluster, ClusterError},
@@ -22,125 +22,127 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Between two looks at what goes on.
+/// Interval at which active faults are polled.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// How long a replica may take to end in order: `shutdown.grace_secs`, and what a busy machine takes longer.
+/// Timeout for a replica's graceful shutdown: `shutdown.grace_secs` plus a margin for a busy machine.
 const GRACE_MAX: Duration = Duration::from_secs(30);
 
-/// A full disk may be noticed this long after there is room again.
+/// How long after space is freed a replica may still exit because of the full disk.
 const FULL_NOTICED: Duration = Duration::from_secs(2);
 
-/// How long everything that goes on may take to end, members that come and go included.
+/// Timeout for all active faults to end, including membership changes.
 const FINISH_MAX: Duration = Duration::from_secs(120);
 
-/// Lines of a log that are shown of a replica that ended by itself.
+/// Number of log lines shown for a replica that exited unexpectedly.
 const LAST_LINES: usize = 4;
 
-/// A fault that has begun.
+/// The record of a fault that has started.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Happened {
-    /// Its number in the run.
+pub(crate) struct FaultRecord {
+    /// Sequence number of the fault in the run.
     pub(crate) number: u64,
-    /// What.
+    /// The kind of fault.
     pub(crate) kind: Kind,
-    /// Whom it hit, and how.
+    /// Description of the target and the effect.
     pub(crate) what: String,
-    /// Unix milliseconds.
+    /// Start time, in Unix milliseconds.
     pub(crate) began_ms: u64,
-    /// 0: not yet.
+    /// End time, in Unix milliseconds, or 0 while the fault is active.
     pub(crate) ended_ms: u64,
-    /// The LND nodes, by their places, whose payers it concerns; none if other faults went on when it began.
+    /// Indexes of the LND nodes whose payers the fault affects. Empty if other faults were active when it started.
     pub(crate) concerns: BTreeSet<usize>,
-    /// The LND nodes, by their places, that it hits themselves; all if it hits all replicas.
+    /// Indexes of the LND nodes that the fault targets directly, or all of them if it targets all replicas.
     pub(crate) hits: BTreeSet<usize>,
 }
 
-/// What the faults are made with.
+/// Optional resources that some faults need.
 #[derive(Debug, Default)]
-pub(crate) struct Toolbox {
-    /// An older `muxd`; without it the stand-in for one.
+pub(crate) struct FaultResources {
+    /// An older `muxd` binary. Without one, this build runs at the first feature level instead.
     pub(crate) previous: Option<PathBuf>,
-    /// Makes disks slow, where that is possible.
+    /// The disk throttle, if the host supports it.
     pub(crate) slow: Option<SlowDisk>,
 }
 
-/// What has to be undone, or is still to be done.
+/// The state of an active fault: what remains to be done or undone.
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// Replicas that are dead, to be started.
+    /// Killed replicas that must be restarted.
     Dead(Vec<u64>),
-    /// To be continued.
+    /// A paused replica that must be resumed.
     Paused(u64),
-    /// Ways that are not open; and who is out of touch with the others by it.
-    Ways(Option<u64>),
-    /// No room; or there is again, and it may not have noticed yet. What it has said since starts at this byte of its log.
+    /// A network fault, with the replica that it cuts off from its peers, if any.
+    Network(Option<u64>),
+    /// A full disk. `mended` is set once space was freed, although the replica may still fail. `log_from` is the size
+    /// of the replica's log file when the fault started.
     Full { id: u64, mended: bool, log_from: u64 },
-    /// A disk that is slow.
+    /// A throttled disk.
     Slow,
-    /// Its clock is wrong.
+    /// A replica with a wrong wall clock.
     Skewed(u64),
-    /// An LND node by its place, whose answers go only so far; it restarts at the end.
+    /// An LND node, by index, that withholds HTLC resolutions. It restarts when the fault ends.
     Limited(usize),
-    /// Replicas that end in order and start again, one after the other.
-    Cycle { left: VecDeque<u64>, at: CycleAt },
-    /// One comes, one goes.
-    Replacing(Replacing),
+    /// A rolling restart of the replicas in `left`.
+    Cycle { left: VecDeque<u64>, at: RestartStep },
+    /// A member replacement.
+    Replacement(Replacement),
 }
 
-/// Where a cycle is.
+/// The current step of a rolling restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CycleAt {
-    /// Before the next one.
+pub(super) enum RestartStep {
+    /// Waiting to restart the next replica.
     Between,
-    /// It was asked to end, then.
+    /// This replica received SIGTERM at this time.
     Ending(u64, Instant),
-    /// It starts.
+    /// This replica is starting.
     Starting(u64),
 }
 
-/// A fault that goes on.
+/// An active fault.
 #[derive(Debug)]
-pub(super) struct Active {
-    pub(super) planned: Planned,
-    /// When it is looked at next.
+pub(super) struct ActiveFault {
+    pub(super) planned: PlannedFault,
+    /// When the fault is next advanced.
     pub(super) due: Instant,
     pub(super) stage: Stage,
 }
 
-/// See the [module](self).
-pub(crate) struct Engine {
+/// The fault injector. It owns the cluster and tracks the active faults.
+pub(crate) struct FaultEngine {
     pub(super) net: Arc<Net>,
     pub(super) roster: Roster,
-    pub(super) toolbox: Toolbox,
+    pub(super) toolbox: FaultResources,
     pub(super) story: Story,
-    pub(super) active: Vec<Active>,
-    /// Number of the next new replica.
+    pub(super) active: Vec<ActiveFault>,
+    /// Id of the next new replica.
     pub(super) next_id: u64,
-    /// Whether old replicas stay.
-    pub(crate) upgrade: Upgrade,
-    /// See [`Engine::mixed_versions`].
-    pub(super) side_by_side: SideBySide,
-    /// Faults whose turn has come, and that were not possible yet.
-    waiting: VecDeque<Planned>,
+    /// Whether replicas of the old version are kept or upgraded.
+    pub(crate) upgrade: UpgradePhase,
+    /// Time spent with mixed versions. See [`FaultEngine::mixed_versions`].
+    pub(super) side_by_side: MixedVersionTimer,
+    /// Faults that are due but not yet possible.
+    waiting: VecDeque<PlannedFault>,
     /// All faults so far.
-    pub(crate) happened: Vec<Happened>,
-    /// Faults that were left out: one of their kind still waited to be possible, or they were not when they should have come
-    /// alone.
+    pub(crate) happened: Vec<FaultRecord>,
+    /// Number of skipped faults per kind. A fault is skipped if another of its kind is still waiting, or if it is an
+    /// isolated fault that is not possible at its turn.
     pub(crate) skipped: BTreeMap<Kind, u64>,
-    /// What no fault explains.
+    /// Misbehavior that no injected fault explains.
     pub(crate) violations: Vec<Violation>,
-    /// Everything that runs. The last to go: its directory is what the others have mounts in.
+    /// The cluster's processes. Declared last so that it is dropped last, because other fields have mounts in its
+    /// directory.
     pub(crate) cluster: Cluster,
 }
 
-impl Engine {
-    /// For a cluster in which all is well.
+impl FaultEngine {
+    /// Creates an engine for a healthy cluster.
     pub(crate) fn new(
         cluster: Cluster,
         net: Arc<Net>,
         roster: Roster,
-        toolbox: Toolbox,
+        toolbox: FaultResources,
         story: Story,
     ) -> Self {
         let next_id = cluster.replicas.iter().map(|replica| replica.id).max().unwrap_or(0) + 1;
@@ -151,8 +153,8 @@ impl Engine {
             story,
             active: Vec::new(),
             next_id,
-            upgrade: Upgrade::default(),
-            side_by_side: SideBySide::default(),
+            upgrade: UpgradePhase::default(),
+            side_by_side: MixedVersionTimer::default(),
             waiting: VecDeque::new(),
             happened: Vec::new(),
             skipped: BTreeMap::new(),
@@ -161,31 +163,31 @@ impl Engine {
         }
     }
 
-    /// Somebody has to look at what there is: it outlives the run.
+    /// Keeps the data and logs after the run, for inspection.
     pub(crate) fn keep_files(&mut self) {
         self.cluster.keep_files();
         if let Err(error) = self.net.keep_small() {
-            eprintln!("nemesis: a data directory in memory cannot be kept: {error}");
+            eprintln!("nemesis: cannot save a tmpfs data directory: {error}");
         }
     }
 
-    /// Torments the cluster for a while. What goes on at the end goes on.
+    /// Injects overlapping faults for `duration`. Faults that are active at the end stay active.
     ///
     /// # Errors
-    /// [`ClusterError`]: this machine does not do what is needed for it.
-    pub(crate) async fn torment(
+    /// Returns [`ClusterError`] if an operation on the host fails.
+    pub(crate) async fn inject(
         &mut self,
-        deck: &mut super::Deck,
+        schedule: &mut super::FaultSchedule,
         duration: Duration,
     ) -> Result<(), ClusterError> {
         let end = Instant::now() + duration;
-        let mut next = deck.deal();
+        let mut next = schedule.next_fault();
         let mut at = Instant::now() + next.map_or(duration, |planned| planned.after);
         while Instant::now() < end {
             self.look_at_versions();
             if let Some(planned) = next.filter(|_| Instant::now() >= at) {
                 self.take_turn(planned).await?;
-                next = deck.deal();
+                next = schedule.next_fault();
                 at = Instant::now() + next.map_or(duration, |planned| planned.after);
             }
             self.look_after().await?;
@@ -196,8 +198,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Begins it, or lets it wait until it is possible: a majority must work, it needs a leader, …
-    async fn take_turn(&mut self, planned: Planned) -> Result<(), ClusterError> {
+    /// Starts a fault, or queues it until its preconditions hold, such as a working majority or a leader.
+    async fn take_turn(&mut self, planned: PlannedFault) -> Result<(), ClusterError> {
         if self.waiting.iter().any(|waiting| waiting.kind == planned.kind) {
             *self.skipped.entry(planned.kind).or_default() += 1;
         } else if !self.begin(planned).await? {
@@ -206,7 +208,7 @@ impl Engine {
         Ok(())
     }
 
-    /// The one that waits longest; if it has to wait on, the others first.
+    /// Retries the longest-waiting fault, and moves it to the back of the queue if it is still not possible.
     async fn try_waiting(&mut self) -> Result<(), ClusterError> {
         if let Some(planned) = self.waiting.pop_front()
             && !self.begin(planned).await?
@@ -219,7 +221,7 @@ impl Engine {
     /// Ends all faults.
     ///
     /// # Errors
-    /// As [`Engine::torment`].
+    /// See [`FaultEngine::inject`].
     pub(crate) async fn finish(&mut self) -> Result<(), ClusterError> {
         let now = Instant::now();
         for active in &mut self.active {
@@ -242,7 +244,7 @@ impl Engine {
         self.violations.push(Violation { rule, evidence });
     }
 
-    /// Ends what is due, and looks for replicas that ended by themselves.
+    /// Advances the faults that are due, and checks for replicas that exited unexpectedly.
     pub(super) async fn look_after(&mut self) -> Result<(), ClusterError> {
         let now = Instant::now();
         let due = self.active.iter().filter(|active| active.due <= now);
@@ -250,7 +252,7 @@ impl Engine {
             let Some(at) = self.active.iter().position(|active| active.planned.number == number) else {
                 continue;
             };
-            // The others stay in the list: it says whom must be spared.
+            // The other faults stay in the list, which determines the replicas that must not be stopped.
             let mut active = self.active.remove(at);
             if self.advance(&mut active).await? {
                 self.active.push(active);
@@ -261,8 +263,8 @@ impl Engine {
         self.notice_ends()
     }
 
-    /// `false`: the fault is over.
-    async fn advance(&mut self, active: &mut Active) -> Result<bool, ClusterError> {
+    /// Advances a fault by one step. Returns `false` when the fault is over.
+    async fn advance(&mut self, active: &mut ActiveFault) -> Result<bool, ClusterError> {
         let number = active.planned.number;
         match &mut active.stage {
             Stage::Dead(ids) => {
@@ -277,7 +279,7 @@ impl Engine {
                 }
                 Ok(false)
             }
-            Stage::Ways(_) => self.net.lift(number).map(|()| false).map_err(ClusterError::from),
+            Stage::Network(_) => self.net.lift(number).map(|()| false).map_err(ClusterError::from),
             Stage::Full { id, mended, log_from } => {
                 let (id, log_from) = (*id, *log_from);
                 self.net.fill(id, false)?;
@@ -312,17 +314,17 @@ impl Engine {
                 active.due = Instant::now() + LOOK_EVERY;
                 self.cycle(left, at).await
             }
-            Stage::Replacing(replacing) => {
+            Stage::Replacement(replacing) => {
                 active.due = Instant::now() + LOOK_EVERY;
                 self.replace(replacing).await
             }
         }
     }
 
-    /// One step of a rolling restart.
-    async fn cycle(&mut self, left: &mut VecDeque<u64>, at: &mut CycleAt) -> Result<bool, ClusterError> {
+    /// Performs one step of a rolling restart.
+    async fn cycle(&mut self, left: &mut VecDeque<u64>, at: &mut RestartStep) -> Result<bool, ClusterError> {
         match *at {
-            CycleAt::Between => {
+            RestartStep::Between => {
                 let Some(id) = left.front().copied() else { return Ok(false) };
                 let Some(place) = self.place(id) else {
                     left.pop_front();
@@ -331,36 +333,39 @@ impl Engine {
                 if self.cluster.replicas[place].is_up() && self.may_end(id) {
                     left.pop_front();
                     self.cluster.replicas[place].process.ask_to_end()?;
-                    *at = CycleAt::Ending(id, Instant::now());
+                    *at = RestartStep::Ending(id, Instant::now());
                 }
             }
-            CycleAt::Ending(id, since) => {
+            RestartStep::Ending(id, since) => {
                 let Some(place) = self.place(id) else { return Ok(true) };
                 let replica = &mut self.cluster.replicas[place];
                 if !replica.process.is_running() {
                     self.start(id)?;
-                    *at = CycleAt::Starting(id);
+                    *at = RestartStep::Starting(id);
                 } else if since.elapsed() > GRACE_MAX {
                     let name = replica.name.clone();
                     replica.process.kill().await?;
-                    self.violate("does_not_end", format!("{name} runs {GRACE_MAX:?} after SIGTERM"));
+                    self.violate(
+                        "does_not_end",
+                        format!("{name} is still running {GRACE_MAX:?} after SIGTERM"),
+                    );
                 }
             }
-            CycleAt::Starting(id) => {
+            RestartStep::Starting(id) => {
                 let client = self.place(id).map(|place| self.cluster.replicas[place].client.clone());
                 let knows = match client {
                     Some(client) => client.status().await.is_ok_and(|status| status.leader != 0),
                     None => true,
                 };
                 if knows {
-                    *at = CycleAt::Between;
+                    *at = RestartStep::Between;
                 }
             }
         }
         Ok(true)
     }
 
-    /// Its place in the cluster now.
+    /// Returns the current index of a replica in the cluster.
     pub(super) fn place(&self, id: u64) -> Option<usize> {
         self.cluster.replicas.iter().position(|replica| replica.id == id)
     }
@@ -386,17 +391,21 @@ impl Engine {
         self.cluster.restart_replica(at)
     }
 
-    /// A full disk excuses a replica that ended only if that is what it ended for.
+    /// Records a violation unless the replica's log shows that the full disk caused its exit.
     fn blame_the_disk(&mut self, at: usize, log_from: u64) {
         let replica = &self.cluster.replicas[at];
         let said = super::disk::said_since(replica.process.log(), log_from);
         if !super::disk::is_to_blame(&said) {
-            let evidence = format!("{}, its disk full: …\n{}", replica.name, last_lines(&said));
+            let evidence = format!(
+                "{} exited with a full disk but did not log ENOSPC: …\n{}",
+                replica.name,
+                last_lines(&said)
+            );
             self.violate("ended_for_another_reason_than_its_disk", evidence);
         }
     }
 
-    /// A replica that ends although nobody made it.
+    /// Records a violation for each replica that exited unexpectedly, and restarts it.
     fn notice_ends(&mut self) -> Result<(), ClusterError> {
         let excused = self.excused();
         let mut ended = Vec::new();
@@ -413,15 +422,15 @@ impl Engine {
         Ok(())
     }
 
-    /// Replicas that need not run at the moment.
+    /// Returns the replicas that an active fault allows to be down.
     fn excused(&self) -> BTreeSet<u64> {
         let mut excused = BTreeSet::new();
         for active in &self.active {
             match &active.stage {
                 Stage::Dead(ids) => excused.extend(ids.iter().copied()),
                 Stage::Full { id, .. } => excused.extend([*id]),
-                Stage::Cycle { at: CycleAt::Ending(id, _), .. } => excused.extend([*id]),
-                Stage::Replacing(replacing) => excused.extend(replacing.leaves()),
+                Stage::Cycle { at: RestartStep::Ending(id, _), .. } => excused.extend([*id]),
+                Stage::Replacement(replacing) => excused.extend(replacing.leaves()),
                 _ => {}
             }
         }
@@ -429,7 +438,7 @@ impl Engine {
     }
 }
 
-/// The end of a log.
+/// Returns the last lines of a log.
 fn last_lines(log: &str) -> String {
     let lines: Vec<_> = log.lines().collect();
     lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")

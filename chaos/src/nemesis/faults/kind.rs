@@ -1,4 +1,4 @@
-//! What can be done to a cluster.
+//! The kinds of faults that the nemesis injects.
 
 use serde::Serialize;
 
@@ -6,59 +6,59 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
-    /// SIGKILL, and later a start.
+    /// A replica is killed with SIGKILL and restarted later.
     Kill,
-    /// SIGSTOP for longer than an election and a lease, then SIGCONT.
+    /// A replica is paused with SIGSTOP for longer than an election and a lease, then resumed.
     Pause,
-    /// SIGTERM and a start, one replica after the other.
+    /// All replicas are restarted with SIGTERM, one at a time.
     Rolling,
-    /// One replica and everything else do not hear each other.
+    /// One replica is partitioned from all other processes.
     Partition,
-    /// Packets get through from one replica to the others and not back, or the other way round.
+    /// Packets between one replica and its peers are dropped in one direction.
     OneWay,
-    /// The leader is with a minority, and keeps its LND nodes.
+    /// The leader is partitioned from its peers but still reaches its LND nodes.
     MinorityLeader,
-    /// A replica and an LND node do not hear each other.
+    /// A replica is partitioned from one LND node.
     LndCut,
-    /// Everything that one replica says and hears is late.
+    /// All traffic to and from one replica is delayed.
     Delay,
-    /// A connection stands, and nothing comes through in one direction.
+    /// A connection stays open but carries no traffic in one direction.
     HalfOpen,
-    /// Connections of one replica are reset, and new ones refused.
+    /// One replica's connections are reset, and new ones are refused.
     Reset,
-    /// No room is left in a data directory; the replica stops, and is started when there is.
+    /// A replica's disk fills up. The replica exits and is restarted after space is freed.
     FullDisk,
     /// A replica's disk is slow.
     SlowDisk,
-    /// A replica is started again with a wrong wall clock: an offset in the one place where `muxd` reads it
-    /// (`mux_raft::clock`; the dates of certificates apart, for which minutes are nothing). Not libfaketime: that also
-    /// moves the monotonic clock unless told otherwise, which no wrong clock does, and is not on every machine. What
-    /// it would move besides (timestamps of log lines, of files) decides nothing.
+    /// A replica restarts with a wrong wall clock. The offset is applied in `mux_raft::clock`, the only place where
+    /// `muxd` reads the clock apart from certificate validation, where minutes do not matter. libfaketime is not used
+    /// because it is not installed everywhere and, by default, also shifts the monotonic clock, which is unrealistic.
+    /// The other times that it would shift (log and file timestamps) affect no decision.
     SkewedClock,
-    /// All replicas are killed at once: nothing is promised meanwhile but safety.
+    /// All replicas are killed at once. Only the safety guarantees hold during the outage.
     Outage,
-    /// An LND node stops and starts.
+    /// An LND node restarts.
     LndRestart,
-    /// An LND node's process is killed and started.
+    /// An LND node's process is killed and restarted.
     LndKill,
-    /// An LND node cuts its streams, and holds the interceptor's slot for a while.
+    /// An LND node drops its streams and keeps the interceptor slot occupied for a while.
     StreamCut,
-    /// An LND node's peers flap, so that every HTLC is offered again, several times.
+    /// An LND node's peers reconnect repeatedly, so that every HTLC is replayed several times.
     ReplayStorm,
-    /// An LND node loses answers that it has not passed on when it restarts.
+    /// An LND node restarts and loses the HTLC resolutions that it has not yet committed with its peers.
     LostSettle,
-    /// A channel goes to chain with what is on it.
+    /// A channel is force-closed with its pending HTLCs.
     ForceClose,
-    /// A block is found.
+    /// A block is mined.
     Block,
-    /// A new replica is added, then an old one removed.
+    /// A new replica is added, then an old one is removed.
     Replace,
-    /// A replica is started as another version, older or newer.
+    /// A replica restarts with an older or newer version.
     OtherVersion,
 }
 
 impl Kind {
-    /// All of them.
+    /// All fault kinds.
     pub(crate) const ALL: [Self; 23] = [
         Self::Kill,
         Self::Pause,
@@ -85,7 +85,7 @@ impl Kind {
         Self::OtherVersion,
     ];
 
-    /// As on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -114,16 +114,16 @@ impl Kind {
         }
     }
 
-    /// The kind of this name.
+    /// Returns the kind with this name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// How long it lasts: least and most, milliseconds. What takes its time by itself has none.
+    /// Returns the minimum and maximum duration in milliseconds, or zeros for a fault that determines its own duration.
     pub(crate) fn lasts_ms(self) -> (u64, u64) {
         match self {
             Self::Kill => (200, 5_000),
-            // Longer than the longest election timeout and than the 3 s within which an owner must be heard.
+            // Longer than the longest election timeout, and than the 3 s within which a link owner must make contact.
             Self::Pause => (1_000, 8_000),
             Self::Partition | Self::OneWay | Self::MinorityLeader | Self::LndCut => (1_500, 9_000),
             Self::Delay | Self::HalfOpen | Self::SlowDisk => (2_000, 8_000),
@@ -144,22 +144,23 @@ impl Kind {
         }
     }
 
-    /// It can keep payers waiting, so it is of interest for how long.
+    /// Returns whether this kind can delay payments, which makes its downtime worth measuring.
     pub(crate) fn disturbs(self) -> bool {
         self != Self::Block
     }
 
-    /// For how long after its beginning, or its end if that is later, the nodes that it hits are not open to payers
-    /// ([`crate::check::ways`]), milliseconds; `None`: a majority of the replicas works on, and reaches them.
+    /// Returns how many milliseconds the targeted nodes may remain unavailable to payers after the fault ends (see the
+    /// availability check in [`crate::check`]). `None` means that they must stay available, because a majority of the
+    /// replicas keeps working and can reach them.
     pub(crate) fn closes_for_ms(self) -> Option<u64> {
         match self {
-            // Elections, and replicas that start.
+            // Replicas must restart and elect a leader.
             Self::Outage => Some(5_000),
-            // Down for up to 3.3 s.
+            // The node is down for up to 3.3 s.
             Self::LndRestart | Self::LndKill => Some(4_000),
-            // A connection over which nothing comes is noticed by LND's keepalive.
+            // LND detects a stalled connection only through its keepalive.
             Self::StreamCut => Some(15_000),
-            // Until it has started again.
+            // The node must finish restarting.
             Self::LostSettle => Some(1_000),
             Self::ReplayStorm => Some(500),
             Self::Kill
@@ -182,7 +183,7 @@ impl Kind {
         }
     }
 
-    /// It needs zones with their own mounts.
+    /// Returns whether this kind needs namespaces, because it mounts a file system.
     pub(crate) fn needs_zones(self) -> bool {
         self == Self::FullDisk
     }

@@ -1,4 +1,4 @@
-//! What an LND node does to its clients. `None`: it is down at the moment, or has nothing to do it with.
+//! Faults of a simulated LND node. Each returns `None` if the node is down or the fault has no target.
 
 use crate::cluster::Lnd;
 use mux_proto::lndsim::v1::{
@@ -7,22 +7,22 @@ use mux_proto::lndsim::v1::{
     force_close_request::Commitment, restart_request::Phase,
 };
 
-/// Times that the peers of a storm flap.
+/// Number of times that each peer reconnects in a replay storm.
 const FLAPS: usize = 3;
 
-/// What was done, for people; empty: what its kind says.
-pub(super) type Done = Option<String>;
+/// Details to append to the fault's description (may be empty), or `None` if the fault was not possible.
+pub(super) type FaultDetails = Option<String>;
 
-pub(super) async fn restart(lnd: &Lnd, chance: u64) -> Done {
+pub(super) async fn restart(lnd: &Lnd, chance: u64) -> FaultDetails {
     let down = Phase { power: Power::Down.into(), duration_ms: chance / 2 % 3_000 };
     let starting = Phase { power: Power::RpcActive.into(), duration_ms: chance / 4 % 300 };
     let graceful = chance.is_multiple_of(2);
     let request = RestartRequest { phases: vec![down, starting], graceful, peers_stay_offline: false };
     lnd.control().restart(request).await.ok()?;
-    Some(format!(", {} ms down", down.duration_ms))
+    Some(format!(", down for {} ms", down.duration_ms))
 }
 
-pub(super) async fn cut_streams(lnd: &Lnd, chance: u64) -> Done {
+pub(super) async fn cut_streams(lnd: &Lnd, chance: u64) -> FaultDetails {
     let mode = if chance.is_multiple_of(4) { Mode::Stall } else { Mode::Reset };
     let request = CutStreamsRequest {
         mode: mode.into(),
@@ -30,11 +30,11 @@ pub(super) async fn cut_streams(lnd: &Lnd, chance: u64) -> Done {
         all_connections: chance.is_multiple_of(2),
     };
     lnd.control().cut_streams(request).await.ok()?;
-    Some(if mode == Mode::Stall { ", without a word".into() } else { String::new() })
+    Some(if mode == Mode::Stall { ", stalled silently".into() } else { String::new() })
 }
 
-/// Every HTLC that is held is offered again and again.
-pub(super) async fn storm(lnd: &Lnd) -> Done {
+/// Makes the node replay every held HTLC several times.
+pub(super) async fn storm(lnd: &Lnd) -> FaultDetails {
     for _ in 0..FLAPS {
         for channel in lnd.state().await.ok()?.channels {
             let active = channel.status() == Status::Open && channel.active;
@@ -46,28 +46,28 @@ pub(super) async fn storm(lnd: &Lnd) -> Done {
     Some(String::new())
 }
 
-/// Answers get no further than the node's memory, or the peer's without a signature.
-pub(super) async fn hold_answers(lnd: &Lnd, chance: u64) -> Done {
+/// Stops HTLC resolutions in the node's mailbox, or after they are sent to the peer but before they are signed.
+pub(super) async fn hold_answers(lnd: &Lnd, chance: u64) -> FaultDetails {
     let limit = if chance.is_multiple_of(2) { Stage::Mailbox } else { Stage::Sent };
     let request = SetStageLimitRequest { chan_id: 0, limit: limit.into(), release_after_ms: 0 };
     lnd.control().set_stage_limit(request).await.ok()?;
-    Some(format!(", answers reach {}", limit.as_str_name()))
+    Some(format!(", resolutions stop at {}", limit.as_str_name()))
 }
 
-/// The reverse, after a restart that forgets them.
+/// Undoes [`hold_answers`] after a restart that loses the withheld resolutions.
 pub(super) async fn lose_answers(lnd: &Lnd) {
     let request = RestartRequest { phases: Vec::new(), graceful: false, peers_stay_offline: false };
-    // A node that is down has forgotten them already; the controls work all the same.
+    // A node that is down has already lost the resolutions. Its control API still works.
     let _ = lnd.control().restart(request).await;
     let limit = Stage::Final.into();
     let _ =
         lnd.control().set_stage_limit(SetStageLimitRequest { chan_id: 0, limit, release_after_ms: 0 }).await;
 }
 
-/// One channel goes to chain with everything that is on it; another takes its place.
-pub(super) async fn force_close(lnd: &Lnd, chance: u64) -> Done {
+/// Force-closes one channel with its pending HTLCs, and opens a replacement.
+pub(super) async fn force_close(lnd: &Lnd, chance: u64) -> FaultDetails {
     let channels = lnd.state().await.ok()?.channels;
-    // Forwards leave by the one with the node's money; it stays.
+    // Keep the channel with outbound liquidity open, because forwards leave through it.
     let incoming =
         channels.iter().filter(|one| one.status() == Status::Open && one.remote_msat > one.local_msat);
     let incoming: Vec<_> = incoming.collect();
@@ -82,8 +82,8 @@ pub(super) async fn force_close(lnd: &Lnd, chance: u64) -> Done {
     Some(format!(", with {} HTLCs", channel.pending_htlcs))
 }
 
-/// There is one chain: every node sees its tip, one that is down when it is back.
-pub(crate) async fn mine(lnds: &[Lnd], blocks: u32) -> Done {
+/// Mines blocks on the chain that all nodes share. A node that is down sees the new tip when it is back.
+pub(crate) async fn mine(lnds: &[Lnd], blocks: u32) -> FaultDetails {
     let mut height = 0;
     for lnd in lnds {
         height = height.max(lnd.state().await.ok()?.chain.unwrap_or_default().tip_height);

@@ -1,62 +1,63 @@
-//! Whom a fault may hit.
+//! Chooses the replicas that a fault may target.
 
-use super::engine::{Active, CycleAt, Engine, Stage};
+use super::engine::{ActiveFault, FaultEngine, RestartStep, Stage};
 use std::collections::BTreeSet;
 
-/// Replicas whose process some fault has in its hands.
-fn in_hand(active: &[Active]) -> BTreeSet<u64> {
+/// Returns the replicas whose process an active fault controls.
+fn controlled(active: &[ActiveFault]) -> BTreeSet<u64> {
     let mut held = BTreeSet::new();
     for one in active {
         match &one.stage {
             Stage::Dead(ids) => held.extend(ids.iter().copied()),
             Stage::Paused(id) | Stage::Full { id, .. } | Stage::Skewed(id) => held.extend([*id]),
-            Stage::Cycle { at: CycleAt::Ending(id, _) | CycleAt::Starting(id), .. } => {
+            Stage::Cycle { at: RestartStep::Ending(id, _) | RestartStep::Starting(id), .. } => {
                 held.extend([*id]);
             }
-            Stage::Replacing(replacing) => held.extend(replacing.leaves()),
-            Stage::Ways(_) | Stage::Slow | Stage::Limited(_) | Stage::Cycle { .. } => {}
+            Stage::Replacement(replacing) => held.extend(replacing.leaves()),
+            Stage::Network(_) | Stage::Slow | Stage::Limited(_) | Stage::Cycle { .. } => {}
         }
     }
     held
 }
 
-/// Replicas that do not count for a quorum at the moment: those, and those out of touch.
-fn impaired(active: &[Active]) -> BTreeSet<u64> {
-    let mut impaired = in_hand(active);
+/// Returns the replicas that do not count towards a quorum now: those that a fault controls or has cut off.
+fn impaired(active: &[ActiveFault]) -> BTreeSet<u64> {
+    let mut impaired = controlled(active);
     impaired.extend(active.iter().filter_map(|one| match &one.stage {
-        Stage::Ways(out) => *out,
+        Stage::Network(out) => *out,
         _ => None,
     }));
     impaired
 }
 
-/// Without it a majority of so many still works.
-fn is_spare(active: &[Active], count: usize, id: u64) -> bool {
+/// Returns whether a majority of `count` replicas still works without replica `id`.
+fn is_spare(active: &[ActiveFault], count: usize, id: u64) -> bool {
     let mut impaired = impaired(active);
     impaired.insert(id);
     impaired.len() <= count.saturating_sub(1) / 2
 }
 
-/// Its process may be ended: a majority still works without it, and no other fault has it in its hands and would start,
-/// continue or end it meanwhile.
-fn may_end(active: &[Active], count: usize, id: u64) -> bool {
-    is_spare(active, count, id) && !in_hand(active).contains(&id)
+/// Returns whether replica `id` may be stopped: a majority must work without it, and no other fault may be about to
+/// start, resume or stop it.
+fn may_end(active: &[ActiveFault], count: usize, id: u64) -> bool {
+    is_spare(active, count, id) && !controlled(active).contains(&id)
 }
 
-impl Engine {
-    /// Without it a majority still works.
+impl FaultEngine {
+    /// Returns whether a majority still works without replica `id`.
     pub(super) fn may_lose(&self, id: u64) -> bool {
         is_spare(&self.active, self.cluster.replicas.len(), id)
     }
 
-    /// See [`may_end`].
+    /// Returns whether replica `id` may be stopped now. See [`may_end`].
     pub(super) fn may_end(&self, id: u64) -> bool {
         may_end(&self.active, self.cluster.replicas.len(), id)
     }
 
-    /// One that runs and is in nobody's hands: by chance the leader, a link owner or any other. If the fault costs it,
-    /// one that may be lost, or is out of touch already. And none of these, to whom the fault cannot be done. (The next one
-    /// then: who waits for another chance waits for ever, because chance follows from the seed.)
+    /// Chooses a running replica that no fault controls and that is not in `but`. `chance` selects the leader, a link
+    /// owner or any replica. If the fault impairs its target (`costs`), a majority must work without that replica. If
+    /// the selected replica does not qualify, the next one is tried, because a retry would use the same `chance` and
+    /// wait forever.
     pub(super) async fn choose_but(&mut self, chance: u64, costs: bool, but: &[u64]) -> Option<u64> {
         let wanted = match chance % 3 {
             0 => self.cluster.leader().await,
@@ -71,7 +72,7 @@ impl Engine {
         let count = self.cluster.replicas.len();
         let any = || usize::try_from(chance / 3).unwrap_or(usize::MAX) % count;
         let first = wanted.unwrap_or_else(any);
-        let held = in_hand(&self.active);
+        let held = controlled(&self.active);
         (0..count).map(|step| (first + step) % count).find_map(|at| {
             let id = self.cluster.replicas[at].id;
             let spare = !costs || self.may_lose(id);
@@ -80,7 +81,7 @@ impl Engine {
         })
     }
 
-    /// All that run and that no fault concerns.
+    /// Returns the running replicas that no fault impairs.
     pub(super) fn free(&mut self) -> Vec<u64> {
         let busy = impaired(&self.active);
         let up = self.cluster.replicas.iter_mut().filter_map(|one| one.is_up().then_some(one.id));
@@ -91,13 +92,14 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::faults::{Kind, deck::Planned};
+    use crate::nemesis::faults::{Kind, schedule::PlannedFault};
     use std::time::Duration;
     use tokio::time::Instant;
 
-    fn going_on(kind: Kind, stage: Stage) -> Active {
-        let planned = Planned { number: 1, kind, after: Duration::ZERO, lasts: Duration::ZERO, chance: 0 };
-        Active { planned, due: Instant::now(), stage }
+    fn going_on(kind: Kind, stage: Stage) -> ActiveFault {
+        let planned =
+            PlannedFault { number: 1, kind, after: Duration::ZERO, lasts: Duration::ZERO, chance: 0 };
+        ActiveFault { planned, due: Instant::now(), stage }
     }
 
     #[test]
@@ -108,8 +110,8 @@ mod tests {
             Stage::Paused(2),
             Stage::Full { id: 2, mended: true, log_from: 0 },
             Stage::Skewed(2),
-            Stage::Cycle { left: [1].into(), at: CycleAt::Ending(2, now) },
-            Stage::Cycle { left: [1].into(), at: CycleAt::Starting(2) },
+            Stage::Cycle { left: [1].into(), at: RestartStep::Ending(2, now) },
+            Stage::Cycle { left: [1].into(), at: RestartStep::Starting(2) },
         ];
         for stage in stages {
             let active = [going_on(Kind::Kill, stage)];
@@ -121,9 +123,9 @@ mod tests {
 
     #[test]
     fn one_that_is_only_out_of_touch_may_be_ended_and_no_second_one_of_three() {
-        let active = [going_on(Kind::Partition, Stage::Ways(Some(2)))];
+        let active = [going_on(Kind::Partition, Stage::Network(Some(2)))];
         assert!(may_end(&active, 3, 2) && !may_end(&active, 3, 1));
         assert!(may_end(&[], 3, 1));
-        assert!(may_end(&[going_on(Kind::Delay, Stage::Ways(None))], 3, 1));
+        assert!(may_end(&[going_on(Kind::Delay, Stage::Network(None))], 3, 1));
     }
 }

@@ -1,41 +1,43 @@
-//! Replicas that become an older version and a newer one again.
+//! Downgrades and upgrades replicas during a run.
 
 use super::{
-    alone::Whom,
-    begin::Begun,
-    deck::Planned,
-    engine::{CycleAt, Engine, Stage},
+    begin::StartedFault,
+    engine::{FaultEngine, RestartStep, Stage},
+    isolated::FaultTarget,
     kind::Kind,
+    schedule::PlannedFault,
 };
 use crate::cluster::Replica;
 use mux_raft::machine::level::FIRST;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
-/// What a replica becomes.
+/// The version that a replica switches to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Becomes {
+enum TargetVersion {
     New,
     Old,
 }
 
-/// How far a run is with what versions it has.
+/// The upgrade phase of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Upgrade {
-    /// Replicas become new and old again. The last old one stays, so that two versions run side by side.
+pub(crate) enum UpgradePhase {
+    /// Replicas switch between versions in both directions. The last old replica stays, so that two versions run side
+    /// by side.
     #[default]
     Mixed,
-    /// The old ones go, so that what only a higher feature level has is tormented, too.
+    /// Old replicas are upgraded or removed, so that features of a higher feature level are tested too.
     Completes,
 }
 
-impl Upgrade {
-    /// In a run of which so much is over: half of it is for each.
+impl UpgradePhase {
+    /// Returns the phase after `over` of a run that lasts `whole`. Each phase takes half of the run.
     pub(crate) fn at(over: Duration, whole: Duration) -> Self {
         if over * 2 < whole { Self::Mixed } else { Self::Completes }
     }
 
-    /// Who may be removed, of these, each with whether it is old, in a cluster in which so many are.
+    /// Returns the candidates that may be removed. `of` lists each candidate's id and whether it runs the old version,
+    /// and `old` is the number of old replicas in the cluster.
     pub(super) fn removable(self, of: &[(u64, bool)], old: usize) -> Vec<u64> {
         let spared = |is_old| match self {
             Self::Mixed => is_old && old == 1,
@@ -45,27 +47,27 @@ impl Upgrade {
     }
 }
 
-/// What a replica may become in a cluster in which so many are old.
+/// Returns the version that a replica may switch to, in a cluster with `old` old replicas.
 ///
-/// Once the last old one has gone the level rises, at a moment that those who can be asked need not know of: from then on none
-/// becomes old, as no operator may make it.
-fn next(upgrade: Upgrade, is_old: bool, old: usize) -> Option<Becomes> {
+/// After the last old replica is gone, the feature level rises at a time that the reachable replicas may not know yet.
+/// From then on no replica is downgraded, which operators must not do either.
+fn next(upgrade: UpgradePhase, is_old: bool, old: usize) -> Option<TargetVersion> {
     match (upgrade, is_old, old) {
-        (_, _, 0) | (Upgrade::Mixed, true, 1) | (Upgrade::Completes, false, _) => None,
-        (_, true, _) => Some(Becomes::New),
-        (Upgrade::Mixed, false, _) => Some(Becomes::Old),
+        (_, _, 0) | (UpgradePhase::Mixed, true, 1) | (UpgradePhase::Completes, false, _) => None,
+        (_, true, _) => Some(TargetVersion::New),
+        (UpgradePhase::Mixed, false, _) => Some(TargetVersion::Old),
     }
 }
 
-/// For how long replicas of two versions ran side by side, as far as somebody looked.
+/// Accumulates the time during which two versions were observed running side by side.
 #[derive(Debug, Default)]
-pub(super) struct SideBySide {
+pub(super) struct MixedVersionTimer {
     so_far: Duration,
     since: Option<Instant>,
 }
 
-impl SideBySide {
-    /// From now on they do, or not.
+impl MixedVersionTimer {
+    /// Records whether two versions run from `now` on.
     fn note(&mut self, do_they: bool, now: Instant) {
         if let Some(since) = self.since.take() {
             self.so_far += now.saturating_duration_since(since);
@@ -74,31 +76,31 @@ impl SideBySide {
     }
 }
 
-impl Engine {
-    /// How many are to be of the old version.
+impl FaultEngine {
+    /// Returns the number of replicas that are configured to run the old version.
     pub(super) fn old(&self) -> usize {
         self.cluster.replicas.iter().filter(|replica| replica.start_as.is_old()).count()
     }
 
-    /// Counts the time in which two versions run: from one call to the next, until [`Engine::rest_from_versions`].
+    /// Accumulates mixed-version time between successive calls, until [`FaultEngine::rest_from_versions`].
     pub(super) fn look_at_versions(&mut self) {
         let all = self.cluster.replicas.iter_mut();
         let running: BTreeSet<bool> = all.filter_map(Replica::runs_old).collect();
         self.side_by_side.note(running.len() > 1, Instant::now());
     }
 
-    /// No more faults are made for now: this time does not count.
+    /// Stops accumulating mixed-version time while no faults are injected.
     pub(super) fn rest_from_versions(&mut self) {
         self.side_by_side.note(false, Instant::now());
     }
 
-    /// For how long two versions ran side by side while faults were made.
+    /// Returns how long two versions ran side by side during fault injection.
     pub(crate) fn mixed_versions(&self) -> Duration {
         self.side_by_side.so_far
     }
 
-    /// One replica changes its version.
-    pub(super) async fn change_version(&mut self, planned: Planned) -> Begun {
+    /// Restarts one replica with the other version.
+    pub(super) async fn change_version(&mut self, planned: PlannedFault) -> StartedFault {
         if self.is_going_on(&[Kind::Rolling, Kind::Replace, Kind::OtherVersion]) {
             return None;
         }
@@ -110,22 +112,22 @@ impl Engine {
         let at = self.place(id)?;
         let replica = &mut self.cluster.replicas[at];
         let version = match next(upgrade, replica.start_as.is_old(), old)? {
-            Becomes::New => {
+            TargetVersion::New => {
                 replica.start_as.binary = None;
                 replica.start_as.feature_level_max = None;
                 "this version"
             }
-            Becomes::Old if self.toolbox.previous.is_some() => {
+            TargetVersion::Old if self.toolbox.previous.is_some() => {
                 replica.start_as.binary.clone_from(&self.toolbox.previous);
                 "the previous binary"
             }
-            Becomes::Old => {
+            TargetVersion::Old => {
                 replica.start_as.feature_level_max = Some(FIRST);
-                "this version as it was at the first level"
+                "this version at the first feature level"
             }
         };
-        let what = format!("{} becomes {version}", replica.name);
-        Some((what, Whom::Replica(id), Stage::Cycle { left: [id].into(), at: CycleAt::Between }))
+        let what = format!("{} switches to {version}", replica.name);
+        Some((what, FaultTarget::Replica(id), Stage::Cycle { left: [id].into(), at: RestartStep::Between }))
     }
 }
 
@@ -135,43 +137,47 @@ mod tests {
 
     #[test]
     fn one_that_is_old_stays_and_when_none_is_left_none_becomes_old() {
-        let next = |is_old, old| next(Upgrade::Mixed, is_old, old);
-        assert_eq!(next(true, 3), Some(Becomes::New));
+        let next = |is_old, old| next(UpgradePhase::Mixed, is_old, old);
+        assert_eq!(next(true, 3), Some(TargetVersion::New));
         assert_eq!(next(true, 1), None, "the level would rise");
-        assert_eq!(next(false, 1), Some(Becomes::Old));
+        assert_eq!(next(false, 1), Some(TargetVersion::Old));
         assert_eq!(next(false, 0), None, "the level may have risen, whoever says what");
     }
 
     #[test]
     fn in_the_second_half_the_old_ones_become_new_one_after_the_other() {
         let whole = Duration::from_secs(180);
-        let at = |seconds| Upgrade::at(Duration::from_secs(seconds), whole);
+        let at = |seconds| UpgradePhase::at(Duration::from_secs(seconds), whole);
         assert_eq!(
-            [at(0), at(60), at(90), at(120)].map(|at| at == Upgrade::Mixed),
+            [at(0), at(60), at(90), at(120)].map(|at| at == UpgradePhase::Mixed),
             [true, true, false, false]
         );
-        let next = |is_old, old| next(Upgrade::Completes, is_old, old);
-        assert_eq!([next(true, 3), next(true, 1)], [Some(Becomes::New); 2]);
+        let next = |is_old, old| next(UpgradePhase::Completes, is_old, old);
+        assert_eq!([next(true, 3), next(true, 1)], [Some(TargetVersion::New); 2]);
         assert_eq!([next(false, 2), next(false, 0)], [None; 2]);
     }
 
     #[test]
     fn the_last_old_one_is_not_removed_until_the_upgrade_is_completed() {
         let two = [(1, true), (2, true), (3, false)];
-        assert_eq!(Upgrade::Mixed.removable(&two, 2), [1, 2, 3]);
+        assert_eq!(UpgradePhase::Mixed.removable(&two, 2), [1, 2, 3]);
         let one = [(2, true), (3, false), (4, false)];
-        assert_eq!(Upgrade::Mixed.removable(&one, 1), [3, 4]);
-        assert_eq!(Upgrade::Mixed.removable(&one[..1], 1), [0; 0], "somebody else, when one may be removed");
-        assert_eq!(Upgrade::Completes.removable(&one, 1), [2]);
+        assert_eq!(UpgradePhase::Mixed.removable(&one, 1), [3, 4]);
+        assert_eq!(
+            UpgradePhase::Mixed.removable(&one[..1], 1),
+            [0; 0],
+            "somebody else, when one may be removed"
+        );
+        assert_eq!(UpgradePhase::Completes.removable(&one, 1), [2]);
         let none = [(3, false), (4, false)];
-        for upgrade in [Upgrade::Mixed, Upgrade::Completes] {
+        for upgrade in [UpgradePhase::Mixed, UpgradePhase::Completes] {
             assert_eq!(upgrade.removable(&none, 0), [3, 4], "of a cluster of one version");
         }
     }
 
     #[test]
     fn only_the_time_between_two_looks_of_which_the_first_saw_two_versions_counts() {
-        let (mut time, from) = (SideBySide::default(), Instant::now());
+        let (mut time, from) = (MixedVersionTimer::default(), Instant::now());
         for (second, two) in [(0, false), (1, true), (2, true), (4, false), (9, true), (10, false)] {
             time.note(two, from + Duration::from_secs(second));
         }

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection on loopback: the process that has the socket, from `/proc`.
+//! Identifies the process at the other end of a loopback connection, using `/proc`.
 
 use crate::cluster::Host;
 use parking_lot::Mutex;
@@ -7,18 +7,18 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// The processes of the cluster.
+/// The process ids of the cluster's hosts.
 #[derive(Debug, Default)]
-pub(super) struct Pids {
+pub(super) struct ProcessTable {
     pids: Mutex<BTreeMap<Host, u32>>,
 }
 
-impl Pids {
+impl ProcessTable {
     pub(super) fn set(&self, host: Host, pid: u32) {
         self.pids.lock().insert(host, pid);
     }
 
-    /// Whose socket has this address on its own side.
+    /// Returns the host that owns the socket with this local address.
     pub(super) fn owner(&self, address: SocketAddr) -> Option<Host> {
         let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
         let link = format!("socket:[{}]", inode(&table, address)?);
@@ -27,10 +27,10 @@ impl Pids {
     }
 }
 
-/// Columns of `/proc/net/tcp`: 1 the local address, 9 the inode (proc(5)).
+/// Finds the socket's inode in `/proc/net/tcp`, where column 1 is the local address and column 9 the inode (proc(5)).
 fn inode(table: &str, address: SocketAddr) -> Option<&str> {
     let IpAddr::V4(ip) = address.ip() else { return None };
-    // The address is printed as the number that it is in memory.
+    // The kernel prints the address as an integer in native byte order.
     let local = format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port());
     table.lines().find_map(|line| {
         let mut columns = line.split_whitespace();
@@ -55,9 +55,9 @@ mod tests {
     fn a_connection_is_known_by_the_process_that_has_it() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let pids = Pids::default();
+        let pids = ProcessTable::default();
         assert_eq!(pids.owner(stream.local_addr().unwrap()), None);
-        // Of the two, this process has the socket.
+        // Only the second of these processes owns the socket.
         pids.set(Host::Replica(2), 1);
         pids.set(Host::Replica(7), std::process::id());
         assert_eq!(pids.owner(stream.local_addr().unwrap()), Some(Host::Replica(7)));

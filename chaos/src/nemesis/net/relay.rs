@@ -1,8 +1,8 @@
-//! A relay in front of one listener: it knows who connects, and delays, holds back or cuts each direction.
+//! A TCP relay in front of one listener. It identifies each caller and can delay, stall or cut each direction.
 //!
-//! Not `tc netem`: many kernels that tests run on do not have it.
+//! `tc netem` is not used because many kernels on test machines lack it.
 
-use super::wires::{Way, Wire};
+use super::conditions::{Condition, Direction};
 use crate::cluster::Host;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
@@ -17,48 +17,48 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-/// Bytes relayed at a time.
+/// Size of the relay's read buffer, in bytes.
 const CHUNK: usize = 16 * 1024;
 
-/// Chunks on their way: with these a delay of a second still lets a snapshot through.
+/// Maximum number of chunks in flight. It is enough to transfer a snapshot with a delay of one second.
 const CHUNKS: usize = 64;
 
-/// After an error of `accept` (too many open files, say).
+/// Delay after `accept` fails, for example with too many open files.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
 
-/// How it goes on each way; one that is missing is open.
-pub(crate) type State = BTreeMap<Way, Wire>;
+/// The condition of each direction. Directions without an entry are open.
+pub(crate) type ConditionMap = BTreeMap<Direction, Condition>;
 
-/// Tells which process a connection comes from.
-pub(crate) trait Sources: Send + Sync {
-    /// `None`: somebody who is nobody's concern.
+/// Identifies the process that a connection comes from.
+pub(crate) trait CallerLookup: Send + Sync {
+    /// Returns the calling host, or `None` for a caller that faults do not apply to.
     fn source(&self, peer: SocketAddr) -> Option<Host>;
 }
 
-/// See the [module](self). Gone, with its connections, when dropped.
+/// A running relay. Dropping it closes its listener and its connections.
 #[derive(Debug)]
 pub(crate) struct Relay {
     address: SocketAddr,
     _accepting: AbortOnDropHandle<()>,
 }
 
-/// The ends of the ways that a relay serves.
+/// The two sides of a relay.
 #[derive(Clone)]
-pub(crate) struct Ends {
-    /// Who is behind it.
+pub(crate) struct RelayEndpoints {
+    /// The host behind the relay.
     pub(crate) host: Host,
-    /// Where that one listens.
+    /// The address at which that host listens.
     pub(crate) target: SocketAddr,
-    /// Who is before it.
-    pub(crate) sources: Arc<dyn Sources>,
+    /// Identifies the callers.
+    pub(crate) sources: Arc<dyn CallerLookup>,
 }
 
 impl Relay {
-    /// Listens.
+    /// Starts a relay that listens at `listen`.
     pub(crate) async fn start(
         listen: SocketAddr,
-        ends: Ends,
-        state: watch::Receiver<State>,
+        ends: RelayEndpoints,
+        state: watch::Receiver<ConditionMap>,
     ) -> std::io::Result<Self> {
         let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?;
@@ -71,7 +71,7 @@ impl Relay {
     }
 }
 
-async fn accept(listener: TcpListener, ends: Ends, state: watch::Receiver<State>) {
+async fn accept(listener: TcpListener, ends: RelayEndpoints, state: watch::Receiver<ConditionMap>) {
     let mut relayed = JoinSet::new();
     loop {
         tokio::select! {
@@ -86,17 +86,23 @@ async fn accept(listener: TcpListener, ends: Ends, state: watch::Receiver<State>
     }
 }
 
-/// Ends when either side does, or either direction is cut.
-async fn relay(client: TcpStream, peer: SocketAddr, ends: Ends, mut state: watch::Receiver<State>) {
+/// Relays one connection until either side closes it or either direction is cut.
+async fn relay(
+    client: TcpStream,
+    peer: SocketAddr,
+    ends: RelayEndpoints,
+    mut state: watch::Receiver<ConditionMap>,
+) {
     let source = ends.sources.source(peer);
     let there = source.map(|source| (source, ends.host));
     let back = source.map(|source| (ends.host, source));
-    let is_cut = |state: &State| wire(state, there) == Wire::Cut || wire(state, back) == Wire::Cut;
+    let is_cut =
+        |state: &ConditionMap| wire(state, there) == Condition::Cut || wire(state, back) == Condition::Cut;
     if is_cut(&state.borrow()) {
         return;
     }
     let Ok(server) = TcpStream::connect(ends.target).await else { return };
-    // Without it a relay would add delays of its own; where it cannot be had it only does.
+    // Without `TCP_NODELAY` the relay adds its own delay. Failing to set it has no other effect.
     let _ = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
@@ -107,20 +113,20 @@ async fn relay(client: TcpStream, peer: SocketAddr, ends: Ends, mut state: watch
     }
 }
 
-fn wire(state: &State, way: Option<Way>) -> Wire {
+fn wire(state: &ConditionMap, way: Option<Direction>) -> Condition {
     way.and_then(|way| state.get(&way).copied()).unwrap_or_default()
 }
 
-/// Nothing is let through while the way is stalled or severed.
-fn is_shut(wire: Wire) -> bool {
-    matches!(wire, Wire::Stalled | Wire::Severed)
+/// Returns whether the relay must hold back data in this condition.
+fn is_shut(wire: Condition) -> bool {
+    matches!(wire, Condition::Stalled | Condition::Severed)
 }
 
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    way: Option<Way>,
-    mut state: watch::Receiver<State>,
+    way: Option<Direction>,
+    mut state: watch::Receiver<ConditionMap>,
 ) {
     let (sender, mut queue) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS);
     let delays = state.clone();
@@ -128,7 +134,7 @@ async fn pump(
         let mut chunk = vec![0; CHUNK];
         while let Ok(length @ 1..) = from.read(&mut chunk).await {
             let delay = match wire(&delays.borrow(), way) {
-                Wire::Delayed(delay) => delay,
+                Condition::Delayed(delay) => delay,
                 _ => Duration::ZERO,
             };
             if sender.send((Instant::now() + delay, chunk[..length].to_vec())).await.is_err() {
@@ -146,7 +152,7 @@ async fn pump(
             }
         }
     };
-    // The writer has the last word: it empties the queue when the reader is done.
+    // Wait for both halves, so that the writer drains the queue after the reader finishes.
     tokio::join!(read, write);
 }
 
@@ -160,15 +166,15 @@ mod tests {
     const CALLER: Host = Host::Replica(1);
     const CALLED: Host = Host::Replica(2);
 
-    struct Always;
+    struct FixedCaller;
 
-    impl Sources for Always {
+    impl CallerLookup for FixedCaller {
         fn source(&self, _peer: SocketAddr) -> Option<Host> {
             Some(CALLER)
         }
     }
 
-    /// Answers every byte with one, and says when one has arrived.
+    /// Starts an echo server that also reports each received byte on the returned channel.
     async fn echo() -> (SocketAddr, mpsc::Receiver<u8>) {
         let listener = TcpListener::bind(HERE).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -195,34 +201,34 @@ mod tests {
     #[tokio::test]
     async fn each_direction_is_held_back_on_its_own_and_a_cut_ends_the_connection() {
         let (target, mut arrived) = echo().await;
-        let (set, state) = watch::channel(State::new());
-        let ends = Ends { host: CALLED, target, sources: Arc::new(Always) };
+        let (set, state) = watch::channel(ConditionMap::new());
+        let ends = RelayEndpoints { host: CALLED, target, sources: Arc::new(FixedCaller) };
         let relay = Relay::start(HERE, ends, state).await.unwrap();
         let mut stream = TcpStream::connect(relay.address()).await.unwrap();
         stream.write_u8(1).await.unwrap();
         assert!(answered(&mut stream, SOON).await);
         assert_eq!(arrived.recv().await, Some(1));
 
-        set.send_replace(State::from([((CALLED, CALLER), Wire::Stalled)]));
+        set.send_replace(ConditionMap::from([((CALLED, CALLER), Condition::Stalled)]));
         stream.write_u8(2).await.unwrap();
         assert_eq!(arrived.recv().await, Some(2), "the way there is open");
         assert!(!answered(&mut stream, Duration::from_millis(100)).await, "the way back is not");
-        set.send_replace(State::from([((CALLER, CALLED), Wire::Severed)]));
+        set.send_replace(ConditionMap::from([((CALLER, CALLED), Condition::Severed)]));
         assert!(answered(&mut stream, SOON).await, "what was held back comes when it opens");
         stream.write_u8(3).await.unwrap();
         assert!(tokio::time::timeout(Duration::from_millis(100), arrived.recv()).await.is_err());
-        set.send_replace(State::new());
+        set.send_replace(ConditionMap::new());
         assert_eq!(arrived.recv().await, Some(3));
         assert!(answered(&mut stream, SOON).await);
 
         let late = Duration::from_millis(200);
-        set.send_replace(State::from([((CALLER, CALLED), Wire::Delayed(late))]));
+        set.send_replace(ConditionMap::from([((CALLER, CALLED), Condition::Delayed(late))]));
         let began = Instant::now();
         stream.write_u8(4).await.unwrap();
         assert!(answered(&mut stream, SOON).await);
         assert!(began.elapsed() >= late);
 
-        set.send_replace(State::from([((CALLED, CALLER), Wire::Cut)]));
+        set.send_replace(ConditionMap::from([((CALLED, CALLER), Condition::Cut)]));
         let ended = tokio::time::timeout(SOON, stream.read_u8()).await.expect("the connection ends");
         assert!(ended.is_err());
         let mut refused = TcpStream::connect(relay.address()).await.unwrap();

@@ -1,11 +1,11 @@
-//! Zones: every process in a network namespace of its own, behind a bridge of its own, and between the bridges this
-//! process as the router.
+//! Zones: each process runs in its own network namespace behind its own bridge, and this process routes between the
+//! bridges.
 //!
-//! It runs in a namespace of its own itself (see `enclosure`), so none of this is seen or felt outside, and all of it
-//! is gone with the last process, however that ends. A partition is a routing rule that lets packets from one address
-//! to another vanish: nobody is told, in one direction or both.
+//! This process is itself in a separate namespace (see `namespaces`), so the host is unaffected and everything
+//! disappears with the last process, however it exits. A partition is a routing rule that silently drops packets from
+//! one address to another, in one direction or both.
 
-use super::wires::{Way, Wire};
+use super::conditions::{Condition, Direction};
 use crate::cluster::{Host, Spot};
 use std::{
     collections::BTreeSet,
@@ -15,36 +15,37 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The first half of every address. Nothing outside has anything to do with it.
+/// The first two bytes of every address. The addresses are private to the namespace.
 const NET: [u8; 2] = [10, 77];
 
-/// Third byte of the addresses under which processes reach each other's relays.
+/// Third byte of the relays' addresses.
 const RELAYS: u8 = 255;
 
-/// The router's own address, which all zones reach by their default route: no process has the number 0.
+/// The router's address, which all zones reach through their default route. No process has the number 0.
 pub(super) const HERE: Ipv4Addr = Ipv4Addr::new(NET[0], NET[1], 0, 1);
 
-/// The first LND's number among all hosts; replicas have their own.
+/// Offset of the LND nodes' host numbers. A replica's host number is its id.
 const LNDS: u8 = 200;
 
-/// Rules that drop come before the kernel's own for local addresses, which is moved behind them.
+/// Priorities of the routing rules. Drop rules must precede the kernel's rule for local addresses, so that rule is
+/// moved behind them.
 const DROP_PREFERENCE: u32 = 100;
 const LOCAL_PREFERENCE: u32 = 1_000;
 
-/// See the [module](self).
+/// The network namespaces of a run and the partitions between them.
 #[derive(Debug)]
 pub(super) struct Zones {
-    /// Of all names: whose run it is.
+    /// Name prefix that identifies the run.
     prefix: String,
-    /// Ways whose packets vanish.
-    severed: BTreeSet<Way>,
+    /// Directions whose packets are dropped.
+    severed: BTreeSet<Direction>,
     made: BTreeSet<Host>,
 }
 
 impl Zones {
-    /// Makes this process's namespace a router. It must be one of its own.
+    /// Configures this process's network namespace as a router. The process must not be in the host's namespace.
     pub(super) fn open(run: u32) -> std::io::Result<Self> {
-        // `ip netns` keeps names there; in a file system that only this mount namespace sees.
+        // `ip netns` stores its names here. Mount a tmpfs that only this mount namespace sees.
         std::fs::create_dir_all("/run/netns")?;
         command("mount", &["-t", "tmpfs", "mux-nemesis", "/run/netns"])?;
         ip(&[
@@ -57,7 +58,7 @@ impl Zones {
         Ok(Self { prefix: format!("mx{run}"), severed: BTreeSet::new(), made: BTreeSet::new() })
     }
 
-    /// The namespace of a process, made if it is not there.
+    /// Returns the namespace and address of a host, creating the namespace if needed.
     pub(super) fn spot(&mut self, host: Host) -> std::io::Result<Spot> {
         let name = self.name(host);
         if self.made.insert(host) {
@@ -92,24 +93,25 @@ impl Zones {
         Ok(Spot { ip: own(host)?.into(), zone, enter })
     }
 
-    /// Where the relay in front of a process listens.
+    /// Returns the address of a host's relay.
     pub(super) fn relay(&self, host: Host, port: u16) -> std::io::Result<SocketAddr> {
         Ok(SocketAddr::new(relay(host)?.into(), port))
     }
 
-    /// Makes packets vanish on these ways and on no others.
+    /// Drops packets in exactly the directions that `state` marks as severed.
     pub(super) fn sever<'a>(
         &mut self,
-        state: impl Iterator<Item = (&'a Way, &'a Wire)>,
+        state: impl Iterator<Item = (&'a Direction, &'a Condition)>,
     ) -> std::io::Result<()> {
-        let wanted: BTreeSet<Way> =
-            state.filter(|(_, wire)| **wire == Wire::Severed).map(|(way, _)| *way).collect();
+        let wanted: BTreeSet<Direction> =
+            state.filter(|(_, wire)| **wire == Condition::Severed).map(|(way, _)| *way).collect();
         let mut lines = Vec::new();
         for (verb, ways) in
             [("del", self.severed.difference(&wanted)), ("add", wanted.difference(&self.severed))]
         {
             for (from, to) in ways {
-                // Whoever of the two connected: towards the other's relay, and back from one's own.
+                // Either side may have opened the connection, so drop traffic to the receiver's relay and from the
+                // sender's relay.
                 for (from, to) in [(own(*from)?, relay(*to)?), (relay(*from)?, own(*to)?)] {
                     lines.push(format!("rule {verb} pref {DROP_PREFERENCE} from {from} to {to} blackhole"));
                 }
@@ -128,7 +130,7 @@ impl Zones {
     }
 }
 
-/// Who has this address.
+/// Returns the host that has this address.
 pub(super) fn owner(ip: IpAddr) -> Option<Host> {
     let IpAddr::V4(ip) = ip else { return None };
     let [first, second, number, last] = ip.octets();
@@ -146,7 +148,9 @@ fn number(host: Host) -> std::io::Result<u8> {
             u8::try_from(number).ok().and_then(|lnd| lnd.checked_add(LNDS)).filter(|n| *n < RELAYS)
         }
     };
-    number.ok_or_else(|| Error::other(format!("no addresses are left for {host}")))
+    number.ok_or_else(|| {
+        Error::other(format!("cannot assign an address to {host}: its number is out of range"))
+    })
 }
 
 fn own(host: Host) -> std::io::Result<Ipv4Addr> {
@@ -161,28 +165,28 @@ fn relay(host: Host) -> std::io::Result<Ipv4Addr> {
     Ok(Ipv4Addr::new(NET[0], NET[1], RELAYS, number(host)?))
 }
 
-/// A small file system for a directory, seen by this run alone.
+/// Mounts a size-limited tmpfs at `path`, visible only to this run.
 pub(super) fn mount_small(path: &Path, size_kib: u64) -> std::io::Result<()> {
     std::fs::create_dir_all(path)?;
     let path = path.to_string_lossy();
     command("mount", &["-t", "tmpfs", "-o", &format!("size={size_kib}k,mode=700"), "mux-nemesis", &path])
 }
 
-/// Gives it another size; not less than what is in it.
+/// Resizes the tmpfs at `path`. Fails if the new size is smaller than its contents.
 pub(super) fn resize_small(path: &Path, size_kib: u64) -> std::io::Result<()> {
-    // Without the source `mount` repeats the options that the kernel shows. In a user namespace one of them is an owner
-    // of outside, which the kernel does not take.
+    // Without a source argument, `mount` repeats the options that the kernel shows. In a user namespace these include
+    // an owner from outside the namespace, which the kernel rejects.
     let options = format!("remount,size={size_kib}k");
     command("mount", &["-t", "tmpfs", "-o", &options, "mux-nemesis", &path.to_string_lossy()])
 }
 
-/// Copies what is in it to a directory beside it.
+/// Copies the tmpfs at `path` to a sibling directory.
 pub(super) fn copy_small(path: &Path) -> std::io::Result<()> {
     let path = path.to_string_lossy();
     command("cp", &["-a", &path, &format!("{path}.kept")])
 }
 
-/// At once, whoever still uses it.
+/// Detaches the tmpfs at `path` immediately, even if it is in use.
 pub(super) fn unmount_small(path: &Path) -> std::io::Result<()> {
     command("umount", &["-l", &path.to_string_lossy()])
 }
@@ -191,7 +195,7 @@ fn command(program: &str, arguments: &[&str]) -> std::io::Result<()> {
     run(Command::new(program).args(arguments), &[], &format!("{program} {}", arguments.join(" ")))
 }
 
-/// Lines as after `ip`, all or, from the first error on, none.
+/// Runs the lines as `ip` commands, stopping at the first error.
 fn ip(lines: &[String]) -> std::io::Result<()> {
     run(Command::new("ip").args(["-batch", "-"]), lines, "ip -batch")
 }

@@ -1,12 +1,12 @@
-//! For how long nobody held the front nodes' interceptor streams, as the simulated LND nodes tell it.
+//! Measures how long the front nodes had no interceptor, as reported by the simulated LND nodes.
 
 use super::BenchError;
 use crate::cluster::Cluster;
 
-/// How many streams each node had given out at a moment.
-pub(super) struct Slots(Vec<u64>);
+/// The number of interceptor streams that each node had accepted at one point in time.
+pub(super) struct StreamCounts(Vec<u64>);
 
-impl Slots {
+impl StreamCounts {
     pub(super) async fn look(cluster: &Cluster) -> Result<Self, BenchError> {
         let mut accepted = Vec::new();
         for lnd in &cluster.lnds {
@@ -15,8 +15,8 @@ impl Slots {
         Ok(Self(accepted))
     }
 
-    /// Of each stream that was given out since: for how long nobody had held it before, microseconds. The nodes count in
-    /// milliseconds.
+    /// Returns, for each stream accepted since this snapshot, how long the slot was empty before it, in microseconds.
+    /// The nodes measure with millisecond resolution.
     pub(super) async fn unheld_us(&self, cluster: &Cluster) -> Result<Vec<u64>, BenchError> {
         let mut all = Vec::new();
         for (lnd, before) in cluster.lnds.iter().zip(&self.0) {

@@ -2,26 +2,27 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-/// What tells the run inside that it is, with a number behind it. It comes first.
+/// The option that marks the process inside the namespace. It comes first and takes a process id.
 const INSIDE: &str = "--inside";
 
-/// Mounts that nobody sees outside, so that nobody keeps a disk busy whose power is off; they go with the run.
+/// Options for a private mount namespace, so that no other process can keep a test disk busy. The mounts disappear with
+/// the run.
 const UNSHARE: [&str; 3] = ["--mount", "--propagation=private", "--"];
 
-/// Why there can be none here; `None`: there can.
+/// Returns the reason why this machine cannot create a mount namespace, if any.
 pub(super) fn obstacle() -> Option<String> {
     let tried = Command::new("unshare").args(UNSHARE).arg("true").output();
     match tried {
-        Err(error) => Some(format!("unshare (util-linux) cannot be started: {error}")),
+        Err(error) => Some(format!("cannot start unshare (util-linux): {error}")),
         Ok(output) if output.status.success() => None,
         Ok(output) => Some(format!(
-            "no mounts of its own can be made: {}",
+            "cannot create a mount namespace: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         )),
     }
 }
 
-/// Goes on as the same program with the same arguments, inside. Returns only why it cannot.
+/// Re-executes this program with the same arguments in a new mount namespace. Returns only on failure.
 pub(super) fn enter(arguments: &[OsString]) -> std::io::Error {
     let executable = match std::env::current_exe() {
         Ok(executable) => executable,

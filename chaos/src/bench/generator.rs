@@ -1,8 +1,8 @@
-//! Payments made ahead of time: genuine stateless invoices and genuine onions, so that during a measurement
-//! the payers cost nothing but sending.
+//! Prepares payments with real stateless invoices and real onions in advance, so that during a measurement the payers
+//! only have to send them.
 //!
-//! An invoice's hash and payment secret are issued with the cluster's keys by the code that the API calls; only
-//! the BOLT 11 text around them, which no replica ever sees again, is not signed. The onions are LDK's.
+//! The payment hash and secret are issued with the cluster's keys by the same code that the API calls. Only the BOLT 11
+//! signature is skipped, because no replica ever sees the encoded invoice again. LDK builds the onions.
 
 use super::BenchError;
 use crate::{
@@ -27,58 +27,58 @@ use muxd::{
 };
 use std::time::Duration;
 
-/// What every part carries. Small, so that channels last for millions.
+/// Amount of each part, in msat. It is small so that the channels have liquidity for millions of payments.
 pub(super) const PART_MSAT: u64 = 1_000;
 
-/// Blocks that a payer adds to the invoice's delta.
+/// Blocks that a payer adds to the invoice's final CLTV delta.
 const RESERVE_BLOCKS: u32 = 6;
 
-/// Of the invoices made here.
+/// Expiry of the prepared invoices.
 const EXPIRY: Duration = Duration::from_secs(24 * 3600);
 
-/// How payments are split and where their parts go.
+/// How a payment is split and which front nodes its parts use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
-    /// One part, through the front nodes in turn.
+pub(super) enum PaymentShape {
+    /// One part; successive payments rotate over the front nodes.
     Single,
-    /// One part, through this front node.
+    /// One part, through the front node with this index.
     SingleAt(usize),
-    /// So many parts, over the front nodes in turn.
+    /// This number of parts, distributed round-robin over the front nodes.
     Parts(usize),
 }
 
-/// An HTLC ready to be offered.
+/// A prepared HTLC.
 pub(super) struct Part {
-    /// Which front node.
+    /// Index of the front node.
     pub(super) lane: usize,
     pub(super) htlc: AddHtlcRequest,
 }
 
-/// A payment ready to be made.
+/// A prepared payment.
 pub(super) struct Payment {
     pub(super) parts: Vec<Part>,
 }
 
-/// A way in, with the channels that payers have to the front node.
+/// A front node's route hint and its channels with payers.
 #[derive(Clone)]
-struct Way {
+struct FrontNodeRoute {
     hint: Hint,
     channels: Vec<u64>,
 }
 
-/// Makes payments. Cheap to share.
+/// A payment generator. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Mint {
+pub(super) struct PaymentGenerator {
     keys: ClusterKeys,
     payee: NodePubkey,
     min_final_cltv: u32,
     height: u32,
     expires_at_ms: u64,
-    ways: Vec<Way>,
+    routes: Vec<FrontNodeRoute>,
 }
 
-impl Mint {
-    /// Learns from a real invoice what payers learn from one.
+impl PaymentGenerator {
+    /// Creates a sample invoice and reads the payee, route hints and CLTV delta from it, as a payer would.
     pub(super) async fn open(cluster: &Cluster) -> Result<Self, BenchError> {
         let request = AddInvoiceRequest {
             amount_msat: PART_MSAT,
@@ -92,14 +92,16 @@ impl Mint {
             .map_err(|error| BenchError::Missing(error.to_string()))?;
         let seed = ClusterSeed::load(&cluster.dir().join("cluster").join("seed"))
             .map_err(|error| BenchError::Missing(error.to_string()))?;
-        let mut ways = Vec::new();
+        let mut routes = Vec::new();
         let mut height = 0;
         for lnd in &cluster.lnds {
             let hint = invoice.hints.iter().find(|hint| hint.front == lnd.node).cloned();
-            let hint = hint.ok_or_else(|| BenchError::Missing(format!("no hint for {}", lnd.alias)))?;
+            let hint = hint.ok_or_else(|| {
+                BenchError::Missing(format!("the sample invoice has no route hint for {}", lnd.alias))
+            })?;
             let channels = lnd.state().await?.channels.iter().map(|channel| channel.chan_id).collect();
             height = lnd.peer.height().await.map_err(crate::cluster::ClusterError::from)?;
-            ways.push(Way { hint, channels });
+            routes.push(FrontNodeRoute { hint, channels });
         }
         Ok(Self {
             keys: ClusterKeys::derive(&seed),
@@ -107,15 +109,15 @@ impl Mint {
             min_final_cltv: invoice.min_final_cltv,
             height,
             expires_at_ms: sample.expires_at_ms,
-            ways,
+            routes,
         })
     }
 
-    /// Makes this many payments on all cores, off the async threads.
-    pub(super) async fn make(&self, count: usize, shape: Shape) -> Result<Vec<Payment>, BenchError> {
+    /// Prepares `count` payments on all cores, outside the async worker threads.
+    pub(super) async fn make(&self, count: usize, shape: PaymentShape) -> Result<Vec<Payment>, BenchError> {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let mut jobs = Vec::new();
-        // In one piece each, or the front nodes would not take turns in the whole.
+        // Give each job a contiguous range, so that the front nodes still alternate in the combined list.
         let share = count.div_ceil(cores).max(1);
         for first in (0..count).step_by(share) {
             let mint = self.clone();
@@ -131,11 +133,11 @@ impl Mint {
         Ok(all)
     }
 
-    /// One payment; `number` chooses front nodes and channels.
-    pub(super) fn payment(&self, number: usize, shape: Shape) -> Result<Payment, BenchError> {
+    /// Prepares one payment. `number` selects the front nodes and channels.
+    pub(super) fn payment(&self, number: usize, shape: PaymentShape) -> Result<Payment, BenchError> {
         let parts = match shape {
-            Shape::Single | Shape::SingleAt(_) => 1,
-            Shape::Parts(parts) => parts,
+            PaymentShape::Single | PaymentShape::SingleAt(_) => 1,
+            PaymentShape::Parts(parts) => parts,
         };
         let total_msat = PART_MSAT * u64::try_from(parts).unwrap_or(1);
         let terms = InvoiceTerms {
@@ -152,8 +154,8 @@ impl Mint {
             .map_err(|error| BenchError::Missing(error.to_string()))?;
         let parts = (0..parts).map(|part| {
             let lane = match shape {
-                Shape::SingleAt(lane) => lane,
-                Shape::Single | Shape::Parts(_) => (number + part) % self.ways.len(),
+                PaymentShape::SingleAt(lane) => lane,
+                PaymentShape::Single | PaymentShape::Parts(_) => (number + part) % self.routes.len(),
             };
             self.part(lane, number, hash, &secret, total_msat)
         });
@@ -168,14 +170,14 @@ impl Mint {
         secret: &PaymentSecret,
         total_msat: u64,
     ) -> Result<Part, BenchError> {
-        let way = &self.ways[lane];
-        let fee_msat = way.hint.fee_msat(PART_MSAT).unwrap_or(0);
+        let route = &self.routes[lane];
+        let fee_msat = route.hint.fee_msat(PART_MSAT).unwrap_or(0);
         let hop = Hop {
-            front: way.hint.front,
+            front: route.hint.front,
             payee: self.payee,
-            scid: way.hint.scid,
+            scid: route.hint.scid,
             fee_msat,
-            cltv_delta: way.hint.cltv_delta,
+            cltv_delta: route.hint.cltv_delta,
         };
         let terms = PartTerms {
             amount_msat: PART_MSAT,
@@ -188,22 +190,22 @@ impl Mint {
         let onion =
             onion::build_last_hop(&hop, &terms).map_err(|error| BenchError::Missing(error.to_string()))?;
         let htlc = AddHtlcRequest {
-            chan_id: way.channels[number / self.ways.len() % way.channels.len()],
+            chan_id: route.channels[number / self.routes.len() % route.channels.len()],
             payment_hash: hash.0.to_vec().into(),
             incoming_amount_msat: onion.amount_msat + fee_msat,
             outgoing_amount_msat: onion.amount_msat,
-            incoming_expiry: onion.expiry + u32::from(way.hint.cltv_delta),
+            incoming_expiry: onion.expiry + u32::from(route.hint.cltv_delta),
             outgoing_expiry: onion.expiry,
-            outgoing_requested_chan_id: way.hint.scid,
+            outgoing_requested_chan_id: route.hint.scid,
             onion_blob: onion.packet.into(),
             ..AddHtlcRequest::default()
         };
         Ok(Part { lane, htlc })
     }
 
-    /// What all HTLCs of this many parts bring the front nodes, fees included.
+    /// Returns the total amount that the front nodes receive for `parts` HTLCs, including fees.
     pub(super) fn received_msat(&self, parts: u64) -> u64 {
-        let fee_msat = self.ways.first().and_then(|way| way.hint.fee_msat(PART_MSAT)).unwrap_or(0);
+        let fee_msat = self.routes.first().and_then(|route| route.hint.fee_msat(PART_MSAT)).unwrap_or(0);
         parts.saturating_mul(PART_MSAT + fee_msat)
     }
 }

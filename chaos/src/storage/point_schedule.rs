@@ -1,21 +1,22 @@
 use std::collections::{BTreeMap, VecDeque};
 
-/// Which point is next. All have a turn before any has another; then those that were not met come first.
+/// Chooses the next fault point. Every point gets a turn before any repeats, and points that were not reached go first
+/// in later passes.
 #[derive(Debug)]
-pub(super) struct Turns {
+pub(super) struct PointSchedule {
     points: &'static [&'static str],
     left: VecDeque<&'static str>,
-    /// How often each was met. What has no entry never was.
+    /// Number of times that each point was reached. Points that were never reached have no entry.
     met: BTreeMap<&'static str, u64>,
     taken: usize,
 }
 
-impl Turns {
+impl PointSchedule {
     pub(super) fn new(points: &'static [&'static str]) -> Self {
         Self { points, left: points.iter().copied().collect(), met: BTreeMap::new(), taken: 0 }
     }
 
-    /// The next one. Whether it is met or not, another one is next.
+    /// Returns the next fault point. The schedule advances whether or not the point is reached.
     pub(super) fn next(&mut self) -> &'static str {
         if self.left.is_empty() {
             let (met, not): (Vec<_>, Vec<_>) =
@@ -23,7 +24,7 @@ impl Turns {
             self.left = not.into_iter().chain(met).collect();
         }
         self.taken += 1;
-        self.left.pop_front().expect("there are points, and all of them were just put there if none was left")
+        self.left.pop_front().expect("the list of points is not empty, and the queue was just refilled")
     }
 
     pub(super) fn was_met(&mut self, point: &'static str) {
@@ -34,7 +35,7 @@ impl Turns {
         &self.met
     }
 
-    /// Those that had their turn and were never met, if all have had one.
+    /// Returns the points that were never reached, or none until every point has had a turn.
     pub(super) fn missed(&self) -> Vec<&'static str> {
         let all_had_one = self.taken >= self.points.len();
         let never = self.points.iter().copied().filter(|point| !self.met.contains_key(point));
@@ -50,7 +51,7 @@ mod tests {
 
     #[test]
     fn a_point_that_is_never_met_keeps_no_other_from_its_turn_and_is_missed() {
-        let mut turns = Turns::new(&POINTS);
+        let mut turns = PointSchedule::new(&POINTS);
         let mut taken = Vec::new();
         for number in 1..=7 {
             let point = turns.next();
@@ -66,7 +67,7 @@ mod tests {
 
     #[test]
     fn one_that_is_met_later_is_not_missed() {
-        let mut turns = Turns::new(&POINTS);
+        let mut turns = PointSchedule::new(&POINTS);
         for _ in 0..3 {
             let point = turns.next();
             if point != "b" {

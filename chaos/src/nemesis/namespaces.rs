@@ -1,7 +1,8 @@
-//! Namespaces for the whole run: network, mounts, processes. The run inside them is another process of this executable.
+//! Runs the nemesis in its own network, mount and PID namespaces, as a child process of the same executable.
 //!
-//! So nothing that it makes is seen outside, nobody outside is disturbed, and when it ends, however it ends, the kernel
-//! removes all of it. It ends when its standard input closes, which it does when this process ends or is told to.
+//! Nothing that the run creates is visible outside or affects the host, and the kernel removes all of it however the
+//! run exits. The child exits when its standard input closes, which happens when this process exits or receives a
+//! signal.
 
 use super::faults::SlowDisk;
 use std::{
@@ -14,24 +15,24 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-/// How long the run may take to end in order when it is told to.
+/// Timeout for the child's graceful shutdown.
 const END_MAX: Duration = Duration::from_secs(30);
 
-/// What `unshare` makes for it. The last ends everything inside with `unshare` itself.
+/// Options for `unshare`. `--kill-child` kills everything in the namespaces when `unshare` exits.
 const UNSHARE: [&str; 7] =
     ["--net", "--mount", "--propagation=private", "--pid", "--fork", "--kill-child", "--"];
 
-/// Exit codes of a run that was interrupted, as shells have them.
+/// Exit codes after SIGINT and SIGTERM, following the shell convention.
 const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
 
-/// Tries whether zones can be made here.
+/// Tests whether network namespaces can be created on this host.
 ///
 /// # Errors
-/// Why not, for people.
+/// Returns a human-readable reason if they cannot.
 pub(super) async fn probe(run: u32) -> Result<(), String> {
     let child = enclosed(run, &["--probe".into()]).stderr(Stdio::piped()).spawn();
-    let child = child.map_err(|error| format!("unshare (util-linux) cannot be started: {error}"))?;
+    let child = child.map_err(|error| format!("cannot start unshare (util-linux): {error}"))?;
     let output = child.wait_with_output().await.map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());
@@ -39,15 +40,15 @@ pub(super) async fn probe(run: u32) -> Result<(), String> {
     Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
 }
 
-/// Runs the same command line inside, to its end.
+/// Runs the same command line inside the namespaces and waits for it to exit.
 ///
 /// # Errors
-/// It cannot be started or waited for.
+/// Fails if the child cannot be started or waited for.
 pub(super) async fn run(run: u32, arguments: &[OsString]) -> std::io::Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut child = enclosed(run, arguments).spawn()?;
-    // Waiting would close it.
+    // Take stdin, because `wait` would close it.
     let parent_lives = child.stdin.take();
     let interrupted = tokio::select! {
         status = child.wait() => Err(status?),
@@ -59,7 +60,7 @@ pub(super) async fn run(run: u32, arguments: &[OsString]) -> std::io::Result<Exi
         Err(ended) => code(ended),
         Ok(code) => end(&mut child, code).await?,
     };
-    // The one thing that namespaces do not hide. It is there only if the run inside was killed.
+    // The cgroup is the only resource that the namespaces do not clean up. It remains only if the child was killed.
     let _ = std::fs::remove_dir(SlowDisk::group(run));
     Ok(code)
 }
@@ -69,14 +70,14 @@ fn enclosed(run: u32, arguments: &[OsString]) -> Command {
     if !rustix::process::geteuid().is_root() {
         command.arg("--map-root-user");
     }
-    // Whoever cannot tell where his executable is cannot start another of it.
+    // Fall back to a `PATH` lookup if the path of the current executable is unknown.
     let executable = std::env::current_exe().unwrap_or_else(|_| "nemesis".into());
     command.args(UNSHARE).arg(executable).args(["--inside", &run.to_string()]).args(arguments);
     command.stdin(Stdio::piped()).kill_on_drop(true);
     command
 }
 
-/// It was told to end: its standard input is closed.
+/// Waits for the child to exit after its standard input was closed, and kills it after a timeout.
 async fn end(child: &mut Child, interrupted: u8) -> std::io::Result<ExitCode> {
     if tokio::time::timeout(END_MAX, child.wait()).await.is_err() {
         child.kill().await?;

@@ -1,15 +1,15 @@
-//! Whether those who could pay were paid while faults went on: see [`crate::check::ways`].
+//! Determines when each front node had to be available to payers, for the availability check in [`crate::check`].
 //!
-//! A majority of the replicas always works, and reaches every LND node, except while all are dead: so a node is open but for the
-//! faults that hit it itself, and outages.
+//! Except during an outage, a majority of the replicas works and reaches every LND node. A node must therefore be
+//! available except during outages and faults that target the node itself.
 
-use super::faults::Happened;
+use super::faults::FaultRecord;
 use crate::check::ways::Openings;
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeMap;
 
-/// When each node was open.
-pub(super) fn open(nodes: &[NodePubkey], faults: &[Happened]) -> BTreeMap<NodePubkey, Openings> {
+/// Returns the periods during which each node had to be available.
+pub(super) fn open(nodes: &[NodePubkey], faults: &[FaultRecord]) -> BTreeMap<NodePubkey, Openings> {
     let of = |(at, node): (usize, &NodePubkey)| {
         let mut openings = Openings::since(0);
         for fault in faults.iter().filter(|fault| fault.hits.contains(&at)) {
@@ -33,7 +33,7 @@ mod tests {
     #[test]
     fn only_what_hits_a_node_itself_and_outages_close_it() {
         let (alice, bob) = (NodePubkey([2; 33]), NodePubkey([3; 33]));
-        let fault = |kind, began_ms, ended_ms, hits: &[usize]| Happened {
+        let fault = |kind, began_ms, ended_ms, hits: &[usize]| FaultRecord {
             number: 1,
             kind,
             what: String::new(),

@@ -1,47 +1,47 @@
-//! A new replica is added, then an old one removed, as an operator does it.
+//! Replaces a member as an operator would: adds a new replica, then removes an old one.
 
-use super::engine::Engine;
+use super::engine::FaultEngine;
 use crate::{cluster::ClusterError, nemesis::clients::roster::Roster};
 use rand::{SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// One call that adds a member, which waits until it votes.
+/// Timeout for one add-member call, which waits until the member is a voter.
 const ADD_MAX: Duration = Duration::from_secs(30);
 
-/// Before a call is repeated: what was in its way may be gone.
+/// Delay before a refused call is retried.
 const TRY_AGAIN: Duration = Duration::from_millis(300);
 
-/// How long a removed replica may take to learn of it and to end.
+/// Timeout for a removed replica to learn of its removal and exit.
 const END_MAX: Duration = Duration::from_secs(60);
 
-/// Where it is.
+/// The current step of a replacement.
 #[derive(Debug)]
 enum Step {
-    /// The new one copies the log; then it votes.
+    /// The new replica catches up with the Raft log and becomes a voter.
     Adding(AbortOnDropHandle<()>),
-    /// The old one is removed.
+    /// The old replica is being removed.
     Removing(u64, AbortOnDropHandle<()>),
-    /// It must end by itself.
+    /// The removed replica must exit on its own.
     Ending(u64, Instant),
 }
 
-/// See the [module](self).
+/// A member replacement in progress.
 #[derive(Debug)]
-pub(super) struct Replacing {
+pub(super) struct Replacement {
     new: u64,
     chance: u64,
     step: Step,
 }
 
-impl Replacing {
-    /// The new replica runs at this address.
+impl Replacement {
+    /// Starts adding the new replica, which listens at `address`.
     pub(super) fn begin(new: u64, address: String, chance: u64, roster: &Roster) -> Self {
         let roster = roster.clone();
         let adding = tokio::spawn(async move {
             let mut rng = StdRng::seed_from_u64(chance);
-            // Refused while something is in the way; a call whose answer got lost may be repeated.
+            // The call is refused while a precondition fails, and is safe to repeat if its response was lost.
             while roster.any(&mut rng).add_member(new, &address, ADD_MAX).await.is_err() {
                 tokio::time::sleep(TRY_AGAIN).await;
             }
@@ -49,7 +49,7 @@ impl Replacing {
         Self { new, chance, step: Step::Adding(AbortOnDropHandle::new(adding)) }
     }
 
-    /// Who may end.
+    /// Returns the replica that is being removed, which is allowed to exit.
     pub(super) fn leaves(&self) -> Option<u64> {
         match self.step {
             Step::Adding(_) => None,
@@ -58,9 +58,9 @@ impl Replacing {
     }
 }
 
-impl Engine {
-    /// The next step; `false`: it is done.
-    pub(super) async fn replace(&mut self, replacing: &mut Replacing) -> Result<bool, ClusterError> {
+impl FaultEngine {
+    /// Advances the replacement by one step. Returns `false` when it is complete.
+    pub(super) async fn replace(&mut self, replacing: &mut Replacement) -> Result<bool, ClusterError> {
         match &replacing.step {
             Step::Adding(adding) => {
                 if !adding.is_finished() {
@@ -71,7 +71,7 @@ impl Engine {
                     return Ok(true);
                 }
                 let id = others[usize::try_from(replacing.chance).unwrap_or(0) % others.len()];
-                self.story.say(format!("replica-{} votes, replica-{id} goes", replacing.new));
+                self.story.say(format!("replica-{} is a voter; removing replica-{id}", replacing.new));
                 let removing = self.remove(id, replacing.chance);
                 replacing.step = Step::Removing(id, removing);
                 Ok(true)
@@ -90,7 +90,10 @@ impl Engine {
                     return Ok(true);
                 }
                 if runs {
-                    self.violate("removed_replica_runs_on", format!("replica-{id}, {END_MAX:?} later"));
+                    self.violate(
+                        "removed_replica_runs_on",
+                        format!("replica-{id} is still running {END_MAX:?} after its removal"),
+                    );
                 }
                 self.cluster.forget(at);
                 self.net.forget(id);
@@ -100,8 +103,8 @@ impl Engine {
         }
     }
 
-    /// Who may go for the new one: none that a fault concerns or that the others need, and none for whose version's sake it
-    /// has to stay.
+    /// Returns the replicas that the new one can replace. Excludes replicas that a fault affects, that the quorum
+    /// needs, or that must stay because of their version.
     fn removable(&mut self, new: u64) -> Vec<u64> {
         let mut free = self.free();
         free.retain(|id| *id != new && self.may_lose(*id));

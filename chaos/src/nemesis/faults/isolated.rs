@@ -1,0 +1,147 @@
+//! Injects one fault at a time and determines which LND nodes it affects, so that payment downtime can be attributed to
+//! it.
+
+use super::{
+    FaultSchedule,
+    engine::{FaultEngine, LOOK_EVERY},
+};
+use crate::{
+    cluster::ClusterError,
+    ledger::unix_ms,
+    nemesis::{clients::probe::SettlementTimes, waits::AFTEREFFECT_MS},
+};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::Instant;
+
+/// The target of a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultTarget {
+    /// The whole cluster.
+    All,
+    /// One replica.
+    Replica(u64),
+    /// One LND node, by index.
+    Lnd(usize),
+    /// The connection between a replica and an LND node.
+    Link { replica: u64, lnd: usize },
+}
+
+impl FaultTarget {
+    /// Returns whether the target is this LND node or the whole cluster.
+    pub(super) fn is_lnd(self, lnd: usize) -> bool {
+        matches!(self, Self::All) || self == Self::Lnd(lnd)
+    }
+}
+
+/// The leader and the link owners just before a fault.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClusterRoles {
+    leader: Option<u64>,
+    /// The link owner of each LND node, by index.
+    owners: Vec<Option<u64>>,
+}
+
+impl ClusterRoles {
+    /// Returns the indexes of the LND nodes whose payers must wait if the fault hits this target.
+    pub(super) fn concerned(&self, target: FaultTarget) -> BTreeSet<usize> {
+        let all = 0..self.owners.len();
+        match target {
+            FaultTarget::All => all.collect(),
+            // Without a leader, no payment is decided at any node.
+            FaultTarget::Replica(id) if self.leader == Some(id) => all.collect(),
+            FaultTarget::Replica(id) => all.filter(|lnd| self.owners[*lnd] == Some(id)).collect(),
+            FaultTarget::Lnd(lnd) => all.filter(|one| *one == lnd).collect(),
+            FaultTarget::Link { replica, lnd } => {
+                all.filter(|one| *one == lnd && self.owners[*one] == Some(replica)).collect()
+            }
+        }
+    }
+}
+
+/// Returns whether every probe has settled a payment since the fault's after-effects ended.
+fn is_recovered(beats: &[Vec<u64>], ended_ms: u64, now_ms: u64) -> bool {
+    let from_ms = ended_ms.saturating_add(AFTEREFFECT_MS);
+    now_ms > from_ms && beats.iter().all(|beats| beats.last().is_some_and(|last| *last > from_ms))
+}
+
+impl FaultEngine {
+    /// Returns the current roles, or none while a fault is active: downtime could not be attributed to the next fault
+    /// anyway, and the affected replica may not respond.
+    pub(super) async fn standing(&mut self) -> ClusterRoles {
+        if !self.active.is_empty() {
+            return ClusterRoles::default();
+        }
+        let leader = self.cluster.leader().await.map(|at| self.cluster.replicas[at].id);
+        let nodes: Vec<_> = self.cluster.lnds.iter().map(|lnd| lnd.node).collect();
+        let mut owners = Vec::new();
+        for node in nodes {
+            owners.push(self.cluster.owner_of(node).await.map(|at| self.cluster.replicas[at].id));
+        }
+        ClusterRoles { leader, owners }
+    }
+
+    /// Works like [`FaultEngine::inject`], but starts each fault only after payments through all nodes have recovered. A
+    /// fault that is not possible at its turn is skipped.
+    ///
+    /// # Errors
+    /// See [`FaultEngine::inject`].
+    pub(crate) async fn inject_isolated(
+        &mut self,
+        schedule: &mut FaultSchedule,
+        duration: Duration,
+        beats: &[SettlementTimes],
+    ) -> Result<(), ClusterError> {
+        let end = Instant::now() + duration;
+        let mut next = schedule.next_isolated();
+        let mut quiet_since = None;
+        while Instant::now() < end {
+            self.look_at_versions();
+            let last_ms = self.happened.iter().map(|one| one.ended_ms.max(one.began_ms)).max().unwrap_or(0);
+            let beats: Vec<Vec<u64>> = beats.iter().map(|beats| beats.lock().clone()).collect();
+            if !self.active.is_empty() || !is_recovered(&beats, last_ms, unix_ms()) {
+                quiet_since = None;
+            } else if let Some(planned) = next
+                && quiet_since.get_or_insert_with(Instant::now).elapsed() >= planned.after
+            {
+                if !self.begin(planned).await? {
+                    *self.skipped.entry(planned.kind).or_default() += 1;
+                }
+                next = schedule.next_isolated();
+                quiet_since = None;
+            }
+            self.look_after().await?;
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        self.rest_from_versions();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_concerns_those_whose_links_it_owns_and_all_if_it_leads() {
+        let standing = ClusterRoles { leader: Some(3), owners: vec![Some(1), Some(3), None] };
+        let concerned = |target| standing.concerned(target).into_iter().collect::<Vec<_>>();
+        assert_eq!(concerned(FaultTarget::All), [0, 1, 2]);
+        assert_eq!(concerned(FaultTarget::Replica(3)), [0, 1, 2]);
+        assert_eq!(concerned(FaultTarget::Replica(1)), [0]);
+        assert_eq!(concerned(FaultTarget::Replica(2)), [] as [usize; 0]);
+        assert_eq!(concerned(FaultTarget::Lnd(1)), [1]);
+        assert_eq!(concerned(FaultTarget::Link { replica: 1, lnd: 0 }), [0]);
+        assert_eq!(concerned(FaultTarget::Link { replica: 1, lnd: 1 }), [] as [usize; 0]);
+        assert!(ClusterRoles::default().concerned(FaultTarget::All).is_empty(), "nobody looked");
+    }
+
+    #[test]
+    fn it_is_over_when_everybody_was_paid_after_it_can_be_felt() {
+        let beats = |first, second| [vec![1, first], vec![second]];
+        let felt = 10_000 + AFTEREFFECT_MS;
+        assert!(is_recovered(&beats(felt + 1, felt + 2), 10_000, felt + 3));
+        assert!(!is_recovered(&beats(felt + 1, felt), 10_000, felt + 3));
+        assert!(!is_recovered(&[Vec::new()], 10_000, felt + 3), "nobody could pay yet");
+        assert!(!is_recovered(&[], 10_000, felt), "still felt");
+    }
+}

@@ -1,0 +1,136 @@
+//! Derives the order and timing of faults from the seed.
+
+use super::Kind;
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+use std::time::Duration;
+
+/// Range of the delay between the starts of two faults, in milliseconds.
+const PAUSE_MS: std::ops::Range<u64> = 400..3_000;
+
+/// A scheduled fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PlannedFault {
+    /// Sequence number of the fault in the run, starting at 1.
+    pub(crate) number: u64,
+    /// The kind of fault.
+    pub(crate) kind: Kind,
+    /// Delay after the previous fault.
+    pub(crate) after: Duration,
+    /// Duration of the fault.
+    pub(crate) lasts: Duration,
+    /// Random value for the remaining choices, such as target and direction.
+    pub(crate) chance: u64,
+}
+
+/// Seed mask that gives isolated faults their own random stream, independent of the number of overlapping faults.
+const ALONE: u64 = 0xa10e;
+
+/// An endless sequence of faults. Isolated faults come from a separate sequence.
+pub(crate) struct FaultSchedule {
+    together: ShuffledKinds,
+    alone: ShuffledKinds,
+    dealt: u64,
+}
+
+/// A shuffled sequence in which each kind occurs once before any kind repeats.
+struct ShuffledKinds {
+    kinds: Vec<Kind>,
+    left: Vec<Kind>,
+    rng: StdRng,
+}
+
+impl FaultSchedule {
+    /// Creates a schedule of the given kinds, of which there must be at least one.
+    pub(crate) fn new(kinds: Vec<Kind>, seed: u64) -> Self {
+        // A fault that cannot delay payments does not need to run in isolation.
+        let disturbing = kinds.iter().copied().filter(|kind| kind.disturbs()).collect();
+        Self {
+            together: ShuffledKinds::new(kinds, seed),
+            alone: ShuffledKinds::new(disturbing, seed ^ ALONE),
+            dealt: 0,
+        }
+    }
+
+    /// Returns the next fault that may overlap with others.
+    pub(crate) fn next_fault(&mut self) -> Option<PlannedFault> {
+        let planned = self.together.next_fault(self.dealt + 1)?;
+        self.dealt += 1;
+        Some(planned)
+    }
+
+    /// Returns the next isolated fault, or `None` if no selected kind can delay payments.
+    pub(crate) fn next_isolated(&mut self) -> Option<PlannedFault> {
+        let planned = self.alone.next_fault(self.dealt + 1)?;
+        self.dealt += 1;
+        Some(planned)
+    }
+}
+
+impl ShuffledKinds {
+    fn new(kinds: Vec<Kind>, seed: u64) -> Self {
+        Self { kinds, left: Vec::new(), rng: StdRng::seed_from_u64(seed) }
+    }
+
+    fn next_fault(&mut self, number: u64) -> Option<PlannedFault> {
+        if self.left.is_empty() {
+            self.left.clone_from(&self.kinds);
+            self.left.shuffle(&mut self.rng);
+        }
+        let kind = self.left.pop()?;
+        let (least, most) = kind.lasts_ms();
+        Some(PlannedFault {
+            number,
+            kind,
+            after: Duration::from_millis(self.rng.random_range(PAUSE_MS)),
+            lasts: Duration::from_millis(self.rng.random_range(least..=most)),
+            chance: self.rng.random(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn the_same_seed_gives_the_same_faults_and_every_kind_comes_before_any_comes_again() {
+        let next_fault = |seed| {
+            let mut schedule = FaultSchedule::new(Kind::ALL.to_vec(), seed);
+            (0..3 * Kind::ALL.len()).map(|_| schedule.next_fault().unwrap()).collect::<Vec<_>>()
+        };
+        let faults = next_fault(7);
+        assert_eq!(faults, next_fault(7));
+        assert_ne!(faults, next_fault(8));
+        for round in faults.chunks(Kind::ALL.len()) {
+            assert_eq!(round.iter().map(|fault| fault.kind).collect::<BTreeSet<_>>().len(), Kind::ALL.len());
+        }
+        assert_eq!(FaultSchedule::new(Vec::new(), 1).next_fault(), None);
+    }
+
+    #[test]
+    fn those_that_come_alone_are_the_same_however_many_of_the_others_came_before() {
+        let alone = |others: usize| {
+            let mut schedule = FaultSchedule::new(Kind::ALL.to_vec(), 7);
+            let before: Vec<_> = (0..others).map(|_| schedule.next_fault().unwrap().number).collect();
+            let dealt: Vec<_> = (0..Kind::ALL.len() - 1).map(|_| schedule.next_isolated().unwrap()).collect();
+            assert!(
+                dealt.iter().all(|planned| !before.contains(&planned.number)),
+                "numbers are of one fault"
+            );
+            dealt.into_iter().map(|planned| PlannedFault { number: 0, ..planned }).collect::<Vec<_>>()
+        };
+        assert_eq!(alone(0), alone(5));
+        let kinds: BTreeSet<_> = alone(0).iter().map(|planned| planned.kind).collect();
+        assert!(kinds.len() == Kind::ALL.len() - 1 && !kinds.contains(&Kind::Block), "{kinds:?}");
+        assert_eq!(FaultSchedule::new(vec![Kind::Block], 1).next_isolated(), None);
+    }
+
+    #[test]
+    fn every_kind_is_found_by_its_name() {
+        for kind in Kind::ALL {
+            assert_eq!(Kind::named(kind.name()), Some(kind));
+            assert_eq!(serde_json::to_value(kind).unwrap(), kind.name());
+        }
+    }
+}

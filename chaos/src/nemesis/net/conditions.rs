@@ -1,0 +1,77 @@
+//! Tracks the network condition of each direction between two processes, and the fault that causes it.
+
+use crate::cluster::Host;
+use std::{collections::BTreeMap, time::Duration};
+
+/// The condition of one direction between two processes, ordered from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Condition {
+    /// All traffic passes.
+    #[default]
+    Open,
+    /// All traffic passes after this delay.
+    Delayed(Duration),
+    /// The relay silently holds back all traffic, like a half-open connection.
+    Stalled,
+    /// Packets are dropped, as in a partition.
+    Severed,
+    /// Connections are reset and refused.
+    Cut,
+}
+
+/// A sender and a receiver.
+pub(crate) type Direction = (Host, Host);
+
+/// Returns both directions between two hosts.
+pub(crate) fn both(one: Host, other: Host) -> [Direction; 2] {
+    [(one, other), (other, one)]
+}
+
+/// The network conditions that the active faults impose. All other directions are open.
+#[derive(Debug, Default)]
+pub(crate) struct NetworkFaults {
+    by_fault: BTreeMap<u64, (Vec<Direction>, Condition)>,
+}
+
+impl NetworkFaults {
+    /// Adds a fault's condition for the given directions.
+    pub(crate) fn impose(&mut self, fault: u64, ways: Vec<Direction>, wire: Condition) {
+        self.by_fault.insert(fault, (ways, wire));
+    }
+
+    /// Removes a fault's condition.
+    pub(crate) fn lift(&mut self, fault: u64) {
+        self.by_fault.remove(&fault);
+    }
+
+    /// Returns the worst condition of each affected direction.
+    pub(crate) fn state(&self) -> BTreeMap<Direction, Condition> {
+        let mut worst = BTreeMap::new();
+        for (ways, wire) in self.by_fault.values() {
+            for way in ways {
+                let known = worst.entry(*way).or_insert(*wire);
+                *known = (*known).max(*wire);
+            }
+        }
+        worst
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_of_all_faults_counts_and_ends_with_its_fault() {
+        let (a, b) = (Host::Replica(1), Host::Lnd(1));
+        let mut wires = NetworkFaults::default();
+        wires.impose(1, both(a, b).to_vec(), Condition::Delayed(Duration::from_millis(5)));
+        wires.impose(2, vec![(a, b)], Condition::Severed);
+        assert_eq!(wires.state()[&(a, b)], Condition::Severed);
+        assert_eq!(wires.state()[&(b, a)], Condition::Delayed(Duration::from_millis(5)));
+        wires.lift(2);
+        assert_eq!(wires.state()[&(a, b)], Condition::Delayed(Duration::from_millis(5)));
+        wires.lift(1);
+        assert!(wires.state().is_empty());
+    }
+}
