@@ -1,9 +1,9 @@
-//! The command line of `muxd`: makes clusters and runs replicas.
+//! The command line of `muxd`, which creates clusters and runs replicas.
 //!
-//! In the library so that another executable can be a replica too: the demo starts its replicas from its own
-//! executable, with nothing but this code.
+//! This is library code so that another executable can also run a replica. The demo starts its replicas from its own
+//! executable in this way.
 //!
-//! Exit codes: 0 done, 64 the configuration or the command line is wrong, 70 the replica cannot go on.
+//! Exit codes: 0 success, 64 invalid configuration or command line, 70 fatal error at run time.
 
 mod kubernetes;
 mod proxy;
@@ -30,17 +30,17 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// The operator must correct something (`EX_USAGE` of sysexits.h).
+/// Exit code for an invalid configuration or command line (`EX_USAGE` in sysexits.h).
 const EXIT_USAGE: u8 = 64;
 
-/// The replica cannot go on (`EX_SOFTWARE`).
-const EXIT_CANNOT_GO_ON: u8 = 70;
+/// Exit code for a fatal error at run time (`EX_SOFTWARE` in sysexits.h).
+const EXIT_FATAL: u8 = 70;
 
 #[derive(Debug, Parser)]
 #[command(
     name = "muxd",
     version,
-    about = "Replicated Lightning multiplexer: one virtual node on many LND nodes"
+    about = "Replicated Lightning multiplexer: receives payments for one virtual node through several LND nodes"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -49,32 +49,41 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Makes a new cluster: seed, certificates, macaroon and a configuration per replica.
+    /// Create the files of a new cluster: seed, certificates, macaroon and one configuration per replica.
+    ///
+    /// Repeat a per-replica flag, such as --raft-address or --zone, once for each replica. The first value applies to
+    /// replica 1.
     Init(Box<InitArgs>),
-    /// Makes the files of one more replica for a cluster that `init` made; it joins with `muxcli member add`.
+    /// Create the files of an additional replica. Then add it to the cluster with `muxcli member add`.
+    ///
+    /// The cluster must have been created by `muxd init`. Without --raft-address, the replica runs on this machine, on
+    /// the ports that `muxd init` would have assigned to it.
     AddReplica(AddReplicaArgs),
-    /// Prints the Kubernetes Secret of a cluster that `init` made, for the chart: again after an added replica or a renewal.
+    /// Print an existing cluster's Kubernetes Secret for the Helm chart.
+    ///
+    /// The cluster must have been created by `muxd init`. Run this command again after you add a replica or renew
+    /// certificates.
     KubernetesSecret(kubernetes::SecretArgs),
-    /// Runs a replica.
+    /// Run a replica.
     Run(ConfigArgs),
-    /// Says everything that is wrong with a configuration, without starting anything.
+    /// Validate a configuration and report all errors, without starting the replica.
     #[command(alias = "check")]
     CheckConfig(ConfigArgs),
-    /// Makes the data directory of a new cluster's first replica from a backup.
+    /// Restore a backup into the data directory of a new cluster's first replica.
     Restore(RestoreArgs),
-    /// Stands beside an LND node and shares its interceptor stream.
+    /// Run the proxy that holds an LND node's interceptor stream and shares it with clients.
     Proxy(proxy::ProxyArgs),
 }
 
 #[derive(Debug, Args)]
 struct ConfigArgs {
-    /// The replica's configuration.
+    /// Path of the replica's configuration file.
     #[arg(long, env = "MUXD_CONFIG", value_name = "FILE")]
     config: PathBuf,
-    /// Overrides one key; may be repeated.
+    /// Override a configuration key. Can be repeated.
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     overrides: Vec<String>,
-    /// Prints the configuration in effect, with where each value comes from, secrets masked; starts nothing.
+    /// Print the effective configuration and the source of each value, then exit. Secrets are masked.
     #[arg(long)]
     print_config: bool,
 }
@@ -83,112 +92,117 @@ struct ConfigArgs {
 struct RestoreArgs {
     #[command(flatten)]
     config: ConfigArgs,
-    /// Required: what is restored is a new cluster, under a new name. The old one must never run again.
+    /// Confirm that the restore creates a new cluster with a new name (required). The old cluster must never run again.
     #[arg(long, required = true)]
     new_cluster: bool,
-    /// Cancels every invoice that was open: one that was paid after the backup could be paid again otherwise. Customers
-    /// who have not paid yet need new ones.
+    /// Cancel all invoices that are open in the backup, so that an invoice paid after the backup cannot be paid twice.
+    /// Customers who have not paid yet will need new invoices.
     #[arg(long)]
     void_open: bool,
-    /// The backup, made by `muxcli backup save`.
+    /// Backup file created by `muxcli backup save`.
     #[arg(value_name = "BACKUP")]
     backup: PathBuf,
 }
 
-/// Lists go by replica: the first value is replica 1's.
+/// Arguments of `muxd init`. Lists have one value per replica, starting with replica 1.
 #[derive(Debug, Args)]
 struct InitArgs {
-    /// Where the cluster's files go. Must not exist, or be empty.
+    /// Directory for the cluster's files. It must be empty or not exist yet.
     #[arg(long, value_name = "DIR", required_unless_present = "kubernetes")]
     dir: Option<PathBuf>,
-    /// Prints the Secret that the chart takes, for `kubectl create -f -` or to be sealed. Writes nothing without --dir.
+    /// Print the Secret for the Helm chart, to pipe into `kubectl create -f -` or to seal. No files are written unless
+    /// --dir is set.
     #[arg(long)]
     kubernetes: bool,
-    /// Where the chart will be installed: the Secret goes there, and the API's certificate names the Services there.
+    /// Namespace in which the chart will be installed. It is used for the Secret and for the Service names in the API
+    /// certificate.
     #[arg(long, default_value = "default", requires = "kubernetes", value_parser = kubernetes::parse_namespace)]
     namespace: String,
-    /// The Secret's name: `cluster.existingSecret` of the chart's values.
+    /// Name of the Secret. Must match `cluster.existingSecret` in the chart's values.
     #[arg(long, value_name = "NAME", default_value = "mux-cluster", requires = "kubernetes")]
     secret_name: String,
-    /// The cluster's name: lower-case letters, digits, '-'.
+    /// Name of the cluster. Can contain lower-case letters, digits and '-'.
     #[arg(long, default_value = "mux", value_parser = cluster_name)]
     cluster_name: String,
-    /// mainnet, testnet, testnet4, signet, regtest or simnet.
+    /// Bitcoin network: mainnet, testnet, testnet4, signet, regtest or simnet.
     #[arg(long, default_value = "regtest")]
     network: Network,
-    /// Number of replicas. 3 or 5: an even number survives no more failures, one survives none. With --kubernetes: for how
-    /// many there are certificates; the default is as many as the chart can have.
+    /// Number of replicas. Use 3 or 5: a single replica tolerates no failure, and an even number tolerates no more
+    /// failures than the odd number below it. With --kubernetes, this is the number of replica certificates, and the
+    /// default is the chart's maximum of 7.
     #[arg(long, default_value_t = 3, default_value_if("kubernetes", "true", "7"), value_parser = clap::value_parser!(u16).range(1..=9))]
     replicas: u16,
-    /// Names for the configurations to use instead of numbers, each with its own number at the end, as a StatefulSet names its
-    /// pods: mux-0, mux-1, mux-2.
+    /// Name to use instead of a numeric id, once per replica. Each name must end in a different number, like the pods
+    /// of a StatefulSet: mux-0, mux-1, mux-2.
     #[arg(long, value_name = "NAME")]
     replica_name: Vec<String>,
-    /// host:port at which the other replicas reach a replica. Default: consecutive ports of this machine.
+    /// Address at which the other replicas reach a replica, once per replica. Default: consecutive ports on this
+    /// machine.
     #[arg(long, value_name = "HOST:PORT")]
     raft_address: Vec<String>,
-    /// Raft listeners. Default: all interfaces at the port of --raft-address, if that is given.
+    /// Raft listen address, once per replica. Default: all interfaces, on the port of --raft-address if that is set.
     #[arg(long, value_name = "IP:PORT", value_parser = listener)]
     raft_listen: Vec<SocketAddr>,
-    /// API listeners.
+    /// API listen address, once per replica.
     #[arg(long, value_name = "IP:PORT", value_parser = listener)]
     api_listen: Vec<SocketAddr>,
-    /// Metrics listeners.
+    /// Metrics listen address, once per replica.
     #[arg(long, value_name = "IP:PORT", value_parser = listener)]
     metrics_listen: Vec<SocketAddr>,
-    /// Zones.
+    /// Zone label, once per replica.
     #[arg(long, value_name = "ZONE")]
     zone: Vec<String>,
-    /// Further host name or address that clients use for the API; may be repeated.
+    /// Additional host name or IP address that clients use to reach the API. Can be repeated.
     #[arg(long, value_name = "HOST", value_parser = host)]
     host: Vec<String>,
 }
 
-/// Without --raft-address: on this machine, at the ports that `init` would have given it.
+/// Arguments of `muxd add-replica`.
 #[derive(Debug, Args)]
 struct AddReplicaArgs {
-    /// The cluster's directory, as `init` made it; ca.key is needed.
+    /// Cluster directory created by `muxd init`. It must contain ca.key.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Its number: never used before in this cluster.
+    /// Id of the new replica. It must never have been used in this cluster.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     id: u16,
-    /// host:port at which the other replicas reach it.
+    /// Address at which the other replicas reach the new replica.
     #[arg(long, value_name = "HOST:PORT")]
     raft_address: Option<String>,
-    /// Its Raft listener.
+    /// Raft listen address.
     #[arg(long, value_name = "IP:PORT", value_parser = listener)]
     raft_listen: Option<SocketAddr>,
-    /// Its API listener.
+    /// API listen address.
     #[arg(long, value_name = "IP:PORT", value_parser = listener)]
     api_listen: Option<SocketAddr>,
-    /// Its metrics listener.
+    /// Metrics listen address.
     #[arg(long, value_name = "IP:PORT", value_parser = listener)]
     metrics_listen: Option<SocketAddr>,
-    /// Its zone.
+    /// Zone label.
     #[arg(long, value_name = "ZONE", default_value = "")]
     zone: String,
-    /// Further host name or address that clients use for its API; may be repeated.
+    /// Additional host name or IP address that clients use to reach the API. Can be repeated.
     #[arg(long, value_name = "HOST", value_parser = host)]
     host: Vec<String>,
-    /// The configuration to go by: a running replica's, with its front nodes. Default: the first replica's in DIR.
+    /// Configuration of a running replica to use as a template, including its front nodes. Default: the configuration
+    /// of the first replica in DIR.
     #[arg(long, value_name = "FILE")]
     like: Option<PathBuf>,
 }
 
-/// What `muxd` understands: for those who ask whether a command exists without running it.
+/// Returns the clap definition of `muxd`, so that callers can validate a command line without running it.
 #[must_use]
 pub fn definition() -> clap::Command {
     Cli::command()
 }
 
-/// Runs `muxd` with these arguments, the program's name first. `version` is what it answers to `--version`.
+/// Runs `muxd` with `arguments`, which start with the program name. `--version` prints `version`.
 #[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>, version: &'static str) -> ExitCode {
     carry_out(parse(arguments, version), Disguise::default())
 }
 
-/// Reads a command line as [`Parser::try_parse_from`] does, for a program that knows its version itself.
+/// Parses a command line like [`Parser::try_parse_from`], with a version string that the caller supplies.
 pub(crate) fn parse<Program: Parser>(
     arguments: impl IntoIterator<Item = OsString>,
     version: &'static str,
@@ -197,7 +211,7 @@ pub(crate) fn parse<Program: Parser>(
     Program::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut Program::command()))
 }
 
-/// As [`main`], in a disguise.
+/// Runs `muxd` like [`main`], with the test overrides in `disguise`.
 #[must_use]
 pub fn main_as(arguments: impl IntoIterator<Item = OsString>, disguise: Disguise) -> ExitCode {
     carry_out(Cli::try_parse_from(arguments), disguise)
@@ -210,7 +224,7 @@ fn carry_out(cli: Result<Cli, clap::Error>, disguise: Disguise) -> ExitCode {
             let code = if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS };
             let said = error.render().to_string();
             match mask::message(&said) {
-                // Nothing is left to do if the terminal is gone.
+                // A failed write to the terminal cannot be reported.
                 masked if masked == said => drop(error.print()),
                 masked => eprint!("{masked}"),
             }
@@ -265,10 +279,10 @@ fn run(args: &ConfigArgs, disguise: Disguise) -> ExitCode {
     for Problem { place, key, wrong, remedy, .. } in &warnings {
         tracing::warn!(place, config_key = key, remedy, "{wrong}");
     }
-    // Boxed: see `muxcli::main`.
+    // The future is boxed to reduce compile time: see `muxcli::main`.
     let outcome = runtime.block_on(muxd_replica::server::run(config, disguise).boxed_local());
     telemetry.end();
-    // Whatever still runs must not hold up the end.
+    // Tasks that are still running must not delay the exit.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -281,7 +295,7 @@ fn run(args: &ConfigArgs, disguise: Disguise) -> ExitCode {
     }
 }
 
-/// Begins this process anew, with nothing left of what it was. Returns only if that fails.
+/// Re-executes this program, which discards all in-memory state. Returns only if that fails.
 fn again() -> std::io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "muxd".into());
@@ -295,9 +309,9 @@ fn refuse(why: &str) -> ExitCode {
 
 fn give_up(why: &str) -> ExitCode {
     tracing::error!("{why}");
-    // The log may be filtered, and this is the last chance to say it.
+    // The log filter may drop the line above, so also print the error directly.
     eprintln!("muxd: {why}");
-    ExitCode::from(EXIT_CANNOT_GO_ON)
+    ExitCode::from(EXIT_FATAL)
 }
 
 fn check(args: &ConfigArgs) -> Result<(), String> {
@@ -307,13 +321,13 @@ fn check(args: &ConfigArgs) -> Result<(), String> {
         eprintln!("warning: {warning}");
     }
     if args.print_config {
-        // Also when there are mistakes: it shows where each value came from.
+        // Print even an invalid configuration, because the output shows the source of each value.
         print!("{}", examined.print());
     }
     let config = examined.into_config().map_err(|error| error.to_string())?;
     if !args.print_config {
         let Cluster { replica_id, name, .. } = &config.cluster;
-        println!("{}: replica {replica_id} of {name:?} is configured", args.config.display());
+        println!("{}: valid configuration for replica {replica_id} of {name:?}", args.config.display());
     }
     Ok(())
 }
@@ -358,7 +372,7 @@ fn plan(args: &InitArgs) -> Result<ClusterPlan, String> {
     ] {
         if given != 0 && given != count {
             return Err(format!(
-                "{flag} is given {given} times for {count} replicas: give one for each, or none"
+                "{flag} was given {given} times for {count} replicas: pass it once per replica, or omit it"
             ));
         }
     }
@@ -378,7 +392,8 @@ fn plan(args: &InitArgs) -> Result<ClusterPlan, String> {
     Ok(plan)
 }
 
-/// Each on a machine of its own, unless they are all here.
+/// Sets a replica's Raft address and listeners. Unless the address is a loopback address, the replica is assumed to
+/// have its own machine and uses the default API and metrics ports.
 fn place(replica: &mut ReplicaPlan, address: &str) -> Result<(), String> {
     let address = Address::parse(address, None).map_err(|error| format!("--raft-address: {error}"))?;
     if let Some((wrong, remedy)) = address.doubt() {
@@ -395,7 +410,7 @@ fn place(replica: &mut ReplicaPlan, address: &str) -> Result<(), String> {
 
 fn add_one(args: &AddReplicaArgs) -> Result<(), String> {
     let last = ClusterPlan::loopback(args.dir.clone(), args.id).replicas.pop();
-    let mut replica = last.ok_or_else(|| "number replicas from 1".to_owned())?;
+    let mut replica = last.ok_or_else(|| "--id must be at least 1".to_owned())?;
     if let Some(address) = &args.raft_address {
         place(&mut replica, address)?;
     }

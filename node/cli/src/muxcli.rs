@@ -1,32 +1,32 @@
-//! `muxcli`: the operator's and the shell script's way to the client API.
+//! `muxcli`: the command-line client of the API, for operators and shell scripts.
 //!
-//! Tables for people, `--json` for programs (its fields only ever grow). Every command says in its exit code
-//! what can be done about a failure: see [`Failure`].
+//! Commands print tables by default and JSON with `--json`. JSON fields may be added, but are never renamed or removed.
+//! The exit code indicates whether a failed command can be retried: see [`Failure`].
 
 mod args;
 mod backup;
 mod completion;
 mod connect;
+mod create_invoice;
 mod decode;
+mod desired_members;
+mod disable_wait;
 mod drain;
+mod endpoint;
+mod failover;
 mod failure;
 mod front_node;
 mod htlc;
 mod invoice;
-mod listed;
 mod lnurl;
 mod macaroon;
-mod make;
 mod member;
 mod output;
+mod paged_list;
 mod qr;
 mod settings;
 mod status;
-mod turns;
-mod vacate;
-mod want;
 mod watch;
-mod way;
 mod webhook;
 
 pub use args::Cli;
@@ -39,17 +39,17 @@ use futures::FutureExt as _;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Runs `muxcli` with these arguments, the program's name first. `version` is what it answers to `--version`.
+/// Runs `muxcli` with `arguments`, which start with the program name. `--version` prints `version`.
 #[must_use]
 pub fn main(arguments: Vec<OsString>, version: &'static str) -> ExitCode {
     let cli: Cli = match crate::cli::parse(arguments, version) {
         Ok(cli) => cli,
-        // clap's own exit code for a wrong command line is 2 as well.
+        // clap exits with code 2 on a usage error, which matches `Failure::Usage`.
         Err(error) => error.exit(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
-        // Boxed: a future whose type it knows is compiled three times by `block_on`.
+        // The future is boxed because `block_on` compiles a future of a concrete type three times.
         Ok(runtime) => runtime.block_on(run(cli).boxed_local()),
         Err(error) => Err(Failure::Refused(error.to_string())),
     };
@@ -62,13 +62,13 @@ pub fn main(arguments: Vec<OsString>, version: &'static str) -> ExitCode {
     }
 }
 
-/// Runs one command, writing its result to standard output.
+/// Runs one command and writes its result to standard output.
 ///
 /// # Errors
-/// [`Failure`], with the exit code.
+/// Returns a [`Failure`], which determines the exit code.
 pub async fn run(cli: Cli) -> Result<(), Failure> {
     let json = cli.json;
-    // These ask nobody.
+    // These commands work offline.
     match &cli.command {
         Command::Decode { text, qr } => return decode::run(text, *qr, json),
         Command::Completion { shell } => return completion::run(*shell, json),
@@ -83,7 +83,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     if let Command::Member(MemberCommand::Want(wish)) = &cli.command
         && let Some(former) = &wish.former
     {
-        return output::print(&want::run_in_place_of(former, &cli.target, wish, json).await?);
+        return output::print(&desired_members::run_in_place_of(former, &cli.target, wish, json).await?);
     }
     let mut client = Client::connect(&cli.target).await?;
     let text = match cli.command {

@@ -6,44 +6,44 @@ use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::serve::Listener;
 use metrics_exporter_prometheus::PrometheusHandle;
-use mux_raft::network::{Guest, Guests};
+use mux_raft::network::{ConnectionLimiter, InboundConnection};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// As Prometheus wants it named.
+/// Content type of the Prometheus text format.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Probes and scrapers at the same time.
+/// Maximum number of concurrent connections from probes and scrapers.
 const CONNECTIONS_MAX: usize = 256;
 
-/// Who connects and asks for nothing is closed after this.
+/// Time after which a connection that sends no request is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// A connection is for one page: who keeps one for the next takes a place that a probe may need.
+/// Closes the connection after the response, because an idle connection would occupy a slot that a probe may need.
 async fn once(mut response: Response) -> Response {
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response
 }
 
-/// Everything that was recorded.
+/// Renders all metrics in the Prometheus text format.
 pub fn metrics_page(metrics: &PrometheusHandle) -> Response {
     ([(CONTENT_TYPE, METRICS_TYPE)], metrics.render()).into_response()
 }
 
-/// A listener with places.
-struct Visited {
+/// A TCP listener that limits the number of open connections.
+struct LimitedListener {
     listener: TcpListener,
-    guests: Guests,
+    guests: ConnectionLimiter,
 }
 
-impl Listener for Visited {
-    type Io = Guest;
+impl Listener for LimitedListener {
+    type Io = InboundConnection;
     type Addr = Option<SocketAddr>;
 
-    async fn accept(&mut self) -> (Guest, Option<SocketAddr>) {
+    async fn accept(&mut self) -> (InboundConnection, Option<SocketAddr>) {
         let guest = self.guests.next(&self.listener, || false).await;
         let address = guest.address();
         (guest, address)
@@ -54,7 +54,7 @@ impl Listener for Visited {
     }
 }
 
-/// The running pages.
+/// A running HTTP server.
 pub struct HttpServer {
     address: SocketAddr,
     stop: CancellationToken,
@@ -62,19 +62,19 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Serves on a bound listener until [`HttpServer::stop`].
+    /// Serves `router` on a bound listener until [`HttpServer::stop`] is called.
     ///
     /// # Errors
-    /// The socket has no address.
+    /// Fails if the listener's local address cannot be read.
     pub fn start(listener: TcpListener, router: Router) -> std::io::Result<Self> {
         Self::start_as(("http", CONNECTIONS_MAX), listener, router.layer(map_response(once)))
     }
 
-    /// The same for other pages, with connections that are kept for the next request. `places`: a name for metrics, and how many
-    /// connections there may be.
+    /// Serves like [`HttpServer::start`], but keeps connections alive between requests. `places` holds the listener's
+    /// name for metrics and the maximum number of connections.
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the listener's local address cannot be read.
     pub fn start_as(
         places: (&'static str, usize),
         listener: TcpListener,
@@ -83,21 +83,21 @@ impl HttpServer {
         let address = listener.local_addr()?;
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
-        let guests = Guests::new(places.0, places.1, SILENCE_MAX);
-        let serve = axum::serve(Visited { listener, guests }, router).with_graceful_shutdown(stopped);
+        let guests = ConnectionLimiter::new(places.0, places.1, SILENCE_MAX);
+        let serve = axum::serve(LimitedListener { listener, guests }, router).with_graceful_shutdown(stopped);
         Ok(Self { address, stop, task: tokio::spawn(async move { serve.await }) })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Takes no more requests and waits for those under way.
+    /// Stops accepting requests and waits for those in flight.
     pub async fn stop(self) {
         self.stop.cancel();
-        // An error here only says that the listener is gone, which is the aim.
+        // An error only means that the server has already stopped.
         let _ = self.task.await;
     }
 }

@@ -1,15 +1,16 @@
-//! What people type, paste and mount, made into what the program works with.
+//! Parsers for values that users type, paste or mount.
 //!
-//! One parser for each kind, wherever it comes in: command lines, `muxd.toml`, the environment, the API, files. All of them
-//! are pure. What has one meaning is taken; what could have two is never guessed, and whatever is refused comes with what to
-//! write instead, which is then taken.
+//! Each kind of value has one pure parser, which is shared by command lines, `muxd.toml`, the environment, the API and
+//! files. A parser accepts unambiguous input and never guesses. Its error suggests a replacement that it would accept.
 //!
-//! * `typed`: characters that look the same are the same. `number`: points, commas and blanks in numbers.
-//! * [`amount`], [`duration`], [`count`], [`switch`], [`address`], [`identifier`]: with units, schemes, ports, and what else is copied with them.
-//! * [`payment_request`]: BOLT 11, and what is taken for it.
-//! * [`encoded`]: bytes that were saved as hexadecimal or Base64 text. (Text files: [`mux_raft::text_file`].)
-//! * `mounted`: who may read a secret's file. `mask`: what keeps a secret from being printed that is where its file's name belongs.
-//! * [`shown`]: the way back, text of strangers on a terminal.
+//! * `normalize` replaces look-alike characters. `number` handles decimal marks and thousands separators.
+//! * [`amount`], [`duration`], [`count`], [`switch`], [`address`] and [`identifier`] accept units, schemes, ports and
+//!   other text that is often copied with a value.
+//! * [`payment_request`] parses BOLT 11, and recognizes formats that are mistaken for it.
+//! * [`encoded`] decodes bytes that were saved as hexadecimal or Base64 text. For text files, see
+//!   [`mux_raft::text_file`].
+//! * `mounted` checks the permissions of secret files. `mask` redacts a secret that was given in place of its path.
+//! * [`shown`] escapes untrusted text for output to a terminal.
 
 pub mod address;
 pub mod amount;
@@ -19,13 +20,13 @@ pub mod encoded;
 pub mod identifier;
 pub mod mask;
 pub mod mounted;
+mod normalize;
 mod number;
 pub mod payment_request;
 pub mod shown;
 pub mod switch;
-mod typed;
 
-/// For property tests: the same cases in every run.
+/// Returns a property test configuration with a fixed seed, so that every run uses the same cases.
 #[cfg(test)]
 pub(crate) fn seeded() -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, RngSeed};

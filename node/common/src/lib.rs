@@ -1,4 +1,5 @@
-//! What the replica, the proxy and the command lines share: input parsers, configuration files, the log output, and HTTP pages.
+//! Code shared by the replica, the proxy and the command lines: input parsers, configuration files, log output and an
+//! HTTP server.
 
 pub mod config;
 pub mod http;

@@ -1,8 +1,8 @@
-//! Times as people read them: UTC, to the second.
+//! Formats timestamps for display, in UTC with a precision of one second.
 
 use time::UtcDateTime;
 
-/// `2026-02-03 04:05:06Z`; `-` for 0, which stands for "not yet".
+/// Formats Unix milliseconds as `2026-02-03 04:05:06Z`. Returns `-` for 0, which means "not set".
 pub fn format_ms(ms: u64) -> String {
     if ms == 0 {
         return "-".into();

@@ -3,19 +3,19 @@
 use mux_raft::text_file::read_pem;
 use std::path::Path;
 
-/// Certificate and key, PEM.
+/// A TLS certificate and its private key.
 pub struct ApiTls {
-    /// Certificate.
+    /// The certificate, in PEM format.
     pub cert: Vec<u8>,
-    /// Key.
+    /// The private key, in PEM format.
     pub key: zeroize::Zeroizing<Vec<u8>>,
 }
 
 impl ApiTls {
-    /// Reads both.
+    /// Reads the certificate and the key from files.
     ///
     /// # Errors
-    /// A text naming the file.
+    /// Returns a message that names the file that could not be read.
     pub fn read(cert: &Path, key: &Path) -> Result<Self, String> {
         let read = |path: &Path| read_pem(path).map_err(|error| format!("{}: {error}", path.display()));
         Ok(Self { cert: read(cert)?, key: read(key)?.into() })

@@ -1,7 +1,7 @@
-//! What `muxcli` prints, by golden files, and how it exits.
+//! Tests the output of `muxcli` against golden files, and its exit codes.
 //!
-//! Hashes and keys differ from run to run and are replaced by their length. `UPDATE_GOLDEN=1` writes the
-//! files anew; look at the difference before committing it.
+//! Hashes and keys differ between runs, so they are replaced by placeholders of the same length. `UPDATE_GOLDEN=1`
+//! regenerates the files. Review the diff before you commit it.
 
 mod exits;
 mod golden_files;
@@ -25,7 +25,7 @@ async fn muxcli(server: &Server, arguments: &[&str]) -> Output {
     run(command).await
 }
 
-/// Without any target.
+/// Builds a `muxcli` command without connection flags or `MUXCLI_*` variables.
 fn bare(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_muxcli"));
     for name in ["RPC", "TLS_CERT", "MACAROON", "CONFIG", "TIMEOUT"] {
@@ -35,7 +35,7 @@ fn bare(arguments: &[&str]) -> Command {
     command
 }
 
-/// Off the runtime's threads: the server lives on them.
+/// Runs `command` on a blocking thread, because the server runs on the runtime's threads.
 async fn run(mut command: Command) -> Output {
     server::soon(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
 }
@@ -44,7 +44,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// Compares with the golden file.
+/// Asserts that the command succeeded and that its output matches the golden file `name`.
 fn assert_golden(name: &str, output: &Output) {
     assert!(output.status.success(), "{}", text(&output.stderr));
     let seen = without_chance(&text(&output.stdout));
@@ -53,10 +53,11 @@ fn assert_golden(name: &str, output: &Output) {
         std::fs::write(&path, &seen).unwrap();
     }
     let golden = std::fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(seen, golden, "differs from {}; UPDATE_GOLDEN=1 writes it anew", path.display());
+    assert_eq!(seen, golden, "differs from {}; UPDATE_GOLDEN=1 regenerates it", path.display());
 }
 
-/// Replaces runs of 16 and more hexadecimal digits by as many signs, and invoices and virtual scids by their kind.
+/// Replaces values that differ between runs: 16 or more hexadecimal digits become `#` characters, and invoices and
+/// virtual scids become placeholders.
 fn without_chance(text: &str) -> String {
     let mut out = String::new();
     let mut word = String::new();

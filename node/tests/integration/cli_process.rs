@@ -1,10 +1,12 @@
-//! A replica as a process: probes, metrics, an orderly end.
+//! Tests a replica as a process: probes, metrics and graceful shutdown.
 
 use crate::free;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command as LogCommand;
 use mux_raft::machine::command::COMMAND_FORMAT;
-use mux_raft::replica::{Founding, Replica as RaftReplica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths};
+use mux_raft::replica::{
+    BootstrapPolicy, Replica as RaftReplica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths,
+};
 use muxd::config::Config;
 use muxd::init::{ClusterPlan, write_cluster};
 use muxd::keys::{ClusterKeys, ClusterSeed};
@@ -16,15 +18,15 @@ use std::time::{Duration, Instant};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Two of each kind of warning that openraft has for a replica that is not reached, and for elections.
+/// Allows two lines for each kind of openraft warning about an unreachable replica or an election.
 const OPENRAFT_LINES_MAX: usize = 30;
 
-/// Ended with the test, whatever happens.
+/// A `muxd` process that is killed on drop.
 struct Replica(Child);
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        // Gone already, as a rule.
+        // The process has usually exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -55,7 +57,7 @@ impl Replica {
     }
 }
 
-/// A cluster of `replicas` replicas on free ports.
+/// Plans a cluster of `replicas` replicas on free ports.
 fn plan(dir: &Path, replicas: u16) -> ClusterPlan {
     let mut plan = ClusterPlan::loopback(dir.join("cluster"), replicas);
     for replica in &mut plan.replicas {
@@ -67,7 +69,7 @@ fn plan(dir: &Path, replicas: u16) -> ClusterPlan {
     plan
 }
 
-/// Status code and body; 0 while nobody listens.
+/// Sends an HTTP GET, and returns the status code and the response. The code is 0 if the request fails.
 fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let Ok(mut stream) = TcpStream::connect(address) else { return (0, String::new()) };
     stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
@@ -109,7 +111,7 @@ fn a_replica_gets_ready_tells_its_metrics_and_ends_in_order() {
         "mux_raft_is_leader 1",
         "mux_raft_applied_index",
         "# HELP mux_invoices",
-        // Of what has not happened yet, too: `increase()` sees no first event otherwise.
+        // Counters must start at zero, or `increase()` would miss the first event.
         "mux_alarms_total{alarm=\"decided_part_lost\"} 0",
         "mux_snapshots_refused_total 0",
         "mux_reload_failures_total 0",
@@ -174,15 +176,15 @@ fn a_replica_with_an_authority_of_its_own_says_why_nobody_answers() {
     let lines = |number: usize, with: &str| {
         std::fs::read_to_string(log(number)).unwrap().lines().filter(|line| line.contains(with)).count()
     };
-    until("its word on both others", || lines(2, "are not of one authority") >= 2);
-    // Whoever leads has tried in vain with each heartbeat, for seconds.
+    until("its word on both others", || lines(2, "were not issued by the same CA") >= 2);
+    // By now, the leader's heartbeats to the third replica have been failing for seconds.
     for number in [0, 1] {
         let told = lines(number, "openraft");
         assert!(told <= OPENRAFT_LINES_MAX, "{told} lines of one cause");
     }
 }
 
-/// Whether the program's file has this text in it.
+/// Returns whether the binary `program` contains `text`.
 #[cfg(not(feature = "mutants"))]
 fn has(program: &[u8], text: &str) -> bool {
     let (first, mut rest) = (text.as_bytes()[0], program);
@@ -204,7 +206,7 @@ fn what_is_planted_to_try_the_tests_is_no_part_of_the_program() {
     assert!(!has(&program, mux_raft::mutant::VARIABLE));
 }
 
-/// As in the image, which has one program under both names.
+/// The container image has one binary under both names.
 #[test]
 fn muxd_is_muxcli_if_it_is_called_so() {
     let dir = tempfile::tempdir().unwrap();
@@ -214,7 +216,7 @@ fn muxd_is_muxcli_if_it_is_called_so() {
     assert_eq!(help(&muxcli), help(Path::new(env!("CARGO_BIN_EXE_muxcli"))));
 }
 
-/// `muxd 0.6.0 (0123456789ab)`: whoever wants the version alone takes the second word.
+/// The format is `muxd 0.6.0 (0123456789ab)`. Scripts rely on the version being the second word.
 #[test]
 fn the_programs_tell_their_version_and_from_a_checkout_the_commit() {
     for (name, program) in [("muxd", env!("CARGO_BIN_EXE_muxd")), ("muxcli", env!("CARGO_BIN_EXE_muxcli"))] {
@@ -241,7 +243,7 @@ fn a_port_that_is_taken_is_a_mistake_of_configuration() {
     assert!(log.contains("api.listen"), "{log}");
 }
 
-/// What `muxd run` starts of consensus.
+/// Builds the Raft configuration that `muxd run` would use.
 fn consensus_of(config: &Config) -> ReplicaConfig {
     let keys = ClusterKeys::derive(&ClusterSeed::load(&config.cluster.seed_file).unwrap());
     let (cluster, raft) = (&config.cluster, &config.raft);
@@ -251,7 +253,7 @@ fn consensus_of(config: &Config) -> ReplicaConfig {
         data_dir: raft.data_dir.clone(),
         listen: raft.listen,
         initial_members: cluster.initial_members.clone(),
-        founding: Founding::default(),
+        founding: BootstrapPolicy::default(),
         comes_back: false,
         tls: TlsPaths {
             ca: raft.tls_ca.clone(),
@@ -271,11 +273,11 @@ async fn a_version_too_old_for_the_cluster_ends_and_its_last_words_name_the_one_
     let written = write_cluster(&plan(dir.path(), 1)).unwrap();
     let path = &written.replicas[0].config;
     let config = consensus_of(&Config::load(path, &[]).unwrap());
-    // A later version has raised the level.
+    // Simulate a newer version that raised the feature level.
     let newer = RaftReplica::start(config).await.unwrap();
     newer.status().wait_for(|status| status.leads).await.unwrap();
     let raise = LogCommand::RaiseFeatureLevel { level: COMMAND_FORMAT + 1, version: "9.8.7".into() };
-    // This one cannot apply it.
+    // This version cannot apply the entry.
     assert!(newer.propose(raise, None).await.is_err());
     newer.shutdown().await;
     drop(newer);

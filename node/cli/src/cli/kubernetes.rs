@@ -1,4 +1,5 @@
-//! `muxd init --kubernetes` and `muxd kubernetes-secret`: the Secret goes to standard output, advice for people beside it.
+//! `muxd init --kubernetes` and `muxd kubernetes-secret`. Both print the Secret to standard output. Instructions for
+//! the operator go to standard error.
 
 use clap::Args;
 use muxd_replica::init::{ClusterPlan, SecretName, secret_of, secret_of_new_cluster, write_cluster};
@@ -6,24 +7,24 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(super) struct SecretArgs {
-    /// The cluster's directory, as `init` made it.
+    /// Cluster directory created by `muxd init`.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// The Secret's name: `cluster.existingSecret` of the chart's values.
+    /// Name of the Secret. Must match `cluster.existingSecret` in the chart's values.
     #[arg(long, value_name = "NAME", default_value = "mux-cluster")]
     secret_name: String,
-    /// The Secret's namespace. Default: that of kubectl's context.
+    /// Namespace of the Secret. Default: the namespace of the current kubectl context.
     #[arg(long, value_parser = parse_namespace)]
     namespace: Option<String>,
 }
 
-/// As Kubernetes takes it; it would say so only when the cluster's files are there.
+/// Validates a namespace name up front. Kubernetes would reject it only after the cluster's files were created.
 pub(super) fn parse_namespace(text: &str) -> Result<String, String> {
     let known = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if text.len() <= 63 && !text.is_empty() && text.bytes().all(known) {
         Ok(text.to_owned())
     } else {
-        Err("a namespace has lower-case letters, digits and '-', 63 at most".to_owned())
+        Err("a namespace must consist of 1 to 63 lower-case letters, digits or '-'".to_owned())
     }
 }
 
@@ -33,9 +34,9 @@ pub(super) fn print_secret(args: &SecretArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes a cluster for the chart, in its plan's directory if it is to be `kept`.
+/// Creates a cluster for the Helm chart and prints its Secret. If `kept` is set, also writes the files to `plan.dir`.
 pub(super) fn init(mut plan: ClusterPlan, kept: bool, name: &SecretName) -> Result<(), String> {
-    // Under these the chart's Services are called, whatever the release's name.
+    // These wildcards match the chart's Services for any release name.
     let services = name.namespace.iter().map(|namespace| format!("*.{namespace}.svc"));
     plan.hosts.extend(services.flat_map(|services| [format!("{services}.cluster.local"), services]));
     let secret = if kept {
@@ -52,12 +53,12 @@ pub(super) fn init(mut plan: ClusterPlan, kept: bool, name: &SecretName) -> Resu
 fn advice(dir: Option<&Path>, secret: &str) -> String {
     let kept = match dir {
         Some(dir) => format!(
-            "The cluster's files are in {dir}: keep {dir}/seed offline, which is the node key and every preimage, and \
-             {dir}/ca.key away from the cluster.",
+            "The cluster's files are in {dir}. Keep {dir}/seed offline, because the node key and all preimages are \
+             derived from it. Store {dir}/ca.key outside the cluster.",
             dir = dir.display()
         ),
-        None => "Nothing was written: this Secret alone has the seed, which is the node key and every preimage. Keep a copy \
-                 offline. Nobody has the key by which certificates are renewed; --dir keeps it."
+        None => "No files were written. This Secret is the only copy of the seed, from which the node key and all preimages are \
+                 derived: keep a copy offline. The CA key for renewing certificates was discarded; use --dir to keep it."
             .to_owned(),
     };
     format!("{kept}\nInstall the chart within a day, with cluster.existingSecret={secret}.\n")

@@ -21,27 +21,27 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::Signal;
 
-/// How often gauges of the process are brought up to date.
+/// Interval between updates of the process metrics.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often missing files are looked for.
+/// Interval between checks for missing LND files.
 const FILES_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct ProxyArgs {
-    /// The proxy's configuration.
+    /// Path of the proxy's configuration file.
     #[arg(long, env = "MUXD_PROXY_CONFIG", value_name = "FILE")]
     config: PathBuf,
-    /// Overrides one key; may be repeated.
+    /// Override a configuration key. Can be repeated.
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     overrides: Vec<String>,
-    /// Tells every mistake in the configuration, and starts nothing.
+    /// Validate the configuration and report all errors, without starting the proxy.
     #[arg(long)]
     check: bool,
     /// How to run the standby process that takes over when the active proxy dies.
     #[arg(long, value_enum, value_name = "MODE", default_value = "spawn")]
     standby: StandbyMode,
-    /// Serves /livez for this process on IP:PORT, also while it is the standby. For use with `--standby peer`.
+    /// Serve /livez for this process on IP:PORT, even while it is the standby. For use with `--standby peer`.
     #[arg(long, value_name = "ADDRESS")]
     livez_listen: Option<SocketAddr>,
 }
@@ -51,7 +51,11 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
         return match ProxyConfig::load(&args.config, &args.overrides) {
             Ok((config, warnings)) => {
                 warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-                println!("{}: a proxy beside {} is configured", args.config.display(), config.lnd.address);
+                println!(
+                    "{}: valid proxy configuration for LND at {}",
+                    args.config.display(),
+                    config.lnd.address
+                );
                 ExitCode::SUCCESS
             }
             Err(error) => refuse(&error.to_string()),
@@ -69,32 +73,32 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Config(error)) => refuse(&error),
-        Err(Failure::Start(error)) => give_up(&error.to_string()),
+        Err(StartError::Config(error)) => refuse(&error),
+        Err(StartError::Start(error)) => give_up(&error.to_string()),
     }
 }
 
-/// Why no proxy runs.
-enum Failure {
-    /// The operator must change the configuration first.
+/// The reason why the proxy could not start.
+enum StartError {
+    /// The configuration is invalid, so a restart does not help.
     Config(String),
-    /// Another start may succeed.
+    /// Startup failed, but a restart may succeed.
     Start(Box<dyn std::error::Error>),
 }
 
-impl<E: Into<Box<dyn std::error::Error>>> From<E> for Failure {
+impl<E: Into<Box<dyn std::error::Error>>> From<E> for StartError {
     fn from(error: E) -> Self {
         Self::Start(error.into())
     }
 }
 
-async fn serve(args: &ProxyArgs) -> Result<(), Failure> {
+async fn serve(args: &ProxyArgs) -> Result<(), StartError> {
     let mut signal = pin!(shutdown::on_signal()?);
     let (config, warnings) = tokio::select! {
-        loaded = load(args) => loaded.map_err(|error| Failure::Config(error.to_string()))?,
+        loaded = load(args) => loaded.map_err(|error| StartError::Config(error.to_string()))?,
         _ = &mut signal => return Ok(()),
     };
-    telemetry::init_lines(&config.log).map_err(Failure::Config)?;
+    telemetry::init_lines(&config.log).map_err(StartError::Config)?;
     telemetry::exit_on_panic();
     for Problem { place, key, wrong, remedy, .. } in &warnings {
         tracing::warn!(place, config_key = key, remedy, "{wrong}");
@@ -113,7 +117,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), Failure> {
         },
     };
     let Some(proxy) = proxy else { return Ok(()) };
-    tracing::info!(lnd = config.lnd.address, listeners = ?proxy.addresses(), http = %proxy.http(), "proxy runs");
+    tracing::info!(lnd = config.lnd.address, listeners = ?proxy.addresses(), http = %proxy.http(), "proxy started");
     if parent.is_some() {
         set_main_pid(std::process::id());
     }
@@ -128,7 +132,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A waiting peer holds nothing, so on SIGHUP it executes the program again.
+/// Re-executes the program on SIGHUP to reload a standby peer, which has no state to hand over.
 async fn reload_peer(args: &ProxyArgs, hangup: &mut Signal) -> Infallible {
     loop {
         hangup.recv().await;
@@ -155,7 +159,7 @@ async fn run_until_reloaded(proxy: &Proxy, metrics: &PrometheusHandle, hangup: &
             match hand_over(proxy).await {
                 Ok(pid) => return pid,
                 Err(error) => {
-                    tracing::error!(%error, "SIGHUP: no other proxy takes over, and this one goes on")
+                    tracing::error!(%error, "SIGHUP: hot restart failed; this proxy keeps running")
                 }
             }
         }
@@ -165,7 +169,7 @@ async fn run_until_reloaded(proxy: &Proxy, metrics: &PrometheusHandle, hangup: &
             tracing::info!(pid, "another proxy has taken over");
             set_main_pid(pid);
         }
-        () = sampling => unreachable!("it samples for ever"),
+        () = sampling => unreachable!("the sampling loop never returns"),
     }
 }
 
@@ -175,18 +179,18 @@ fn set_main_pid(pid: u32) {
     }
 }
 
-/// Waits for files that LND has yet to make: it starts at the same time.
+/// Loads the configuration, and waits for missing LND files because LND may be starting at the same time.
 async fn load(args: &ProxyArgs) -> Result<(ProxyConfig, Vec<Problem>), ConfigError> {
     let mut looks = 0_u32;
     loop {
         let loaded = ProxyConfig::load(&args.config, &args.overrides);
         let Err(error) = &loaded else { return loaded };
-        // One that was missing may be there half written.
+        // A file that has just appeared may be partly written, so retry once more.
         if !error.is_only_missing(&FILES_OF_LND) && looks != 1 {
             return loaded;
         }
         if looks == 0 {
-            eprintln!("muxd: {error}\n  LND may be about to make them: the proxy waits");
+            eprintln!("muxd: {error}\n  waiting for LND to create the missing files");
         }
         looks = if error.is_only_missing(&FILES_OF_LND) { 1 } else { 2 };
         tokio::time::sleep(FILES_INTERVAL).await;

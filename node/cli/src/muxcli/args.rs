@@ -1,9 +1,9 @@
-//! The command line.
+//! The command-line arguments of `muxcli`. The doc comments are the `--help` text.
 
 mod invoice;
 
 pub(super) use invoice::{
-    AddArgs, GivenPreimage, HoldArgs, InvoiceCommand, ListArgs, State, TermsArgs, WatchArgs,
+    AddArgs, HoldArgs, InvoiceCommand, InvoiceStateArg, InvoiceTermsArgs, ListArgs, PreimageArg, WatchArgs,
 };
 
 use super::macaroon::{BakeArgs, MacaroonCommand};
@@ -19,29 +19,33 @@ use muxd_common::input::switch::switch;
 use muxd_replica::config::first_id;
 use std::path::PathBuf;
 
-/// Talks to a cluster of the replicated Lightning multiplexer.
+/// Command-line client for a cluster of the replicated Lightning multiplexer.
 ///
-/// Exit codes: 0 done; 1 refused; 2 wrong command line; 3 outcome unknown, repeat the command to find out;
-/// 4 unavailable, nothing happened, try again.
+/// Exit codes:
+///   0  success
+///   1  the request was rejected, or a local error occurred
+///   2  invalid command line
+///   3  outcome unknown: the request may have taken effect; repeat the command to find out
+///   4  unavailable: the request had no effect; try again
 #[derive(Debug, Parser)]
 #[command(name = "muxcli", version, verbatim_doc_comment)]
 pub struct Cli {
-    /// Which cluster.
+    /// Connection options.
     #[command(flatten)]
-    pub target: Target,
-    /// JSON instead of tables. Fields are never renamed or removed.
+    pub target: ConnectionArgs,
+    /// Print JSON instead of tables. JSON fields are never renamed or removed.
     #[arg(long, global = true)]
     pub json: bool,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// How to reach a cluster.
+/// Options for connecting to a cluster.
 #[derive(Debug, Args)]
-pub struct Target {
-    /// host:port of a replica's API. Several, separated by commas or each with its own flag, are tried in turn: when one cannot be
-    /// reached, has no quorum or does not answer.
+pub struct ConnectionArgs {
+    /// Address of a replica's API. For several replicas, repeat the flag or separate the addresses with commas. The
+    /// next replica is tried when one is unreachable, has no quorum or does not respond.
     #[arg(
         long,
         visible_alias = "address",
@@ -51,94 +55,95 @@ pub struct Target {
         global = true
     )]
     pub rpc: Vec<String>,
-    /// The cluster's api.pem.
+    /// Path of the API's TLS certificate (api.pem).
     #[arg(long, env = "MUXCLI_TLS_CERT", value_name = "FILE", global = true)]
     pub tls_cert: Option<PathBuf>,
-    /// The cluster's admin.macaroon.
+    /// Path of the macaroon to authenticate with, such as admin.macaroon.
     #[arg(long, env = "MUXCLI_MACAROON", value_name = "FILE", global = true)]
     pub macaroon: Option<PathBuf>,
-    /// A replica's muxd.toml, on its own machine: says all of the above.
+    /// Path of a local replica's muxd.toml. Provides the defaults for --rpc, --tls-cert and --macaroon.
     #[arg(long, env = "MUXCLI_CONFIG", value_name = "FILE", global = true)]
     pub config: Option<PathBuf>,
-    /// How long to wait for an answer, in seconds or as in 5min. [default: 10; drain: 30; member want: 60; member add and
-    /// front-node disable --wait: 600]
+    /// Time to wait for a response, in seconds or with a unit such as 5min. [default: 10; drain: 30; member want: 60;
+    /// member add and front-node disable --wait: 600]
     #[arg(long, env = "MUXCLI_TIMEOUT", value_name = "TIME", global = true, value_parser = duration::seconds)]
     pub timeout: Option<u64>,
 }
 
-/// What to do.
+/// The subcommands of `muxcli`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// The cluster at a glance.
+    /// Show the status of the cluster, its replicas and its front nodes.
     Status,
-    /// Invoices: make, look at, follow, settle, cancel.
+    /// Create, show, list, watch, settle or cancel invoices.
     #[command(subcommand)]
     Invoice(InvoiceCommand),
-    /// HTLCs: look at, resolve by hand.
+    /// List HTLCs, or resolve one manually.
     #[command(subcommand)]
     Htlc(HtlcCommand),
-    /// Hands leadership to another replica.
+    /// Transfer Raft leadership to another replica.
     TransferLeader {
-        /// The replica; left out: any that is up to date.
+        /// Id of the new leader. Default: any replica that is up to date.
         #[arg(value_parser = replica)]
         target: Option<u64>,
     },
-    /// Backups: save one, look into one.
+    /// Save or inspect a backup.
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// After a restoration from a backup; `muxcli status` shows how it stands.
+    /// Complete a restore from a backup. `muxcli status` shows the progress.
     #[command(subcommand)]
     Restore(RestoreCommand),
-    /// The cluster as a whole: found it.
+    /// Bootstrap a new cluster.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Replicas: list, want, add, promote, remove.
+    /// List, add, promote or remove replicas, or declare the desired members.
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Ends one replica in order: it hands over its streams and leadership, and exits.
+    /// Shut down a replica gracefully, after transferring its LND streams and leadership.
     ///
-    /// It is the one that --config or --rpc names. It exits when --timeout is over, whatever is left to do then.
+    /// Drains the replica that --config or --rpc refers to. The replica exits when --timeout expires, even if the
+    /// transfer is incomplete.
     Drain {
-        /// Also when the cluster has no quorum without it, or nobody can tell: no payment is decided then until it is
-        /// back.
+        /// Drain even if the cluster would lose its quorum, or if that cannot be determined. Without a quorum, no
+        /// payment is decided until the replica is back.
         #[arg(long)]
         force: bool,
     },
-    /// Shows the cluster's settings, and changes those that are given.
+    /// Show the cluster settings, and change those that are passed as flags.
     Settings(SettingsArgs),
-    /// Front nodes: list, add, disable, enable, remove.
+    /// List, add, disable, enable or remove front nodes.
     #[command(subcommand)]
     FrontNode(FrontNodeCommand),
-    /// Prints the code (LNURL) of a Lightning address, which wallets scan. Asks nobody.
+    /// Print the LNURL of a Lightning address, for wallets to scan. Works offline.
     Lnurl {
-        /// As in shop@pay.example
+        /// Lightning address, such as shop@pay.example.
         address: String,
-        /// And as a QR code.
+        /// Also print a QR code.
         #[arg(long)]
         qr: bool,
     },
-    /// Webhooks: add, list, pause, remove, test.
+    /// Manage webhooks and their failed deliveries.
     #[command(subcommand)]
     Webhook(WebhookCommand),
-    /// Shows what a payment request says, whoever made it. Asks nobody.
+    /// Decode any BOLT 11 payment request. Works offline.
     Decode {
-        /// The payment request (BOLT 11), as it was pasted. Left out: what standard input has.
+        /// The payment request. Default: read it from standard input.
         #[arg(value_name = "BOLT11")]
         text: Vec<String>,
-        /// And as a QR code.
+        /// Also print a QR code.
         #[arg(long)]
         qr: bool,
     },
-    /// Prints what a shell needs to complete the command lines of this program.
+    /// Print a shell completion script.
     Completion {
-        /// The shell.
+        /// The shell to generate the script for.
         #[arg(ignore_case = true)]
         shell: Shell,
     },
-    /// Bakes a macaroon for an application, with LND's permissions.
+    /// Bake a macaroon for an application, using LND's permission names.
     #[command(name = "bakemacaroon")]
     BakeMacaroon(BakeArgs),
-    /// Root keys of macaroons: list, revoke.
+    /// List or revoke macaroon root keys.
     #[command(subcommand)]
     Macaroon(MacaroonCommand),
 }
@@ -146,18 +151,18 @@ pub enum Command {
 /// `muxcli backup …`
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Saves a consistent backup of the running cluster into a new file and checks it.
+    /// Save a consistent backup of the running cluster to a new file, and verify it.
     Save {
-        /// The file; must not exist.
+        /// Path of the backup file. It must not exist yet.
         file: PathBuf,
-        /// From the last replica that is left when the majority is gone for good: what it has applied, although
-        /// others may have acknowledged more.
+        /// Back up a surviving replica after the quorum is permanently lost. The backup contains only what this replica
+        /// has applied, and may lack writes that other replicas acknowledged.
         #[arg(long)]
         without_quorum: bool,
     },
-    /// Checks a backup in full and shows what it is of.
+    /// Verify a backup file completely and print a summary.
     Inspect {
-        /// The file.
+        /// Path of the backup file.
         file: PathBuf,
     },
 }
@@ -165,50 +170,57 @@ pub enum BackupCommand {
 /// `muxcli restore …`
 #[derive(Debug, Subcommand)]
 pub enum RestoreCommand {
-    /// Goes on without LND's word on the HTLCs that are still in doubt. What was settled after the backup and
-    /// is not known may then be failed and lost: only when the front node will not come back.
+    /// Stop waiting for LND to report on the HTLCs that are still in doubt.
+    ///
+    /// An HTLC that was settled after the backup may then be failed, and its funds lost. Use this command only if the
+    /// front node will not come back.
     Accept,
 }
 
 /// `muxcli cluster …`
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Says that the cluster is new, if `muxd init` did not or more than a day ago. Ask a replica that waits to begin: it founds
-    /// the cluster with a majority of the first members, unless one that answers has ever written anything.
+    /// Bootstrap a new cluster that has no valid bootstrap marker.
+    ///
+    /// This is needed if the cluster was not created by `muxd init`, or was created more than a day ago. Connect to a
+    /// replica that is waiting to bootstrap. It forms the cluster with a majority of the initial members, unless a
+    /// reachable member already has data.
     Found,
 }
 
 /// `muxcli member …`
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// Lists the replicas as the leader sees them.
+    /// List the replicas and their replication state, as seen by the leader.
     List,
-    /// Says which replicas are wanted, all of them: those that are missing join by themselves once they run, the others are
-    /// removed. Refused as a whole if that costs the quorum. May be repeated.
+    /// Declare the complete set of desired members.
+    ///
+    /// Missing replicas join automatically once they are running, and members that are not listed are removed. The
+    /// whole request is rejected if the cluster would lose its quorum. It is safe to repeat.
     Want(WantArgs),
-    /// Adds a running replica: it copies the log, then it votes.
+    /// Add a running replica as a learner, and promote it to voter once it has caught up.
     Add {
-        /// Its id, never used before in this cluster.
+        /// Id of the new replica. It must never have been used in this cluster.
         #[arg(value_parser = replica)]
         id: u64,
-        /// host:port at which the other replicas reach it.
+        /// Raft address (host:port) at which the other replicas reach the new replica.
         address: String,
-        /// Leave it a learner: it copies the log and does not vote.
+        /// Keep the replica as a learner, which replicates the Raft log but does not vote.
         #[arg(long)]
         learner: bool,
     },
-    /// Lets a learner that has caught up vote.
+    /// Promote a learner that has caught up to voter.
     Promote {
-        /// The learner.
+        /// Id of the learner.
         #[arg(value_parser = replica)]
         id: u64,
     },
-    /// Removes a replica for good: its process ends, its id never comes back.
+    /// Remove a replica permanently. Its process exits, and its id cannot be reused.
     Remove {
-        /// The replica.
+        /// Id of the replica.
         #[arg(value_parser = replica)]
         id: u64,
-        /// Also when the next failure then stops the cluster.
+        /// Remove the replica even if the cluster would then tolerate no further failure.
         #[arg(long)]
         force: bool,
     },
@@ -217,24 +229,27 @@ pub enum MemberCommand {
 /// `muxcli member want`
 #[derive(Debug, Args)]
 pub struct WantArgs {
-    /// As their configurations call them: cluster.replica_name, such as mux-0, or cluster.replica_id.
+    /// The desired replicas, each by its cluster.replica_name (such as mux-0) or its cluster.replica_id.
     #[arg(required = true, value_name = "NAME")]
     pub names: Vec<String>,
-    /// Also when the next failure then stops the cluster.
+    /// Remove replicas even if the cluster would then tolerate no further failure.
     #[arg(long)]
     pub force: bool,
-    /// For tools that say this before each change of an installation: a muxd.toml that was in effect. If there is none, there is no
-    /// cluster yet, and nothing is done. If all whom it names are still wanted, nobody goes. And if these are all, it is no failure
-    /// that the cluster does not answer.
+    /// The muxd.toml that was in effect before this deployment, for tools that run this command before every change.
+    ///
+    /// If the file does not exist, there is no cluster yet and the command does nothing. If all replicas in the file
+    /// are still desired, no member is removed. If the desired replicas are exactly those in the file, an unreachable
+    /// cluster is not an error.
     #[arg(long, value_name = "FILE")]
     pub former: Option<PathBuf>,
 }
 
-/// A replica's name stays when its number changes, so only the cluster could tell which one is meant.
+/// Parses a replica id. Rejects a name, because a named replica's id can change and only the cluster knows the current
+/// id.
 fn replica(text: &str) -> Result<u64, String> {
     match first_id(text.trim()) {
         Ok(first) => Err(format!(
-            "{text:?} is a name: write the replica's number, as `muxcli member list` shows it (a new {text} begins as {first})"
+            "{text:?} is a name, not an id: write the id that `muxcli member list` shows (a new {text} starts with id {first})"
         )),
         Err(_) => count(text),
     }
@@ -243,120 +258,123 @@ fn replica(text: &str) -> Result<u64, String> {
 /// `muxcli htlc …`
 #[derive(Debug, Subcommand)]
 pub enum HtlcCommand {
-    /// Lists HTLCs.
+    /// List HTLCs.
     List {
-        /// Only those of this invoice.
+        /// List only the HTLCs of the invoice with this payment hash.
         #[arg(long, value_parser = parse_hash)]
         hash: Option<PaymentHash>,
-        /// Only those at this front node: its alias or public key.
+        /// List only the HTLCs at this front node (alias or public key).
         #[arg(long)]
         node: Option<String>,
-        /// Only those whose end is not known.
+        /// List only HTLCs whose final resolution is not known.
         #[arg(long)]
         unresolved: bool,
-        /// At most this many.
+        /// Maximum number of HTLCs to list.
         #[arg(long, default_value_t = 100, value_parser = count::<u32>)]
         limit: u32,
     },
-    /// An operator's word on an HTLC whose end LND can no longer tell. Final, and kept.
+    /// Manually record the outcome of an HTLC that LND can no longer report on. This cannot be undone.
     Resolve {
-        /// The front node: its alias or public key.
+        /// Alias or public key of the front node.
         #[arg(long, value_name = "NODE")]
         node: String,
-        /// The incoming channel: its number, or as in 638x2765x0.
+        /// Incoming channel id, as a number or in the form 638x2765x0.
         #[arg(long, value_parser = channel)]
         chan_id: u64,
-        /// The HTLC's index in it.
+        /// Index of the HTLC in the incoming channel.
         #[arg(long, value_parser = count::<u64>)]
         htlc_id: u64,
-        /// What became of the money.
+        /// Final outcome of the HTLC.
         #[arg(ignore_case = true)]
-        outcome: Outcome,
+        outcome: HtlcOutcome,
     },
 }
 
-/// What became of an HTLC's money.
+/// The final outcome of an HTLC, as entered by the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Outcome {
-    /// It arrived.
+pub enum HtlcOutcome {
+    /// The funds were received.
     Settled,
-    /// It did not.
+    /// The funds were not received.
     Lost,
 }
 
 /// `muxcli settings`
 #[derive(Debug, Args)]
 pub struct SettingsArgs {
-    /// Settle complete sets at once (true), or let an application decide (false).
+    /// Settle a payment as soon as all its parts have arrived (true), or let the application decide (false).
     #[arg(long, value_name = "BOOL", value_parser = switch)]
     pub auto_settle: Option<bool>,
-    /// Blocks kept in hand before LND's own deadline.
+    /// Safety margin in blocks. An undecided payment is failed back this many blocks before LND's own deadline.
     #[arg(long, value_name = "BLOCKS", value_parser = blocks::<u32>)]
     pub margin_blocks: Option<u32>,
-    /// How long an incomplete set may wait, in milliseconds or as in 60s.
+    /// Time that an incomplete multi-part payment waits for its remaining parts, in milliseconds or with a unit such as
+    /// 60s.
     #[arg(long, value_name = "TIME", value_parser = duration::milliseconds)]
     pub mpp_timeout_ms: Option<u64>,
-    /// How long an accepted set may wait for an application, in milliseconds or as in 1h.
+    /// Time that a complete payment waits for the application's decision, in milliseconds or with a unit such as 1h.
     #[arg(long, value_name = "TIME", value_parser = duration::milliseconds)]
     pub accept_timeout_ms: Option<u64>,
-    /// HTLCs in one set.
+    /// Maximum number of HTLCs in one payment.
     #[arg(long, value_name = "NUMBER", value_parser = count::<u32>)]
     pub max_parts_per_set: Option<u32>,
-    /// Undecided HTLCs of one channel.
+    /// Maximum number of undecided HTLCs on one channel.
     #[arg(long, value_name = "NUMBER", value_parser = count::<u32>)]
     pub max_held_per_channel: Option<u32>,
-    /// How long finished invoices are kept: a number of days, as in 12 weeks, or "forever".
+    /// Retention period for finished invoices: a number of days, a duration such as "12 weeks", or "forever".
     #[arg(long, value_name = "DAYS|forever", value_parser = parse_keep)]
-    pub keep_finished: Option<Keep>,
+    pub keep_finished: Option<Retention>,
     /// Report SETTLED on LND's API at the settle decision, as LND does (true), or at the final resolution (false).
     #[arg(long, value_name = "BOOL", value_parser = switch)]
     pub lnd_settled_at_decision: Option<bool>,
 }
 
-/// How long finished invoices are kept.
+/// The retention period for finished invoices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keep {
-    /// 0: for ever.
+pub struct Retention {
+    /// The period in milliseconds, or 0 for forever.
     pub ms: u64,
 }
 
-fn parse_keep(text: &str) -> Result<Keep, String> {
+fn parse_keep(text: &str) -> Result<Retention, String> {
     const DAY_MS: u64 = 86_400_000;
     if text.trim().eq_ignore_ascii_case("forever") {
-        return Ok(Keep { ms: 0 });
+        return Ok(Retention { ms: 0 });
     }
     match parse_duration(text, Unit::Day)?.checked_mul(DAY_MS) {
-        Some(ms) if ms > 0 => Ok(Keep { ms }),
-        _ => Err("give a number of days from 1 on, or \"forever\"".to_owned()),
+        Some(ms) if ms > 0 => Ok(Retention { ms }),
+        _ => Err("invalid retention period: write a number of days (at least 1) or \"forever\"".to_owned()),
     }
 }
 
 /// `muxcli front-node …`
 #[derive(Debug, Subcommand)]
 pub enum FrontNodeCommand {
-    /// Shows all front nodes and how they are reached.
+    /// List the front nodes with their endpoints and link state.
     List,
-    /// Adds a front node to the running cluster, or changes one that was added.
+    /// Add a front node to the running cluster, or update one that was added with this command.
     Add(Box<AddFrontNodeArgs>),
-    /// No new invoice names it; its link goes on, so that what is held or promised is still received.
+    /// Exclude a front node from the route hints of new invoices.
+    ///
+    /// The link stays up, so held HTLCs and payments of existing invoices are still received.
     Disable {
-        /// Its alias or public key.
+        /// Alias or public key of the front node.
         node: String,
-        /// Then waits until nothing is held there: now LND can be restarted without hitting a payment. Interrupted, it may
-        /// be repeated. Enable the node afterwards.
+        /// Wait until the node holds no HTLCs for the cluster, so that LND can be restarted without affecting a
+        /// payment. If the wait is interrupted, repeat the command. Enable the node again afterwards.
         #[arg(long)]
         wait: bool,
     },
-    /// New invoices name it again.
+    /// Include a disabled front node in the route hints of new invoices again.
     Enable {
-        /// Its alias or public key.
+        /// Alias or public key of the front node.
         node: String,
     },
-    /// Ends its link for good.
+    /// Remove a front node and close its link permanently.
     Remove {
-        /// Its alias or public key.
+        /// Alias or public key of the front node.
         node: String,
-        /// Even if the end of some of its HTLCs is not known.
+        /// Remove the node even if it has unresolved HTLCs.
         #[arg(long)]
         force: bool,
     },
@@ -365,40 +383,40 @@ pub enum FrontNodeCommand {
 /// `muxcli front-node add`
 #[derive(Debug, Args)]
 pub struct AddFrontNodeArgs {
-    /// identity_pubkey from `lncli getinfo`.
+    /// The node's public key (identity_pubkey in `lncli getinfo`).
     #[arg(value_parser = parse_identifier::<NodePubkey>)]
     pub pubkey: NodePubkey,
-    /// Short name for people and metric labels.
+    /// Short name for use in commands, logs and metric labels.
     #[arg(long)]
     pub alias: String,
-    /// Where LND's gRPC answers; several if it has standbys.
+    /// Address of LND's gRPC API. Repeat the flag if the node has standby instances.
     #[arg(long, value_name = "HOST:PORT", required = true)]
     pub endpoint: Vec<String>,
-    /// LND's tls.cert, a file here: one for all endpoints, or one for each.
+    /// Path of LND's tls.cert on this machine. Pass one file for all endpoints, or one per endpoint.
     #[arg(long, value_name = "FILE", required = true)]
     pub lnd_cert: Vec<PathBuf>,
-    /// Where its macaroon lies on every replica; a relative path is relative to the replica's muxd.toml.
+    /// Path of the LND macaroon on every replica. A relative path is relative to the replica's muxd.toml.
     #[arg(long, value_name = "PATH")]
     pub lnd_macaroon: String,
-    /// Where it runs: a replica of the same zone holds its link, if possible.
+    /// Zone of the front node. A replica in the same zone is preferred as its link owner.
     #[arg(long, default_value = "")]
     pub zone: String,
-    /// Fee of the hop to the virtual node.
+    /// Base fee of the hop to the virtual node.
     #[arg(long, default_value_t = 0, value_name = "MSAT", value_parser = millisat)]
     pub fee_base_msat: u32,
-    /// Fee of the hop, millionths.
+    /// Proportional fee of the hop to the virtual node, in parts per million.
     #[arg(long, default_value_t = 0, value_name = "PPM", value_parser = count::<u32>)]
     pub fee_ppm: u32,
-    /// Blocks between incoming and outgoing expiry.
+    /// CLTV expiry delta of the hop to the virtual node.
     #[arg(long, default_value_t = 80, value_name = "BLOCKS", value_parser = blocks::<u16>)]
     pub cltv_delta: u16,
-    /// Do not connect to it first.
+    /// Add the node without testing the connection to it.
     #[arg(long)]
     pub no_check: bool,
 }
 
 impl SettingsArgs {
-    /// Nothing is to be changed.
+    /// Returns whether no setting was passed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.auto_settle.is_none()

@@ -14,7 +14,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// What needs no replica.
+/// Runs `command` if it works offline. Returns `None` if it needs a connection to a replica.
 pub(super) fn run_here(command: &BackupCommand, as_json: bool) -> Option<Result<String, Failure>> {
     match command {
         BackupCommand::Inspect { file } => Some(checked(file).map(|summary| show(&summary, as_json))),
@@ -32,14 +32,14 @@ pub(super) async fn run(
         BackupCommand::Inspect { file } => (file, false),
     };
     if file.exists() {
-        return Err(Failure::Refused(format!("{} exists: name a new file", file.display())));
+        return Err(Failure::Refused(format!("{} already exists: choose another file name", file.display())));
     }
     let unfinished = unfinished_path(&file);
     let saved = save(client, &unfinished, without_quorum).await;
     let summary = match saved.and_then(|()| checked(&unfinished)) {
         Ok(summary) => summary,
         Err(failure) => {
-            // Whatever came of it is no backup.
+            // Remove the incomplete or invalid file.
             let _ = std::fs::remove_file(&unfinished);
             return Err(failure);
         }
@@ -48,13 +48,13 @@ pub(super) async fn run(
     let parent =
         file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     File::open(parent).and_then(|parent| parent.sync_all()).map_err(|error| local(parent, &error))?;
-    // For the replica's metrics alone: one of an earlier version does not know it.
+    // The confirmation only updates the replica's metrics. Ignore errors, because older replicas lack this RPC.
     let request = client.request(ConfirmBackupRequest {});
     let _ = client.cluster().confirm_backup(request).await;
     Ok(show(&summary, as_json))
 }
 
-/// Receives the file and makes it durable. It may be long: only each piece has a deadline.
+/// Downloads the backup and syncs it to disk. The call has no overall deadline, because a backup can be large.
 async fn save(client: &mut Client, path: &Path, without_quorum: bool) -> Result<(), Failure> {
     let mut file = File::options()
         .write(true)
@@ -106,26 +106,22 @@ fn to_text(summary: &BackupSummary) -> String {
                 label.version
             ),
         ),
-        (
-            "Log",
-            format!("entry {} of term {}, log time {}", at.index, at.term, format_ms(header.log_time_ms)),
-        ),
-        ("Level", header.feature_level.to_string()),
-        ("Invoices", format!("{invoices}, and {} records in the archive", summary.records)),
+        ("Log", format!("index {}, term {}, log time {}", at.index, at.term, format_ms(header.log_time_ms))),
+        ("Feature level", header.feature_level.to_string()),
+        ("Invoices", format!("{invoices} in memory, {} records in the archive", summary.records)),
         ("Open", open_invoices(counts.get(&InvoiceState::Open).copied().unwrap_or(0))),
         ("Unresolved", format!("{} HTLCs", unresolved(summary))),
-        ("Size", format!("{} bytes, checked", summary.bytes)),
+        ("Size", format!("{} bytes, verified", summary.bytes)),
     ])
 }
 
 fn open_invoices(open: u64) -> String {
     match open {
         0 => "no invoices".into(),
-        1 => {
-            "1 invoice; if it was paid since, muxd restore --void-open keeps it from being paid again".into()
-        }
+        1 => "1 invoice; if it was paid after the backup, muxd restore --void-open prevents a second payment"
+            .into(),
         _ => format!(
-            "{open} invoices; if any was paid since, muxd restore --void-open keeps it from being paid again"
+            "{open} invoices; if any was paid after the backup, muxd restore --void-open prevents a second payment"
         ),
     }
 }
@@ -171,7 +167,7 @@ pub(super) async fn accept(client: &mut Client, as_json: bool) -> Result<String,
     if as_json {
         return Ok(json(&value!({ "given_up": given_up })));
     }
-    let mut text = format!("decided without LND's word on {} HTLCs:\n", given_up.len());
+    let mut text = format!("stopped waiting for LND to report on {} HTLCs:\n", given_up.len());
     for htlc in given_up {
         text.push_str(&htlc);
         text.push('\n');

@@ -1,4 +1,4 @@
-//! `muxcli completion`: what a shell needs to complete command lines.
+//! `muxcli completion`: prints a shell completion script.
 
 use super::args::Cli;
 use super::failure::Failure;
@@ -14,6 +14,6 @@ pub(super) fn run(shell: Shell, as_json: bool) -> Result<(), Failure> {
     if as_json {
         return output::print(&output::json(&value!({ "shell": shell.to_string(), "script": script })));
     }
-    // Its tabs are to stay.
+    // Print without escaping, to preserve the script's tabs.
     output::print_own(&script)
 }

@@ -1,15 +1,15 @@
-//! Connecting to a replica, whichever answers, and going on to the next when one cannot do what it is asked.
+//! Connects to the first replica that responds, and fails over to the next replica when a call fails.
 
-use super::args::Target;
+use super::args::ConnectionArgs;
+use super::endpoint::{CertificateTrust, ReplicaEndpoint};
+use super::failover::{CallEffect, Failover, NextStep};
 use super::failure::Failure;
-use super::turns::{Effect, Next, Turns};
-use super::way::{Trust, Way};
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
 use mux_raft::text_file;
-use muxd_common::input::address::{Address, GRPC_PORT, NoAddress};
+use muxd_common::input::address::{Address, AddressError, GRPC_PORT};
 use muxd_common::input::{encoded, mask};
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use muxd_replica::api::{AdminToken, METADATA_KEY};
@@ -21,79 +21,81 @@ use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
-/// For one replica, handshake and all; the next is tried then. What listens may be no replica, and say nothing.
+/// Timeout for connecting to one replica, including the handshake. The listener may be another service that never
+/// responds.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The same where others are named, too: the first that answers is as good. If none does in this time, each gets all of it.
+/// Shorter timeout for the first round when several replicas are listed. If none responds in time, a second round uses
+/// [`HANDSHAKE_TIMEOUT`].
 const HANDSHAKE_SOON: Duration = Duration::from_secs(2);
 
-/// For an answer, unless `--timeout` or the command says otherwise.
+/// Default timeout for a response. `--timeout` and some commands override it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Of an address without a port: where replicas listen, then where a load balancer before them does.
+/// Ports to try for an address without a port: the replicas' default port, then the usual port of a load balancer.
 const PORTS: [u16; 2] = [GRPC_PORT, 443];
 
-/// For [`Client::call`].
+/// Short names of the generated clients, for use with [`Client::call`].
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
 pub(super) type ClusterApi = ClusterServiceClient<Channel>;
 
-/// The ways to one replica: an address without a port has several.
-type Ways = Vec<Way>;
+/// The candidate endpoints of one replica. An address without a port has one endpoint for each of [`PORTS`].
+type ReplicaEndpoints = Vec<ReplicaEndpoint>;
 
 /// A connected client.
 pub(super) struct Client {
-    /// As they were named, from the one that is connected on.
-    replicas: Vec<Ways>,
+    /// The replicas in command-line order, rotated so that the connected replica is first.
+    replicas: Vec<ReplicaEndpoints>,
     channel: Channel,
     macaroon: Option<MetadataValue<Ascii>>,
     timeout: Option<Duration>,
 }
 
 impl Client {
-    pub(super) async fn connect(target: &Target) -> Result<Self, Failure> {
-        let reach = Reach::of(target)?;
+    pub(super) async fn connect(target: &ConnectionArgs) -> Result<Self, Failure> {
+        let reach = ConnectionSettings::of(target)?;
         let mut replicas = Vec::new();
         for typed in &reach.rpc {
             let addresses = addresses(typed).map_err(|error| Failure::Usage(format!("--rpc: {error}")))?;
-            let ways = addresses.iter().map(|address| Way::new(address, &reach.trust));
-            replicas.push(ways.collect::<Result<Ways, _>>()?);
+            let endpoints = addresses.iter().map(|address| ReplicaEndpoint::new(address, &reach.trust));
+            replicas.push(endpoints.collect::<Result<ReplicaEndpoints, _>>()?);
         }
         let timeout = target.timeout.map(Duration::from_secs);
         let channel = first(&mut replicas, timeout).await?;
         Ok(Self { replicas, channel, macaroon: reach.macaroon, timeout })
     }
 
-    /// Goes to the next replica that answers.
+    /// Connects to the next replica that responds.
     pub(super) async fn reconnect(&mut self) -> Result<(), Failure> {
         self.replicas.rotate_left(1);
         self.channel = first(&mut self.replicas, self.timeout).await?;
         Ok(())
     }
 
-    /// Makes a call, at one replica after the other until one has an answer: see [`Turns`]. All that together takes no longer than
-    /// one may.
+    /// Sends a request to one replica after another until one handles it: see [`Failover`]. All attempts share one
+    /// timeout.
     ///
     /// # Errors
-    /// What the last one said, or all of them.
+    /// Returns the final failure, or the combined failures if all replicas were unavailable.
     pub(super) async fn call<Q: Clone, A>(
         &mut self,
-        effect: Effect,
+        effect: CallEffect,
         message: Q,
         ask: impl AsyncFn(Channel, tonic::Request<Q>) -> Result<tonic::Response<A>, Status>,
     ) -> Result<A, Failure> {
         let ends = Instant::now() + self.timeout_or(ANSWER_TIMEOUT);
         let left = || ends.saturating_duration_since(Instant::now());
-        let mut turns = Turns::new(effect, self.replicas.len());
+        let mut turns = Failover::new(effect, self.replicas.len());
         loop {
             let request = self.request_within(message.clone(), turns.share(left()));
             let mut failure = match ask(self.channel.clone(), request).await {
                 Ok(answer) => return Ok(answer.into_inner()),
-                Err(status) => self.told_by(effect.failure(status)),
+                Err(status) => self.with_address(effect.failure(status)),
             };
             loop {
                 match turns.after(failure, left()) {
-                    Next::End(failure) => return Err(failure),
-                    Next::Ask(pause) => sleep(pause).await,
+                    NextStep::End(failure) => return Err(failure),
+                    NextStep::Ask(pause) => sleep(pause).await,
                 }
                 match self.go_on(turns.share(left())).await {
                     Ok(()) => break,
@@ -103,26 +105,28 @@ impl Client {
         }
     }
 
-    /// To the next replica, and no further. A connection to the only one mends itself.
+    /// Tries to connect to the next replica only. With a single replica this does nothing, because its channel
+    /// reconnects automatically.
     async fn go_on(&mut self, limit: Duration) -> Result<(), String> {
         if self.replicas.len() > 1 {
             self.replicas.rotate_left(1);
-            let ways = self.replicas.first().map(Vec::as_slice).unwrap_or_default();
+            let endpoints = self.replicas.first().map(Vec::as_slice).unwrap_or_default();
             self.channel =
-                reach(ways, Some(limit), HANDSHAKE_TIMEOUT).await.map_err(|errors| errors.join("; "))?;
+                reach(endpoints, Some(limit), HANDSHAKE_TIMEOUT).await.map_err(|errors| errors.join("; "))?;
         }
         Ok(())
     }
 
-    /// Names the replica that is connected, if there are others.
-    fn told_by(&self, failure: Failure) -> Failure {
-        let Some(way) = self.replicas.first().and_then(|ways| ways.first()).filter(|_| self.has_choice())
+    /// Prefixes `failure` with the address of the connected replica, if several replicas are listed.
+    fn with_address(&self, failure: Failure) -> Failure {
+        let Some(endpoint) =
+            self.replicas.first().and_then(|endpoints| endpoints.first()).filter(|_| self.has_choice())
         else {
             return failure;
         };
         match failure {
-            Failure::Unavailable(why) => Failure::Unavailable(format!("{}: {why}", way.address())),
-            Failure::Unknown(why) => Failure::Unknown(format!("{}: {why}", way.address())),
+            Failure::Unavailable(why) => Failure::Unavailable(format!("{}: {why}", endpoint.address())),
+            Failure::Unknown(why) => Failure::Unknown(format!("{}: {why}", endpoint.address())),
             Failure::Refused(_) | Failure::Usage(_) => failure,
         }
     }
@@ -143,29 +147,29 @@ impl Client {
         WebhookServiceClient::new(self.channel.clone())
     }
 
-    /// A call with macaroon and deadline.
+    /// Builds a request with the macaroon and the default deadline.
     pub(super) fn request<T>(&self, message: T) -> tonic::Request<T> {
         self.request_within(message, self.timeout_or(ANSWER_TIMEOUT))
     }
 
-    /// The same with a deadline of its own.
+    /// Builds a request with the macaroon and a deadline of `timeout`.
     pub(super) fn request_within<T>(&self, message: T, timeout: Duration) -> tonic::Request<T> {
         let mut request = self.stream(message);
         request.set_timeout(timeout);
         request
     }
 
-    /// `--timeout`, or what the command takes otherwise.
+    /// Returns `--timeout`, or `default` if the flag is not set.
     pub(super) fn timeout_or(&self, default: Duration) -> Duration {
         self.timeout.unwrap_or(default)
     }
 
-    /// More than one replica is named, and any of them may have answered.
+    /// Returns whether more than one replica is listed.
     pub(super) fn has_choice(&self) -> bool {
         self.replicas.len() > 1
     }
 
-    /// A call without a deadline.
+    /// Builds a request with the macaroon and no deadline.
     pub(super) fn stream<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         if let Some(macaroon) = &self.macaroon {
@@ -175,22 +179,23 @@ impl Client {
     }
 }
 
-/// Where something that was typed may listen.
-fn addresses(typed: &str) -> Result<Vec<Address>, NoAddress> {
+/// Expands an `--rpc` value into the addresses to try.
+fn addresses(typed: &str) -> Result<Vec<Address>, AddressError> {
     let mut addresses =
         PORTS.iter().map(|port| Address::parse(typed, Some(*port))).collect::<Result<Vec<_>, _>>()?;
     addresses.dedup();
     Ok(addresses)
 }
 
-/// Connects to the first that answers, and puts it first. `limit`: for all together. Each gets its share of what is left of it.
-async fn first(replicas: &mut [Ways], limit: Option<Duration>) -> Result<Channel, Failure> {
+/// Connects to the first replica that responds, and rotates it to the front. `limit` is the total timeout. Each replica
+/// gets an equal share of the remaining time.
+async fn first(replicas: &mut [ReplicaEndpoints], limit: Option<Duration>) -> Result<Channel, Failure> {
     let ends = limit.map(|limit| Instant::now() + limit);
     let rounds: &[Duration] =
         if replicas.len() > 1 { &[HANDSHAKE_SOON, HANDSHAKE_TIMEOUT] } else { &[HANDSHAKE_TIMEOUT] };
     let mut errors = Vec::new();
     for patience in rounds {
-        // What was said in time says more.
+        // When the time is up, keep the first round's errors, which are more informative than immediate timeouts.
         if !errors.is_empty() && ends.is_some_and(|ends| ends <= Instant::now()) {
             break;
         }
@@ -198,8 +203,8 @@ async fn first(replicas: &mut [Ways], limit: Option<Duration>) -> Result<Channel
         for at in 0..replicas.len() {
             let waiting = u32::try_from(replicas.len() - at).unwrap_or(u32::MAX);
             let share = ends.map(|ends| ends.saturating_duration_since(Instant::now()) / waiting);
-            let ways = replicas.get(at).map(Vec::as_slice).unwrap_or_default();
-            match reach(ways, share, *patience).await {
+            let endpoints = replicas.get(at).map(Vec::as_slice).unwrap_or_default();
+            match reach(endpoints, share, *patience).await {
                 Ok(channel) => {
                     replicas.rotate_left(at);
                     return Ok(channel);
@@ -208,36 +213,45 @@ async fn first(replicas: &mut [Ways], limit: Option<Duration>) -> Result<Channel
             }
         }
     }
-    Err(Failure::Unavailable(format!("no replica answers ({})", errors.join("; "))))
+    Err(Failure::Unavailable(format!("no replica is reachable ({})", errors.join("; "))))
 }
 
-/// Connects to one replica, or says for each way why not. `limit`: for all together; `patience`: for each.
-async fn reach(ways: &[Way], limit: Option<Duration>, patience: Duration) -> Result<Channel, Vec<String>> {
+/// Connects to one replica, or returns an error for each of its endpoints. `limit` is the total timeout, and `patience`
+/// is the timeout per endpoint.
+async fn reach(
+    endpoints: &[ReplicaEndpoint],
+    limit: Option<Duration>,
+    patience: Duration,
+) -> Result<Channel, Vec<String>> {
     let ends = limit.map(|limit| Instant::now() + limit);
     let mut errors = Vec::new();
-    for (way, left) in ways.iter().zip((1..=u32::try_from(ways.len()).unwrap_or(u32::MAX)).rev()) {
+    for (endpoint, left) in
+        endpoints.iter().zip((1..=u32::try_from(endpoints.len()).unwrap_or(u32::MAX)).rev())
+    {
         let share = ends.map(|ends| ends.saturating_duration_since(Instant::now()) / left);
         let limit = share.map_or(patience, |share| share.min(patience));
-        let why = match timeout(limit, way.connect()).await {
+        let why = match timeout(limit, endpoint.connect()).await {
             Ok(Ok(channel)) => return Ok(channel),
             Ok(Err(error)) => explained(&error),
-            Err(_) => "something listens there and does not answer: is it a replica's API?".to_owned(),
+            Err(_) => {
+                "connection timed out: check that this is the API address of a running replica".to_owned()
+            }
         };
-        errors.push(format!("{}: {why}", way.address()));
+        errors.push(format!("{}: {why}", endpoint.address()));
     }
     Err(errors)
 }
 
-/// Where, whom to trust, and what to show.
-struct Reach {
+/// The resolved connection settings: addresses, trusted certificates and macaroon.
+struct ConnectionSettings {
     rpc: Vec<String>,
-    trust: Trust,
+    trust: CertificateTrust,
     macaroon: Option<MetadataValue<Ascii>>,
 }
 
-impl Reach {
-    /// Flags and environment win over the configuration.
-    fn of(target: &Target) -> Result<Self, Failure> {
+impl ConnectionSettings {
+    /// Resolves the settings. Flags and environment variables take precedence over `--config`.
+    fn of(target: &ConnectionArgs) -> Result<Self, Failure> {
         let config = match &target.config {
             Some(path) => Some(Config::parse(path, &[]).map_err(|error| Failure::Usage(error.to_string()))?),
             None => None,
@@ -248,14 +262,14 @@ impl Reach {
             target.rpc.clone()
         };
         let trust = match (&target.tls_cert, &config) {
-            (Some(path), _) => Trust::Issuers(certificate(path)?),
+            (Some(path), _) => CertificateTrust::Issuers(certificate(path)?),
             (None, Some(config)) => own_certificate(&config.api.tls_cert)?,
             (None, None) => return Err(missing("--tls-cert")),
         };
         let macaroon = match (&target.macaroon, &config) {
             (Some(path), _) => Some(metadata(&encoded::macaroon(&read("--macaroon", path)?))?),
             (None, Some(config)) => derived(config)?,
-            // A cluster with api.auth = "none" needs none; any other one will say so.
+            // A cluster with api.auth = "none" needs no macaroon. Any other cluster rejects the call.
             (None, None) => None,
         };
         Ok(Self { rpc, trust, macaroon })
@@ -266,14 +280,14 @@ fn certificate(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(text_file::pem(&read("--tls-cert", path)?).into_owned())
 }
 
-/// What the replica of this machine shows. If somebody else issued it, his certificate is not there, and for this machine's address
-/// it may not have been issued.
-fn own_certificate(path: &Path) -> Result<Trust, Failure> {
+/// Returns how to verify the local replica. A certificate that is not self-signed is pinned, because the issuer's
+/// certificate is not available and the certificate may not cover the local address.
+fn own_certificate(path: &Path) -> Result<CertificateTrust, Failure> {
     let pem = certificate(path)?;
     let issued = x509_parser::pem::parse_x509_pem(&pem).is_ok_and(|(_, first)| {
         first.parse_x509().is_ok_and(|certificate| certificate.issuer() != certificate.subject())
     });
-    Ok(if issued { Trust::Exactly(path.to_owned()) } else { Trust::Issuers(pem) })
+    Ok(if issued { CertificateTrust::Exactly(path.to_owned()) } else { CertificateTrust::Issuers(pem) })
 }
 
 fn local_address(config: &Config) -> String {
@@ -286,16 +300,16 @@ fn derived(config: &Config) -> Result<Option<MetadataValue<Ascii>>, Failure> {
         return Ok(None);
     }
     let seed = ClusterSeed::load(&config.cluster.seed_file)
-        .map_err(|error| Failure::Usage(format!("{error}; or give --macaroon")))?;
+        .map_err(|error| Failure::Usage(format!("{error}; alternatively, pass --macaroon")))?;
     let token = AdminToken::derive(&ClusterKeys::derive(&seed));
     metadata(&token.to_file_bytes()).map(Some)
 }
 
-/// Secret: it does not print.
+/// Encodes a macaroon as gRPC metadata, marked as sensitive so that it is never printed.
 fn metadata(macaroon: &[u8]) -> Result<MetadataValue<Ascii>, Failure> {
     let mut value: MetadataValue<Ascii> = hex::encode(macaroon)
         .parse()
-        .map_err(|_| Failure::Usage("--macaroon: this file cannot be sent".into()))?;
+        .map_err(|_| Failure::Usage("--macaroon: cannot encode the file as gRPC metadata".into()))?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -306,22 +320,22 @@ fn read(flag: &str, path: &Path) -> Result<Vec<u8>, Failure> {
 
 fn missing(flag: &str) -> Failure {
     Failure::Usage(format!(
-        "{flag} is missing: give --rpc and --tls-cert (and --macaroon), or --config muxd.toml"
+        "{flag} is missing: pass --rpc and --tls-cert (and --macaroon), or --config muxd.toml"
     ))
 }
 
-/// An error with its causes, and what to do where that is known.
+/// Formats an error with its causes, and appends a remedy for known TLS errors.
 fn explained(error: &dyn std::error::Error) -> String {
     let mut text = chain(error);
-    // rustls' words.
+    // These fragments come from rustls' error messages.
     if text.contains("certificate expired") {
         text.push_str(
-            " (this replica's certificate, api.tls_cert, has ended: put a new one in its place, which needs no \
-             restart, and give the new one as --tls-cert)",
+            " (the replica's certificate, api.tls_cert, has expired: replace it, which needs no \
+             restart, and pass the new certificate as --tls-cert)",
         );
     } else if text.contains("invalid peer certificate") {
         text.push_str(
-            " (it is not the certificate in --tls-cert, nor issued by it for this address: give the replica's current \
+            " (the server's certificate does not match --tls-cert or is not valid for this address: pass the replica's current \
              api.tls_cert)",
         );
     }
@@ -358,8 +372,10 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let address = Address::parse(&silent.local_addr().unwrap().to_string(), None).unwrap();
-        let way = Way::new(&address, &Trust::Issuers(made.cert.pem().into())).unwrap();
-        let failure = first(&mut [vec![way]], Some(Duration::from_millis(100))).await.map(drop).unwrap_err();
-        assert!(failure.to_string().contains("something listens there"), "{failure}");
+        let endpoint =
+            ReplicaEndpoint::new(&address, &CertificateTrust::Issuers(made.cert.pem().into())).unwrap();
+        let failure =
+            first(&mut [vec![endpoint]], Some(Duration::from_millis(100))).await.map(drop).unwrap_err();
+        assert!(failure.to_string().contains("connection timed out"), "{failure}");
     }
 }

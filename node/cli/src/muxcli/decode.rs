@@ -1,4 +1,4 @@
-//! `muxcli decode`: what a payment request says. Asks nobody.
+//! `muxcli decode`: prints the fields of a payment request. Works offline.
 
 use super::failure::Failure;
 use super::output::{self, json, pairs, table, yes};
@@ -13,10 +13,10 @@ use serde_json::{Value, json as value};
 use std::io::{IsTerminal as _, Read as _};
 use std::time::Duration;
 
-/// Of what comes from standard input. The longest payment request has 7,089 characters.
+/// Maximum number of bytes to read from standard input. The longest payment request has 7,089 characters.
 const INPUT_BYTES_MAX: u64 = 64 << 10;
 
-/// Without words: reads standard input.
+/// Decodes the payment request in `words`, or in standard input if `words` is empty.
 pub(super) fn run(words: &[String], with_qr: bool, as_json: bool) -> Result<(), Failure> {
     let text = if words.is_empty() { from_input()? } else { words.join(" ") };
     let invoice = parse_payment_request(&text).map_err(|error| Failure::Usage(error.to_string()))?;
@@ -28,10 +28,10 @@ pub(super) fn run(words: &[String], with_qr: bool, as_json: bool) -> Result<(), 
 fn from_input() -> Result<String, Failure> {
     let mut text = String::new();
     if std::io::stdin().is_terminal() {
-        output::note("muxcli: paste the payment request, then Enter and Ctrl-D");
+        output::note("muxcli: paste the payment request, then press Enter and Ctrl-D");
     }
     let input = std::io::stdin().lock().take(INPUT_BYTES_MAX).read_to_string(&mut text);
-    input.map(|_| text).map_err(|error| Failure::Usage(format!("standard input: {error}")))
+    input.map(|_| text).map_err(|error| Failure::Usage(format!("cannot read standard input: {error}")))
 }
 
 fn to_text(invoice: &Bolt11Invoice, now_ms: u64) -> String {
@@ -44,27 +44,30 @@ fn to_text(invoice: &Bolt11Invoice, now_ms: u64) -> String {
         ("Description", description),
         ("Hash", invoice.payment_hash().to_string()),
         ("Payee", invoice.get_payee_pub_key().to_string()),
-        ("Made", format_ms(milliseconds(invoice.duration_since_epoch()))),
+        ("Created", format_ms(milliseconds(invoice.duration_since_epoch()))),
         ("Expires", format!("{}{end}", format_ms(expires_at_ms(invoice)))),
-        ("Last hop", format!("{} blocks", invoice.min_final_cltv_expiry_delta())),
-        ("In parts", yes(takes_parts(invoice))),
+        ("Final CLTV", format!("{} blocks", invoice.min_final_cltv_expiry_delta())),
+        ("Multi-part", yes(takes_parts(invoice))),
     ];
     if !description_hash.is_empty() {
         rows.push(("Descr. hash", description_hash));
     }
-    rows.extend(invoice.fallback_addresses().iter().map(|address| ("On chain", address.to_string())));
+    rows.extend(invoice.fallback_addresses().iter().map(|address| ("Fallback", address.to_string())));
     let text = pairs(rows.into_iter().filter(|(_, text)| !text.is_empty()));
-    let ways = invoice.route_hints();
-    if ways.is_empty() {
+    let hints = invoice.route_hints();
+    if hints.is_empty() {
         return text;
     }
-    let hops = ways.iter().enumerate().flat_map(|(way, hint)| hint.0.iter().map(move |hop| row(way, hop)));
-    format!("{text}\n{}", table(&["WAY", "OVER", "CHANNEL", "FEE", "MILLIONTHS", "BLOCKS"], hops))
+    let hops = hints
+        .iter()
+        .enumerate()
+        .flat_map(|(hint_index, hint)| hint.0.iter().map(move |hop| row(hint_index, hop)));
+    format!("{text}\n{}", table(&["HINT", "NODE", "CHANNEL", "BASE FEE", "FEE PPM", "CLTV DELTA"], hops))
 }
 
-fn row(way: usize, hop: &RouteHintHop) -> Vec<String> {
+fn row(hint_index: usize, hop: &RouteHintHop) -> Vec<String> {
     vec![
-        (way + 1).to_string(),
+        (hint_index + 1).to_string(),
         hop.src_node_id.to_string(),
         hop.short_channel_id.to_string(),
         format_amount(hop.fees.base_msat.into()),
@@ -75,7 +78,7 @@ fn row(way: usize, hop: &RouteHintHop) -> Vec<String> {
 
 fn to_json(invoice: &Bolt11Invoice, now_ms: u64) -> Value {
     let (description, description_hash) = description(invoice);
-    let ways = invoice.route_hints();
+    let hints = invoice.route_hints();
     let addresses = invoice.fallback_addresses();
     value!({
         "network": network(invoice),
@@ -92,7 +95,7 @@ fn to_json(invoice: &Bolt11Invoice, now_ms: u64) -> Value {
         "metadata": invoice.payment_metadata().map(hex::encode).unwrap_or_default(),
         "features": features(invoice),
         "fallback_addresses": addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "route_hints": ways.iter().map(|hint| hint.0.iter().map(hop).collect()).collect::<Vec<Vec<_>>>(),
+        "route_hints": hints.iter().map(|hint| hint.0.iter().map(hop).collect()).collect::<Vec<Vec<_>>>(),
     })
 }
 
@@ -106,7 +109,7 @@ fn hop(hop: &RouteHintHop) -> Value {
     })
 }
 
-/// The text, or the hash of a longer one.
+/// Returns the description and the description hash. An invoice has only one of them, and the other is empty.
 fn description(invoice: &Bolt11Invoice) -> (String, String) {
     match invoice.description() {
         Bolt11InvoiceDescriptionRef::Direct(text) => (text.as_inner().0.clone(), String::new()),
@@ -114,7 +117,8 @@ fn description(invoice: &Bolt11Invoice) -> (String, String) {
     }
 }
 
-/// As in `muxd.toml`. The third and the fourth test network share a prefix.
+/// Returns the network name as used in `muxd.toml`. testnet3 and testnet4 share an invoice prefix, so both are
+/// `testnet`.
 fn network(invoice: &Bolt11Invoice) -> &'static str {
     match invoice.currency() {
         Currency::Bitcoin => "mainnet",
@@ -125,7 +129,7 @@ fn network(invoice: &Bolt11Invoice) -> &'static str {
     }
 }
 
-/// The numbers of the bits that are set (BOLT 9).
+/// Returns the numbers of the feature bits that are set (BOLT 9).
 fn features(invoice: &Bolt11Invoice) -> Vec<usize> {
     let flags = invoice.features().map(|features| features.le_flags()).unwrap_or_default();
     let bits = flags.iter().enumerate().flat_map(|(at, byte)| {
@@ -134,7 +138,7 @@ fn features(invoice: &Bolt11Invoice) -> Vec<usize> {
     bits.collect()
 }
 
-/// `basic_mpp`, whether the payer must know it or may.
+/// Returns whether the `basic_mpp` feature is set, either as required or as optional.
 fn takes_parts(invoice: &Bolt11Invoice) -> bool {
     features(invoice).iter().any(|bit| matches!(bit, 16 | 17))
 }

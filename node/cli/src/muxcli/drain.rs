@@ -7,15 +7,15 @@ use mux_proto::mux::v1::DrainRequest;
 use serde_json::json as value;
 use std::time::Duration;
 
-/// Unless --timeout says otherwise.
+/// Default for `--timeout`.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The answer comes before the time is over.
+/// Extra time for the RPC, so that the response to a drain that times out still arrives.
 const RESERVE: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(client: &Client, force: bool, as_json: bool) -> Result<String, Failure> {
     if client.has_choice() {
-        let text = "drain ends the replica that is asked, and --rpc (or MUXCLI_RPC) names several: name that one alone";
+        let text = "drain shuts down one replica, but --rpc (or MUXCLI_RPC) lists several: pass only the replica to drain";
         return Err(Failure::Usage(text.into()));
     }
     let timeout = client.timeout_or(DRAIN_TIMEOUT);
@@ -35,16 +35,16 @@ pub(super) async fn run(client: &Client, force: bool, as_json: bool) -> Result<S
         note(&format!("warning: {warning}"));
     }
     for what in &drained.not_done {
-        note(&format!("not done: {what}"));
+        note(&format!("not completed: {what}"));
     }
     let leader = match drained.leader {
-        0 => "nobody leads yet".to_owned(),
-        leader => format!("replica {leader} leads"),
+        0 => "there is no leader yet".to_owned(),
+        leader => format!("replica {leader} is the leader"),
     };
     let id = drained.replica_id;
     Ok(if drained.not_done.is_empty() {
-        format!("replica {id} has handed over and ends now; {leader}\n")
+        format!("replica {id} is drained and is shutting down; {leader}\n")
     } else {
-        format!("replica {id} had no more time to hand over and ends now; {leader}\n")
+        format!("replica {id} timed out while draining and is shutting down; {leader}\n")
     })
 }

@@ -1,34 +1,34 @@
-//! Failures, by what can be done about them.
+//! Command failures, classified by whether a retry is safe and useful.
 
 use muxd_common::input::shown;
 use std::process::ExitCode;
 use tonic::{Code, Status};
 
-/// Why a command failed. The number is the exit code.
+/// The reason why a command failed. Each variant has its own exit code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// 1: the cluster said no, or this machine did.
+    /// Exit code 1: the cluster rejected the request, or a local operation failed.
     #[error("{0}")]
     Refused(String),
-    /// 2: the command line makes no sense.
+    /// Exit code 2: the command line is invalid.
     #[error("{0}")]
     Usage(String),
-    /// 3: it may have happened. Repeat the command to find out.
+    /// Exit code 3: the request may have taken effect. Repeat the command to find out.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// 4: nothing happened. Try again, or another replica.
+    /// Exit code 4: the request had no effect. Try again, or use another replica.
     #[error("unavailable: {0}")]
     Unavailable(String),
 }
 
 impl Failure {
-    /// See the variants.
+    /// Returns the process exit code for this failure.
     #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.number())
     }
 
-    /// As [`Failure::exit_code`].
+    /// Returns [`Failure::exit_code`] as a number.
     #[must_use]
     pub fn number(&self) -> u8 {
         match self {
@@ -39,7 +39,7 @@ impl Failure {
         }
     }
 
-    /// Of a call that changes nothing.
+    /// Classifies the error of a read-only call.
     pub(super) fn of_read(status: Status) -> Self {
         match status.code() {
             Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled => {
@@ -50,11 +50,11 @@ impl Failure {
         }
     }
 
-    /// Of a call that changes something.
+    /// Classifies the error of a call that changes state.
     pub(super) fn of_write(status: Status) -> Self {
         match status.code() {
             Code::Aborted | Code::DeadlineExceeded | Code::Cancelled => Self::Unknown(text(&status)),
-            // The connection broke under the call: the request may have arrived.
+            // The connection broke during the call, so the server may have received the request.
             _ if is_local(&status) => Self::Unknown(text(&status)),
             Code::Unavailable => Self::Unavailable(text(&status)),
             _ => Self::Refused(text(&status)),
@@ -62,7 +62,7 @@ impl Failure {
     }
 }
 
-/// Made by the client's transport rather than sent by the server.
+/// Returns whether `status` comes from the client's transport rather than from the server.
 fn is_local(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
@@ -70,9 +70,9 @@ fn is_local(status: &Status) -> bool {
 fn text(status: &Status) -> String {
     let message = status.message().trim_start_matches("outcome unknown: ").to_owned();
     let named = match status.code() {
-        Code::Unauthenticated => "not permitted: ",
-        Code::Unimplemented => "this cluster does not know the call: ",
-        Code::DeadlineExceeded => "no answer in time: ",
+        Code::Unauthenticated => "authentication failed: ",
+        Code::Unimplemented => "this cluster does not support the call: ",
+        Code::DeadlineExceeded => "timed out: ",
         _ => "",
     };
     format!("{named}{}", shown::line(&message))

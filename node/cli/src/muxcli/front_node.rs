@@ -2,10 +2,10 @@
 
 use super::args::{AddFrontNodeArgs, FrontNodeCommand};
 use super::connect::Client;
+use super::disable_wait::wait;
 use super::failure::Failure;
 use super::htlc::pubkey;
 use super::output::{health, json, note, short, table};
-use super::vacate::wait;
 use mux_proto::mux::v1::{
     AddFrontNodeRequest, FrontNodeEndpoint, FrontNodeInfo, FrontNodeMode, ListFrontNodesRequest,
     RemoveFrontNodeRequest, SetFrontNodeModeRequest,
@@ -18,9 +18,9 @@ use muxd_lightning::invoice::{FEE_REMEDY, dear_hop};
 use serde_json::{Value, json as value};
 use std::path::Path;
 
-/// A replica knows what it reaches itself, so each has to be asked.
-const WHO_COULD: &str = "\nLINK HERE is what the asked replica sees. Another one could take a link over if it says \"standby\" when it is \
-                         asked itself.\n";
+/// Footnote of the front node table. Each replica knows only the state of its own links.
+const LINK_FOOTNOTE: &str = "\nLOCAL LINK is the link state on the replica that you queried. Another replica can take over a link if it reports \
+                         \"standby\".\n";
 
 pub(super) async fn run(
     client: &mut Client,
@@ -32,7 +32,10 @@ pub(super) async fn run(
         FrontNodeCommand::Add(args) => add(client, *args, as_json).await,
         FrontNodeCommand::Disable { node, wait: false } => {
             let node = set_mode(client, &node, FrontNodeMode::Disabled).await?;
-            let text = format!("front node {} is disabled: no new invoice names it\n", line(&node.alias));
+            let text = format!(
+                "front node {} is disabled: new invoices have no route hint for it\n",
+                line(&node.alias)
+            );
             Ok(if as_json { json(&to_json(&node)) } else { text })
         }
         FrontNodeCommand::Disable { node, wait: true } => vacate(client, &node, as_json).await,
@@ -62,13 +65,13 @@ async fn list(client: &mut Client, as_json: bool) -> Result<String, Failure> {
 
 async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Result<String, Failure> {
     if mask::is_secret(&args.lnd_macaroon) {
-        let wrong = "--lnd-macaroon: this is a macaroon itself: save it in a file on every replica, readable for muxd alone, and \
-                     give the path";
+        let wrong = "--lnd-macaroon: expected a path, but got a macaroon: save it in a file on every replica, readable only by muxd, and \
+                     pass the path";
         return Err(Failure::Usage(wrong.into()));
     }
     let certs = args.lnd_cert.iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
     if certs.len() != 1 && certs.len() != args.endpoint.len() {
-        let wrong = "--lnd-cert: give one certificate for all endpoints, or one for each";
+        let wrong = "--lnd-cert: pass one certificate for all endpoints, or one per endpoint";
         return Err(Failure::Usage(wrong.into()));
     }
     let certs = certs.iter().cycle();
@@ -92,7 +95,7 @@ async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Resu
         note(&format!("warning: {wrong}: {FEE_REMEDY}"));
     }
     let alias = line(&node.alias);
-    Ok(if as_json { json(&to_json(&node)) } else { format!("front node {alias} is added\n") })
+    Ok(if as_json { json(&to_json(&node)) } else { format!("front node {alias} was added\n") })
 }
 
 async fn set_mode(client: &mut Client, node: &str, mode: FrontNodeMode) -> Result<FrontNodeInfo, Failure> {
@@ -102,7 +105,7 @@ async fn set_mode(client: &mut Client, node: &str, mode: FrontNodeMode) -> Resul
     Ok(answer.front_node.unwrap_or_default())
 }
 
-/// Disables it and waits until nothing is held there.
+/// Disables a front node and waits until it holds no HTLCs for the cluster.
 async fn vacate(client: &mut Client, node: &str, as_json: bool) -> Result<String, Failure> {
     let pubkey = pubkey(client, node).await?;
     let front = set_mode(client, node, FrontNodeMode::Disabled).await?;
@@ -110,7 +113,7 @@ async fn vacate(client: &mut Client, node: &str, as_json: bool) -> Result<String
     let others = client.cluster().list_front_nodes(client.request(ListFrontNodesRequest {})).await;
     let others = others.map_err(Failure::of_read)?.into_inner().front_nodes;
     if others.iter().all(|other| other.disabled) {
-        note("warning: no front node is enabled now, so no invoice can be made before one is");
+        note("warning: no front node is enabled, so invoices cannot be created until you enable one");
     }
     let open = wait(client, &pubkey, &alias).await?;
     if as_json {
@@ -121,11 +124,11 @@ async fn vacate(client: &mut Client, node: &str, as_json: bool) -> Result<String
     let older = match open {
         0 => String::new(),
         open => format!(
-            "Up to {open} open invoices were made before and name it: until they expire a payment may still come over it.\n"
+            "Up to {open} open invoices still have a route hint for this node, so payments can arrive through it until they expire.\n"
         ),
     };
     Ok(format!(
-        "front node {alias} is disabled, and nothing is held there: restart it now, then `muxcli front-node enable {alias}`\n\
+        "front node {alias} is disabled and holds no HTLCs: restart it now, then run `muxcli front-node enable {alias}`\n\
          {older}"
     ))
 }
@@ -138,10 +141,10 @@ async fn remove(client: &mut Client, node: &str, force: bool, as_json: bool) -> 
     Ok(if as_json {
         json(&value!({ "removed": true, "open_invoices": open }))
     } else if open == 0 {
-        format!("front node {node} is removed\n")
+        format!("front node {node} was removed\n")
     } else {
         format!(
-            "front node {node} is removed; up to {open} open invoices name it and cannot be paid over it any more\n"
+            "front node {node} was removed; up to {open} open invoices have a route hint for it and can no longer be paid through it\n"
         )
     })
 }
@@ -155,8 +158,8 @@ fn read(path: &Path) -> Result<String, Failure> {
 
 fn to_table(nodes: &[FrontNodeInfo]) -> String {
     let header =
-        ["FRONT NODE", "PUBKEY", "HEALTHY", "REPLICA", "UNRESOLVED", "ACCESS BY", "ENDPOINTS", "LINK HERE"];
-    table(&header, nodes.iter().map(row)) + WHO_COULD
+        ["FRONT NODE", "PUBKEY", "HEALTHY", "REPLICA", "UNRESOLVED", "DEFINED IN", "ENDPOINTS", "LOCAL LINK"];
+    table(&header, nodes.iter().map(row)) + LINK_FOOTNOTE
 }
 
 fn row(node: &FrontNodeInfo) -> Vec<String> {

@@ -1,10 +1,10 @@
 //! `muxcli htlc …`.
 
-use super::args::{HtlcCommand, Outcome};
+use super::args::{HtlcCommand, HtlcOutcome};
 use super::connect::{Client, ClusterApi};
+use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{json, short, table, yes};
-use super::turns::Effect;
 use mux_proto::mux::v1::{GetStatusRequest, HtlcInfo, HtlcResolution, ListHtlcsRequest, ResolveHtlcRequest};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::amount::format_amount;
@@ -22,7 +22,7 @@ pub(super) async fn run(client: &mut Client, command: HtlcCommand, as_json: bool
             };
             let wanted = ListHtlcsRequest { hash, only_unresolved: unresolved, limit, front_node };
             let answer = client
-                .call(Effect::Reads, wanted, async |channel, request| {
+                .call(CallEffect::Reads, wanted, async |channel, request| {
                     ClusterApi::new(channel).list_htlcs(request).await
                 })
                 .await?;
@@ -34,13 +34,13 @@ pub(super) async fn run(client: &mut Client, command: HtlcCommand, as_json: bool
         }
         HtlcCommand::Resolve { node, chan_id, htlc_id, outcome } => {
             let resolution = match outcome {
-                Outcome::Settled => HtlcResolution::Settled,
-                Outcome::Lost => HtlcResolution::Lost,
+                HtlcOutcome::Settled => HtlcResolution::Settled,
+                HtlcOutcome::Lost => HtlcResolution::Lost,
             };
             let front_node = pubkey(client, &node).await?.0.to_vec().into();
             let message = ResolveHtlcRequest { front_node, chan_id, htlc_id, resolution: resolution.into() };
             client
-                .call(Effect::Once, message, async |channel, request| {
+                .call(CallEffect::Once, message, async |channel, request| {
                     ClusterApi::new(channel).resolve_htlc(request).await
                 })
                 .await?;
@@ -49,7 +49,7 @@ pub(super) async fn run(client: &mut Client, command: HtlcCommand, as_json: bool
     }
 }
 
-/// By key, or by alias if the cluster has one of that name.
+/// Resolves a front node's public key or alias to its public key.
 pub(super) async fn pubkey(client: &Client, node: &str) -> Result<NodePubkey, Failure> {
     if let Ok(pubkey) = parse_identifier(node) {
         return Ok(pubkey);
@@ -62,15 +62,15 @@ pub(super) async fn pubkey(client: &Client, node: &str) -> Result<NodePubkey, Fa
         .ok_or_else(|| Failure::Usage(format!("{node}: no front node has this alias or public key")))
 }
 
-/// Also shown with an invoice.
+/// Formats HTLCs as a table, for `htlc list` and `invoice show`.
 pub(super) fn to_table(htlcs: &[HtlcInfo]) -> String {
     if htlcs.is_empty() {
         return "No HTLCs.\n".to_owned();
     }
     let header =
-        ["FRONT NODE", "CHANNEL", "HTLC", "INVOICE", "AMOUNT", "EXPIRY", "VERDICT", "END", "ON CHAIN"];
+        ["FRONT NODE", "CHANNEL", "HTLC", "INVOICE", "AMOUNT", "EXPIRY", "DECISION", "OUTCOME", "ON CHAIN"];
     let notes: BTreeSet<_> = htlcs.iter().map(|htlc| &htlc.note).filter(|note| !note.is_empty()).collect();
-    let notes = notes.iter().map(|note| format!("\nON CHAIN and open: {note}.\n"));
+    let notes = notes.iter().map(|note| format!("\nUnresolved on-chain HTLCs: {note}.\n"));
     table(&header, htlcs.iter().map(row)) + &notes.collect::<String>()
 }
 

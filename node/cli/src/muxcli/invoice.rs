@@ -1,12 +1,12 @@
 //! `muxcli invoice …`.
 
-use super::args::{GivenPreimage, InvoiceCommand, ListArgs, State};
+use super::args::{InvoiceCommand, InvoiceStateArg, ListArgs, PreimageArg};
 use super::connect::{Client, InvoiceApi};
+use super::failover::CallEffect;
 use super::failure::Failure;
-use super::listed::Listed;
 use super::output::{self, json, pairs, short};
-use super::turns::Effect;
-use super::{htlc, make, qr, watch};
+use super::paged_list::PagedList;
+use super::{create_invoice, htlc, qr, watch};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::add_invoice_request::What;
 use mux_raft::types::{PaymentHash, Preimage, SetId};
@@ -14,14 +14,14 @@ use muxd_common::input::amount::format_amount;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 
-/// Of `muxcli invoice try`.
+/// Amount and expiry of the test invoice that `muxcli invoice try` creates.
 const TRIED_MSAT: u64 = 1_000;
 const TRIED_SECS: u64 = 60;
 
 pub(super) async fn run(mut client: Client, command: InvoiceCommand, as_json: bool) -> Result<(), Failure> {
     let text = match command {
-        InvoiceCommand::Add(args) => return make::add(&mut client, args, as_json).await,
-        InvoiceCommand::Hold(args) => return make::hold(&mut client, args, as_json).await,
+        InvoiceCommand::Add(args) => return create_invoice::add(&mut client, args, as_json).await,
+        InvoiceCommand::Hold(args) => return create_invoice::hold(&mut client, args, as_json).await,
         InvoiceCommand::Show { hash, stale, qr } => {
             return show(&mut client, &hash, stale, qr, as_json).await;
         }
@@ -37,24 +37,24 @@ pub(super) async fn run(mut client: Client, command: InvoiceCommand, as_json: bo
                 set_id: set_bytes(set),
                 payment_request: payment_request.unwrap_or_default(),
             };
-            make::cancel(&mut client, request).await?;
+            create_invoice::cancel(&mut client, request).await?;
             if as_json { json(&value!({ "canceled": true })) } else { "canceled\n".to_owned() }
         }
     };
     output::print(&text)
 }
 
-/// If it cannot cancel the invoice, that ends by itself soon.
+/// Creates a test invoice and cancels it. If the cancellation fails, the invoice expires after [`TRIED_SECS`].
 async fn try_out(client: &mut Client, as_json: bool) -> Result<String, Failure> {
     let request = proto::AddInvoiceRequest {
         amount_msat: TRIED_MSAT,
         expiry_secs: TRIED_SECS,
-        idempotency_key: make::new_key(),
+        idempotency_key: create_invoice::new_key(),
         what: Some(What::Description("muxcli invoice try".to_owned())),
         ..Default::default()
     };
     let made = client
-        .call(Effect::Idempotent, request, async |channel, request| {
+        .call(CallEffect::Idempotent, request, async |channel, request| {
             InvoiceApi::new(channel).add_invoice(request).await
         })
         .await?;
@@ -62,11 +62,12 @@ async fn try_out(client: &mut Client, as_json: bool) -> Result<String, Failure> 
     for warning in &warnings {
         output::note(&format!("warning: {warning}"));
     }
-    make::cancel(client, proto::CancelInvoiceRequest { hash: hash.clone(), ..Default::default() }).await?;
+    create_invoice::cancel(client, proto::CancelInvoiceRequest { hash: hash.clone(), ..Default::default() })
+        .await?;
     Ok(if as_json {
         json(&value!({ "hash": hex::encode(&hash), "canceled": true, "warnings": warnings }))
     } else {
-        "made an invoice and canceled it\n".to_owned()
+        "created a test invoice and canceled it\n".to_owned()
     })
 }
 
@@ -79,7 +80,7 @@ async fn show(
 ) -> Result<(), Failure> {
     let request = proto::GetInvoiceRequest { hash: hash.0.to_vec().into(), consistency: consistency(stale) };
     let invoice = client
-        .call(Effect::Reads, request, async |channel, request| {
+        .call(CallEffect::Reads, request, async |channel, request| {
             InvoiceApi::new(channel).get_invoice(request).await
         })
         .await?
@@ -89,12 +90,13 @@ async fn show(
     if with_qr { qr::show(&invoice.payment_request, as_json) } else { Ok(()) }
 }
 
-/// Prints each page when it comes: there may be millions.
+/// Prints each page as it arrives, because there may be millions of invoices.
 async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(), Failure> {
     let header = ["ADDED", "NUMBER", "STATE", "AMOUNT", "RECEIVED", "HASH", "DESCRIPTION"];
-    let mut listed = if as_json { Listed::json("invoices") } else { Listed::table(&header, "No invoices.") };
+    let mut listed =
+        if as_json { PagedList::json("invoices") } else { PagedList::table(&header, "No invoices.") };
     let (mut left, mut after) = (args.limit, args.after);
-    // A page may be short although there is more.
+    // A short page does not mean that the list is complete.
     while left > 0 {
         let request = proto::ListInvoicesRequest {
             after_add_index: after,
@@ -104,17 +106,17 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
             consistency: consistency(args.stale),
         };
         let page = client
-            .call(Effect::Reads, request, async |channel, request| {
+            .call(CallEffect::Reads, request, async |channel, request| {
                 InvoiceApi::new(channel).list_invoices(request).await
             })
             .await?;
         left = left.saturating_sub(u32::try_from(page.invoices.len()).unwrap_or(u32::MAX));
         after = page.next_add_index;
         let text = match &mut listed {
-            Listed::Json(list) => list.page(page.invoices.iter().map(to_json)),
-            Listed::Table(list) => list.page(page.invoices.iter().map(row)),
+            PagedList::Json(list) => list.page(page.invoices.iter().map(to_json)),
+            PagedList::Table(list) => list.page(page.invoices.iter().map(row)),
         };
-        if !output::is_read(&text)? {
+        if !output::print_page(&text)? {
             return Ok(());
         }
         if after == 0 {
@@ -122,22 +124,24 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
         }
     }
     output::print(&match listed {
-        Listed::Json(list) => list.end(&[("next_add_index", after.into())]),
-        Listed::Table(list) => list.end(),
+        PagedList::Json(list) => list.end(&[("next_add_index", after.into())]),
+        PagedList::Table(list) => list.end(),
     })
 }
 
 fn settled(
     hash: Option<PaymentHash>,
-    preimage: Option<GivenPreimage>,
+    preimage: Option<PreimageArg>,
     set: Option<SetId>,
 ) -> Result<proto::SettleInvoiceRequest, Failure> {
-    let preimage = preimage.map(GivenPreimage::get).transpose()?;
+    let preimage = preimage.map(PreimageArg::get).transpose()?;
     let own = preimage.as_ref().map(Preimage::payment_hash);
     if let (Some(hash), Some(own)) = (hash, own)
         && hash != own
     {
-        return Err(Failure::Usage(format!("--preimage: it belongs to the hash {own}, not to {hash}")));
+        return Err(Failure::Usage(format!(
+            "--preimage: the preimage has the payment hash {own}, but the invoice has {hash}"
+        )));
     }
     Ok(proto::SettleInvoiceRequest {
         hash: hash.or(own).map_or_else(Default::default, |hash| hash.0.to_vec().into()),
@@ -146,21 +150,21 @@ fn settled(
     })
 }
 
-/// A second time the answer is the same.
+/// Settles an invoice. The call is idempotent.
 async fn settle(
     client: &mut Client,
     request: proto::SettleInvoiceRequest,
     as_json: bool,
 ) -> Result<String, Failure> {
     let answer = client
-        .call(Effect::Idempotent, request, async |channel, request| {
+        .call(CallEffect::Idempotent, request, async |channel, request| {
             InvoiceApi::new(channel).settle_invoice(request).await
         })
         .await?;
     Ok(if as_json {
         json(&value!({ "decision_index": answer.decision_index }))
     } else {
-        format!("decided to settle (number {})\n", answer.decision_index)
+        format!("decided to settle (decision index {})\n", answer.decision_index)
     })
 }
 
@@ -239,7 +243,7 @@ fn to_json(invoice: &proto::Invoice) -> Value {
     })
 }
 
-/// As everywhere: lower case.
+/// Returns the lower-case name of `state`, as used in all output.
 pub(super) fn state_name(state: proto::InvoiceState) -> &'static str {
     match state {
         proto::InvoiceState::Unspecified => "unknown",
@@ -253,8 +257,8 @@ pub(super) fn state_name(state: proto::InvoiceState) -> &'static str {
     }
 }
 
-impl State {
-    /// On the wire.
+impl InvoiceStateArg {
+    /// Returns the state's protobuf enum value.
     fn number(self) -> i32 {
         let state = match self {
             Self::Open => proto::InvoiceState::Open,
@@ -278,7 +282,7 @@ fn set_bytes(set: Option<SetId>) -> bytes::Bytes {
     set.map_or_else(Default::default, |set| set.0.to_vec().into())
 }
 
-/// For the watcher.
+/// Abbreviates a payment hash for `muxcli invoice watch`.
 pub(super) fn short_hash(hash: &[u8]) -> String {
     short(hash)
 }

@@ -23,20 +23,21 @@ use zeroize::Zeroizing;
 /// `muxcli bakemacaroon`
 #[derive(Debug, Args)]
 pub struct BakeArgs {
-    /// What it permits: entity:action, such as invoices:read, or single calls, such as uri:/lnrpc.Lightning/AddInvoice. Or all that
-    /// one of LND's own macaroons permits: admin, invoice, readonly.
+    /// Permissions to grant. Each is an entity:action pair such as invoices:read, a single RPC such as
+    /// uri:/lnrpc.Lightning/AddInvoice, or the name of one of LND's standard macaroons: admin, invoice or readonly.
     #[arg(required = true, value_name = "PERMISSION")]
-    pub permissions: Vec<Grant>,
-    /// Write it into this new file, readable for its owner alone. Left out: it is shown in hexadecimal.
+    pub permissions: Vec<PermissionGrant>,
+    /// Write the macaroon to this new file, readable only by its owner. Default: print it in hexadecimal.
     #[arg(long, alias = "save_to", value_name = "FILE")]
     pub save_to: Option<PathBuf>,
-    /// The root key that signs it; whoever revokes the key revokes all that it signed. Left out: a new one.
+    /// Id of the root key that signs the macaroon. Revoking a root key revokes all macaroons signed with it. Default: a
+    /// new root key.
     #[arg(long, alias = "root_key_id", value_name = "ID", value_parser = count::<u64>)]
     pub root_key_id: Option<u64>,
-    /// It ends after this time, in seconds or as in 12h, 30d.
+    /// Time until the macaroon expires, in seconds or with a unit such as 12h or 30d.
     #[arg(long, value_name = "TIME", value_parser = duration::seconds)]
     pub valid_for: Option<u64>,
-    /// Only calls from this address may use it.
+    /// Accept the macaroon only from this IP address.
     #[arg(long, alias = "ip_address", value_name = "IP")]
     pub ip_address: Option<IpAddr>,
 }
@@ -44,21 +45,21 @@ pub struct BakeArgs {
 /// `muxcli macaroon …`
 #[derive(Debug, Subcommand)]
 pub enum MacaroonCommand {
-    /// Lists the root keys that macaroons may be signed with.
+    /// List the ids of the valid root keys.
     List,
-    /// Revokes all macaroons of a root key, for good.
+    /// Permanently revoke a root key and all macaroons signed with it.
     Revoke {
-        /// Its number, as `muxcli bakemacaroon` and `lncli printmacaroon` show it.
+        /// Id of the root key, as shown by `muxcli bakemacaroon` and `lncli printmacaroon`.
         #[arg(value_name = "ROOT_KEY_ID", value_parser = count::<u64>)]
         id: u64,
     },
 }
 
-/// A word for permissions.
+/// The permissions that one command-line argument stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Grant(Vec<Permission>);
+pub struct PermissionGrant(Vec<Permission>);
 
-impl FromStr for Grant {
+impl FromStr for PermissionGrant {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -74,9 +75,10 @@ impl FromStr for Grant {
 
 pub(super) async fn bake(client: &Client, asked: BakeArgs, as_json: bool) -> Result<String, Failure> {
     if let Some(file) = asked.save_to.as_ref().filter(|file| file.exists()) {
-        return Err(Failure::Refused(format!("{} exists: name a new file", file.display())));
+        return Err(Failure::Refused(format!("{} already exists: choose another file name", file.display())));
     }
-    // A key of its own, so that this one can be revoked without any other. Small enough for every JSON reader.
+    // A new root key lets this macaroon be revoked on its own. The id fits in 32 bits, so every JSON parser reads it
+    // exactly.
     let root_key_id =
         asked.root_key_id.unwrap_or_else(|| u64::from(rand::random_range(1_000_004..=u32::MAX)));
     let permissions = asked.permissions.into_iter().flat_map(|grant| grant.0);
@@ -92,11 +94,11 @@ pub(super) async fn bake(client: &Client, asked: BakeArgs, as_json: bool) -> Res
     let baked = Zeroizing::new(answer.into_inner().macaroon);
     let bytes = hex::decode(baked.as_str()).map(Zeroizing::new).unwrap_or_default();
     let mut macaroon = Macaroon::parse(&bytes)
-        .map_err(|error| Failure::Refused(format!("the cluster sent no macaroon: {error}")))?;
+        .map_err(|error| Failure::Refused(format!("the cluster returned an invalid macaroon: {error}")))?;
     if let Some(seconds) = asked.valid_for {
         let end = SystemClock::new().wall_ms().saturating_add(seconds.saturating_mul(1_000));
-        let caveat =
-            expiry_caveat(end).ok_or_else(|| Failure::Usage("--valid-for: that is too long".into()))?;
+        let caveat = expiry_caveat(end)
+            .ok_or_else(|| Failure::Usage("--valid-for: the duration is too long".into()))?;
         macaroon = macaroon.with_caveat(&caveat);
     }
     if let Some(address) = asked.ip_address {
@@ -116,7 +118,7 @@ pub(super) async fn bake(client: &Client, asked: BakeArgs, as_json: bool) -> Res
     Ok(if as_json {
         json(&value!({ "file": file, "root_key_id": root_key_id }))
     } else {
-        format!("{file} is written; to revoke it: muxcli macaroon revoke {root_key_id}\n")
+        format!("saved the macaroon to {file}; to revoke it, run: muxcli macaroon revoke {root_key_id}\n")
     })
 }
 
@@ -144,7 +146,7 @@ pub(super) async fn run(client: &Client, command: MacaroonCommand, as_json: bool
             Ok(if as_json {
                 json(&value!({ "root_key_id": id, "result": "is revoked" }))
             } else {
-                format!("root key {id} is revoked, with all macaroons that it signed\n")
+                format!("revoked root key {id} and all macaroons signed with it\n")
             })
         }
     }

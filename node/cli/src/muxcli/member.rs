@@ -2,9 +2,9 @@
 
 use super::args::MemberCommand;
 use super::connect::Client;
+use super::desired_members;
 use super::failure::Failure;
 use super::output::{json, note, table};
-use super::want;
 use mux_proto::mux::v1::{
     AddMemberRequest, FoundClusterRequest, ListMembersRequest, ListMembersResponse, MemberInfo,
     PromoteMemberRequest, RemoveMemberRequest, WantedMember,
@@ -14,13 +14,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-/// How long a new replica may take to copy the log, unless --timeout says otherwise.
+/// Default time that a new replica has to catch up with the Raft log.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
-/// Between two looks at how far it is.
-const LOOK: Duration = Duration::from_millis(500);
+/// Interval between progress checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Longer than the cluster takes for one change.
+/// Timeout for one membership change. It is longer than the cluster's own timeout.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub(super) async fn run(
@@ -33,23 +33,23 @@ pub(super) async fn run(
             let list = look(client).await.map_err(Failure::of_read)?;
             Ok(if as_json { json(&to_json(&list)) } else { to_text(&list) })
         }
-        MemberCommand::Want(wish) => want::run(client, &wish, false, as_json).await,
+        MemberCommand::Want(wish) => desired_members::run(client, &wish, false, as_json).await,
         MemberCommand::Add { id, address, learner } => {
             let message = AddMemberRequest { id, address, wait_and_promote: false };
             let request = client.request_within(message, CHANGE_TIMEOUT);
             let added = client.cluster().add_member(request).await.map_err(Failure::of_write)?.into_inner();
             if learner {
-                return Ok(changed(id, "learns", &added.warnings, as_json));
+                return Ok(changed(id, "learns", "was added as a learner", &added.warnings, as_json));
             }
             let warnings = promote_when_ready(client, id).await?;
-            Ok(changed(id, "votes", &warnings, as_json))
+            Ok(changed(id, "votes", "is now a voter", &warnings, as_json))
         }
         MemberCommand::Promote { id } => {
             let warnings = promote(client, id).await.map_err(Failure::of_write)?;
-            Ok(changed(id, "votes", &warnings, as_json))
+            Ok(changed(id, "votes", "is now a voter", &warnings, as_json))
         }
         MemberCommand::Remove { id, force } => {
-            // Not known: whatever is said about it must hold for both.
+            // If the member list is unavailable, the note below must cover both a running and a stopped replica.
             let members = list(client).await.unwrap_or_default();
             let is_up = members.iter().find(|member| member.id == id).map(|member| member.reachable);
             let timeout = client.timeout_or(CHANGE_TIMEOUT);
@@ -57,9 +57,9 @@ pub(super) async fn run(
             let answer =
                 client.cluster().remove_member(request).await.map_err(Failure::of_write)?.into_inner();
             if !as_json {
-                note(&format!("replica {id} {}; never use its id or its data again", its_end(is_up)));
+                note(&format!("replica {id} {}; never reuse its id or its data", exit_note(is_up)));
             }
-            Ok(changed(id, "is removed", &answer.warnings, as_json))
+            Ok(changed(id, "is removed", "was removed", &answer.warnings, as_json))
         }
     }
 }
@@ -68,17 +68,19 @@ pub(super) async fn run(
 pub(super) async fn found_cluster(client: &Client, as_json: bool) -> Result<String, Failure> {
     let request = client.request_within(FoundClusterRequest {}, client.timeout_or(CHANGE_TIMEOUT));
     client.cluster().found_cluster(request).await.map_err(Failure::of_write)?;
-    Ok(if as_json { json(&value!({ "result": "is founded" })) } else { "the cluster is founded\n".into() })
+    Ok(if as_json {
+        json(&value!({ "result": "is founded" }))
+    } else {
+        "the cluster was bootstrapped\n".into()
+    })
 }
 
-/// What becomes of the process of a replica that was removed.
-fn its_end(is_up: Option<bool>) -> &'static str {
+/// Describes when the process of a removed replica exits.
+fn exit_note(is_up: Option<bool>) -> &'static str {
     match is_up {
-        Some(true) => "ends by itself within seconds",
-        Some(false) => {
-            "was not heard from: should it come back, it ends as soon as it reaches one of the others"
-        }
-        None => "ends by itself, if it runs and reaches one of the others",
+        Some(true) => "will exit within seconds",
+        Some(false) => "is unreachable: if it comes back, it will exit as soon as it reaches another replica",
+        None => "will exit if it is running and can reach another replica",
     }
 }
 
@@ -97,20 +99,20 @@ async fn promote(client: &Client, id: u64) -> Result<Vec<String>, Status> {
     Ok(client.cluster().promote_member(request).await?.into_inner().warnings)
 }
 
-/// Says how far it is, and promotes it once the leader agrees that it has caught up.
+/// Reports a learner's progress, and promotes it once the leader confirms that it has caught up.
 async fn promote_when_ready(client: &Client, id: u64) -> Result<Vec<String>, Failure> {
     let deadline = Instant::now() + client.timeout_or(CATCH_UP_MAX);
     let mut said = String::new();
     loop {
         let progress = match list(client).await {
             Ok(members) => members.iter().find(|member| member.id == id).map_or_else(
-                || "is not a member any more".to_owned(),
+                || "is no longer a member".to_owned(),
                 |member| match member.lag_entries {
                     Some(lag) => format!("is {lag} entries behind"),
-                    None => "has not begun to copy the log".to_owned(),
+                    None => "has not started to replicate the Raft log".to_owned(),
                 },
             ),
-            Err(status) => format!("is being looked for: {}", status.message()),
+            Err(status) => format!("has an unknown status: {}", status.message()),
         };
         if progress != said {
             note(&format!("replica {id} {progress}"));
@@ -118,12 +120,14 @@ async fn promote_when_ready(client: &Client, id: u64) -> Result<Vec<String>, Fai
         }
         match promote(client, id).await {
             Ok(warnings) => return Ok(warnings),
-            Err(status) if status.code() == Code::Unavailable && Instant::now() + LOOK < deadline => {
-                sleep(LOOK).await;
+            Err(status)
+                if status.code() == Code::Unavailable && Instant::now() + POLL_INTERVAL < deadline =>
+            {
+                sleep(POLL_INTERVAL).await;
             }
             Err(status) if status.code() == Code::Unavailable => {
                 return Err(Failure::Unavailable(format!(
-                    "replica {id} learns but does not vote yet ({}); go on with: muxcli member promote {id}",
+                    "replica {id} is still a learner ({}); to finish, run: muxcli member promote {id}",
                     status.message()
                 )));
             }
@@ -132,14 +136,15 @@ async fn promote_when_ready(client: &Client, id: u64) -> Result<Vec<String>, Fai
     }
 }
 
-fn changed(id: u64, what: &str, warnings: &[String], as_json: bool) -> String {
+/// Formats the result of a membership change. `result` is the stable JSON value, and `text` is the wording for people.
+fn changed(id: u64, result: &str, text: &str, warnings: &[String], as_json: bool) -> String {
     if as_json {
-        return json(&value!({ "id": id, "result": what, "warnings": warnings }));
+        return json(&value!({ "id": id, "result": result, "warnings": warnings }));
     }
     for warning in warnings {
         note(&format!("warning: {warning}"));
     }
-    format!("replica {id} {what}\n")
+    format!("replica {id} {text}\n")
 }
 
 fn to_text(list: &ListMembersResponse) -> String {
@@ -148,7 +153,7 @@ fn to_text(list: &ListMembersResponse) -> String {
         let (name, nothing) = (wanted.name.clone(), || "-".to_owned());
         vec![name, nothing(), "wanted".to_owned(), "AWAITED".to_owned(), nothing(), nothing(), nothing()]
     });
-    let head = ["REPLICA", "ADDRESS", "ROLE", "STATE", "MATCHED", "LAG", "HEARD"];
+    let head = ["REPLICA", "ADDRESS", "ROLE", "STATE", "MATCHED", "LAG", "LAST CONTACT"];
     table(&head, list.members.iter().map(row).chain(awaited))
 }
 
@@ -163,9 +168,9 @@ fn row(member: &MemberInfo) -> Vec<String> {
         (false, false) => "learner",
     };
     let state = match (member.reachable, member.leaving) {
-        (true, true) => "leaves",
+        (true, true) => "leaving",
         (true, false) => "up",
-        (false, _) => "SILENT",
+        (false, _) => "UNREACHABLE",
     };
     let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     let heard = match member.heard_ms {

@@ -1,4 +1,4 @@
-//! Writing results. What others wrote, customers for example, stays text on the terminal.
+//! Writes command output. Control characters in untrusted text, such as invoice descriptions, are escaped.
 
 use super::failure::Failure;
 use comfy_table::{ContentArrangement, Table, presets};
@@ -6,18 +6,18 @@ use muxd_common::input::shown;
 use serde_json::Value;
 use std::io::Write as _;
 
-/// Writes a result to standard output. A reader that went away (`| head`) is no failure.
+/// Writes a result to standard output. A closed pipe (`| head`) is not an error.
 pub(super) fn print(text: &str) -> Result<(), Failure> {
-    is_read(text).map(drop)
+    print_page(text).map(drop)
 }
 
-/// The same for a text that is all this program's own, controls and all: nothing that anybody else wrote may be in it.
+/// Writes `text` to standard output without escaping control characters. `text` must not contain untrusted input.
 pub(super) fn print_own(text: &str) -> Result<(), Failure> {
     write(text).map(drop)
 }
 
-/// Writes a part of a result, and says whether there is still a reader for the next.
-pub(super) fn is_read(text: &str) -> Result<bool, Failure> {
+/// Writes part of a result to standard output. Returns `false` if the reader has closed the pipe.
+pub(super) fn print_page(text: &str) -> Result<bool, Failure> {
     write(&shown::lines(text))
 }
 
@@ -26,22 +26,22 @@ fn write(text: &str) -> Result<bool, Failure> {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(Failure::Refused(format!("cannot write the result: {error}"))),
+        Err(error) => Err(Failure::Refused(format!("cannot write to standard output: {error}"))),
     }
 }
 
-/// For people at the terminal: progress and warnings, beside the result.
+/// Writes a progress message or a warning to standard error.
 pub(super) fn note(text: &str) {
-    // Nobody may be listening.
+    // Standard error may be closed.
     let _ = writeln!(std::io::stderr(), "{}", shown::lines(text));
 }
 
-/// As [`note`], for what [`print_own`] may print.
+/// Writes `text` to standard error without escaping. As with [`print_own`], `text` must not contain untrusted input.
 pub(super) fn note_own(text: &str) {
     let _ = write!(std::io::stderr(), "{text}");
 }
 
-/// Columns without lines: easy on the eye and on `awk`.
+/// Formats a table without borders, which is easy to read and to process with `awk`.
 pub(super) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -52,7 +52,7 @@ pub(super) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
     lines(&table.to_string())
 }
 
-/// Names and values, one pair a line.
+/// Formats names and values, one pair per line.
 pub(super) fn pairs(rows: impl IntoIterator<Item = (&'static str, String)>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -62,7 +62,7 @@ pub(super) fn pairs(rows: impl IntoIterator<Item = (&'static str, String)>) -> S
     lines(&table.to_string())
 }
 
-/// Without the padding that presets leave at both ends.
+/// Strips the padding that table presets add at both ends of each line.
 fn lines(table: &str) -> String {
     let mut text = String::new();
     for line in table.lines() {
@@ -72,24 +72,24 @@ fn lines(table: &str) -> String {
     text
 }
 
-/// Pretty, for one result.
+/// Pretty-prints one JSON result.
 pub(super) fn json(value: &Value) -> String {
     format!("{}\n", shown::json(&format!("{value:#}")))
 }
 
-/// The first digits of a hash, enough to tell apart.
+/// Abbreviates a hash or key to its first 16 hexadecimal digits.
 pub(super) fn short(bytes: &[u8]) -> String {
     let mut text = hex::encode(bytes);
     text.truncate(16);
     text
 }
 
-/// Yes or no.
+/// Formats a boolean as `yes` or `no`.
 pub(super) fn yes(on: bool) -> String {
     if on { "yes" } else { "no" }.to_owned()
 }
 
-/// Whether new invoices name a front node.
+/// Formats the HEALTHY column, which shows whether new invoices have a route hint for a front node.
 pub(super) fn health(healthy: bool, disabled: bool) -> String {
     match (healthy, disabled) {
         (_, true) => "disabled",

@@ -1,28 +1,29 @@
-//! A payment request as a QR code on the terminal.
+//! Draws a payment request as a QR code in the terminal.
 //!
-//! Two rows of the code share one line, as halves of a character. The code brings its own black and white: in the terminal's colours
-//! it would be a negative on a dark one, which many wallets do not read.
+//! Half-block characters fit two rows of the code into one line. The colours are set explicitly to black on white,
+//! because a dark terminal theme would invert the code and many wallets cannot scan an inverted code.
 
 use super::failure::Failure;
 use super::output;
 use qrcode::{Color, EcLevel, QrCode};
 use std::io::{stderr, stdout};
 
-/// White around the code: what the standard wants, and what readers still take if there is no room for it.
+/// Widths of the white border, in modules: the standard width, and a narrower one that scanners still accept.
 const MARGINS: [usize; 2] = [4, 2];
 
-/// Black on white of the 256 colours that no theme changes.
+/// Escape sequence for black on white, using entries of the 256-colour palette that themes do not change.
 const BLACK_ON_WHITE: &str = "\x1b[38;5;16;48;5;231m";
 const AS_BEFORE: &str = "\x1b[0m";
 
-/// Of a terminal, in characters.
+/// The size of a terminal, in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Room {
+struct TerminalSize {
     columns: usize,
     lines: usize,
 }
 
-/// Prints it below the result; beside a result in JSON, which is for a program, on standard error.
+/// Prints the QR code below the result. If `beside` is set, prints it to standard error so that JSON output stays
+/// valid.
 pub(super) fn show(payment_request: &str, beside: bool) -> Result<(), Failure> {
     let size = if beside {
         rustix::termios::tcgetwinsize(stderr())
@@ -30,16 +31,19 @@ pub(super) fn show(payment_request: &str, beside: bool) -> Result<(), Failure> {
         rustix::termios::tcgetwinsize(stdout())
     };
     let room = match size {
-        Ok(size) if size.ws_col > 0 => Some(Room { columns: size.ws_col.into(), lines: size.ws_row.into() }),
-        // No terminal, or one that does not know: whoever reads it may have said how wide he is, as `watch` does.
+        Ok(size) if size.ws_col > 0 => {
+            Some(TerminalSize { columns: size.ws_col.into(), lines: size.ws_row.into() })
+        }
+        // The output is not a terminal, or its size is unknown. Programs such as `watch` pass the size in the
+        // environment.
         _ => variable("COLUMNS")
-            .map(|columns| Room { columns, lines: variable("LINES").unwrap_or(usize::MAX) }),
+            .map(|columns| TerminalSize { columns, lines: variable("LINES").unwrap_or(usize::MAX) }),
     };
-    // Upper case has a denser alphabet in QR codes, and means the same.
+    // QR codes encode upper case more compactly, and bech32 is case-insensitive.
     let picture = match draw(&payment_request.to_uppercase(), room) {
         Ok(picture) => picture,
         Err(why) => {
-            output::note(&format!("muxcli: no QR code: {why}"));
+            output::note(&format!("muxcli: cannot show a QR code: {why}"));
             return Ok(());
         }
     };
@@ -51,7 +55,7 @@ pub(super) fn show(payment_request: &str, beside: bool) -> Result<(), Failure> {
     }
     if let Some(room) = room.filter(|room| room.lines < lines) {
         output::note(&format!(
-            "muxcli: the QR code has {lines} lines and this terminal shows {}: make it higher, or its letters smaller",
+            "muxcli: the QR code needs {lines} lines but this terminal has {}: enlarge the window or reduce the font size",
             room.lines
         ));
     }
@@ -62,20 +66,22 @@ fn variable(name: &str) -> Option<usize> {
     std::env::var(name).ok()?.trim().parse().ok().filter(|size| *size > 0)
 }
 
+/// Renders `text` as a QR code.
+///
 /// # Errors
-/// Why it cannot be read there.
-fn draw(text: &str, room: Option<Room>) -> Result<String, String> {
+/// Returns a message if `text` is empty or too long, or if the terminal is too narrow.
+fn draw(text: &str, room: Option<TerminalSize>) -> Result<String, String> {
     if text.is_empty() {
-        return Err("of this invoice the cluster does not have the text".into());
+        return Err("the cluster does not have this invoice's payment request".into());
     }
-    // The lowest level of redundancy makes the smallest code: a screen has no scratches.
+    // The lowest error correction level gives the smallest code, and is sufficient on a screen.
     let code = QrCode::with_error_correction_level(text, EcLevel::L)
-        .map_err(|_| format!("{} characters are more than one can hold", text.len()))?;
+        .map_err(|_| format!("{} characters exceed the capacity of a QR code", text.len()))?;
     let columns = room.map_or(usize::MAX, |room| room.columns);
     let Some(margin) = MARGINS.into_iter().find(|margin| code.width() + 2 * margin <= columns) else {
         let least = code.width() + 2 * MARGINS[1];
         return Err(format!(
-            "it takes {least} columns and this terminal has {columns}: make it wider, or its letters smaller"
+            "it needs {least} columns but this terminal has {columns}: widen the window or reduce the font size"
         ));
     };
     let size = code.width() + 2 * margin;
@@ -105,11 +111,11 @@ mod tests {
     const TEXT: &str =
         "LNBC1PVJLUEZSP5ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSPP5QQQSYQCYQ5RQWZQFQQQSYQCYQ5RQWZQF";
 
-    fn room(columns: usize) -> Option<Room> {
-        Some(Room { columns, lines: 24 })
+    fn room(columns: usize) -> Option<TerminalSize> {
+        Some(TerminalSize { columns, lines: 24 })
     }
 
-    /// What a camera sees.
+    /// Converts the rendered text back into a grid in which `true` is black.
     fn seen(picture: &str) -> Vec<Vec<bool>> {
         let halves =
             |line: &str, black: [char; 2]| line.chars().map(|c| black.contains(&c)).collect::<Vec<_>>();
@@ -143,9 +149,9 @@ mod tests {
         let code = QrCode::with_error_correction_level(TEXT, EcLevel::L).unwrap();
         let least = code.width() + 4;
         let why = draw(TEXT, room(least - 1)).unwrap_err();
-        assert!(why.contains(&format!("takes {least} columns and this terminal has {}", least - 1)), "{why}");
+        assert!(why.contains(&format!("needs {least} columns but this terminal has {}", least - 1)), "{why}");
         assert!(draw(TEXT, None).is_ok(), "no terminal: there is room for anything");
-        assert!(draw(&"L".repeat(5_000), None).unwrap_err().contains("more than one can hold"));
+        assert!(draw(&"L".repeat(5_000), None).unwrap_err().contains("exceed the capacity"));
     }
 
     #[test]

@@ -2,9 +2,9 @@
 
 use super::args::SettingsArgs;
 use super::connect::{Client, ClusterApi};
+use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{json, pairs};
-use super::turns::Effect;
 use mux_proto::mux::v1::{GetStatusRequest, Settings, UpdateSettingsRequest};
 use serde_json::{Value, json as value};
 
@@ -15,7 +15,7 @@ pub(super) async fn run(
 ) -> Result<String, Failure> {
     let settings = if changes.is_empty() {
         client
-            .call(Effect::Reads, GetStatusRequest {}, async |channel, request| {
+            .call(CallEffect::Reads, GetStatusRequest {}, async |channel, request| {
                 ClusterApi::new(channel).get_status(request).await
             })
             .await?
@@ -32,7 +32,7 @@ pub(super) async fn run(
             lnd_settled_at_decision: changes.lnd_settled_at_decision,
         });
         client
-            .call(Effect::Idempotent, UpdateSettingsRequest { settings }, async |channel, request| {
+            .call(CallEffect::Idempotent, UpdateSettingsRequest { settings }, async |channel, request| {
                 ClusterApi::new(channel).update_settings(request).await
             })
             .await?

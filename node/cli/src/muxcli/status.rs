@@ -26,23 +26,23 @@ pub(super) async fn transfer_leader(
     Ok(if as_json {
         json(&value!({ "leader": answer.leader }))
     } else {
-        format!("replica {} leads\n", answer.leader)
+        format!("replica {} is the leader\n", answer.leader)
     })
 }
 
 fn to_text(status: &GetStatusResponse) -> String {
     let leader = match status.leader {
-        0 => "nobody".to_owned(),
+        0 => "none".to_owned(),
         leader => format!("replica {leader}, term {}", status.term),
     };
     let head = pairs([
         ("Cluster", format!("{} ({})", status.cluster_name, status.network)),
         ("Node", hex::encode(&status.pub_key)),
-        ("Asked", format!("replica {}, version {}", status.replica_id, status.version)),
+        ("Queried", format!("replica {}, version {}", status.replica_id, status.version)),
         ("Leader", leader),
         ("Quorum", if status.quorum { "in contact" } else { "NOT IN CONTACT" }.to_owned()),
         ("Log", format!("applied {} of {}", status.applied_index, status.commit_index)),
-        ("Level", feature_level(status)),
+        ("Feature level", feature_level(status)),
         ("Log time", format_ms(status.log_time_ms)),
         ("Invoices", counts(status)),
         ("Settle", settle_mode(status).to_owned()),
@@ -55,18 +55,18 @@ fn to_text(status: &GetStatusResponse) -> String {
         text.push_str("\nNo front node is registered.\n");
     } else {
         let header =
-            ["FRONT NODE", "HEALTHY", "REPLICA", "SESSION", "HEIGHT", "HELD", "UNRESOLVED", "LINK HERE"];
+            ["FRONT NODE", "HEALTHY", "REPLICA", "SESSION", "HEIGHT", "HELD", "UNRESOLVED", "LOCAL LINK"];
         text.push('\n');
         text.push_str(&table(&header, status.front_nodes.iter().map(node_row)));
     }
     text
 }
 
-/// Only of a cluster that was restored from a backup.
+/// Formats the progress of a restore. Returns an empty string if the cluster was not restored from a backup.
 fn restoration(status: &GetStatusResponse) -> String {
     let Some(restored) = &status.restoration else { return String::new() };
     let mut text = format!(
-        "\nRestored from a backup of entry {}, log time {}: {} HTLCs were in doubt, {} still are, {} differ, {} given up\n",
+        "\nRestored from a backup at log index {}, log time {}: {} HTLCs were in doubt, {} still are, {} differ, {} abandoned\n",
         restored.backup_index,
         format_ms(restored.backup_log_time_ms),
         restored.asked,
@@ -81,15 +81,15 @@ fn restoration(status: &GetStatusResponse) -> String {
         text.push_str(&format!("  differs   {}: {}\n", difference.htlc, difference.what));
     }
     for htlc in &restored.given_up {
-        text.push_str(&format!("  given up  {htlc}\n"));
+        text.push_str(&format!("  abandoned {htlc}\n"));
     }
     text
 }
 
 fn settle_mode(status: &GetStatusResponse) -> &'static str {
     match status.settings.as_ref().and_then(|settings| settings.auto_settle) {
-        Some(true) => "complete sets at once",
-        Some(false) => "when an application says so",
+        Some(true) => "automatically, when a payment is complete",
+        Some(false) => "when the application requests it",
         None => "unknown",
     }
 }
@@ -115,7 +115,7 @@ fn member_row(member: &Member) -> Vec<String> {
     vec![member.id.to_string(), member.address.clone(), role.to_owned(), lag, version.to_owned()]
 }
 
-/// With the members that keep it from rising.
+/// Formats the feature level, and lists the members that must be upgraded before it can rise.
 fn feature_level(status: &GetStatusResponse) -> String {
     let level = status.feature_level;
     let newest = status.members.iter().map(|member| member.feature_level_max).max().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! `muxcli invoice watch`: a line for each event, going on at another replica when one ends.
+//! `muxcli invoice watch`: prints one line per event, and resumes on another replica when the stream breaks.
 
 use super::args::WatchArgs;
 use super::connect::Client;
@@ -17,16 +17,16 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tonic::{Code, Streaming};
 
-/// Between attempts to find a replica.
+/// Pause between attempts to reach a replica.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Before a stream that worked is taken up again.
+/// Pause before resubscribing after a working stream ended.
 const RESUME_PAUSE: Duration = Duration::from_millis(50);
 
-/// After that it is asked whether it still belongs to the cluster.
+/// Time without events after which the client checks that the replica still has a quorum.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How long no replica may take the subscription, unless `--timeout` says otherwise.
+/// Default time for which the client retries while no replica accepts the subscription.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -> Result<(), Failure> {
@@ -37,8 +37,8 @@ pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -
         hash,
     };
     let patience = client.timeout_or(PATIENCE);
-    // Since when no replica took the subscription. Streams end all the time, by proxies and restarts: that is no news as long as
-    // the next one begins.
+    // The time since which no replica has accepted the subscription. Proxies and restarts often end streams, so that is
+    // not reported as long as resubscribing succeeds.
     let mut alone: Option<Instant> = None;
     loop {
         let failure = match subscribe(&client, &mut request).await {
@@ -50,7 +50,7 @@ pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -
                 }
             }
             Err(failure @ Failure::Unavailable(_)) if alone.is_none() => {
-                output::note(&format!("muxcli: {failure}; going on as soon as a replica answers"));
+                output::note(&format!("muxcli: {failure}; resuming as soon as a replica is available"));
                 alone = Some(Instant::now());
                 failure
             }
@@ -61,12 +61,12 @@ pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -
             return Err(failure);
         }
         tokio::time::sleep(if alone.is_some() { RETRY_PAUSE } else { RESUME_PAUSE }).await;
-        // The next turn reports it if this does not work either.
+        // If reconnecting fails, the next iteration reports the error.
         let _ = client.reconnect().await;
     }
 }
 
-/// Begins a stream. From then on nothing is missed, whatever happens to it.
+/// Opens an event stream, and records its start position in `request` so that a reconnect misses no events.
 async fn subscribe(
     client: &Client,
     request: &mut SubscribeEventsRequest,
@@ -74,16 +74,17 @@ async fn subscribe(
     let call = client.stream(request.clone());
     let answer = client.invoices().subscribe_events(call).await.map_err(failure)?;
     let after = answer.metadata().get(AFTER_SEQUENCE).and_then(|after| after.to_str().ok()?.parse().ok());
-    // An older replica does not tell; then it is "now" again until the first event.
+    // An older replica does not report the position, so reconnects start from the present until the first event
+    // arrives.
     if let Some(after) = after.filter(|_| request.from_now) {
-        output::note(&format!("muxcli: showing what comes after event {after}"));
+        output::note(&format!("muxcli: showing events after sequence number {after}"));
         request.after_sequence = after;
         request.from_now = false;
     }
     Ok(answer.into_inner())
 }
 
-/// Until the stream ends, or nothing more can happen to the one invoice.
+/// Prints events until the stream ends or the watched invoice reaches a final state.
 async fn follow(
     client: &Client,
     mut events: Streaming<SubscribeEventsResponse>,
@@ -94,12 +95,12 @@ async fn follow(
         let event = match timeout(SILENCE_MAX, events.message()).await {
             Ok(event) => event.map_err(failure)?,
             Err(_) => {
-                hears_of_the_cluster(client).await?;
+                check_quorum(client).await?;
                 continue;
             }
         };
-        let event = event.ok_or_else(|| Failure::Unavailable("the stream of events ended".into()))?;
-        // Each has its number: what comes a second time, from another replica perhaps, is known.
+        let event = event.ok_or_else(|| Failure::Unavailable("the event stream ended".into()))?;
+        // Skip duplicates, which can arrive after switching to another replica.
         if event.sequence <= request.after_sequence {
             continue;
         }
@@ -114,15 +115,15 @@ async fn follow(
     }
 }
 
-/// Replicas before 0.7.0 keep the stream open and silent when they lose their quorum.
-async fn hears_of_the_cluster(client: &Client) -> Result<(), Failure> {
+/// Checks that the replica has a quorum. Replicas before 0.7.0 keep the stream open and silent when they lose it.
+async fn check_quorum(client: &Client) -> Result<(), Failure> {
     if !client.has_choice() {
         return Ok(());
     }
     let request = client.request(ListInvoicesRequest { limit: 1, newest_first: true, ..Default::default() });
     match client.invoices().list_invoices(request).await.map_err(Failure::of_read) {
         Err(Failure::Unavailable(why)) => Err(Failure::Unavailable(why)),
-        // Whoever may only subscribe has heard from it, too.
+        // Any other response counts as success, such as a permission error for a macaroon that may only subscribe.
         _ => Ok(()),
     }
 }

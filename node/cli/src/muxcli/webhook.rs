@@ -13,76 +13,76 @@ use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 use std::time::Duration;
 
-/// Longer than a replica tries.
+/// Default timeout for a test or a redelivery. It is longer than a replica's own delivery timeout.
 const ATTEMPT_MAX: Duration = Duration::from_secs(45);
 
 /// `muxcli webhook …`
 #[derive(Debug, Subcommand)]
 pub enum WebhookCommand {
-    /// Registers a URL that hears of every change of an invoice from now on, and prints the secret that they are signed with.
+    /// Register a URL that receives all future invoice events, and print the secret that signs them.
     Add {
-        /// As in https://shop.example/payments
+        /// URL to send events to, such as https://shop.example/payments
         url: String,
-        /// For people.
+        /// Free-form description.
         #[arg(long, short, default_value = "")]
         description: String,
     },
-    /// Shows all webhooks and how far they are.
+    /// List the webhooks and their delivery progress.
     List,
-    /// Changes where a webhook goes, or its description.
+    /// Change the URL or the description of a webhook.
     Change {
-        /// Its number.
+        /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
-        /// The new URL.
+        /// New URL.
         #[arg(long, required_unless_present = "description")]
         url: Option<String>,
-        /// For people.
+        /// New description.
         #[arg(long, short)]
         description: Option<String>,
     },
-    /// Delivers nothing until it is resumed. Nothing is lost.
+    /// Pause deliveries until the webhook is resumed. No events are lost.
     Pause {
-        /// Its number.
+        /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
     },
-    /// Delivers again, beginning with what was missed.
+    /// Resume deliveries, starting with the events that were missed.
     Resume {
-        /// Its number.
+        /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
     },
-    /// Removes a webhook, with what it has not delivered.
+    /// Remove a webhook and discard its pending deliveries.
     Remove {
-        /// Its number.
+        /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
     },
-    /// Prints the secret again.
+    /// Print the signing secret of a webhook.
     Secret {
-        /// Its number.
+        /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
     },
-    /// Sends a test event once, and says what came of it.
+    /// Send one test event and report the result.
     Test {
-        /// Its number.
+        /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
     },
-    /// Shows events that were given up and not delivered since.
+    /// List dead letters: undelivered events that are no longer retried.
     DeadLetters {
-        /// Only this webhook's.
+        /// List only the dead letters of the webhook with this id.
         #[arg(value_parser = count::<u64>)]
         id: Option<u64>,
     },
-    /// Sends an event once more, and says what came of it. Delivered, it is no dead letter any more.
+    /// Send an event again and report the result. A successful delivery removes it from the dead letters.
     Redeliver {
-        /// The webhook's number.
+        /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
-        /// The event's, as `dead-letters` shows it.
+        /// Sequence number of the event, as shown by `dead-letters`.
         #[arg(value_parser = count::<u64>)]
         sequence: u64,
     },
@@ -100,14 +100,14 @@ pub(super) async fn run(
             Ok(if as_json {
                 json(&value!({ "webhooks": webhooks.iter().map(to_json).collect::<Vec<_>>() }))
             } else if webhooks.is_empty() {
-                "There is no webhook.\n".to_owned()
+                "No webhooks.\n".to_owned()
             } else {
                 to_table(&webhooks)
             })
         }
         WebhookCommand::Change { id, url, description } => {
             let request = UpdateWebhookRequest { id, url, description, paused: None };
-            update(client, request, "changed", as_json).await
+            update(client, request, "updated", as_json).await
         }
         WebhookCommand::Pause { id } => {
             let request = UpdateWebhookRequest { id, paused: Some(true), ..Default::default() };
@@ -115,12 +115,12 @@ pub(super) async fn run(
         }
         WebhookCommand::Resume { id } => {
             let request = UpdateWebhookRequest { id, paused: Some(false), ..Default::default() };
-            update(client, request, "active", as_json).await
+            update(client, request, "resumed", as_json).await
         }
         WebhookCommand::Remove { id } => {
             let request = client.request(RemoveWebhookRequest { id });
             client.webhooks().remove_webhook(request).await.map_err(Failure::of_write)?;
-            Ok(if as_json { json(&value!({ "removed": id })) } else { format!("webhook {id} is removed\n") })
+            Ok(if as_json { json(&value!({ "removed": id })) } else { format!("webhook {id} was removed\n") })
         }
         WebhookCommand::Secret { id } => {
             let request = client.request(GetWebhookSecretRequest { id });
@@ -131,7 +131,7 @@ pub(super) async fn run(
         WebhookCommand::Test { id } => {
             let request = client.request_within(TestWebhookRequest { id }, client.timeout_or(ATTEMPT_MAX));
             let answer = client.webhooks().test_webhook(request).await.map_err(Failure::of_read)?;
-            told(&answer.into_inner().attempt.unwrap_or_default(), as_json)
+            format_attempt(&answer.into_inner().attempt.unwrap_or_default(), as_json)
         }
         WebhookCommand::DeadLetters { id } => dead_letters(client, id, as_json).await,
         WebhookCommand::Redeliver { id, sequence } => {
@@ -140,7 +140,7 @@ pub(super) async fn run(
             let answer = client.webhooks().redeliver_event(request).await.map_err(Failure::of_read)?;
             let answer = answer.into_inner();
             warn(&answer.warnings);
-            told(&answer.attempt.unwrap_or_default(), as_json)
+            format_attempt(&answer.attempt.unwrap_or_default(), as_json)
         }
     }
 }
@@ -153,7 +153,7 @@ async fn add(client: &Client, url: String, description: String, as_json: bool) -
     Ok(if as_json {
         json(&value!({ "webhook": to_json(&webhook), "secret": answer.secret }))
     } else {
-        format!("webhook {} is added; its events are signed with\n{}\n", webhook.id, answer.secret)
+        format!("webhook {} was added; its signing secret is:\n{}\n", webhook.id, answer.secret)
     })
 }
 
@@ -168,7 +168,7 @@ async fn update(
     let answer = answer.into_inner();
     warn(&answer.warnings);
     let webhook = answer.webhook.unwrap_or_default();
-    Ok(if as_json { json(&to_json(&webhook)) } else { format!("webhook {} is {done}\n", webhook.id) })
+    Ok(if as_json { json(&to_json(&webhook)) } else { format!("webhook {} was {done}\n", webhook.id) })
 }
 
 fn warn(warnings: &[String]) {
@@ -183,7 +183,7 @@ async fn list(client: &Client) -> Result<Vec<Webhook>, Failure> {
 async fn dead_letters(client: &Client, id: Option<u64>, as_json: bool) -> Result<String, Failure> {
     let webhooks = list(client).await?;
     if let Some(id) = id.filter(|id| webhooks.iter().all(|webhook| webhook.id != *id)) {
-        return Err(Failure::Refused(format!("there is no webhook {id}")));
+        return Err(Failure::Refused(format!("webhook {id} does not exist")));
     }
     let wanted = webhooks.iter().filter(|webhook| id.is_none_or(|id| id == webhook.id));
     let letters: Vec<_> =
@@ -193,7 +193,7 @@ async fn dead_letters(client: &Client, id: Option<u64>, as_json: bool) -> Result
         return Ok(json(&value!({ "dead_letters": letters })));
     }
     if letters.is_empty() {
-        return Ok("No event was given up.\n".to_owned());
+        return Ok("No dead letters.\n".to_owned());
     }
     let rows = letters.iter().map(|(id, letter)| {
         vec![
@@ -205,12 +205,12 @@ async fn dead_letters(client: &Client, id: Option<u64>, as_json: bool) -> Result
             letter.error.clone(),
         ]
     });
-    Ok(table(&["WEBHOOK", "EVENT", "INVOICE", "ATTEMPTS", "GIVEN UP", "LAST ERROR"], rows))
+    Ok(table(&["WEBHOOK", "EVENT", "INVOICE", "ATTEMPTS", "FAILED AT", "LAST ERROR"], rows))
 }
 
-fn told(attempt: &Attempt, as_json: bool) -> Result<String, Failure> {
+fn format_attempt(attempt: &Attempt, as_json: bool) -> Result<String, Failure> {
     if !attempt.delivered {
-        return Err(Failure::Refused(format!("not delivered: {}", attempt.error)));
+        return Err(Failure::Refused(format!("delivery failed: {}", attempt.error)));
     }
     Ok(if as_json {
         json(&value!({
@@ -234,7 +234,7 @@ fn to_table(webhooks: &[Webhook]) -> String {
             webhook.description.clone(),
         ]
     });
-    table(&["ID", "STATE", "DELIVERED", "PENDING", "GIVEN UP", "URL", "DESCRIPTION"], rows)
+    table(&["ID", "STATE", "DELIVERED", "PENDING", "DEAD LETTERS", "URL", "DESCRIPTION"], rows)
 }
 
 fn to_json(webhook: &Webhook) -> Value {

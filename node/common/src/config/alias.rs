@@ -2,17 +2,18 @@
 
 use crate::input::shown::line;
 
-/// The longest alias, in bytes. It must fit into tables and metric labels.
+/// Maximum length of an alias in bytes, so that it fits into tables and metric labels.
 pub const ALIAS_LEN_MAX: usize = 32;
 
-/// What is wrong with a front node's alias, which stands in log lines and tables of people.
+/// Returns the reason why `alias` is invalid, if any. Aliases appear in log lines and tables, so they must be
+/// printable.
 pub fn wrong_alias(alias: &str) -> Option<&'static str> {
     if alias.trim().is_empty() {
-        Some("it is empty")
+        Some("the name is empty")
     } else if alias.len() > ALIAS_LEN_MAX {
-        Some("it is too long")
+        Some("the name is too long")
     } else if line(alias) != alias {
-        Some("it holds line ends or other characters that are not seen")
+        Some("the name contains line breaks or other non-printing characters")
     } else {
         None
     }

@@ -1,4 +1,4 @@
-//! The files that a configuration names: there, readable, of the right kind, and fitting together.
+//! Checks that the files in a configuration exist, are readable, have the right format and match each other.
 
 use super::problem::Problem;
 use crate::input::encoded;
@@ -18,28 +18,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A certificate that ends sooner is warned of.
+/// Remaining validity of a certificate, in seconds, below which a warning is reported.
 const ENDS_SOON_S: i64 = 30 * 86_400;
 
 const DAY_S: i64 = 86_400;
 
-/// What to do about [`is_in_tilde`].
-pub const TILDE_REMEDY: &str = "write the whole path: only a shell makes a home directory of ~";
+/// The remedy for a path that [`is_in_tilde`] detects.
+pub const TILDE_REMEDY: &str = "write the full path: only a shell expands ~ to the home directory";
 
-/// Whether somebody probably meant a home directory.
+/// Returns whether `path` contains an unexpanded `~`, which was probably meant as the home directory.
 pub fn is_in_tilde(path: &Path) -> bool {
     path.iter().any(|part| part == "~")
 }
 
-/// Looks at files and gathers what is wrong with them.
+/// Checks files and collects the errors and warnings.
 #[derive(Default)]
 pub struct Files {
+    /// The errors found so far.
     pub problems: Vec<Problem>,
+    /// The warnings found so far.
     pub warnings: Vec<Problem>,
 }
 
-/// PEM certificates, the end entity's first.
-pub type Chain = Vec<CertificateDer<'static>>;
+/// A certificate chain, starting with the end-entity certificate.
+pub type CertificateChain = Vec<CertificateDer<'static>>;
 
 impl Files {
     fn problem(&mut self, key: &str, wrong: impl Into<String>, remedy: impl Into<String>) {
@@ -53,7 +55,7 @@ impl Files {
                 let remedy = match error.kind() {
                     ErrorKind::IsADirectory => mounted::NO_FILE_REMEDY,
                     _ if is_in_tilde(path) => TILDE_REMEDY,
-                    _ => "correct the path, or make the file readable for this user",
+                    _ => "correct the path, or make the file readable by this user",
                 };
                 let is_missing = error.kind() == ErrorKind::NotFound;
                 let problem = Problem::new(key, format!("{}: {error}", mask::path(path)), remedy);
@@ -63,25 +65,27 @@ impl Files {
         }
     }
 
-    /// A file of certificates, each of which can be read.
-    pub fn certificates(&mut self, key: &str, path: &Path) -> Option<Chain> {
+    /// Reads a PEM file of certificates, and checks that each one can be parsed.
+    pub fn certificates(&mut self, key: &str, path: &Path) -> Option<CertificateChain> {
         let bytes = self.read(key, path)?;
-        let chain: Result<Chain, _> = CertificateDer::pem_slice_iter(&text_file::pem(&bytes)).collect();
+        let chain: Result<CertificateChain, _> =
+            CertificateDer::pem_slice_iter(&text_file::pem(&bytes)).collect();
         let wrong = match chain {
-            Ok(chain) if chain.is_empty() => "it holds no certificate".to_owned(),
+            Ok(chain) if chain.is_empty() => "the file contains no certificate".to_owned(),
             Ok(chain) => match chain.iter().find_map(|der| ends_at(der).err()) {
                 None => return Some(chain),
-                Some(why) => format!("a certificate in it cannot be read: {why}"),
+                Some(why) => format!("cannot parse a certificate in the file: {why}"),
             },
             Err(error) => text_file::why_no_pem(&error).to_owned(),
         };
-        let remedy = "put the certificate there in PEM (-----BEGIN CERTIFICATE-----)";
+        let remedy = "provide the certificate in PEM format (-----BEGIN CERTIFICATE-----)";
         self.problem(key, format!("{}: {wrong}", mask::path(path)), remedy);
         None
     }
 
-    /// A certificate and its private key.
-    pub fn key_pair(&mut self, cert: (&str, &PathBuf), key: (&str, &PathBuf)) -> Option<Chain> {
+    /// Reads a certificate and its private key, and checks that they match. Each argument is a configuration key and
+    /// its path.
+    pub fn key_pair(&mut self, cert: (&str, &PathBuf), key: (&str, &PathBuf)) -> Option<CertificateChain> {
         let chain = self.certificates(cert.0, cert.1);
         let secret = self.secret(key.0, key.1);
         let chain = chain?;
@@ -89,7 +93,7 @@ impl Files {
         let der = match PrivateKeyDer::from_pem_slice(&text_file::pem(&secret?)) {
             Ok(der) => der,
             Err(error) => {
-                let remedy = "put the private key there in PEM (-----BEGIN PRIVATE KEY-----)";
+                let remedy = "provide the private key in PEM format (-----BEGIN PRIVATE KEY-----)";
                 let wrong = text_file::why_no_pem(&error);
                 self.problem(key.0, format!("{}: {wrong}", mask::path(key.1)), remedy);
                 return None;
@@ -98,8 +102,9 @@ impl Files {
         match CertifiedKey::from_der(chain.clone(), der, &ring::default_provider()) {
             Ok(_) => Some(chain),
             Err(rustls::Error::InconsistentKeys(_)) => {
-                let wrong = format!("{} does not belong to {}", mask::path(key.1), cert.1.display());
-                self.problem(key.0, wrong, format!("use the key that {} was made for", cert.0));
+                let wrong =
+                    format!("{} does not match the certificate {}", mask::path(key.1), cert.1.display());
+                self.problem(key.0, wrong, format!("use the private key of the certificate in {}", cert.0));
                 None
             }
             Err(error) => {
@@ -110,33 +115,33 @@ impl Files {
         }
     }
 
-    /// A file that only its owner may read.
+    /// Reads a secret file, and reports an error if all users can access it.
     fn secret(&mut self, key: &str, path: &Path) -> Option<zeroize::Zeroizing<Vec<u8>>> {
         let bytes = self.read(key, path)?.into();
         if is_open(path) {
-            self.problem(key, format!("{} is open to every user", path.display()), closing(path));
+            self.problem(key, format!("{} is accessible to all users", path.display()), closing(path));
         }
         Some(bytes)
     }
 
-    /// An LND's macaroon. Whether it takes it only LND can say.
+    /// Checks that a file looks like an LND macaroon. Only LND can verify that the macaroon is valid.
     pub fn macaroon(&mut self, key: &str, path: &Path) {
         let Some(bytes) = self.read(key, path) else { return };
-        let remedy = "bake one, see docs/getting-started.md: `lncli bakemacaroon --save_to`";
+        let remedy = "create a macaroon with `lncli bakemacaroon --save_to` (see docs/getting-started.md)";
         if bytes.is_empty() {
             self.problem(key, format!("{} is empty", path.display()), remedy);
         } else if !encoded::is_of_lnd(&encoded::macaroon(&bytes)) {
-            let wrong = format!("{} does not look like a macaroon of LND", path.display());
+            let wrong = format!("{} does not look like an LND macaroon", path.display());
             self.warnings.push(Problem::new(key, wrong, remedy));
         }
         if is_open(path) {
-            let wrong = format!("{} is open to every user", path.display());
+            let wrong = format!("{} is accessible to all users", path.display());
             self.warnings.push(Problem::new(key, wrong, closing(path)));
         }
     }
 
-    /// Warns if a certificate has ended, or does so soon.
-    pub fn warn_of_end(&mut self, key: &str, chain: &Chain) {
+    /// Warns if a certificate in `chain` has expired or expires soon.
+    pub fn warn_of_end(&mut self, key: &str, chain: &CertificateChain) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
         let now = i64::try_from(now).unwrap_or(i64::MAX);
         let Some(end) = chain.iter().filter_map(|der| ends_at(der).ok()).min() else { return };
@@ -147,20 +152,20 @@ impl Files {
             } else {
                 format!("the certificate expires in {} days", left / DAY_S)
             };
-            let remedy = "put a new one in its place; a running replica takes it without a restart";
+            let remedy = "replace the certificate; a running replica reloads it without a restart";
             self.warnings.push(Problem::new(key, wrong, remedy));
         }
     }
 }
 
-/// Seconds since the Unix epoch.
+/// Returns the expiry time of a certificate, in seconds since the Unix epoch.
 fn ends_at(der: &CertificateDer<'_>) -> Result<i64, String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).map_err(|error| error.to_string())?;
     Ok(certificate.validity().not_after.timestamp())
 }
 
-/// What the other replicas would refuse in this replica's certificate. That it has expired is warned of elsewhere.
-pub fn wrong_issuer(ca: &Chain, own: &Chain, id: u64) -> Option<Problem> {
+/// Returns the reason why other replicas would reject this replica's certificate, if any. Expiry is checked separately.
+pub fn wrong_issuer(ca: &CertificateChain, own: &CertificateChain, id: u64) -> Option<Problem> {
     let mut roots = RootCertStore::empty();
     for certificate in ca {
         roots.add(certificate.clone()).ok()?;
@@ -176,16 +181,25 @@ pub fn wrong_issuer(ca: &Chain, own: &Chain, id: u64) -> Option<Problem> {
         rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
-            let remedy = format!("use the certificate of this replica: it must carry the DNS name {name}");
-            Some(Problem::new("raft.tls_cert", format!("it is not replica {id}'s certificate"), remedy))
+            let remedy = format!("use this replica's certificate, which must contain the DNS name {name}");
+            Some(Problem::new(
+                "raft.tls_cert",
+                format!("the certificate was not issued for replica {id}"),
+                remedy,
+            ))
         }
         rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => {
-            let remedy = "use the certificate and the authority of the same `muxd init`";
-            Some(Problem::new("raft.tls_cert", "it was not issued by the authority in raft.tls_ca", remedy))
+            let remedy = "use a certificate and a CA from the same run of `muxd init`";
+            Some(Problem::new(
+                "raft.tls_cert",
+                "the certificate was not issued by the CA in raft.tls_ca",
+                remedy,
+            ))
         }
-        // Expired, or not valid yet: there is a warning, and clocks can be wrong.
+        // An expired or not yet valid certificate is not an error here, because the clock may be wrong. Expiry causes a
+        // warning.
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! The three layers of a configuration, and which of them each value comes from.
+//! Merges the configuration file, the environment and `--set` flags, and tracks the source of each value.
 
 use super::problem::{ConfigError, Problem};
 use super::toml_format::Toml;
@@ -10,23 +10,23 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Prefix of the environment variables; [`SEPARATOR`] stands between section and key.
+/// Prefix of the environment variables. [`SEPARATOR`] separates the section from the key.
 const PREFIX: &str = "MUX__";
 const SEPARATOR: &str = "__";
 
-/// A key that is longer is none of ours.
+/// Maximum length of a key that is quoted in a syntax error. Longer text is not a valid key and could be a secret.
 const KEY_LENGTH_MAX: usize = 24;
 
-/// Where a value comes from.
+/// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// No layer has it.
+    /// The key is not set, so the default applies.
     Default,
-    /// The file.
+    /// The configuration file.
     File,
-    /// This environment variable.
+    /// The environment variable with this name.
     Environment(String),
-    /// `--set` of this key.
+    /// A `--set` flag for this key.
     Flag(String),
 }
 
@@ -41,7 +41,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// File, environment and flags, the later winning over the earlier.
+/// The configuration sources. Flags override the environment, which overrides the file.
 pub struct Layers {
     file: PathBuf,
     figment: Figment,
@@ -49,18 +49,18 @@ pub struct Layers {
 
 impl Layers {
     /// Reads the file (`section.key = value`), the environment and the flags (`section.key=value`, as TOML values or
-    /// bare text). The problems are those of flags that cannot be read.
+    /// bare text). Also returns a problem for each malformed flag.
     ///
     /// # Errors
-    /// [`ConfigError`]: there is no file, or it is not TOML.
+    /// Returns [`ConfigError`] if the file cannot be read or is not valid TOML.
     pub fn read(file: &Path, overrides: &[String]) -> Result<(Self, Vec<Problem>), ConfigError> {
         let fail = |problem| ConfigError { file: file.to_owned(), problems: vec![problem] };
         let bytes = std::fs::read(file).map_err(|error| {
             let remedy = match error.kind() {
                 ErrorKind::NotFound => {
-                    "give the right path with --config, or create a cluster with `muxd init`"
+                    "pass the correct path with --config, or create a cluster with `muxd init`"
                 }
-                _ => "make the file readable for this user, or give the right path with --config",
+                _ => "make the file readable by this user, or pass the correct path with --config",
             };
             fail(Problem::new("(file)", error.to_string(), remedy))
         })?;
@@ -68,8 +68,8 @@ impl Layers {
             .map_err(|error| fail(Problem::new("(file)", error.to_string(), "save the file as UTF-8")))?;
         if let Err(error) = text.parse::<toml::Table>() {
             let at = error.span().map_or(0, |span| span.start);
-            // Its own words for it quote the line, in which the seed may be.
-            let wrong = format!("it is not TOML: {}: {}", place_of(&text, at), error.message());
+            // Do not use the error's `Display` output. It quotes the line, which may contain the seed.
+            let wrong = format!("invalid TOML: {}: {}", place_of(&text, at), error.message());
             return Err(fail(Problem::new("(file)", wrong, remedy_at(&text, at))));
         }
         let environment = Env::prefixed(PREFIX).split(SEPARATOR).lowercase(true);
@@ -90,10 +90,10 @@ impl Layers {
         Ok((Self { file: file.to_owned(), figment }, problems))
     }
 
-    /// What the layers say together.
+    /// Returns the merged values of all sources.
     ///
     /// # Errors
-    /// [`ConfigError`]: a layer cannot be read at all.
+    /// Returns [`ConfigError`] if a source cannot be read.
     pub fn merged(&self) -> Result<Dict, ConfigError> {
         let data = self.figment.data().map_err(|error| ConfigError {
             file: self.file.clone(),
@@ -102,7 +102,7 @@ impl Layers {
         Ok(data.get(&Profile::Default).cloned().unwrap_or_default())
     }
 
-    /// Which layer said `section.key`. Elements of a list come from the layer that gave the list.
+    /// Returns the source of `section.key`. A list element has the same source as its list.
     pub fn origin(&self, key: &str) -> Origin {
         let key = key.split_once('[').map_or(key, |(list, _)| list);
         let Some(metadata) = self.figment.find_metadata(key) else { return Origin::Default };
@@ -115,7 +115,7 @@ impl Layers {
         }
     }
 
-    /// Where an operator has to look for a key: file, variable or flag.
+    /// Describes where the operator can change `key`: the file, an environment variable or a flag.
     pub fn place(&self, key: &str) -> String {
         match self.origin(key) {
             Origin::Default | Origin::File => self.file.display().to_string(),
@@ -124,14 +124,14 @@ impl Layers {
     }
 }
 
-/// Line, column and key of this byte.
+/// Describes the line, column and key at byte offset `at`.
 fn place_of(text: &str, at: usize) -> String {
     let before = text.get(..at).unwrap_or(text);
     let (lines, last) =
         before.rsplit_once('\n').map_or((0, before), |(lines, last)| (lines.matches('\n').count() + 1, last));
     let (line, column) = (lines + 1, last.chars().count() + 1);
     let key = text.lines().nth(lines).and_then(|line| line.split_once('=')).map(|(key, _)| key.trim());
-    // Base64 may end with the same sign.
+    // Base64 can also end in `=`, so quote only text that looks like a key.
     let is_key = |key: &&str| {
         key.len() <= KEY_LENGTH_MAX && key.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '_' | '.'))
     };
@@ -141,7 +141,8 @@ fn place_of(text: &str, at: usize) -> String {
     }
 }
 
-/// What to do about a mistake at this byte. Web pages and word processors put characters there that only look right.
+/// Suggests a fix for a syntax error at byte offset `at`. Text copied from web pages and word processors often contains
+/// look-alike spaces and quotes.
 fn remedy_at(text: &str, at: usize) -> String {
     let looks_right = |c: &char| {
         (c.is_whitespace() && !c.is_ascii()) || matches!(c, '“' | '”' | '„' | '‘' | '’' | '«' | '»')
@@ -149,14 +150,15 @@ fn remedy_at(text: &str, at: usize) -> String {
     let line = text.get(..at).map_or(0, |before| before.matches('\n').count());
     match text.lines().nth(line).and_then(|line| line.chars().find(looks_right)) {
         Some(copied) => format!(
-            "type the line anew: U+{:04X} was copied there, which only looks like a blank or a quotation mark",
+            "retype the line: it contains U+{:04X}, which only looks like a space or a quotation mark",
             u32::from(copied)
         ),
-        None => "correct that line; texts are written in quotes".to_owned(),
+        None => "correct that line; strings must be in quotes".to_owned(),
     }
 }
 
-/// Environment variables that are not read, although they were probably meant for one of these keys (`section.key`).
+/// Reports environment variables that are ignored, but look like a misspelling of the variable for one of `keys`
+/// (`section.key`).
 pub fn misnamed(variables: impl Iterator<Item = String>, keys: &[String]) -> Vec<Problem> {
     let letters = |name: &str| name.replace(['_', '.'], "").to_uppercase();
     let is_read =
@@ -164,7 +166,8 @@ pub fn misnamed(variables: impl Iterator<Item = String>, keys: &[String]) -> Vec
     let mut found = Vec::new();
     for name in variables.filter(|name| !is_read(name)) {
         if let Some(key) = keys.iter().find(|key| letters(&variable(key)) == letters(&name)) {
-            let mut problem = Problem::new(key, "it is not read", format!("rename it to {}", variable(key)));
+            let mut problem =
+                Problem::new(key, "the variable is ignored", format!("rename it to {}", variable(key)));
             problem.place = Origin::Environment(name).to_string();
             found.push(problem);
         }
@@ -172,7 +175,7 @@ pub fn misnamed(variables: impl Iterator<Item = String>, keys: &[String]) -> Vec
     found
 }
 
-/// The environment variable of a key.
+/// Returns the name of the environment variable for `key`.
 pub(super) fn variable(key: &str) -> String {
     format!("{PREFIX}{}", key.replace('.', SEPARATOR).to_uppercase())
 }

@@ -5,47 +5,47 @@ use crate::input::mask;
 use std::fmt;
 use std::path::PathBuf;
 
-/// Everything that is wrong with a configuration.
+/// All errors in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
     /// The file that was read.
     pub file: PathBuf,
-    /// What is wrong, each with its remedy.
+    /// The errors, each with a suggested fix.
     pub problems: Vec<Problem>,
 }
 
-/// One mistake, or something that works but is probably not meant.
+/// One error or warning about a configuration key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// File, environment variable or flag; empty until it is known.
+    /// The file, environment variable or flag that set the key. Empty until the source is known.
     pub place: String,
-    /// `section.key`.
+    /// The key, as `section.key`.
     pub key: String,
-    /// What is wrong with it.
+    /// The description of the problem.
     pub wrong: String,
-    /// What to do.
+    /// The suggested fix.
     pub remedy: String,
-    /// Earlier versions took it. A replica that runs with it goes on.
+    /// Whether earlier versions accepted this value. If so, a replica that already runs with it may keep running.
     pub was_taken: bool,
-    /// It is about a file that is not there.
+    /// Whether the problem is a missing file.
     pub is_missing: bool,
 }
 
 impl Problem {
-    /// Whatever is quoted: a secret in it is masked.
+    /// Creates a problem, and masks any secret in the three texts.
     pub fn new(key: impl Into<String>, wrong: impl Into<String>, remedy: impl Into<String>) -> Self {
         let [key, wrong, remedy] = [key.into(), wrong.into(), remedy.into()].map(|text| mask::message(&text));
         Self { place: String::new(), key, wrong, remedy, was_taken: false, is_missing: false }
     }
 
-    /// The same, of what earlier versions took.
+    /// Creates a problem like [`Problem::new`], for a value that earlier versions accepted.
     pub fn new_one(key: impl Into<String>, wrong: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { was_taken: true, ..Self::new(key, wrong, remedy) }
     }
 }
 
 impl ConfigError {
-    /// Whether nothing is wrong but that the files of these keys are not there.
+    /// Returns whether the only problems are missing files for `keys`.
     pub fn is_only_missing(&self, keys: &[&str]) -> bool {
         self.problems.iter().all(|problem| problem.is_missing && keys.contains(&problem.key.as_str()))
     }
@@ -70,12 +70,12 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// Whether a key is another one, or in it.
+/// Returns whether `key` equals `other` or is nested under it.
 pub fn is_below(key: &str, other: &str) -> bool {
     key.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// Says of each problem where its key was given.
+/// Sets the `place` of each problem to the source of its key.
 pub fn placed(mut problems: Vec<Problem>, layers: &Layers) -> Vec<Problem> {
     for problem in &mut problems {
         problem.place = mask::message(&layers.place(&problem.key));

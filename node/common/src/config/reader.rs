@@ -1,7 +1,7 @@
-//! From the merged layers to typed sections, finding every key that is unknown, missing or of the wrong kind.
+//! Deserializes the merged configuration into typed sections, and reports every unknown, missing or mistyped key.
 //!
-//! A key that is wrong is noted and replaced by the example's value, and reading goes on: so one run finds all
-//! mistakes. A configuration with such a key is never used.
+//! An invalid value is recorded and replaced by the example's value, so that one pass finds all errors. A configuration
+//! with a replaced value is never used.
 
 use super::layers::variable;
 use super::problem::Problem;
@@ -11,19 +11,19 @@ use figment::value::{Dict, Value};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 
-/// Names this similar are suggested (Jaro-Winkler; 1 is equal).
+/// Minimum Jaro-Winkler similarity for suggesting a key name. Identical names score 1.
 const SIMILAR: f64 = 0.8;
 
-/// Nobody reads on: with so many mistakes the file is another one, or was damaged.
+/// Maximum number of errors to report. A file with more errors is probably the wrong file, or corrupt.
 const MISTAKES_MAX: usize = 100;
 
-/// What serde calls one.
+/// serde's description of the boolean type.
 const A_SWITCH: &str = "a boolean";
 
-/// Where it begins in what a parser says.
+/// The text that separates the cause from the remedy in the errors of the input parsers.
 const REMEDY: &str = ": write ";
 
-/// Takes one section after the other out of what was given.
+/// Deserializes a configuration section by section, and collects the errors.
 pub struct Reader<'a> {
     /// A valid value for every key.
     pub example: &'a Dict,
@@ -32,11 +32,13 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Creates a reader that replaces invalid values with those in `example`.
     pub fn new(example: &'a Dict) -> Self {
         Self { example, problems: Vec::new(), replaced: BTreeSet::new() }
     }
 
-    /// What is left belongs nowhere. Everything that is wrong, and the keys whose value is the example's.
+    /// Reports the unread keys in `left` as unknown. Returns all problems, and the keys whose values were replaced by
+    /// the example's.
     pub fn finish(mut self, left: &Dict) -> (Vec<Problem>, BTreeSet<String>) {
         for name in left.keys().take(MISTAKES_MAX) {
             let known: Vec<&str> = self.example.keys().map(String::as_str).collect();
@@ -44,14 +46,14 @@ impl<'a> Reader<'a> {
         }
         if self.is_full() {
             self.problems.truncate(MISTAKES_MAX);
-            let wrong =
-                format!("there are more mistakes than these {MISTAKES_MAX}, and nobody looked further");
-            let remedy = "see whether it is the right file, or mend these first";
-            self.problems.push(Problem::new("all of it", wrong, remedy));
+            let wrong = format!("too many errors: only the first {MISTAKES_MAX} are shown");
+            let remedy = "check that this is the right file, or fix these errors first";
+            self.problems.push(Problem::new("(file)", wrong, remedy));
         }
         (self.problems, self.replaced)
     }
 
+    /// Removes the section `name` from `given` and deserializes it.
     pub fn section<T: DeserializeOwned>(&mut self, given: &mut Dict, name: &str) -> T {
         let model = self.example.get(name).and_then(Value::as_dict).cloned().unwrap_or_default();
         let value = given.remove(name).unwrap_or_else(|| Dict::new().into());
@@ -59,7 +61,7 @@ impl<'a> Reader<'a> {
         self.table(name, value, &model)
     }
 
-    /// `[[name]]` blocks.
+    /// Reads all `[[name]]` blocks.
     pub fn tables<T: DeserializeOwned>(&mut self, given: &mut Dict, name: &str) -> Vec<T> {
         let models = self.example.get(name).and_then(Value::as_array).and_then(|all| all.first());
         let model = models.and_then(Value::as_dict).cloned().unwrap_or_default();
@@ -72,26 +74,28 @@ impl<'a> Reader<'a> {
         read
     }
 
+    /// Returns the elements of `value`, and records an error at `path` if it is set but is not a list.
     pub fn list(&mut self, path: &str, value: Option<Value>) -> Vec<Value> {
         match value {
             None => Vec::new(),
             Some(Value::Array(_, list)) => list,
             Some(_) => {
                 self.replaced.insert(path.to_owned());
-                let remedy = format!("write one [[{path}]] block for each");
-                self.problems.push(Problem::new(path, "it must be a list of tables", remedy));
+                let remedy = format!("write one [[{path}]] block per entry");
+                self.problems.push(Problem::new(path, "expected a list of tables", remedy));
                 Vec::new()
             }
         }
     }
 
+    /// Returns `value` as a table, and records an error at `path` if it is not one.
     pub fn dict(&mut self, path: &str, value: Value) -> Dict {
         match value {
             Value::Dict(_, dict) => dict,
             _ => {
                 self.replaced.insert(path.to_owned());
-                let remedy = format!("write [{path}] and its keys below");
-                self.problems.push(Problem::new(path, "it must be a table", remedy));
+                let remedy = format!("write [{path}] followed by its keys");
+                self.problems.push(Problem::new(path, "expected a table", remedy));
                 Dict::new()
             }
         }
@@ -101,9 +105,9 @@ impl<'a> Reader<'a> {
         self.problems.len() >= MISTAKES_MAX
     }
 
-    /// Reads one table, key by key if need be.
+    /// Deserializes one table, and records and replaces invalid keys one at a time.
     pub fn table<T: DeserializeOwned>(&mut self, path: &str, mut given: Dict, model: &Dict) -> T {
-        // Each turn mends one key, or takes it out of its quotes; a table has no more than this many.
+        // Each iteration replaces or unquotes one key, so two iterations per key are enough.
         for _ in 0..=given.len().saturating_add(model.len()).saturating_mul(2) {
             match Value::from(given.clone()).deserialize::<T>() {
                 Ok(read) => return read,
@@ -111,13 +115,13 @@ impl<'a> Reader<'a> {
                     self.replaced.insert(path.to_owned());
                     break;
                 }
-                Err(error) => self.mend(path, &error, &mut given, model),
+                Err(error) => self.recover(path, &error, &mut given, model),
             }
         }
         Value::from(model.clone()).deserialize().expect("the example has a value of every key")
     }
 
-    fn mend(&mut self, path: &str, error: &figment::Error, given: &mut Dict, model: &Dict) {
+    fn recover(&mut self, path: &str, error: &figment::Error, given: &mut Dict, model: &Dict) {
         match &error.kind {
             Kind::UnknownField(name, known) => {
                 given.remove(name);
@@ -126,10 +130,10 @@ impl<'a> Reader<'a> {
             Kind::MissingField(name) => {
                 let key = format!("{path}.{name}");
                 let remedy = match path.contains('[') {
-                    true => "add it".to_owned(),
-                    false => format!("set it in the file, by --set, or in {}", variable(&key)),
+                    true => "add the key".to_owned(),
+                    false => format!("set it in the file, with --set, or in {}", variable(&key)),
                 };
-                self.problem(&key, "it is missing".to_owned(), &remedy);
+                self.problem(&key, "this required key is missing".to_owned(), &remedy);
                 self.replace(given, model, name);
             }
             kind => {
@@ -164,6 +168,7 @@ impl<'a> Reader<'a> {
         };
     }
 
+    /// Records that the key `name` in the table `path` is unknown, and suggests one of the `known` keys.
     pub fn unknown(&mut self, path: &str, name: &str, known: &[&str]) {
         let key = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
         let similar = |known: &&&str| strsim::jaro_winkler(name, known);
@@ -172,15 +177,15 @@ impl<'a> Reader<'a> {
             section.as_dict().is_some_and(|section| section.contains_key(name)) && !path.is_empty()
         });
         let remedy = match (best.filter(|best| similar(best) >= SIMILAR), elsewhere) {
-            (Some(best), _) => format!("did you mean {best:?}? There are: {}", known.join(", ")),
-            (None, Some((section, _))) => format!("it belongs into [{section}]"),
+            (Some(best), _) => format!("did you mean {best:?}? Valid keys: {}", known.join(", ")),
+            (None, Some((section, _))) => format!("move it to [{section}]"),
             (None, None) => format!("remove it, or use one of: {}", known.join(", ")),
         };
-        self.problems.push(Problem::new(key, "there is no such key", remedy));
+        self.problems.push(Problem::new(key, "unknown key", remedy));
     }
 }
 
-/// The number, or yes or no, that somebody put in quotes. `None`: it is neither, or was not quoted.
+/// Converts a quoted number or boolean to its value. Returns `None` for any other value.
 fn unquoted(value: &Value, expected: &str) -> Option<Value> {
     let text = value.as_str()?.trim();
     if expected == A_SWITCH {
@@ -189,12 +194,12 @@ fn unquoted(value: &Value, expected: &str) -> Option<Value> {
     text.parse::<u64>().map(Value::from).or_else(|_| text.parse::<f64>().map(Value::from)).ok()
 }
 
-/// Whether this key names a file with a secret.
+/// Returns whether the key `name` holds the path of a secret file.
 fn is_file_of_secret(name: &str) -> bool {
     matches!(name, "seed_file" | "tls_key" | "macaroon")
 }
 
-/// What a key takes, for people who do not write programs.
+/// Translates serde's name of an expected type into plain words.
 fn in_words(expected: &impl ToString) -> String {
     match expected.to_string().as_str() {
         "u8" => format!("a whole number up to {}", u8::MAX),
@@ -212,14 +217,14 @@ fn explain(kind: &Kind, name: &str) -> (String, String) {
         Kind::UnknownVariant(value, known) => {
             (format!("{value:?} is not allowed"), format!("use one of: {}", known.join(", ")))
         }
-        // What was found may be the secret itself instead of its file's name.
+        // Do not quote the value, which may be the secret itself instead of its path.
         Kind::InvalidType(..) | Kind::InvalidValue(..) if is_file_of_secret(name) => {
-            ("it must be the path of a file".to_owned(), "write the path in quotes".to_owned())
+            ("expected the path of a file".to_owned(), "write the path in quotes".to_owned())
         }
         Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
-            (format!("it is {found}, but must be {}", in_words(expected)), "correct the value".to_owned())
+            (format!("found {found}, expected {}", in_words(expected)), "correct the value".to_owned())
         }
-        // Parsers say what to write instead.
+        // The errors of the input parsers include a remedy.
         Kind::Message(why) if why.contains(REMEDY) => {
             let (wrong, remedy) = why.split_once(REMEDY).unwrap_or((why.as_str(), ""));
             (wrong.to_owned(), format!("write {remedy}"))

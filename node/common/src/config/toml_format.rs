@@ -1,9 +1,10 @@
-//! TOML for figment, by the parser that the rest of this crate uses. figment's own brings an older one along.
+//! A TOML provider for figment that uses this crate's `toml` version. figment's own provider would add an older
+//! version.
 
 use figment::providers::Format;
 use serde::de::DeserializeOwned;
 
-/// A configuration in TOML.
+/// The TOML configuration format.
 pub struct Toml;
 
 impl Format for Toml {

@@ -1,65 +1,70 @@
-//! Where something listens: `host:port`, and what people copy instead.
+//! Parses network addresses: `host:port`, and the variants that users often paste.
 
-use super::typed::plain;
+use super::normalize::plain;
 use serde::de::{Deserializer, Error, Visitor};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// LND's gRPC listener, and this program's own.
+/// Default gRPC port of LND and of `muxd`.
 pub const GRPC_PORT: u16 = 10_009;
 
-/// The port for Lightning peers, which speak no gRPC.
+/// Default Lightning peer-to-peer port, which does not serve gRPC.
 const PEER_PORT: u16 = 9_735;
 
-/// LND's REST listener.
+/// Default REST port of LND.
 const REST_PORT: u16 = 8_080;
 
-/// Digits of a node's public key.
+/// Number of hexadecimal digits in a node's public key.
 const PUBKEY_DIGITS: usize = 66;
 
-/// Of a host's name, and of what stands between two of its points.
+/// Maximum lengths of a host name and of one of its labels.
 const NAME_LENGTH_MAX: usize = 253;
 const PART_LENGTH_MAX: usize = 63;
 
-/// An address that can be connected to.
+/// A host and port to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// A name or an IP address, in brackets if it is one of IPv6.
+    /// A host name or an IP address. An IPv6 address is in brackets.
     host: String,
     port: u16,
 }
 
-/// Why a text is no address.
+/// The reason why a text is not a valid address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{wrong}: {remedy}")]
-pub struct NoAddress {
-    /// What is wrong with it.
+pub struct AddressError {
+    /// The description of the problem.
     pub wrong: String,
-    /// What to write instead.
+    /// The suggested fix.
     pub remedy: String,
-    /// Earlier versions took it, and reached nobody.
+    /// Whether earlier versions accepted this address, although they could not connect to it.
     pub was_taken: bool,
 }
 
-impl NoAddress {
+/// The former name of [`AddressError`].
+#[deprecated(since = "0.7.0", note = "renamed to `AddressError`")]
+pub type NoAddress = AddressError;
+
+impl AddressError {
     fn new(wrong: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { wrong: wrong.into(), remedy: remedy.into(), was_taken: false }
     }
 }
 
 impl Address {
-    /// Reads `host:port`. A scheme before it and a slash after it say nothing new. `default_port`: what stands for none.
+    /// Parses `host:port`, and ignores a transport scheme and a trailing slash. `default_port` applies if there is no
+    /// port.
     ///
     /// # Errors
-    /// [`NoAddress`]: it is for something else, or could be two.
-    pub fn parse(text: &str, default_port: Option<u16>) -> Result<Self, NoAddress> {
+    /// Returns [`AddressError`] if the text is malformed, ambiguous or another kind of address.
+    pub fn parse(text: &str, default_port: Option<u16>) -> Result<Self, AddressError> {
         let plain = plain(text);
         let rest = match plain.split_once("://") {
             Some((scheme, rest)) if is_transport(scheme) => rest,
-            // What follows may be secret: lndconnect carries the macaroon.
+            // Do not quote the rest, which may be secret: an lndconnect URI contains the macaroon.
             Some((scheme, _)) => {
-                return Err(NoAddress::new(
-                    format!("{scheme:?} addresses are not for this"),
+                return Err(AddressError::new(
+                    format!("the scheme {scheme:?} is not supported"),
                     "write host:port",
                 ));
             }
@@ -70,35 +75,39 @@ impl Address {
             let is_node = user.len() == PUBKEY_DIGITS && user.bytes().all(|byte| byte.is_ascii_hexdigit());
             return Err(if is_node {
                 let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
-                let wrong = "this is where Lightning peers reach a node";
-                NoAddress::new(wrong, format!("write where its gRPC listens, as a rule {host}:{GRPC_PORT}"))
+                let wrong = "this is a node URI for Lightning peers";
+                AddressError::new(wrong, format!("write the node's gRPC address, usually {host}:{GRPC_PORT}"))
             } else {
-                NoAddress::new("it begins with a user's name", "write host:port")
+                AddressError::new("the address must not contain a user name", "write host:port")
             });
         }
         let (host, port) = divided(rest)?;
         if !is_host(&host) {
-            let wrong = format!("{text:?} is no address: {host:?} is neither a name nor an IP address");
+            let wrong =
+                format!("invalid address {text:?}: {host:?} is neither a host name nor an IP address");
             let seen = |c: char| !c.is_whitespace() && !matches!(c, '/' | '?' | '#' | '"' | ',' | '*');
             let was_taken = !host.is_empty() && host.chars().all(seen);
-            return Err(NoAddress { was_taken, ..NoAddress::new(wrong, "write host:port") });
+            return Err(AddressError { was_taken, ..AddressError::new(wrong, "write host:port") });
         }
         let port = match port {
             Some(port) => port.parse().ok().filter(|port| *port > 0).ok_or_else(|| {
-                NoAddress::new(format!("{text:?} is no address: {port:?} is no port"), "write host:port")
+                AddressError::new(
+                    format!("invalid address {text:?}: {port:?} is not a valid port"),
+                    "write host:port",
+                )
             })?,
             None => default_port.ok_or_else(|| {
-                NoAddress::new(format!("{text:?} is no address: it has no port"), "write host:port")
+                AddressError::new(format!("invalid address {text:?}: the port is missing"), "write host:port")
             })?,
         };
         Ok(Self { host, port })
     }
 
-    /// Where a process has to listen that is to be reached here: on all interfaces of the machine, and if the address is the
-    /// machine's own, on that alone.
+    /// Returns the socket address that a process must bind to be reachable at this address: the loopback interface for
+    /// a loopback address, otherwise all interfaces.
     #[must_use]
     pub fn listening(&self) -> SocketAddr {
-        // The system lets that of IPv6 take connections of both kinds.
+        // The IPv6 wildcard address also accepts IPv4 connections.
         let interfaces: IpAddr = match (self.is_loopback(), self.host.starts_with('[')) {
             (false, true) => Ipv6Addr::UNSPECIFIED.into(),
             (false, false) => Ipv4Addr::UNSPECIFIED.into(),
@@ -108,31 +117,31 @@ impl Address {
         SocketAddr::from((interfaces, self.port))
     }
 
-    /// Whether it is on this machine, whoever reads it.
+    /// Returns whether the host is `localhost` or a loopback address.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         let host = self.host.trim_start_matches('[').trim_end_matches(']');
         host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 
-    /// What is not meant, with what to do about it, if others are to reach it.
+    /// Returns a problem and its remedy if the host is a wildcard address, which other machines cannot connect to.
     #[must_use]
     pub fn doubt(&self) -> Option<(String, String)> {
         let host = self.host.trim_start_matches('[').trim_end_matches(']');
         host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()).then(|| {
-            let wrong = format!("{host} is where a program listens, not where others reach it");
-            (wrong, "write the name or address of its machine".into())
+            let wrong = format!("{host} is a listen address that other machines cannot connect to");
+            (wrong, "write the machine's host name or IP address".into())
         })
     }
 
-    /// What is probably not meant, with what to do about it, if gRPC of an LND is to be there.
+    /// Returns a problem and its remedy if this is unlikely to be a usable address of LND's gRPC API.
     #[must_use]
     pub fn doubt_as_lnd(&self) -> Option<(String, String)> {
-        let remedy = format!("LND's gRPC listens at port {GRPC_PORT}, unless its rpclisten says otherwise");
+        let remedy = format!("use LND's gRPC port, which is {GRPC_PORT} unless rpclisten sets another");
         match self.port {
             _ if self.host.to_ascii_lowercase().ends_with(".onion") => Some((
-                "no Tor proxy is supported".into(),
-                "use an address that is reached without one, such as one of a VPN".into(),
+                "Tor addresses are not supported".into(),
+                "use an address that is reachable without Tor, for example through a VPN".into(),
             )),
             PEER_PORT => Some((format!("{PEER_PORT} is the port for Lightning peers"), remedy)),
             REST_PORT => Some((format!("{REST_PORT} is the port of LND's REST API"), remedy)),
@@ -141,12 +150,11 @@ impl Address {
     }
 }
 
-/// The name or IP address of a host, also if somebody copied it with scheme and port; or all hosts of a domain, as certificates
-/// name them (`*.example.org`).
+/// Parses a host name, an IP address or a certificate wildcard (`*.example.org`), and drops any scheme and port.
 ///
 /// # Errors
-/// [`NoAddress`].
-pub fn host(text: &str) -> Result<String, NoAddress> {
+/// Returns [`AddressError`] if the text contains no valid host.
+pub fn host(text: &str) -> Result<String, AddressError> {
     let plain = plain(text);
     if plain.parse::<IpAddr>().is_ok() {
         return Ok(plain);
@@ -156,16 +164,16 @@ pub fn host(text: &str) -> Result<String, NoAddress> {
     Ok(format!("{any}{}", address.host.trim_start_matches('[').trim_end_matches(']')))
 }
 
-/// An address of this machine to listen on.
+/// Parses a listen address.
 ///
 /// # Errors
-/// [`NoAddress`]: it is none, or leaves open who can reach it.
-pub fn listener(text: &str) -> Result<SocketAddr, NoAddress> {
+/// Returns [`AddressError`] unless the text has a port and either an explicit IP address or `localhost`.
+pub fn listener(text: &str) -> Result<SocketAddr, AddressError> {
     let wrong = |why: &str, port: u16| {
         let remedy = format!(
-            "write 127.0.0.1:{port} for this machine alone, 0.0.0.0:{port} for everybody who reaches it"
+            "write 127.0.0.1:{port} for local connections only, or 0.0.0.0:{port} for all interfaces"
         );
-        NoAddress::new(format!("{text:?} {why}"), remedy)
+        AddressError::new(format!("{text:?} {why}"), remedy)
     };
     let plain = plain(text);
     if let Ok(listener) = plain.parse() {
@@ -173,33 +181,33 @@ pub fn listener(text: &str) -> Result<SocketAddr, NoAddress> {
     }
     if let Some(Ok(port)) = plain.strip_prefix('*').unwrap_or(&plain).strip_prefix(':').map(str::parse::<u16>)
     {
-        return Err(wrong("does not say who can reach it", port));
+        return Err(wrong("does not specify an interface", port));
     }
     let address = Address::parse(text, None)?;
     if address.host.eq_ignore_ascii_case("localhost") {
         return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, address.port)));
     }
-    address.to_string().parse().map_err(|_| wrong("is no IP address of this machine", address.port))
+    address.to_string().parse().map_err(|_| wrong("is not an IP address", address.port))
 }
 
-/// For `deserialize_with`: see [`listener`].
+/// Deserializes a listen address with [`listener`], for `deserialize_with`.
 ///
 /// # Errors
-/// As there.
+/// See [`listener`].
 pub fn listener_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     struct Listener;
     impl Visitor<'_> for Listener {
         type Value = SocketAddr;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an address as in \"127.0.0.1:9101\"")
+            f.write_str("an address such as \"127.0.0.1:9101\"")
         }
 
         fn visit_str<E: Error>(self, value: &str) -> Result<SocketAddr, E> {
             listener(value).map_err(E::custom)
         }
 
-        /// A port alone.
+        /// Rejects a bare port number with an error that suggests full addresses.
         fn visit_u64<E: Error>(self, value: u64) -> Result<SocketAddr, E> {
             listener(&format!(":{value}")).map_err(E::custom)
         }
@@ -221,7 +229,8 @@ fn is_transport(scheme: &str) -> bool {
     ["https", "http", "grpc", "grpcs", "tcp", "tls"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
 }
 
-/// A name or an IP address. What ends with a number can only be an address, and a whole one.
+/// Returns whether `host` is a valid host name or IP address. If the last label is numeric, `host` must be a complete
+/// IPv4 address.
 fn is_host(host: &str) -> bool {
     if let Some(bracketed) = host.strip_prefix('[') {
         let (ip, _interface) = bracketed.trim_end_matches(']').split_once('%').unwrap_or((bracketed, ""));
@@ -236,15 +245,15 @@ fn is_host(host: &str) -> bool {
         && (!parts.next_back().is_some_and(is_number) || host.parse::<Ipv4Addr>().is_ok())
 }
 
-/// Host and port. An IPv6 address needs no brackets where its end can only be one of the two.
-fn divided(text: &str) -> Result<(String, Option<&str>), NoAddress> {
+/// Splits `text` into host and port. An IPv6 address needs no brackets if it is clear whether the last group is a port.
+fn divided(text: &str) -> Result<(String, Option<&str>), AddressError> {
     if text.starts_with('[') {
         let (host, rest) = text.split_once(']').unwrap_or((text, ""));
         let bracketed = format!("{host}]");
         return match rest.strip_prefix(':') {
             Some(port) => Ok((bracketed, Some(port))),
             None if rest.is_empty() && text.ends_with(']') => Ok((bracketed, None)),
-            None => Err(NoAddress::new(format!("{text:?} is no address"), "write [IPv6 address]:port")),
+            None => Err(AddressError::new(format!("invalid address {text:?}"), "write [IPv6 address]:port")),
         };
     }
     let Some((host, port)) = text.rsplit_once(':') else { return Ok((text.to_owned(), None)) };
@@ -256,11 +265,11 @@ fn divided(text: &str) -> Result<(String, Option<&str>), NoAddress> {
     match (whole, parted) {
         (false, true) => Ok((format!("[{host}]"), Some(port))),
         (true, false) => Ok((format!("[{text}]"), None)),
-        (true, true) => Err(NoAddress::new(
-            format!("{text:?} could end with a port or not"),
+        (true, true) => Err(AddressError::new(
+            format!("{text:?} is ambiguous, because its last group could be a port"),
             format!("write [{host}]:{port} or [{text}]:PORT"),
         )),
-        (false, false) => Err(NoAddress::new(format!("{text:?} is no address"), "write host:port")),
+        (false, false) => Err(AddressError::new(format!("invalid address {text:?}"), "write host:port")),
     }
 }
 
@@ -295,17 +304,17 @@ mod tests {
     #[test]
     fn what_is_no_address_is_told_with_what_to_write() {
         for (text, expected) in [
-            (format!("{KEY}@alice.example:9735"), "as a rule alice.example:10009"),
+            (format!("{KEY}@alice.example:9735"), "usually alice.example:10009"),
             ("::1:8080".into(), "write [::1]:8080 or [::1:8080]:PORT"),
-            ("lndconnect://h:1?macaroon=AgEDbG5k".into(), "\"lndconnect\" addresses are not for this"),
-            ("alice.example".into(), "it has no port: write host:port"),
-            ("alice.example:99999".into(), "\"99999\" is no port"),
-            ("alice.example:0".into(), "\"0\" is no port"),
+            ("lndconnect://h:1?macaroon=AgEDbG5k".into(), "the scheme \"lndconnect\" is not supported"),
+            ("alice.example".into(), "the port is missing: write host:port"),
+            ("alice.example:99999".into(), "\"99999\" is not a valid port"),
+            ("alice.example:0".into(), "\"0\" is not a valid port"),
             (":10009".into(), "write host:port"),
             ("*:10009".into(), "write host:port"),
             (String::new(), "write host:port"),
             ("https://alice.example:10009/v1".into(), "write host:port"),
-            ("host;10009".into(), "\"host;10009\" is neither a name nor an IP address"),
+            ("host;10009".into(), "\"host;10009\" is neither a host name nor an IP address"),
             ("10.0.0.300:10009".into(), "\"10.0.0.300\" is neither"),
             ("10.0.0:10009".into(), "\"10.0.0\" is neither"),
             ("10009".into(), "\"10009\" is neither"),
@@ -327,10 +336,10 @@ mod tests {
             assert_eq!(listener(text).unwrap().to_string(), expected, "{text}");
         }
         for (text, expected) in [
-            (":7401", "0.0.0.0:7401 for everybody"),
-            ("*:7401", "127.0.0.1:7401 for this machine"),
-            ("alice.example:7401", "no IP address of this machine"),
-            ("here", "it has no port"),
+            (":7401", "0.0.0.0:7401 for all interfaces"),
+            ("*:7401", "127.0.0.1:7401 for local connections"),
+            ("alice.example:7401", "is not an IP address"),
+            ("here", "the port is missing"),
         ] {
             let wrong = listener(text).unwrap_err().to_string();
             assert!(wrong.contains(expected), "{text}: {wrong}");

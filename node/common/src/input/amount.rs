@@ -1,17 +1,17 @@
-//! Amounts of money: always with their unit.
+//! Parses and formats amounts, which always have a unit.
 
-use super::number::{Mark, Marks, Number};
-use super::typed::plain;
+use super::normalize::plain;
+use super::number::{MarkMeaning, MarkMeanings, Number};
 use mux_raft::types::Msat;
 
 const MSAT_PER_SAT: u64 = 1_000;
 const MSAT_PER_BTC: u64 = 100_000_000_000;
 const SAT_PER_MEGASAT: u64 = 1_000_000;
 
-/// How to write one.
-const EXAMPLES: &str = "write as in 2500sat, 1000msat or 0.001btc";
+/// The remedy for an error that has no more specific suggestion.
+const EXAMPLES: &str = "write an amount such as 2500sat, 1000msat or 0.001btc";
 
-/// What an amount counts.
+/// The unit of an amount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
     Msat,
@@ -47,33 +47,33 @@ impl Unit {
         }
     }
 
-    /// What `1,500` and `1.500` are. Nobody asks for a thousandth of a satoshi with a comma, nor for thousands of bitcoin with
-    /// a point. But `1.500 sat` was how this program showed one and a half, and is how half of the world writes 1500; and
-    /// `1,500 btc` is one and a half there.
-    fn marks(self) -> Marks {
+    /// Returns how to interpret `1,500` and `1.500` in this unit. A comma in sat or msat groups thousands, and a point
+    /// in btc is a decimal mark. The other cases are ambiguous: `1.500 sat` means 1500 in many locales but 1.5 in the
+    /// output of earlier versions, and `1,500 btc` means 1.5 in those locales.
+    fn marks(self) -> MarkMeanings {
         match self {
-            Self::Msat | Self::Sat => Marks { comma: Mark::Groups, point: Mark::Either },
-            Self::Btc => Marks { comma: Mark::Either, point: Mark::Divides },
+            Self::Msat | Self::Sat => MarkMeanings { comma: MarkMeaning::Groups, point: MarkMeaning::Either },
+            Self::Btc => MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides },
         }
     }
 }
 
-/// Whether it may be a million satoshi as well as a thousandth of one: a capital M is a million elsewhere. `mSat` is not, nor is
-/// what is written out.
+/// Returns whether `unit` could mean megasatoshi as well as millisatoshi, because it starts with a capital M. `mSat`
+/// and spelled-out names are unambiguous.
 fn may_be_mega(unit: &str) -> bool {
     unit.starts_with('M') && ["msat", "msats"].iter().any(|msat| unit.eq_ignore_ascii_case(msat))
 }
 
-/// `2500sat`, `1,000 msat`, `0.001 BTC`; the unit is required. An amount with one meaning is read exactly, any other is refused
-/// with what to write instead.
+/// Parses an amount with a required unit, such as `2500sat`, `1,000 msat` or `0.001 BTC`. The result is exact, and
+/// ambiguous input is rejected.
 ///
 /// # Errors
-/// A text for the person who typed it.
+/// Returns a message for the user, which suggests what to write instead.
 pub fn parse_amount(text: &str) -> Result<Msat, String> {
     let plain = plain(text);
-    // Out of a sentence, or of a file in which quotes are kept.
+    // Strip quotes and punctuation that were copied from a file or a sentence.
     let plain = plain.trim_matches(['"', '\'']).trim_end_matches(['.', ',']);
-    // What is shown of an invoice without an amount.
+    // `muxcli` prints "any" for an invoice without an amount.
     if plain.eq_ignore_ascii_case("any") {
         return Ok(Msat(0));
     }
@@ -83,70 +83,73 @@ pub fn parse_amount(text: &str) -> Result<Msat, String> {
     let (before, after) = plain.split_once(number).filter(|_| !number.is_empty()).unwrap_or_default();
     match (before.trim(), after.trim()) {
         _ if number.is_empty() || !number.contains(|c: char| c.is_ascii_digit()) => {
-            Err(format!("{text:?} is no amount: {EXAMPLES}"))
+            Err(format!("{text:?} is not a valid amount: {EXAMPLES}"))
         }
         ("", "") if number.contains(|c: char| !is_of_number(c)) => {
-            Err(format!("{text:?} is no amount: {EXAMPLES}"))
+            Err(format!("{text:?} is not a valid amount: {EXAMPLES}"))
         }
         ("", "") => {
             let other = if number.contains(['.', ',']) { Unit::Btc } else { Unit::Msat };
             Err(with_remedies(text, "has no unit", with_units(number, &[Unit::Sat, other])))
         }
-        // Bitcoin, or (BIP 177) satoshi, of which nobody writes fractions.
+        // The symbol means bitcoin, or satoshi under BIP 177. A fractional amount can only mean bitcoin.
         ("₿", "") | ("", "₿") => {
             let units: &[Unit] = if number.contains('.') { &[Unit::Btc] } else { &[Unit::Sat, Unit::Btc] };
-            Err(with_remedies(text, "has a unit with two meanings", with_units(number, units)))
+            Err(with_remedies(text, "has an ambiguous unit", with_units(number, units)))
         }
         (name, "") | ("", name) if may_be_mega(name) => {
             let mut remedies = with_units(number, &[Unit::Msat]);
             remedies.extend(mega(number));
-            Err(Wrong::Unclear(remedies).text(text))
+            Err(AmountError::Unclear(remedies).text(text))
         }
         (name, "") | ("", name) => match Unit::named(name) {
             Some(unit) => read(number, unit).map_err(|wrong| wrong.text(text)),
-            None => Err(format!("{name:?} is no unit: use msat, sat or btc")),
+            None => Err(format!("{name:?} is not a known unit: use msat, sat or btc")),
         },
-        _ => Err(format!("{text:?} is no amount: {EXAMPLES}")),
+        _ => Err(format!("{text:?} is not a valid amount: {EXAMPLES}")),
     }
 }
 
-/// Why digits with a unit are no amount.
-enum Wrong {
-    /// What it may mean instead.
+/// The reason why a number with a unit is not a valid amount.
+enum AmountError {
+    /// The number is ambiguous or malformed. Holds the amounts that the user may have meant.
     Unclear(Vec<String>),
-    /// Not a whole number of msat, or more than can be counted.
+    /// The amount is not a whole number of msat, or overflows.
     Impossible,
 }
 
-impl Wrong {
+impl AmountError {
     fn text(self, typed: &str) -> String {
         match self {
             Self::Unclear(remedies) => {
                 let wrong = match remedies.len() {
-                    0 => "is no amount",
-                    1 => "is not clear",
-                    _ => "could be either",
+                    0 => "is not a valid amount",
+                    1 => "has an unclear number format or unit",
+                    _ => "is ambiguous",
                 };
                 with_remedies(typed, wrong, remedies)
             }
-            Self::Impossible => format!("{typed:?} is no whole number of msat, or too much"),
+            Self::Impossible => format!("{typed:?} is too large or not a whole number of msat"),
         }
     }
 }
 
-fn read(number: &str, unit: Unit) -> Result<Msat, Wrong> {
+fn read(number: &str, unit: Unit) -> Result<Msat, AmountError> {
     let unclear = |readings: Vec<String>| {
-        Wrong::Unclear(readings.iter().filter_map(|reading| clear(reading, unit)).collect())
+        AmountError::Unclear(readings.iter().filter_map(|reading| clear(reading, unit)).collect())
     };
     let number = Number::read(number, unit.marks()).map_err(|wrong| unclear(wrong.readings))?;
-    number.times(unit.msat()).map(Msat).ok_or(Wrong::Impossible)
+    number.times(unit.msat()).map(Msat).ok_or(AmountError::Impossible)
 }
 
-/// A number with a point before its fraction, so that it is taken with this unit; `None`: there is no such amount.
+/// Formats `reading`, which uses a decimal point, as an amount that the parser accepts. Returns `None` if it is not a
+/// valid amount in `unit`.
 fn clear(reading: &str, unit: Unit) -> Option<String> {
-    let number = Number::read(reading, Marks { comma: Mark::Either, point: Mark::Divides }).ok()?;
+    let number =
+        Number::read(reading, MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides })
+            .ok()?;
     let amount_msat = number.times(unit.msat())?;
-    // Not by `read`, which comes here with what it does not take.
+    // Do not call `read` here: it calls this function for rejected input, so the calls would recurse.
     let taken = Number::read(reading, unit.marks()).ok().and_then(|number| number.times(unit.msat()));
     Some(if taken == Some(amount_msat) {
         format!("{reading}{}", unit.name())
@@ -155,17 +158,18 @@ fn clear(reading: &str, unit: Unit) -> Option<String> {
     })
 }
 
-/// With each of these units, so that it is taken.
+/// Suggests valid spellings of `number` in each of `units`.
 fn with_units(number: &str, units: &[Unit]) -> Vec<String> {
     let with = |unit: &Unit| match read(number, *unit) {
         Ok(_) => vec![format!("{number}{}", unit.name())],
-        Err(Wrong::Unclear(remedies)) => remedies,
-        Err(Wrong::Impossible) => Vec::new(),
+        Err(AmountError::Unclear(remedies)) => remedies,
+        Err(AmountError::Impossible) => Vec::new(),
     };
     units.iter().flat_map(with).collect()
 }
 
-/// So many million satoshi, in satoshi; `None`: that is no whole number of them, or nobody can tell.
+/// Converts `number` from millions of satoshi to an amount in sat. Returns `None` if the number is ambiguous, or if the
+/// result is fractional or too large.
 fn mega(number: &str) -> Option<String> {
     let sat = Number::read(number, Unit::Sat.marks()).ok()?.times(SAT_PER_MEGASAT)?;
     sat.checked_mul(MSAT_PER_SAT).map(|_| format!("{sat}sat"))
@@ -178,7 +182,8 @@ fn with_remedies(typed: &str, wrong: &str, remedies: Vec<String>) -> String {
     format!("{typed:?} {wrong}: write {}", remedies.join(" or "))
 }
 
-/// `1,234 sat`; what is no whole number of them, in msat. [`parse_amount`] takes it back.
+/// Formats an amount as `1,234 sat`, or in msat if it is not a whole number of sat. [`parse_amount`] accepts the
+/// result.
 #[must_use]
 pub fn format_amount(amount_msat: u64) -> String {
     if amount_msat.is_multiple_of(MSAT_PER_SAT) {
@@ -258,16 +263,16 @@ mod tests {
             ("0.001", "write 0.001sat or 0.001btc"),
             ("1,5", "write 1.5sat or 1.5btc"),
             ("₿1,5", "write 1.5sat or 1.5btc"),
-            ("-1sat", "is no amount: write as in 2500sat"),
-            ("5000 Msat", "could be either: write 5000msat or 5000000000sat"),
+            ("-1sat", "is not a valid amount: write an amount such as 2500sat"),
+            ("5000 Msat", "is ambiguous: write 5000msat or 5000000000sat"),
             ("1.5MSAT", "write 1500000sat"),
             ("2,000 Msats", "write 2,000msat or 2000000000sat"),
             ("Msat 1", "write 1msat or 1000000sat"),
             ("5 Msat.", "write 5msat or 5000000sat"),
-            ("5 M", "\"M\" is no unit"),
-            ("5 Msatoshi", "\"Msatoshi\" is no unit"),
-            ("$5", "is no amount: write as in 2500sat"),
-            ("2,500 sat (2500000 msat)", "is no amount: write as in 2500sat"),
+            ("5 M", "\"M\" is not a known unit"),
+            ("5 Msatoshi", "\"Msatoshi\" is not a known unit"),
+            ("$5", "is not a valid amount: write an amount such as 2500sat"),
+            ("2,500 sat (2500000 msat)", "is not a valid amount: write an amount such as 2500sat"),
         ] {
             let wrong = parse_amount(text).unwrap_err();
             assert!(wrong.contains(remedy), "{text}: {wrong}");
@@ -282,9 +287,10 @@ mod tests {
         assert_eq!(format_amount(1_234_567_000), "1,234,567 sat");
     }
 
-    /// What a refusal tells to write.
+    /// Extracts the suggested inputs from an error message.
     fn remedies(wrong: &str) -> Vec<&str> {
-        let told = wrong.rsplit_once("write ").map_or("", |(_, told)| told.trim_start_matches("as in "));
+        let told =
+            wrong.rsplit_once("write ").map_or("", |(_, told)| told.trim_start_matches("an amount such as "));
         told.split(" or ").flat_map(|told| told.split(", ")).filter(|told| !told.is_empty()).collect()
     }
 

@@ -1,27 +1,27 @@
-//! Whole numbers: how many of something, and what is numbered.
+//! Parses whole numbers: counts and numeric ids.
 
 use super::amount::parse_amount;
-use super::number::{Mark, Marks, Number};
-use super::typed::plain;
+use super::normalize::plain;
+use super::number::{MarkMeaning, MarkMeanings, Number};
 
-/// How to write one.
-const EXAMPLES: &str = "write digits alone, as in 1000";
+/// The remedy for an error that has no more specific suggestion.
+const EXAMPLES: &str = "write only digits, such as 1000";
 
-/// Where the parts of a channel's number begin, in bits, and how long they are: block, transaction, output.
+/// Bit offset and width of each part of a short channel id: block, transaction and output.
 const CHANNEL_PARTS: [(u32, u32); 3] = [(40, 24), (16, 24), (0, 16)];
 
-/// For `value_parser`: `1000`, `1,000`, `1 000`.
+/// Parses a whole number such as `1000`, `1,000` or `1 000`.
 ///
 /// # Errors
-/// A text for the person who typed it.
+/// Returns a message for the user if the number is invalid, ambiguous or too large.
 pub fn count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let plain = plain(text);
     let number =
         read(plain.strip_prefix('+').unwrap_or(&plain)).map_err(|wrong| format!("{text:?} {wrong}"))?;
-    T::try_from(number).map_err(|_| format!("{text:?} is too great"))
+    T::try_from(number).map_err(|_| format!("{text:?} is too large"))
 }
 
-/// For `value_parser`: a number of blocks, with or without the word.
+/// Parses a number of blocks, with an optional `block` or `blocks` suffix.
 ///
 /// # Errors
 /// See [`count`].
@@ -34,7 +34,7 @@ pub fn blocks<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     })
 }
 
-/// For `value_parser`: thousandths of a satoshi, or an amount with its unit.
+/// Parses a bare number of msat, or an amount with a unit.
 ///
 /// # Errors
 /// See [`count`].
@@ -42,10 +42,10 @@ pub fn millisat(text: &str) -> Result<u32, String> {
     if !text.contains(char::is_alphabetic) {
         return count(text);
     }
-    u32::try_from(parse_amount(text)?.0).map_err(|_| format!("{text:?} is too great"))
+    u32::try_from(parse_amount(text)?.0).map_err(|_| format!("{text:?} is too large"))
 }
 
-/// For `value_parser`: a channel's number in either of LND's forms, `638x2765x0` and `701488372187136`.
+/// Parses a short channel id in either of LND's formats, `638x2765x0` or `701488372187136`.
 ///
 /// # Errors
 /// See [`count`].
@@ -53,19 +53,20 @@ pub fn channel(text: &str) -> Result<u64, String> {
     let plain = plain(text).to_lowercase();
     let parts: Vec<&str> = plain.split(['x', ':']).collect();
     if parts.len() != CHANNEL_PARTS.len() {
-        return count(text)
-            .map_err(|_| format!("{text:?} is no channel: write its number, or as in 638x2765x0"));
+        return count(text).map_err(|_| {
+            format!("{text:?} is not a valid channel id: write a number or an id such as 638x2765x0")
+        });
     }
     let placed = parts.iter().zip(CHANNEL_PARTS).map(|(part, (at, bits))| {
         let number = part.parse::<u64>().ok().filter(|number| *number < 1 << bits)?;
         Some(number << at)
     });
     let channel = placed.sum::<Option<u64>>();
-    channel.ok_or_else(|| format!("{text:?} is no channel: write as in 638x2765x0"))
+    channel.ok_or_else(|| format!("{text:?} is not a valid channel id: write an id such as 638x2765x0"))
 }
 
 fn read(text: &str) -> Result<u64, String> {
-    let number = Number::read(text, Marks { comma: Mark::Groups, point: Mark::Either });
+    let number = Number::read(text, MarkMeanings { comma: MarkMeaning::Groups, point: MarkMeaning::Either });
     let readings = match number {
         Ok(number) => match number.times(1) {
             Some(number) => return Ok(number),
@@ -74,12 +75,14 @@ fn read(text: &str) -> Result<u64, String> {
         Err(unclear) => unclear.readings,
     };
     let clear = |reading: &String| {
-        let number = Number::read(reading, Marks { comma: Mark::Either, point: Mark::Divides }).ok()?;
+        let number =
+            Number::read(reading, MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides })
+                .ok()?;
         number.times(1).map(|number| number.to_string())
     };
     match readings.iter().filter_map(clear).collect::<Vec<_>>().join(" or ") {
-        told if told.is_empty() => Err(format!("is no whole number: {EXAMPLES}")),
-        told => Err(format!("is not clear: write {told}")),
+        told if told.is_empty() => Err(format!("is not a whole number: {EXAMPLES}")),
+        told => Err(format!("is ambiguous: write {told}")),
     }
 }
 
@@ -99,15 +102,15 @@ mod tests {
         assert_eq!(["1sat", "1,000 msat", "1000"].map(millisat), [Ok(1_000), Ok(1_000), Ok(1_000)]);
         for (wrong, told) in [
             (count::<u32>("1.000"), "write 1000 or 1"),
-            (count::<u32>("1.5"), "write digits alone"),
-            (count::<u32>("many"), "\"many\" is no whole number"),
-            (count::<u32>("-1"), "write digits alone"),
-            (count::<u32>(""), "write digits alone"),
-            (count::<u32>("5000000000"), "too great"),
-            (blocks::<u32>("80 days"), "write digits alone"),
-            (blocks::<u32>("many blocks"), "write digits alone"),
+            (count::<u32>("1.5"), "write only digits"),
+            (count::<u32>("many"), "\"many\" is not a whole number"),
+            (count::<u32>("-1"), "write only digits"),
+            (count::<u32>(""), "write only digits"),
+            (count::<u32>("5000000000"), "too large"),
+            (blocks::<u32>("80 days"), "write only digits"),
+            (blocks::<u32>("many blocks"), "write only digits"),
             (millisat("1 Msat"), "write 1msat or 1000000sat"),
-            (millisat("1btc"), "too great"),
+            (millisat("1btc"), "too large"),
         ] {
             let wrong = wrong.unwrap_err();
             assert!(wrong.contains(told), "{wrong}");
@@ -121,7 +124,7 @@ mod tests {
             assert_eq!(channel(text), Ok(number), "{text}");
         }
         for text in ["638x2765", "638x2765x0x1", "638x2765x65536", "16777216x0x0", "x", "638x-1x0", "alice"] {
-            assert!(channel(text).unwrap_err().contains("as in 638x2765x0"), "{text}");
+            assert!(channel(text).unwrap_err().contains("such as 638x2765x0"), "{text}");
         }
     }
 

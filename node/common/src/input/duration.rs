@@ -1,17 +1,17 @@
-//! Lengths of time: `90`, `1h`, `2 days`, `1h 30min`.
+//! Parses durations such as `90`, `1h`, `2 days` and `1h 30min`.
 
-use super::number::{Mark, Marks, Number};
-use super::typed::plain;
+use super::normalize::plain;
+use super::number::{MarkMeaning, MarkMeanings, Number};
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 use std::fmt;
 
-/// How to write one.
-const EXAMPLES: &str = "write as in 90s, 15min, 1h or 2d";
+/// The remedy for an error that has no more specific suggestion.
+const EXAMPLES: &str = "write a duration such as 90s, 15min, 1h or 2d";
 
-/// What a length of time is counted in.
+/// The unit of a duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Thousandths of a second.
+    /// Milliseconds.
     Millisecond,
     /// Seconds.
     Second,
@@ -49,9 +49,9 @@ impl Unit {
     }
 
     fn named(name: &str) -> Result<Self, String> {
-        // A month elsewhere.
+        // Some programs use a capital M for months.
         if name == "M" {
-            return Err("\"M\" may be minutes or months: write min or d".into());
+            return Err("\"M\" could mean minutes or months: write min or d".into());
         }
         Ok(match name.to_lowercase().as_str() {
             "ms" | "msec" | "msecs" | "millisecond" | "milliseconds" => Self::Millisecond,
@@ -61,17 +61,17 @@ impl Unit {
             "d" | "day" | "days" => Self::Day,
             "w" | "week" | "weeks" => Self::Week,
             "mo" | "month" | "months" | "y" | "year" | "years" => {
-                return Err(format!("{name:?} has no fixed length: write days, as in 30d"));
+                return Err(format!("{name:?} has no fixed length: write days, such as 30d"));
             }
-            _ => return Err(format!("{name:?} is no unit of time: use s, min, h or d")),
+            _ => return Err(format!("{name:?} is not a known time unit: use s, min, h or d")),
         })
     }
 }
 
-/// A length of time in whole units of `wanted`, in which a number without a unit is counted, too.
+/// Parses a duration into a whole number of `wanted` units. A number without a unit is also in `wanted` units.
 ///
 /// # Errors
-/// A text for the person who typed it.
+/// Returns a message for the user if the duration is invalid, ambiguous, fractional or too long.
 pub fn parse_duration(text: &str, wanted: Unit) -> Result<u64, String> {
     let plain = plain(text);
     let mut total_ms = 0_u64;
@@ -82,18 +82,18 @@ pub fn parse_duration(text: &str, wanted: Unit) -> Result<u64, String> {
         let (number, after) = rest.split_at(end);
         let end = after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len());
         let (name, after) = after.split_at(end);
-        // An abbreviation's, unless a number begins with it.
+        // Skip the period after an abbreviated unit, unless it starts the next number.
         let after = match after.strip_prefix('.') {
             Some(rest) if !rest.starts_with(|c: char| c.is_ascii_digit()) => rest,
             _ => after,
         };
         let number = number.trim();
         if number.is_empty() {
-            return Err(format!("{text:?} is no length of time: {EXAMPLES}"));
+            return Err(format!("{text:?} is not a valid duration: {EXAMPLES}"));
         }
         let unit = match name {
             "" if units == 0 => wanted,
-            // 1h30: minutes, or seconds?
+            // In `1h30`, the 30 could be minutes or seconds.
             "" => return Err(format!("{text:?} ends without a unit: {EXAMPLES}")),
             name => Unit::named(name)?,
         };
@@ -104,12 +104,12 @@ pub fn parse_duration(text: &str, wanted: Unit) -> Result<u64, String> {
     }
     if !total_ms.is_multiple_of(wanted.ms()) {
         let told = neighbours(total_ms, wanted).join(" or ");
-        return Err(format!("{text:?} is no whole number of {}: write {told}", wanted.name()));
+        return Err(format!("{text:?} is not a whole number of {}: write {told}", wanted.name()));
     }
     Ok(total_ms / wanted.ms())
 }
 
-/// The whole numbers of this unit below and above.
+/// Suggests the nearest whole numbers of `wanted` units below and above `ms`.
 fn neighbours(ms: u64, wanted: Unit) -> Vec<String> {
     let below = ms / wanted.ms();
     let both = [below, below.saturating_add(1)];
@@ -117,14 +117,19 @@ fn neighbours(ms: u64, wanted: Unit) -> Vec<String> {
 }
 
 fn read(text: &str, number: &str, (name, unit): (&str, Unit), wanted: Unit) -> Result<u64, String> {
-    let number = Number::read(number, Marks { comma: Mark::Either, point: Mark::Either });
+    let number =
+        Number::read(number, MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Either });
     let number = number.map_err(|unclear| {
         let clear = |reading: &String| {
-            let clear = Number::read(reading, Marks { comma: Mark::Either, point: Mark::Divides }).ok();
+            let clear = Number::read(
+                reading,
+                MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides },
+            )
+            .ok();
             match (clear.and_then(|number| number.times(unit.ms())), reading.split_once('.')) {
                 (None, _) => Vec::new(),
                 (Some(ms), _) if !ms.is_multiple_of(wanted.ms()) => neighbours(ms, wanted),
-                // A thousandth too many digits is clear.
+                // Append a zero, so that the three decimals cannot be read as a thousands group.
                 (_, Some((whole, fraction))) if fraction.len() == 3 => {
                     vec![format!("{whole}.{fraction}0{name}")]
                 }
@@ -132,14 +137,16 @@ fn read(text: &str, number: &str, (name, unit): (&str, Unit), wanted: Unit) -> R
             }
         };
         match unclear.readings.iter().flat_map(clear).collect::<Vec<_>>().join(" or ") {
-            told if told.is_empty() => format!("{text:?} is no length of time: {EXAMPLES}"),
-            told => format!("{text:?} is not clear: write {told}"),
+            told if told.is_empty() => format!("{text:?} is not a valid duration: {EXAMPLES}"),
+            told => format!("{text:?} is ambiguous: write {told}"),
         }
     })?;
-    number.times(unit.ms()).ok_or_else(|| format!("{text:?} is too long, or no whole number of milliseconds"))
+    number
+        .times(unit.ms())
+        .ok_or_else(|| format!("{text:?} is too long or not a whole number of milliseconds"))
 }
 
-/// For `value_parser`: seconds.
+/// Parses a duration into seconds.
 ///
 /// # Errors
 /// See [`parse_duration`].
@@ -147,7 +154,7 @@ pub fn seconds(text: &str) -> Result<u64, String> {
     parse_duration(text, Unit::Second)
 }
 
-/// For `value_parser`: milliseconds.
+/// Parses a duration into milliseconds.
 ///
 /// # Errors
 /// See [`parse_duration`].
@@ -155,29 +162,29 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
     parse_duration(text, Unit::Millisecond)
 }
 
-/// For `deserialize_with`: seconds, as a number or as people write them.
+/// Deserializes seconds from a number or a duration string, for `deserialize_with`.
 ///
 /// # Errors
-/// Neither.
+/// Fails if the value is neither a non-negative number nor a valid duration.
 pub fn seconds_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    deserializer.deserialize_any(Length(Unit::Second))
+    deserializer.deserialize_any(DurationVisitor(Unit::Second))
 }
 
-/// For `deserialize_with`: milliseconds, as a number or as people write them.
+/// Deserializes milliseconds from a number or a duration string, for `deserialize_with`.
 ///
 /// # Errors
-/// Neither.
+/// Fails if the value is neither a non-negative number nor a valid duration.
 pub fn milliseconds_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    deserializer.deserialize_any(Length(Unit::Millisecond))
+    deserializer.deserialize_any(DurationVisitor(Unit::Millisecond))
 }
 
-struct Length(Unit);
+struct DurationVisitor(Unit);
 
-impl Visitor<'_> for Length {
+impl Visitor<'_> for DurationVisitor {
     type Value = u64;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a length of time in {}, or as in \"15min\"", self.0.name())
+        write!(f, "a duration in {}, or a string such as \"15min\"", self.0.name())
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<u64, E> {
@@ -227,11 +234,11 @@ mod tests {
             ("1h30", "ends without a unit"),
             ("1M", "minutes or months"),
             ("1 month", "write days"),
-            ("1 fortnight", "no unit of time"),
-            ("soon", "write as in"),
-            ("", "write as in"),
-            ("-1", "write as in"),
-            ("1500ms", "no whole number of s: write 1s or 2s"),
+            ("1 fortnight", "not a known time unit"),
+            ("soon", "write a duration such as"),
+            ("", "write a duration such as"),
+            ("-1", "write a duration such as"),
+            ("1500ms", "not a whole number of s: write 1s or 2s"),
             ("1.5s", "write 1s or 2s"),
             ("1,5s", "write 1s or 2s"),
             ("0,5s", "write 1s"),
@@ -256,7 +263,7 @@ mod tests {
                 && let Some((_, told)) = wrong.split_once("write ")
             {
                 for remedy in told.split(" or ") {
-                    prop_assert!(remedy.starts_with("as in") || seconds(remedy).is_ok(), "{}", wrong);
+                    prop_assert!(remedy.starts_with("a duration such as") || seconds(remedy).is_ok(), "{}", wrong);
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Bytes that somebody saved as text: what a web page, a Kubernetes secret or `xxd -p` shows of them.
+//! Decodes bytes that were saved as text, for example from a web page, a Kubernetes Secret or `xxd -p`.
 
 use base64::Engine as _;
 use base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
@@ -7,19 +7,19 @@ use mux_raft::text_file;
 use std::borrow::Cow;
 use zeroize::Zeroizing;
 
-/// The cluster's own token, and the least that a macaroon has.
+/// Length of the cluster's admin token in bytes. Every LND macaroon is longer.
 const TOKEN_BYTES: usize = 32;
 
-/// The first byte of every macaroon that LND makes.
+/// The version byte that starts every LND macaroon.
 const MACAROON_VERSION: u8 = 2;
 
-/// What a text of hexadecimal digits, or else of Base64 in either alphabet, stands for. Blanks and line ends are ignored.
-/// It is secret, as a rule.
+/// Decodes hexadecimal text, or else standard or URL-safe Base64. Whitespace is ignored. The result is zeroized on drop
+/// because it is usually a secret.
 #[must_use]
 pub fn decode(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let dense = Zeroizing::new(text.split_whitespace().collect::<String>());
     let digits = dense.strip_prefix("0x").unwrap_or(&dense);
-    // Never Base64, however many are left: a seed that was cut would become another one.
+    // Never fall back to Base64 for hexadecimal digits: a truncated seed would decode to a different seed.
     if digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return hex::decode(digits).ok().map(Zeroizing::new);
     }
@@ -31,7 +31,7 @@ fn base64(alphabet: &Alphabet, text: &str) -> Option<Zeroizing<Vec<u8>>> {
     GeneralPurpose::new(alphabet, config).decode(text).ok().map(Zeroizing::new)
 }
 
-/// A macaroon as it is sent, whether its file holds it as it is or as text.
+/// Returns the binary macaroon in a file that holds it as raw bytes, hexadecimal or Base64.
 #[must_use]
 pub fn macaroon(file: &[u8]) -> Cow<'_, [u8]> {
     let is_one = |bytes: &Zeroizing<Vec<u8>>| bytes.len() == TOKEN_BYTES || is_of_lnd(bytes);
@@ -40,7 +40,7 @@ pub fn macaroon(file: &[u8]) -> Cow<'_, [u8]> {
     decoded.map_or(Cow::Borrowed(file), |mut bytes| Cow::Owned(std::mem::take(&mut *bytes)))
 }
 
-/// Whether bytes may be a macaroon of LND's. It says so itself whether it takes it.
+/// Returns whether the bytes look like an LND macaroon. Only LND can verify that it is valid.
 #[must_use]
 pub fn is_of_lnd(macaroon: &[u8]) -> bool {
     macaroon.len() > TOKEN_BYTES && macaroon.first() == Some(&MACAROON_VERSION)
@@ -60,7 +60,7 @@ mod tests {
         }
     }
 
-    /// In lines of 76, as mail programs and `base64` write it.
+    /// Wraps `text` at 76 characters, as mail programs and `base64` do.
     fn wrapped(text: &str) -> Vec<u8> {
         text.as_bytes().chunks(76).collect::<Vec<_>>().join(&b"\r\n"[..])
     }

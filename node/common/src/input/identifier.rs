@@ -1,16 +1,16 @@
-//! Hashes and public keys, as they are copied from elsewhere.
+//! Parses hashes and public keys in the formats that other tools print.
 
 use super::encoded::decode;
-use super::typed::plain;
+use super::normalize::plain;
 use mux_raft::types::ParseHexError;
 use serde::de::{Deserialize as _, Deserializer, Error as _};
 use std::str::FromStr;
 
-/// Hexadecimal digits or, as gRPC's tools print them, Base64; with what stands around them where they are copied: blanks, `0x`,
-/// and the address after a node's key in what `lncli getinfo` calls its URI.
+/// Parses hexadecimal, or Base64 as printed by gRPC tools. Ignores whitespace, a `0x` prefix, and the `@host:port`
+/// suffix of a node URI from `lncli getinfo`.
 ///
 /// # Errors
-/// How many digits there should be.
+/// Returns an error that states the expected number of digits.
 pub fn parse_identifier<T>(text: &str) -> Result<T, ParseHexError>
 where
     T: FromStr<Err = ParseHexError>,
@@ -21,10 +21,10 @@ where
     hex::encode(bytes).parse()
 }
 
-/// For `deserialize_with`: see [`parse_identifier`].
+/// Deserializes an identifier with [`parse_identifier`], for `deserialize_with`.
 ///
 /// # Errors
-/// As there.
+/// See [`parse_identifier`].
 pub fn identifier_of<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

@@ -1,57 +1,58 @@
-//! Keeps a secret from being printed that somebody wrote where something else belongs: as a rule where the name of its file does.
+//! Redacts a secret that a user entered in the wrong place, usually instead of the path of its file.
 
 use super::encoded;
 use std::path::Path;
 
-/// As many hexadecimal digits in a row are no file's name, but a seed, a key or a macaroon.
+/// Minimum length of a run of hexadecimal digits that counts as a secret rather than a file name.
 const SECRET_DIGITS: usize = 32;
 
-/// As many of Base64's characters without a slash, with digits, small and capital letters among them, are no file's name either.
+/// Minimum length of a run of Base64 characters that counts as a secret. The run must have no slash, and must mix
+/// digits, lower case and upper case.
 const SECRET_LETTERS: usize = 64;
 
-/// What a seed holds.
+/// Length of a seed in bytes.
 const SEED_BYTES: usize = 32;
 
-/// So many capital letters, and small ones, are in every seed's Base64, as good as certainly.
+/// Number of upper-case letters, and of lower-case letters, that the Base64 form of a seed almost certainly reaches.
 const LETTERS_MIN: usize = 3;
 
-/// What is printed instead.
-const MASK: &str = "*** (a secret, where the path of its file belongs)";
+/// The replacement for a value that is a secret.
+const MASK: &str = "*** (redacted: expected a file path, but this looks like a secret)";
 
-/// The same inside a message.
+/// The replacement for a secret inside a message.
 const MASKED_WORD: &str = "***";
 
-/// How the line ends after which a key in PEM begins.
+/// The end of the header line of a PEM private key.
 const PEM_KEY: &str = "PRIVATE KEY-----";
 
-/// A path as it may be printed. What is there as a file is no secret.
+/// Formats `path` for output, masked if it looks like a secret. The path of an existing file is never masked.
 pub fn path(path: &Path) -> String {
     let shown = path.to_string_lossy();
     if path.exists() { shown.into_owned() } else { text(&shown) }
 }
 
-/// A value as it may be printed.
+/// Formats a value for output, and masks a secret or the credentials in a URL.
 pub fn text(text: &str) -> String {
     if message(text) != text || text.contains(PEM_KEY) { MASK.to_owned() } else { without_user(text) }
 }
 
-/// A path as somebody gave it, before it was resolved.
+/// Formats a path as the user entered it, before it was resolved. Masks it only if the whole value is a secret.
 pub fn given(path: &str) -> String {
     if is_secret(path) { MASK.to_owned() } else { path.to_owned() }
 }
 
-/// Whether a value is the content of a secret's file, or much of it, and nothing else: a path is never taken for one because of a
-/// part of it.
+/// Returns whether the whole value is a secret or a large part of one. A path does not count just because one of its
+/// components looks like a secret.
 pub fn is_secret(text: &str) -> bool {
     let dense: String = text.split_whitespace().collect();
     let dense = dense.strip_prefix("0x").unwrap_or(&dense);
     dense.chars().all(is_of_base64) && secret_in(dense) == Some(0)
 }
 
-/// A message as it may be printed, whatever was quoted in it.
+/// Masks every secret inside a message.
 pub fn message(text: &str) -> String {
     if let Some((before, after)) = text.split_once(PEM_KEY) {
-        // In quotes line ends are written out.
+        // In a quoted string, line breaks appear as escape sequences.
         let key = after.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '\\' | 'r' | 'n'));
         if key.starts_with(is_of_base64) {
             return format!("{}{PEM_KEY}{MASKED_WORD}", message(before));
@@ -81,14 +82,14 @@ fn is_of_base64(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '_' | '=' | '/')
 }
 
-/// Where a secret begins in a word of Base64's characters. The slash is one of them, and stands between it and the directory to
-/// which a path is relative, too.
+/// Returns the offset at which a secret starts in a run of Base64 characters. The secret may follow a directory prefix,
+/// because the slash is both a Base64 character and the path separator.
 fn secret_in(word: &str) -> Option<usize> {
     let mut starts = [0].into_iter().chain(word.match_indices(['/', '=']).map(|(at, _)| at + 1));
     digits(word).or_else(|| starts.find(|at| word.get(*at..).is_some_and(is_base64)))
 }
 
-/// Where many hexadecimal digits in a row begin.
+/// Returns the offset of the first run of at least [`SECRET_DIGITS`] hexadecimal digits.
 fn digits(word: &str) -> Option<usize> {
     let mut parts = word.split(|c: char| !c.is_ascii_hexdigit());
     let long = parts.find(|part| part.len() >= SECRET_DIGITS)?;
@@ -109,14 +110,14 @@ fn is_known(bytes: &[u8]) -> bool {
     bytes.len() == SEED_BYTES || encoded::is_of_lnd(bytes)
 }
 
-/// Whether it has capital and small letters as few names of files have.
+/// Returns whether `text` mixes upper and lower case more than most file names do.
 fn is_mixed(text: &str) -> bool {
     let capital = text.bytes().filter(u8::is_ascii_uppercase).count();
     let small = text.bytes().filter(u8::is_ascii_lowercase).count();
     capital >= LETTERS_MIN && small >= LETTERS_MIN
 }
 
-/// An address without the name and the password before its host.
+/// Masks the user name and password in a URL.
 fn without_user(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     let end = rest.find('/').unwrap_or(rest.len());
@@ -162,13 +163,13 @@ mod tests {
         for key in ["-----BEGIN PRIVATE KEY-----\nMIGH", r"-----BEGIN PRIVATE KEY-----\nMIGH"] {
             assert!(!message(&format!("it is {key:?}")).contains("MIGH"), "{key}");
         }
-        let remedy = "put the private key there in PEM (-----BEGIN PRIVATE KEY-----)";
+        let remedy = "provide the private key in PEM format (-----BEGIN PRIVATE KEY-----)";
         assert_eq!(message(remedy), remedy);
     }
 
     #[test]
     fn no_path_is_refused_for_a_part_of_it() {
-        // 43 characters of Base64 before the point are as many as a seed has.
+        // The 43 Base64 characters before the dot have the length of an encoded seed.
         let path = "/home/JohnSmith/LND/Alice/Certificates/Macaroon/s.macaroon";
         assert!(message(path) != path && !is_secret(path) && given(path) == path);
         for path in [&format!("/run/{}/alice.macaroon", "0a".repeat(32)), "alice.macaroon", ""] {

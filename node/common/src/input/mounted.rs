@@ -1,27 +1,27 @@
-//! Who may read a secret: its owner, and a group that it was given to on purpose. Kubernetes mounts secrets for the group of
-//! `fsGroup`, read-only and with a mode of its own, so refused is only what every user can read.
+//! Checks the permissions of secret files. Access for the owner and the group is allowed, because Kubernetes mounts
+//! Secrets read-only for the `fsGroup` group. Only access for all users is rejected.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-/// What to do about a directory in place of a file.
-pub const NO_FILE_REMEDY: &str = "put the file there: Docker makes a directory where a file that it shall mount is missing, so \
-                                         remove that one on the host first";
+/// The remedy for a path that is a directory instead of a file.
+pub const NO_FILE_REMEDY: &str = "replace the directory with the file: Docker creates a directory if a file to mount is missing, so \
+                                         remove that directory on the host first";
 
-/// What mounts are.
+/// Path of the kernel's mount table.
 const MOUNTS: &str = "/proc/self/mounts";
 
-/// Whether this mode lets every user of the machine do anything with the file.
+/// Returns whether `mode` grants any permission to all users.
 pub const fn is_open_to_all(mode: u32) -> bool {
     mode & 0o007 != 0
 }
 
-/// The same, of a file.
+/// Returns whether the file at `path` grants any permission to all users.
 pub fn is_open(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|metadata| is_open_to_all(metadata.permissions().mode()))
 }
 
-/// How to keep every user from it. What is mounted read-only cannot be changed where it is.
+/// Returns instructions for restricting access to `path`. `chmod` is not suggested on a read-only mount.
 pub fn closing(path: &Path) -> String {
     let mounts = std::fs::read_to_string(MOUNTS).unwrap_or_default();
     let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());
@@ -29,23 +29,22 @@ pub fn closing(path: &Path) -> String {
 }
 
 fn remedy(path: &Path, read_only: bool) -> String {
-    let mounted =
-        "set `defaultMode: 0440` on the secret's volume in the pod, and `fsGroup` to the pod's group";
+    let mounted = "set `defaultMode: 0440` on the pod's Secret volume, and set `fsGroup` to the pod's group";
     if read_only {
-        format!("it is mounted read-only: {mounted}")
+        format!("the file is mounted read-only: {mounted}")
     } else {
-        format!("chmod 600 {} (a secret that Kubernetes mounts: {mounted})", path.display())
+        format!("chmod 600 {} (for a Kubernetes Secret: {mounted})", path.display())
     }
 }
 
-/// By the innermost mount around the file.
+/// Returns whether the innermost mount that contains `file` is read-only.
 fn is_read_only(mounts: &str, file: &Path) -> bool {
     let around = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
         let (at, options) = (fields.next()?, fields.nth(1)?);
         file.starts_with(at).then(|| (at.len(), options.split(',').any(|option| option == "ro")))
     });
-    // Of two at one place the later one is seen.
+    // If two mounts have the same mount point, the later one hides the earlier one.
     around
         .enumerate()
         .max_by_key(|(line, (length, _))| (*length, *line))

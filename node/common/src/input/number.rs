@@ -1,44 +1,44 @@
-//! Numbers as people write them: half of the world marks fractions with a comma and groups thousands with points, the other
-//! half does the reverse.
+//! Parses numbers with decimal marks and thousands separators. Some locales use a decimal comma and group thousands
+//! with points, and others do the reverse.
 
-/// A number that has one meaning.
+/// An unambiguous decimal number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Number {
-    /// Digits before the point; may be none.
+    /// The digits before the decimal mark, possibly empty.
     whole: String,
-    /// Digits after it; may be none.
+    /// The digits after the decimal mark, possibly empty.
     fraction: String,
 }
 
-/// What one mark with three digits after it stands for, as in `1,500` and `1.500`, where the unit leaves no doubt.
+/// The meaning of a single comma or point that is followed by three digits, as in `1,500` and `1.500`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mark {
-    /// The digits are thousands and the rest.
+pub(super) enum MarkMeaning {
+    /// A thousands separator.
     Groups,
-    /// They are a fraction.
+    /// A decimal mark.
     Divides,
-    /// Nobody can tell.
+    /// Ambiguous, so the number is rejected.
     Either,
 }
 
-/// What single marks stand for.
+/// The meanings of a single comma and of a single point.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Marks {
-    pub(super) comma: Mark,
-    pub(super) point: Mark,
+pub(super) struct MarkMeanings {
+    pub(super) comma: MarkMeaning,
+    pub(super) point: MarkMeaning,
 }
 
-/// Why a text is no number with one meaning.
+/// The error for an ambiguous or malformed number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Unclear {
-    /// What it may mean, with a point before the fraction; empty: nothing.
+pub(super) struct NumberError {
+    /// The possible interpretations, each written with a decimal point. Empty if the text is not a number.
     pub(super) readings: Vec<String>,
 }
 
 impl Number {
-    /// Reads digits with marks. Underscores are ignored, blanks and apostrophes must group thousands.
-    pub(super) fn read(text: &str, marks: Marks) -> Result<Self, Unclear> {
-        let nothing = || Unclear { readings: Vec::new() };
+    /// Parses digits with separators. Underscores are ignored. Spaces and apostrophes must separate thousands.
+    pub(super) fn read(text: &str, marks: MarkMeanings) -> Result<Self, NumberError> {
+        let nothing = || NumberError { readings: Vec::new() };
         let text = text.replace('_', "");
         let (text, spaced) = without_blanks(&text).ok_or_else(nothing)?;
         let known = text.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | ','));
@@ -49,8 +49,8 @@ impl Number {
         let last = text.rfind(['.', ',']).and_then(|at| text.get(at..).map(|rest| rest.starts_with(',')));
         match (points, commas, last) {
             (0, 0, _) => Ok(Self::new(&text, "")),
-            (1, 0, _) => Self::marked(&text, '.', if spaced { Mark::Divides } else { marks.point }),
-            (0, 1, _) => Self::marked(&text, ',', if spaced { Mark::Divides } else { marks.comma }),
+            (1, 0, _) => Self::marked(&text, '.', if spaced { MarkMeaning::Divides } else { marks.point }),
+            (0, 1, _) => Self::marked(&text, ',', if spaced { MarkMeaning::Divides } else { marks.comma }),
             (0, _, _) => ungrouped(&text, ',').map(|whole| Self::new(&whole, "")).ok_or_else(nothing),
             (_, 0, _) => ungrouped(&text, '.').map(|whole| Self::new(&whole, "")).ok_or_else(nothing),
             (1, _, Some(false)) => {
@@ -60,24 +60,24 @@ impl Number {
             (_, 1, Some(true)) => {
                 let (whole, fraction) = text.split_once(',').ok_or_else(nothing)?;
                 let readings = ungrouped(whole, '.').map(|whole| format!("{whole}.{fraction}"));
-                Err(Unclear { readings: readings.into_iter().collect() })
+                Err(NumberError { readings: readings.into_iter().collect() })
             }
             _ => Err(nothing()),
         }
     }
 
-    /// With one mark.
-    fn marked(text: &str, mark: char, meaning: Mark) -> Result<Self, Unclear> {
+    /// Parses a number that contains exactly one comma or point, `mark`.
+    fn marked(text: &str, mark: char, meaning: MarkMeaning) -> Result<Self, NumberError> {
         let (whole, fraction) = text.split_once(mark).unwrap_or((text, ""));
         let divided = format!("{whole}.{fraction}");
         let grouped = format!("{whole}{fraction}");
         match (is_grouped(&[whole, fraction]), meaning) {
             (_, _) if fraction.is_empty() => Ok(Self::new(whole, "")),
-            (true, Mark::Groups) => Ok(Self::new(&grouped, "")),
-            (true, Mark::Either) => Err(Unclear { readings: vec![grouped, divided] }),
-            // A comma before a fraction has one meaning, too; but who writes it may write the next amount with a comma that
-            // groups.
-            (_, _) if mark == ',' => Err(Unclear { readings: vec![divided] }),
+            (true, MarkMeaning::Groups) => Ok(Self::new(&grouped, "")),
+            (true, MarkMeaning::Either) => Err(NumberError { readings: vec![grouped, divided] }),
+            // A decimal comma is unambiguous here, but is still rejected: the same user's next amount, such as `1,500`,
+            // could be misread as thousands.
+            (_, _) if mark == ',' => Err(NumberError { readings: vec![divided] }),
             (_, _) => Ok(Self::new(whole, fraction)),
         }
     }
@@ -86,7 +86,7 @@ impl Number {
         Self { whole: whole.to_owned(), fraction: fraction.trim_end_matches('0').to_owned() }
     }
 
-    /// That many times `factor`, if it is a whole number that fits.
+    /// Multiplies the number by `factor`. Returns `None` if the result is fractional or overflows.
     pub(super) fn times(&self, factor: u64) -> Option<u64> {
         let digits = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<u64>().ok() };
         let scale = 10_u64.checked_pow(u32::try_from(self.fraction.len()).ok()?)?;
@@ -99,7 +99,8 @@ impl Number {
     }
 }
 
-/// Blanks and apostrophes only ever group: they go, if they do that. Tells whether there were any.
+/// Removes spaces or apostrophes that separate thousands, and returns whether there were any. Returns `None` if they
+/// are misplaced.
 fn without_blanks(text: &str) -> Option<(String, bool)> {
     let end = text.find(['.', ',']).unwrap_or(text.len());
     let (whole, rest) = text.split_at(end);
@@ -109,13 +110,14 @@ fn without_blanks(text: &str) -> Option<(String, bool)> {
     Some((plain + rest, spaced))
 }
 
-/// Digits in groups, without the marks between them.
+/// Removes the thousands separator `mark`. Returns `None` if the grouping is invalid.
 fn ungrouped(text: &str, mark: char) -> Option<String> {
     let groups: Vec<&str> = text.split(mark).collect();
     is_grouped(&groups).then(|| groups.concat())
 }
 
-/// `1,234,567`, and `12,34,567` as in India. A number does not begin with a group of nothing but zeros.
+/// Returns whether the digit groups are valid, as in `1,234,567` or the Indian `12,34,567`. The first group must not
+/// start with a zero.
 fn is_grouped(groups: &[&str]) -> bool {
     let Some((first, others)) = groups.split_first() else { return false };
     let Some((last, between)) = others.split_last() else { return true };
@@ -131,7 +133,7 @@ fn is_grouped(groups: &[&str]) -> bool {
 mod tests {
     use super::*;
 
-    const DOUBTFUL: Marks = Marks { comma: Mark::Either, point: Mark::Either };
+    const DOUBTFUL: MarkMeanings = MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Either };
 
     fn read(text: &str) -> Result<u64, Vec<String>> {
         let number = Number::read(text, DOUBTFUL).map_err(|unclear| unclear.readings)?;

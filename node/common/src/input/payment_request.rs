@@ -1,4 +1,4 @@
-//! Payment requests (BOLT 11) as people paste them, and what they paste by mistake.
+//! Parses pasted BOLT 11 payment requests, and recognizes other formats that users paste by mistake.
 
 use super::shown::is_invisible;
 use bitcoin::Address;
@@ -6,73 +6,75 @@ use bitcoin::address::NetworkUnchecked;
 use lightning_invoice::{Bolt11Invoice, Bolt11ParseError, ParseOrSemanticError};
 use std::str::FromStr as _;
 
-/// Of a text that is for another network or for none, too.
+/// The hint for text that does not look like a payment request for any network.
 const BEGINNING: &str = "a payment request begins with lnbc (on test networks with lntb, lntbs or lnbcrt)";
 
-/// What payment requests and their relatives are put into.
+/// URI schemes that can wrap a payment request or a related format.
 const SCHEMES: [&str; 2] = ["lightning", "bitcoin"];
 
-/// Before the text of an LNURL (LUD-01, LUD-17).
+/// Prefixes of an LNURL (LUD-01, LUD-17).
 const LNURL: [&str; 2] = ["lnurl", "keyauth:"];
 
-/// Of a hash or a preimage, and of a node's public key.
+/// Numbers of hexadecimal digits in a hash or preimage, and in a node's public key.
 const HASH_DIGITS: usize = 64;
 const PUBKEY_DIGITS: usize = 66;
 
-/// Why a text is no payment request. It never repeats the text: that may be a secret.
+/// The reason why a text is not a valid payment request. The message never quotes the text, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotPayable {
-    /// Nothing but blanks.
-    #[error("there is nothing in it")]
+pub enum PaymentRequestError {
+    /// The text is empty or contains only whitespace.
+    #[error("the payment request is empty")]
     Empty,
-    /// One of its relatives.
-    #[error("this is {what}, no payment request: {remedy}")]
+    /// The text is in a related format, such as an LNURL or an on-chain address.
+    #[error("this is {what}, not a payment request: {remedy}")]
     Other {
-        /// What it is.
+        /// The name of the format.
         what: &'static str,
-        /// What to do with it instead.
+        /// The suggested action.
         remedy: &'static str,
     },
-    /// It was one.
-    #[error(
-        "a character of this payment request is wrong or missing: copy it again, from its first letter to its last"
-    )]
+    /// The text starts like a payment request, but its bech32 encoding or checksum is invalid.
+    #[error("a character of this payment request is wrong or missing: copy the whole payment request again")]
     Damaged,
-    /// Whole, and still not as BOLT 11 wants it.
+    /// The encoding is intact, but the content violates BOLT 11.
     #[error("this payment request cannot be paid: {0}")]
     Invalid(String),
-    /// Nothing of the kind.
-    #[error("this is no payment request: {BEGINNING}")]
+    /// The text is not in any recognized format.
+    #[error("this is not a payment request: {BEGINNING}")]
     Nothing,
 }
 
-/// Reads a payment request, whoever made it: in upper case, over several lines, after `lightning:`, within a `bitcoin:` address.
+/// The former name of [`PaymentRequestError`].
+#[deprecated(since = "0.7.0", note = "renamed to `PaymentRequestError`")]
+pub type NotPayable = PaymentRequestError;
+
+/// Parses any node's payment request. Accepts upper case, line breaks, a `lightning:` prefix and a `bitcoin:` URI.
 ///
 /// # Errors
-/// [`NotPayable`], with what it is instead.
-pub fn parse_payment_request(text: &str) -> Result<Bolt11Invoice, NotPayable> {
+/// Returns [`PaymentRequestError`], which names the actual format if it is recognized.
+pub fn parse_payment_request(text: &str) -> Result<Bolt11Invoice, PaymentRequestError> {
     let text = bare(text);
-    // Its checksum tells whether anything else was changed.
+    // Normalizing the case is safe, because the checksum detects any other change.
     let lower = text.to_lowercase();
     let wrong = match Bolt11Invoice::from_str(&lower) {
         Ok(invoice) => return Ok(invoice),
         Err(wrong) => wrong,
     };
     if text.is_empty() {
-        return Err(NotPayable::Empty);
+        return Err(PaymentRequestError::Empty);
     }
     if let Some((what, remedy)) = relative(&text, &lower) {
-        return Err(NotPayable::Other { what, remedy });
+        return Err(PaymentRequestError::Other { what, remedy });
     }
     Err(match wrong {
-        _ if !lower.starts_with("ln") => NotPayable::Nothing,
-        ParseOrSemanticError::SemanticError(wrong) => NotPayable::Invalid(wrong.to_string()),
-        ParseOrSemanticError::ParseError(Bolt11ParseError::Bech32Error(_)) => NotPayable::Damaged,
-        ParseOrSemanticError::ParseError(wrong) => NotPayable::Invalid(wrong.to_string()),
+        _ if !lower.starts_with("ln") => PaymentRequestError::Nothing,
+        ParseOrSemanticError::SemanticError(wrong) => PaymentRequestError::Invalid(wrong.to_string()),
+        ParseOrSemanticError::ParseError(Bolt11ParseError::Bech32Error(_)) => PaymentRequestError::Damaged,
+        ParseOrSemanticError::ParseError(wrong) => PaymentRequestError::Invalid(wrong.to_string()),
     })
 }
 
-/// Without blanks, and what else is around it.
+/// Strips whitespace, surrounding punctuation and a URI wrapper.
 fn bare(text: &str) -> String {
     let around = |c: char| matches!(c, '"' | '\'' | '`' | '<' | '>' | '(' | ')' | '.' | ',' | ';');
     let text: String = text.chars().filter(|c| !c.is_whitespace() && !is_invisible(*c)).collect();
@@ -82,31 +84,35 @@ fn bare(text: &str) -> String {
         _ => return text.to_owned(),
     };
     let (address, parameters) = rest.trim_start_matches('/').split_once('?').unwrap_or((rest, ""));
-    // BIP 21 with both ways to pay.
+    // A BIP 21 URI can contain both an on-chain address and a payment request.
     let lightning = parameters.split('&').filter_map(|parameter| parameter.split_once('='));
     let mut lightning = lightning.filter(|(name, _)| name.eq_ignore_ascii_case("lightning"));
     lightning.next().map_or(address, |(_, request)| request).trim_start_matches('/').to_owned()
 }
 
-/// What people have beside payment requests, and what to do with it. `lower`: the same in lower case.
+/// Recognizes a format that is mistaken for a payment request, and returns its name and a remedy. `lower` is `text` in
+/// lower case.
 fn relative(text: &str, lower: &str) -> Option<(&'static str, &'static str)> {
     let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let begins = |beginnings: &[&str]| beginnings.iter().any(|beginning| lower.starts_with(beginning));
     let (user, host) = lower.split_once('@').unwrap_or((lower, ""));
     if begins(&LNURL) || begins(&["http"]) && lower.contains("lightning=lnurl") {
-        return Some(("an LNURL", "a wallet asks the address in it for a payment request"));
+        return Some(("an LNURL", "use a wallet to fetch a payment request from it"));
     }
     if begins(&["lno1", "lni1", "lnr1"]) {
-        return Some(("an offer or an invoice of BOLT 12", "this program reads those of BOLT 11"));
+        return Some(("a BOLT 12 offer or invoice", "only BOLT 11 is supported"));
     }
     if user.len() == PUBKEY_DIGITS && is_hex(user) {
-        return Some(("a node's public key", "ask whoever is to be paid for one"));
+        return Some(("a node's public key", "ask the payee for an invoice"));
     }
     if !host.is_empty() {
-        return Some(("a Lightning address", "a wallet asks it for a payment request"));
+        return Some(("a Lightning address", "use a wallet to fetch a payment request from it"));
     }
     if lower.len() == HASH_DIGITS && is_hex(lower) {
-        return Some(("a hash or a preimage", "`muxcli invoice show` takes the payment hash of an invoice"));
+        return Some((
+            "a hash or a preimage",
+            "use `muxcli invoice show` to look up an invoice by its payment hash",
+        ));
     }
     if begins(&["bc1", "tb1", "bcrt1", "sb1"]) || text.parse::<Address<NetworkUnchecked>>().is_ok() {
         return Some(("an on-chain address", "pay it with an on-chain wallet"));
@@ -147,7 +153,7 @@ mod tests {
         let key = format!("02{}", "ab".repeat(32));
         let lnurl = "LNURL1DP68GURN8GHJ7UM9WFMXJCM99E3K7MF0V9CXJ0M385EKVCENXC6R2C35XVUKXEFCV5MKVV34X5EKZD3EV56NYD3HXQURZEPEXEJXXEPNXSCRVWFNV9NXZCN9XQ6XYEFHVGCXXCMYXYMNSERXFQ5FNS";
         for (text, told) in [
-            ("", "there is nothing in it"),
+            ("", "the payment request is empty"),
             (lnurl, "this is an LNURL"),
             (&format!("lightning:{lnurl}"), "this is an LNURL"),
             ("lnurlp://shop.example/pay", "this is an LNURL"),
@@ -165,7 +171,7 @@ mod tests {
             (&"ab".repeat(32), "this is a hash or a preimage"),
             (&DONATION[..DONATION.len() - 1], "wrong or missing"),
             (&DONATION.replacen("pvj", "pvk", 1), "wrong or missing"),
-            ("abandon abandon ability", "this is no payment request: a payment request begins with lnbc"),
+            ("abandon abandon ability", "this is not a payment request: a payment request begins with lnbc"),
         ] {
             let said = parse_payment_request(text).unwrap_err().to_string();
             assert!(said.contains(told), "{text}: {said}");

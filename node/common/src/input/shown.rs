@@ -1,15 +1,15 @@
-//! Text that others wrote, on the terminal of whoever looks at it: it stays text.
+//! Escapes untrusted text so that it is safe to print to a terminal.
 //!
-//! A description may hold line ends, which make lines that nobody printed, control sequences, which colour or clear the
-//! screen, and marks that turn the direction of writing, which put words where they do not stand.
+//! An invoice description can contain line breaks that forge output lines, control sequences that colour or clear the
+//! screen, and bidirectional marks that reorder the displayed text.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// The text on one line, with everything that a terminal would obey, or hide, written out: `\n`, `\x1b`, `\u{202e}`.
+/// Returns `text` on one line, with control characters and invisible characters escaped, such as `\x1b` and `\u{202e}`.
 #[must_use]
 pub fn line(text: &str) -> Cow<'_, str> {
-    if !text.contains(is_obeyed) {
+    if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 8);
@@ -19,7 +19,7 @@ pub fn line(text: &str) -> Cow<'_, str> {
             '\n' => write!(shown, "\\n"),
             '\r' => write!(shown, "\\r"),
             '\t' => write!(shown, "\\t"),
-            c if !is_obeyed(c) => write!(shown, "{c}"),
+            c if !needs_escape(c) => write!(shown, "{c}"),
             c if c.is_ascii() => write!(shown, "\\x{:02x}", u32::from(c)),
             c => write!(shown, "\\u{{{:x}}}", u32::from(c)),
         };
@@ -27,22 +27,23 @@ pub fn line(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// Several lines of our own, with what others wrote in them.
+/// Escapes multi-line output that contains untrusted text, and keeps its line breaks.
 #[must_use]
 pub fn lines(text: &str) -> String {
     text.split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// JSON that means the same and holds nothing that a terminal would obey. (JSON itself asks for less.)
+/// Escapes the characters in JSON text that a terminal would interpret but that JSON allows unescaped. The JSON value
+/// is unchanged.
 #[must_use]
 pub fn json(text: &str) -> Cow<'_, str> {
-    let is_told = |c: char| is_obeyed(c) && !c.is_ascii_control() || c == '\u{7f}';
-    if !text.contains(is_told) {
+    let needs_json_escape = |c: char| needs_escape(c) && !c.is_ascii_control() || c == '\u{7f}';
+    if !text.contains(needs_json_escape) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 8);
     for c in text.chars() {
-        if is_told(c) {
+        if needs_json_escape(c) {
             for unit in c.encode_utf16(&mut [0; 2]) {
                 let _ = write!(shown, "\\u{unit:04x}");
             }
@@ -53,11 +54,12 @@ pub fn json(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-fn is_obeyed(c: char) -> bool {
+fn needs_escape(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{ad}') || is_invisible(c)
 }
 
-/// Marks that take no room. Not those that join letters or signs, without which some scripts cannot be read.
+/// Returns whether `c` is an invisible formatting character. Zero-width joiners and non-joiners are excluded, because
+/// some scripts and emoji need them.
 pub(super) fn is_invisible(c: char) -> bool {
     matches!(c,
         '\u{61c}' | '\u{180e}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
@@ -98,7 +100,7 @@ mod tests {
         fn json_means_the_same(text in any::<String>()) {
             let written = serde_json::Value::from(text.clone()).to_string();
             let shown = json(&written);
-            prop_assert!(!shown.contains(is_obeyed));
+            prop_assert!(!shown.contains(needs_escape));
             prop_assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), text);
         }
     }

@@ -1,16 +1,16 @@
-//! Yes or no.
+//! Parses boolean values.
 
-use super::typed::plain;
+use super::normalize::plain;
 
-/// For `value_parser`: `true`, `yes`, `on` or `1`, in any case, and their opposites.
+/// Parses `true`, `yes`, `on` or `1`, and `false`, `no`, `off` or `0`, ignoring case.
 ///
 /// # Errors
-/// A text for the person who typed it.
+/// Returns a message for the user if the text is none of these.
 pub fn switch(text: &str) -> Result<bool, String> {
     match plain(text).to_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err(format!("{text:?} is neither: write true or false")),
+        _ => Err(format!("{text:?} is not a boolean: write true or false")),
     }
 }
 

@@ -1,5 +1,5 @@
-//! openraft tells of every attempt that fails. While a replica is away, that is a line for each heartbeat and each entry: one
-//! cause, thousands of lines. What is wrong, and with which replica, `mux_raft` says itself, once.
+//! Rate-limits openraft's warnings and errors. openraft logs every failed attempt, so one unreachable replica causes a
+//! line for each heartbeat and each entry. `mux_raft` logs the cause and the affected replica once.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -10,16 +10,16 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata};
 use tracing_subscriber::layer::{Context, Filter};
 
-/// So many lines from one place in its source are let through ...
+/// Maximum number of lines per call site in one [`WINDOW`].
 const LINES_MAX: u32 = 2;
 
-/// ... in this time.
+/// Length of the rate limit window.
 const WINDOW: Duration = Duration::from_secs(600);
 
-/// Whose lines are counted.
+/// Prefix of the log targets that are rate-limited.
 const TARGET: &str = "openraft";
 
-/// Lets the first lines of each kind through.
+/// A log filter that passes only the first lines of each openraft call site in each window.
 #[derive(Default)]
 pub(super) struct Repeats(Mutex<HashMap<Identifier, Window>>);
 
@@ -29,7 +29,7 @@ struct Window {
 }
 
 impl Window {
-    /// Counts a line; whether it is one of the first.
+    /// Counts a line, and returns whether it is within the limit.
     fn lets_through(&mut self, now: Instant) -> bool {
         if now.duration_since(self.since) >= WINDOW {
             *self = Self { since: now, lines: 0 };
@@ -40,7 +40,7 @@ impl Window {
 }
 
 impl Repeats {
-    fn is_told(&self, metadata: &Metadata<'_>, now: Instant) -> bool {
+    fn allows(&self, metadata: &Metadata<'_>, now: Instant) -> bool {
         if !is_counted(metadata) {
             return true;
         }
@@ -50,7 +50,8 @@ impl Repeats {
     }
 }
 
-/// What is less than a warning is only there if somebody asked for it.
+/// Returns whether a line is rate-limited. Levels below WARN are exempt, because they appear only if the operator
+/// enabled them.
 fn is_counted(metadata: &Metadata<'_>) -> bool {
     metadata.target().starts_with(TARGET) && *metadata.level() <= Level::WARN
 }
@@ -60,7 +61,8 @@ impl<S> Filter<S> for Repeats {
         true
     }
 
-    /// An event may only be refused if `enabled` is asked about it before.
+    /// Returns `sometimes` for rate-limited call sites, because a filter may only reject an event after `enabled` was
+    /// called for it.
     fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
         if is_counted(metadata) { Interest::sometimes() } else { Interest::always() }
     }
@@ -70,7 +72,7 @@ impl<S> Filter<S> for Repeats {
     }
 
     fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
-        self.is_told(event.metadata(), Instant::now())
+        self.allows(event.metadata(), Instant::now())
     }
 }
 

@@ -1,9 +1,9 @@
 use super::server::{Server, Setup};
 use super::{bare, muxcli, run, text};
-use mux_raft::local::Weather;
+use mux_raft::local::SimulatedOutcome;
 use mux_raft::machine::command::FinalOutcome;
 
-/// Exit code and what was said on standard error.
+/// Runs a command that is expected to fail, and returns its exit code and standard error.
 async fn fails(server: &Server, arguments: &[&str]) -> (i32, String) {
     let output = muxcli(server, arguments).await;
     assert!(output.stdout.is_empty(), "failures go to standard error");
@@ -30,11 +30,11 @@ async fn exit_codes_tell_what_to_do() {
     ] {
         assert_eq!(fails(&server, &wrong).await.0, 2, "{wrong:?}");
     }
-    server.consensus.set_weather(Weather::AnswerLost);
+    server.consensus.set_weather(SimulatedOutcome::AnswerLost);
     let (code, said) = fails(&server, &["invoice", "settle", &hash, "--timeout", "1"]).await;
     assert_eq!(code, 3, "unknown: {said}");
     assert!(said.starts_with("muxcli: outcome unknown: "), "{said}");
-    server.consensus.set_weather(Weather::NoQuorum);
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let (code, said) = fails(&server, &["invoice", "settle", &hash]).await;
     assert_eq!(code, 4, "unavailable: {said}");
     let (code, said) = fails(&server, &["invoice", "list"]).await;
@@ -58,7 +58,7 @@ async fn a_replica_that_does_not_answer_is_passed_over() {
     assert_eq!(output.status.code(), Some(4), "{}", text(&output.stderr));
     let output = run(target(format!("{free},{}", server.address))).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
-    // As a process does that was stopped, or a machine that is too busy.
+    // Accepts connections but never responds, like a stopped process or an overloaded machine.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = target(format!("{},{}", silent.local_addr().unwrap(), server.address));
     command.arg("--timeout").arg("4");
@@ -71,7 +71,8 @@ async fn the_replicas_own_configuration_says_how_to_reach_it() {
     let server = Server::start(Setup::default()).await;
     let mut command = bare(&["status", "--json"]);
     command.arg("--config").arg(&server.files.replicas[0].config);
-    // The test's server listens elsewhere than configured; what is trusted and sent comes from the file.
+    // The test server does not listen on the configured address. The certificate and the macaroon still come from the
+    // file.
     command.arg("--rpc").arg(server.address.to_string());
     let output = run(command).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
@@ -90,7 +91,7 @@ async fn a_wrong_macaroon_and_a_wrong_certificate_are_refused() {
     command.arg("--macaroon").arg(&other.files.admin_macaroon);
     let output = run(command).await;
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("not permitted"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("authentication failed"), "{}", text(&output.stderr));
     let mut command = bare(&["status"]);
     command.arg("--rpc").arg(server.address.to_string());
     command.arg("--tls-cert").arg(&other.files.api_cert);
@@ -113,30 +114,30 @@ async fn a_refused_change_of_members_says_what_to_do() {
         (vec!["member", "remove", "3"], 1, "add another replica first, or repeat with --force"),
         (vec!["member", "remove", "9"], 1, "replica 9 is not a member"),
         (vec!["member", "promote", "9"], 1, "add it first: muxcli member add 9 HOST:PORT"),
-        (vec!["member", "add", "2", "elsewhere:1"], 1, "give the new one another id, such as 4"),
-        (vec!["member", "add", "4", "2.example:1"], 1, "every replica has its own"),
+        (vec!["member", "add", "2", "elsewhere:1"], 1, "give it another id, such as 4"),
+        (vec!["member", "add", "4", "2.example:1"], 1, "every replica needs its own address"),
         (vec!["member", "add", "4", "nowhere"], 1, "the host:port of its Raft listener"),
         (vec!["member", "add", "four", "h:1"], 2, "four"),
-        (vec!["member", "want", "mux-0"], 1, "nothing was changed, since replica 3 cannot go"),
+        (vec!["member", "want", "mux-0"], 1, "nothing was changed, because replica 3 cannot be removed"),
         (vec!["member", "want", "mux-0", "2", "1"], 1, "mux-0 and 1 are one replica"),
         (vec!["member", "want", "mux"], 2, "as in mux-0"),
         (vec!["drain", "--timeout", "1"], 1, "a drain takes 5 to 3600 seconds"),
-        // Nothing ends this server.
+        // The test server never acts on a shutdown request.
         (vec!["drain"], 4, "about to stop already"),
     ] {
         let (seen, said) = fails(&server, &arguments).await;
         assert!(seen == code && said.contains(expected), "{arguments:?}: {seen}: {said}");
     }
     let output = muxcli(&server, &["member", "remove", "3", "--force"]).await;
-    assert!(text(&output.stderr).contains("warning: 2 of 2 voters answer, 2 are needed"));
+    assert!(text(&output.stderr).contains("warning: 2 of 2 voters are reachable, quorum is 2"));
     let (code, said) = fails(&server, &["member", "add", "3", "3.example:1"]).await;
-    assert!(code == 1 && said.contains("replica 3 was removed, and an id never comes back"), "{said}");
-    server.consensus.set_weather(Weather::NoQuorum);
+    assert!(code == 1 && said.contains("replica 3 was removed, and its id cannot be reused"), "{said}");
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let (code, said) = fails(&server, &["drain"]).await;
     assert!(code == 4 && said.contains("repeat with --force"), "{said}");
     assert_eq!(fails(&server, &["member", "remove", "2"]).await.0, 4);
     let (code, said) = fails(&server, &["drain", "--rpc", "127.0.0.1:1"]).await;
-    assert!(code == 2 && said.contains("names several: name that one alone"), "{said}");
+    assert!(code == 2 && said.contains("lists several: pass only the replica to drain"), "{said}");
 }
 
 #[tokio::test]
@@ -151,8 +152,8 @@ async fn a_tool_may_say_who_is_wanted_before_there_is_a_cluster_and_to_repair_on
     };
     for (asked, code, told) in [
         (ask("nowhere/muxd.toml", &["mux-0"], &[]), 0, "there is no cluster yet"),
-        (ask(former, &["mux-0"], &nobody), 0, "the same replicas are wanted as before"),
-        (ask(former, &["mux-0", "mux-1"], &nobody), 4, "no replica answers"),
+        (ask(former, &["mux-0"], &nobody), 0, "the desired members are unchanged"),
+        (ask(former, &["mux-0", "mux-1"], &nobody), 4, "no replica is reachable"),
     ] {
         let mut command = bare(&asked.iter().map(String::as_str).collect::<Vec<_>>());
         command.arg("--tls-cert").arg(&server.files.api_cert);
@@ -160,12 +161,12 @@ async fn a_tool_may_say_who_is_wanted_before_there_is_a_cluster_and_to_repair_on
         let said = text(&output.stderr);
         assert!(output.status.code() == Some(code) && said.contains(told), "{asked:?}: {said}");
     }
-    // By hand.
+    // A member that was added manually must not be removed.
     let added = muxcli(&server, &["member", "add", "7", "7.example:1"]).await;
     assert!(added.status.success(), "{}", text(&added.stderr));
     let asked = ask(former, &["mux-0", "mux-1"], &[]);
     let output = muxcli(&server, &asked.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    assert_eq!(text(&output.stdout), "mux-1 is awaited\n", "nobody goes: {}", text(&output.stderr));
+    assert_eq!(text(&output.stdout), "mux-1 has not joined yet\n", "nobody goes: {}", text(&output.stderr));
 }
 
 #[tokio::test]
@@ -177,7 +178,7 @@ async fn an_lnd_can_be_restarted_when_disable_has_waited() {
     let disable = ["front-node", "disable", "n1", "--wait", "--timeout", "1"];
     let (code, said) = fails(&server, &disable).await;
     assert_eq!(code, 4, "{said}");
-    assert!(said.contains("front node n1: HTLCs there: 1 not decided, 0 decided"), "progress: {said}");
+    assert!(said.contains("front node n1: pending HTLCs: 1 not decided, 0 decided"), "progress: {said}");
     assert!(said.contains("repeat the command"), "{said}");
     let settled = muxcli(&server, &["invoice", "settle", &hex::encode(&made.hash)]).await;
     assert!(settled.status.success(), "{}", text(&settled.stderr));

@@ -3,7 +3,7 @@ use super::{assert_golden, muxcli, text};
 use mux_raft::machine::command::{Command, FinalOutcome};
 use muxd::api::DrainReport;
 
-/// Three invoices: paid, held, open.
+/// Starts a server with three invoices: one paid, one held and one open.
 async fn shop() -> (Server, Vec<String>) {
     let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
     let mut hashes = Vec::new();
@@ -30,7 +30,7 @@ async fn shop() -> (Server, Vec<String>) {
     (server, hashes)
 }
 
-/// A front node on an address where nobody listens.
+/// Returns the arguments that add a front node with an unreachable address.
 fn add_carol(cert: &str) -> Vec<String> {
     let node = front_node(9).to_string();
     let arguments = ["front-node", "add", &node, "--alias", "carol", "--endpoint", "127.0.0.1:1"];
@@ -137,6 +137,6 @@ async fn members_are_shown_and_changed_as_agreed() {
     let output = muxcli(&server, &["drain", "--timeout", "20", "--force"]).await;
     assert_golden("drain.txt", &output);
     assert!(text(&output.stderr).contains("warning: without replica 1 the cluster has no quorum"));
-    assert!(text(&output.stderr).contains("not done: links"));
+    assert!(text(&output.stderr).contains("not completed: links"));
     assert_eq!(drained.await.unwrap().as_secs(), 20);
 }

@@ -1,4 +1,5 @@
-//! `muxcli invoice hold`, and what else only newer replicas make, with a small server that notes what it is asked.
+//! Tests `muxcli invoice hold` and other invoice options that need a recent replica, mostly against a mock server that
+//! records its requests.
 
 use super::server::{Server, Setup};
 use super::{assert_golden, bare, muxcli, run, text};
@@ -16,16 +17,16 @@ use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 #[derive(Default)]
-struct Asked {
+struct RecordedRequests {
     adds: Vec<proto::AddInvoiceRequest>,
     settles: Vec<proto::SettleInvoiceRequest>,
     cancels: Vec<proto::CancelInvoiceRequest>,
 }
 
 #[derive(Clone)]
-struct Small {
-    asked: Arc<Mutex<Asked>>,
-    /// It passes over what it does not know.
+struct MockInvoiceService {
+    asked: Arc<Mutex<RecordedRequests>>,
+    /// Whether the mock ignores newer request fields, like an older replica.
     is_old: bool,
 }
 
@@ -49,7 +50,7 @@ fn payment_request(hash: [u8; 32], fallback: bool) -> String {
 }
 
 #[tonic::async_trait]
-impl InvoiceService for Small {
+impl InvoiceService for MockInvoiceService {
     async fn add_invoice(
         &self,
         request: Request<proto::AddInvoiceRequest>,
@@ -112,15 +113,15 @@ impl InvoiceService for Small {
     }
 }
 
-/// A running [`Small`].
-struct Running {
-    asked: Arc<Mutex<Asked>>,
+/// A running [`MockInvoiceService`].
+struct MockServer {
+    asked: Arc<Mutex<RecordedRequests>>,
     address: String,
     cert: PathBuf,
     _dir: tempfile::TempDir,
 }
 
-impl Running {
+impl MockServer {
     async fn start(is_old: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let cert = dir.path().join("api.pem");
@@ -129,13 +130,13 @@ impl Running {
         let identity = Identity::from_pem(made.cert.pem(), made.signing_key.serialize_pem());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let small = Small { asked: Arc::default(), is_old };
-        let asked = Arc::clone(&small.asked);
+        let mock = MockInvoiceService { asked: Arc::default(), is_old };
+        let asked = Arc::clone(&mock.asked);
         let mut server = tonic::transport::Server::builder()
             .tls_config(ServerTlsConfig::new().identity(identity))
             .unwrap();
-        let serving = server.add_service(InvoiceServiceServer::new(small));
-        // Ends with the test's runtime.
+        let serving = server.add_service(InvoiceServiceServer::new(mock));
+        // The task stops with the test's runtime.
         tokio::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
         Self { asked, address, cert, _dir: dir }
     }
@@ -149,34 +150,34 @@ impl Running {
 
 #[tokio::test]
 async fn a_hold_invoice_comes_with_a_preimage_that_settles_it() {
-    let small = Running::start(false).await;
-    let made = small.muxcli(&["invoice", "hold", "5sat", "-d", "tea", "--json"]).await;
+    let mock = MockServer::start(false).await;
+    let made = mock.muxcli(&["invoice", "hold", "5sat", "-d", "tea", "--json"]).await;
     assert!(text(&made.stderr).contains("keep the preimage"), "{}", text(&made.stderr));
     let shown: serde_json::Value = serde_json::from_slice(&made.stdout).unwrap();
     let [hash, preimage] = ["hash", "preimage"].map(|name| shown[name].as_str().unwrap().to_owned());
     let bytes: [u8; 32] = hex::decode(&preimage).unwrap().try_into().unwrap();
     assert_eq!(Preimage(bytes).payment_hash().to_string(), hash);
-    let request = small.asked.lock().adds.pop().unwrap();
+    let request = mock.asked.lock().adds.pop().unwrap();
     assert_eq!(hex::encode(&request.payment_hash), hash);
     assert!(request.preimage.is_empty(), "nobody else has it");
     assert!(!request.idempotency_key.is_empty());
 
     for arguments in [vec!["--preimage", &preimage], vec![&hash, "--preimage", &preimage]] {
-        let settled = small.muxcli(&[&["invoice", "settle"], &arguments[..]].concat()).await;
+        let settled = mock.muxcli(&[&["invoice", "settle"], &arguments[..]].concat()).await;
         assert!(settled.status.success(), "{}", text(&settled.stderr));
-        let request = small.asked.lock().settles.pop().unwrap();
+        let request = mock.asked.lock().settles.pop().unwrap();
         assert_eq!(
             (hex::encode(&request.hash), hex::encode(&request.preimage)),
             (hash.clone(), preimage.clone())
         );
     }
     let other = "00".repeat(32);
-    let wrong = small.muxcli(&["invoice", "settle", &other, "--preimage", &preimage]).await;
-    assert!(wrong.status.code() == Some(2) && text(&wrong.stderr).contains("it belongs to the hash"));
-    let short = small.muxcli(&["invoice", "settle", "--preimage", &preimage[1..]]).await;
+    let wrong = mock.muxcli(&["invoice", "settle", &other, "--preimage", &preimage]).await;
+    assert!(wrong.status.code() == Some(2) && text(&wrong.stderr).contains("has the payment hash"));
+    let short = mock.muxcli(&["invoice", "settle", "--preimage", &preimage[1..]]).await;
     assert_eq!(short.status.code(), Some(2));
     assert!(!text(&short.stderr).contains(&preimage[1..]), "{}", text(&short.stderr));
-    assert!(small.asked.lock().settles.is_empty());
+    assert!(mock.asked.lock().settles.is_empty());
 }
 
 #[tokio::test]
@@ -212,20 +213,20 @@ async fn what_is_paid_for_a_hold_invoice_waits_for_the_preimage() {
 
 #[tokio::test]
 async fn hash_and_preimage_may_be_given() {
-    let small = Running::start(false).await;
+    let mock = MockServer::start(false).await;
     let (preimage, hash) = ("07".repeat(32), Preimage([7; 32]).payment_hash().to_string());
-    let held = small.muxcli(&["invoice", "hold", "5sat", "--preimage", &preimage]).await;
+    let held = mock.muxcli(&["invoice", "hold", "5sat", "--preimage", &preimage]).await;
     assert_golden("invoice_hold.txt", &held);
     assert!(held.stderr.is_empty(), "who gave it has it: {}", text(&held.stderr));
     assert_golden(
         "invoice_hold.json",
-        &small.muxcli(&["invoice", "hold", "5sat", "--hash", &hash, "--json"]).await,
+        &mock.muxcli(&["invoice", "hold", "5sat", "--hash", &hash, "--json"]).await,
     );
-    let added = small
+    let added = mock
         .muxcli(&["invoice", "add", "5sat", "--preimage", &preimage, "--fallback-address", "bcrt1x"])
         .await;
     assert!(added.status.success() && text(&added.stdout).contains(&hash), "{}", text(&added.stderr));
-    let asked = std::mem::take(&mut small.asked.lock().adds);
+    let asked = std::mem::take(&mut mock.asked.lock().adds);
     let given = |at: usize| (hex::encode(&asked[at].payment_hash), hex::encode(&asked[at].preimage));
     assert_eq!(
         [given(0), given(1), given(2)],
@@ -236,16 +237,16 @@ async fn hash_and_preimage_may_be_given() {
 
 #[tokio::test]
 async fn what_an_older_replica_makes_instead_is_canceled() {
-    let small = Running::start(true).await;
+    let mock = MockServer::start(true).await;
     for arguments in [
         vec!["hold"],
         vec!["add", "--preimage", &"07".repeat(32)],
         vec!["add", "--fallback-address", "bcrt1x"],
     ] {
-        let refused = small.muxcli(&[&["invoice"], &arguments[..]].concat()).await;
+        let refused = mock.muxcli(&[&["invoice"], &arguments[..]].concat()).await;
         assert!(refused.stdout.is_empty(), "nobody is to pay it");
         assert!(refused.status.code() == Some(1) && text(&refused.stderr).contains("upgrade it first"));
-        let canceled = small.asked.lock().cancels.pop().unwrap().payment_request;
+        let canceled = mock.asked.lock().cancels.pop().unwrap().payment_request;
         assert_eq!(canceled, payment_request([9; 32], false));
     }
 }

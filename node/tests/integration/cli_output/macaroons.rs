@@ -1,4 +1,4 @@
-//! `muxcli bakemacaroon` and `muxcli macaroon`, against a service that does nothing else.
+//! Tests `muxcli bakemacaroon` and `muxcli macaroon` against a service that implements only the macaroon RPCs.
 
 use super::server::{Server, Setup};
 use super::{bare, run, text};
@@ -20,15 +20,15 @@ fn not_here<T>() -> Answer<T> {
     Err(Status::unimplemented("only macaroons are served here"))
 }
 
-/// Root keys, and whether they are revoked.
-type Log = Arc<Mutex<Vec<(u64, bool)>>>;
+/// Root key ids, each with whether it is revoked.
+type RootKeys = Arc<Mutex<Vec<(u64, bool)>>>;
 
-struct Baker {
+struct MacaroonService {
     bakery: Bakery,
-    log: Log,
+    log: RootKeys,
 }
 
-impl Baker {
+impl MacaroonService {
     fn is_revoked(&self, id: u64) -> bool {
         self.log.lock().unwrap().contains(&(id, true))
     }
@@ -39,7 +39,7 @@ impl Baker {
 }
 
 #[tonic::async_trait]
-impl Lightning for Baker {
+impl Lightning for MacaroonService {
     type SubscribeInvoicesStream = tokio_stream::Empty<Result<Invoice, Status>>;
 
     async fn bake_macaroon(&self, request: Request<BakeMacaroonRequest>) -> Answer<BakeMacaroonResponse> {
@@ -108,7 +108,7 @@ impl Lightning for Baker {
 }
 
 async fn serve(server: &Server) -> SocketAddr {
-    let baker = Baker { bakery: Bakery::new(&server.keys), log: Log::default() };
+    let baker = MacaroonService { bakery: Bakery::new(&server.keys), log: RootKeys::default() };
     let own = &server.files.replicas[0].dir;
     let [cert, key] = ["api.pem", "api.key"].map(|name| std::fs::read(own.join(name)).unwrap());
     let tls = ServerTlsConfig::new().identity(Identity::from_pem(cert, key));
@@ -147,7 +147,10 @@ async fn macaroons_are_baked_listed_and_revoked() {
 
     let conditions = ["--save-to", name, "--ip-address", "10.1.2.3", "--valid-for", "1h"];
     let saved = muxcli(&[&words[..], &conditions].concat()).await;
-    assert_eq!(text(&saved.stdout), format!("{name} is written; to revoke it: muxcli macaroon revoke 7\n"));
+    assert_eq!(
+        text(&saved.stdout),
+        format!("saved the macaroon to {name}; to revoke it, run: muxcli macaroon revoke 7\n")
+    );
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(format!("{:?}", read(&file)), "Macaroon(2 caveats, …)");
     let again = muxcli(&[&words[..], &conditions].concat()).await;
@@ -155,7 +158,7 @@ async fn macaroons_are_baked_listed_and_revoked() {
 
     assert_eq!(text(&muxcli(&["macaroon", "list"]).await.stdout), "0\n7\n1000001\n1000002\n1000003\n");
     let revoked = muxcli(&["macaroon", "revoke", "7"]).await;
-    assert_eq!(text(&revoked.stdout), "root key 7 is revoked, with all macaroons that it signed\n");
+    assert_eq!(text(&revoked.stdout), "revoked root key 7 and all macaroons signed with it\n");
     let list = muxcli(&["macaroon", "list", "--json"]).await;
     let list: serde_json::Value = serde_json::from_slice(&list.stdout).unwrap();
     assert_eq!(list, serde_json::json!({ "root_key_ids": [0, 1_000_001, 1_000_002, 1_000_003] }));

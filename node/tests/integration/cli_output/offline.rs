@@ -1,11 +1,11 @@
-//! What asks nobody: `muxcli decode`, QR codes, `muxcli completion`.
+//! Tests the features that work offline: `muxcli decode`, QR codes and `muxcli completion`.
 
 use super::server::{Server, Setup};
 use super::{bare, muxcli, run, text};
 use std::io::Write as _;
 use std::process::{Output, Stdio};
 
-/// BOLT 11's example with a description, a fallback address and a way of two channels.
+/// The BOLT 11 example with a description hash, a fallback address and a two-hop route hint.
 const REQUEST: &str = "lnbc20m1pvjluezsp5zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zygspp5qqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqypqhp58yjmdan79s6qqdhdzgynm4zwqd5d7xmw5fk98klysy043l2ahrqsfpp3qjmp7lwpagxun9pygexvgpjdc4jdj85fr9yq20q82gphp2nflc7jtzrcazrra7wwgzxqc8u7754cdlpfrmccae92qgzqvzq2ps8pqqqqqqpqqqqq9qqqvpeuqafqxu92d8lr6fvg0r5gv0heeeqgcrqlnm6jhphu9y00rrhy4grqszsvpcgpy9qqqqqqgqqqqq7qqzq9qrsgqdfjcdk6w3ak5pca9hwfwfh63zrrz06wwfya0ydlzpgzxkn5xagsqz7x9j4jwe7yj7vaf2k9lqsdk45kts2fd0fkr28am0u4w95tt2nsq76cqw0";
 
 async fn decode(input: &'static str, arguments: &[&str]) -> Output {
@@ -54,7 +54,11 @@ async fn a_qr_code_is_shown_where_there_is_room_and_never_within_json() {
     narrow.env("COLUMNS", "40");
     let narrow = run(narrow).await;
     assert!(narrow.status.success() && !code(&narrow.stdout));
-    assert!(text(&narrow.stderr).contains("this terminal has 40: make it wider"), "{}", text(&narrow.stderr));
+    assert!(
+        text(&narrow.stderr).contains("this terminal has 40: widen the window"),
+        "{}",
+        text(&narrow.stderr)
+    );
     let server = Server::start(Setup::default()).await;
     let made = muxcli(&server, &["invoice", "add", "5sat", "--qr"]).await;
     assert!(made.status.success() && code(&made.stdout), "{}", text(&made.stderr));

@@ -1,4 +1,4 @@
-//! `muxcli` with several replicas: two APIs on one log, each with troubles of its own.
+//! Tests the failover of `muxcli` between two API servers that share one Raft log and fail independently.
 
 use super::server::{NOW_MS, Server, Setup};
 use super::watching::{Watcher, has_lines};
@@ -25,44 +25,44 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What troubles a replica.
+/// A fault injected into a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trouble {
+enum Fault {
     None,
-    /// It has lost the others.
+    /// The replica has lost its quorum.
     Alone,
-    /// That, before it heard of anything.
+    /// The replica lost its quorum before it applied any entry.
     Behind,
-    /// It writes, and never hears that it is written.
+    /// The replica commits writes, but reports their outcome as unknown.
     Deaf,
-    /// It says nothing.
+    /// The replica never responds.
     Hangs,
 }
 
-/// The test's log, as one more replica sees it.
-struct Another {
+/// An additional replica's view of the test's Raft log, with fault injection.
+struct FaultyConsensus {
     log: Arc<LocalConsensus>,
     nothing: StateCell,
-    trouble: watch::Sender<Trouble>,
+    fault: watch::Sender<Fault>,
 }
 
-impl Another {
+impl FaultyConsensus {
     async fn hear<T>(&self, value: T) -> Result<T, ProposeError> {
-        let trouble = *self.trouble.borrow();
-        match trouble {
-            Trouble::None => Ok(value),
-            Trouble::Alone | Trouble::Behind => Err(ProposeError::Unavailable("no leader is known".into())),
-            Trouble::Deaf => Err(ProposeError::Unknown("the leader is gone".into())),
-            Trouble::Hangs => std::future::pending().await,
+        let fault = *self.fault.borrow();
+        match fault {
+            Fault::None => Ok(value),
+            Fault::Alone | Fault::Behind => Err(ProposeError::Unavailable("no leader is known".into())),
+            Fault::Deaf => Err(ProposeError::Unknown("the leader is gone".into())),
+            Fault::Hangs => std::future::pending().await,
         }
     }
 }
 
 #[async_trait::async_trait]
-impl Consensus for Another {
+impl Consensus for FaultyConsensus {
     async fn propose(&self, command: Command, id: Option<RequestId>) -> Result<Committed, ProposeError> {
-        let trouble = *self.trouble.borrow();
-        if !matches!(trouble, Trouble::None | Trouble::Deaf) {
+        let fault = *self.fault.borrow();
+        if !matches!(fault, Fault::None | Fault::Deaf) {
             self.hear(()).await?;
         }
         let committed = self.log.commit(command, id);
@@ -75,7 +75,7 @@ impl Consensus for Another {
     }
 
     fn state(&self) -> &StateCell {
-        if *self.trouble.borrow() == Trouble::Behind { &self.nothing } else { self.log.state() }
+        if *self.fault.borrow() == Fault::Behind { &self.nothing } else { self.log.state() }
     }
 
     fn status(&self) -> watch::Receiver<RaftStatus> {
@@ -109,10 +109,10 @@ impl Clock for FixedClock {
     }
 }
 
-/// A replica's API on the log of `server`.
+/// An API server that uses the Raft log of the test's `Server`.
 struct Replica {
     address: SocketAddr,
-    trouble: watch::Sender<Trouble>,
+    fault: watch::Sender<Fault>,
     streams: CancellationToken,
     _api: ApiServer,
 }
@@ -121,7 +121,7 @@ impl Replica {
     async fn beside(server: &Server) -> Self {
         let dir = server.files.replicas[0].dir.clone();
         let tls = ApiTls::read(&dir.join("api.pem"), &dir.join("api.key")).unwrap();
-        let trouble = watch::Sender::new(Trouble::None);
+        let fault = watch::Sender::new(Fault::None);
         let config = ApiConfig {
             cluster_name: "mux".into(),
             cluster_id: server.keys.cluster_id("mux", Network::Regtest),
@@ -133,7 +133,7 @@ impl Replica {
             dir,
         };
         let (log, nothing) = (Arc::clone(&server.consensus), StateCell::default());
-        let another = Another { log, nothing, trouble: trouble.clone() };
+        let another = FaultyConsensus { log, nothing, fault: fault.clone() };
         let streams = CancellationToken::new();
         let context = Context::new(
             config,
@@ -154,18 +154,18 @@ impl Replica {
             Origins::default(),
         )
         .unwrap();
-        Self { address: api.address(), trouble, streams, _api: api }
+        Self { address: api.address(), fault, streams, _api: api }
     }
 }
 
-/// The shop's replicas: `first` is asked first.
-struct Shop {
+/// Two replicas of one cluster. `muxcli` tries `first` before `second`.
+struct TestCluster {
     server: Server,
     first: Replica,
     second: Replica,
 }
 
-impl Shop {
+impl TestCluster {
     async fn open() -> Self {
         let server = Server::start(Setup::default()).await;
         let (first, second) = (Replica::beside(&server).await, Replica::beside(&server).await);
@@ -196,39 +196,39 @@ impl Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_replica_is_asked_when_one_has_no_quorum_hangs_or_cannot_tell() {
-    let shop = Shop::open().await;
-    for (number, trouble) in (1..).zip([Trouble::Alone, Trouble::Behind, Trouble::Deaf, Trouble::Hangs]) {
-        shop.first.trouble.send_replace(trouble);
+    let shop = TestCluster::open().await;
+    for (number, fault) in (1..).zip([Fault::Alone, Fault::Behind, Fault::Deaf, Fault::Hangs]) {
+        shop.first.fault.send_replace(fault);
         let made = shop.json(&["invoice", "add", "5sat"]).await;
-        assert_eq!(made["add_index"], 2 * number - 1, "{trouble:?}: one call makes one invoice");
+        assert_eq!(made["add_index"], 2 * number - 1, "{fault:?}: one call makes one invoice");
         shop.server.offer(1, number, made["payment_request"].as_str().unwrap(), 5_000, 5_000);
         let settled = shop.json(&["invoice", "settle", made["hash"].as_str().unwrap()]).await;
-        assert_eq!(settled["decision_index"], number, "{trouble:?}");
+        assert_eq!(settled["decision_index"], number, "{fault:?}");
         let other = hex::encode(shop.server.add(6_000).await.hash);
-        assert_eq!(shop.json(&["invoice", "cancel", &other]).await["canceled"], true, "{trouble:?}");
+        assert_eq!(shop.json(&["invoice", "cancel", &other]).await["canceled"], true, "{fault:?}");
         assert_eq!(shop.json(&["invoice", "show", &other]).await["state"], "canceled");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn when_none_can_each_has_its_say_and_the_exit_code_tells_what_may_have_happened() {
-    let shop = Shop::open().await;
-    shop.first.trouble.send_replace(Trouble::Alone);
-    shop.second.trouble.send_replace(Trouble::Alone);
+    let shop = TestCluster::open().await;
+    shop.first.fault.send_replace(Fault::Alone);
+    shop.second.fault.send_replace(Fault::Alone);
     let output = shop.muxcli(&["invoice", "add", "5sat"]).await;
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{said}");
     for replica in [&shop.first, &shop.second] {
         assert!(said.contains(&format!("{}: no leader is known", replica.address)), "{said}");
     }
-    // The first may have done it, whatever the second says.
+    // The first replica may have applied the write, regardless of the second replica's response.
     for (number, make) in (1..).zip(["add", "hold"]) {
-        shop.first.trouble.send_replace(Trouble::Deaf);
+        shop.first.fault.send_replace(Fault::Deaf);
         let output = shop.muxcli(&["invoice", make, "5sat"]).await;
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{said}");
         let (_, again) = said.trim().rsplit_once("run it again with ").unwrap();
-        shop.first.trouble.send_replace(Trouble::None);
+        shop.first.fault.send_replace(Fault::None);
         let again = ["invoice", make, "5sat"].into_iter().chain(again.split(' ')).collect::<Vec<_>>();
         assert_eq!(shop.json(&again).await["add_index"], number, "{again:?}");
     }
@@ -236,7 +236,7 @@ async fn when_none_can_each_has_its_say_and_the_exit_code_tells_what_may_have_ha
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_goes_from_replica_to_replica_without_gap_or_duplicate() {
-    let shop = Shop::open().await;
+    let shop = TestCluster::open().await;
     let dir = tempfile::tempdir().unwrap();
     let [shown, said] = ["shown", "said"].map(|name| dir.path().join(name));
     let mut command = shop.command(&["invoice", "watch", "--json"]);
@@ -246,8 +246,8 @@ async fn a_watcher_goes_from_replica_to_replica_without_gap_or_duplicate() {
     has_lines(&said, 1).await;
     shop.server.add(1_000).await;
     has_lines(&shown, 1).await;
-    // The next one has lost the others. It takes the watcher, and has nothing to tell.
-    shop.second.trouble.send_replace(Trouble::Behind);
+    // The second replica has no quorum. It accepts the subscription but has no events to send.
+    shop.second.fault.send_replace(Fault::Behind);
     shop.first.streams.cancel();
     for number in 2..=3 {
         shop.server.add(1_000).await;

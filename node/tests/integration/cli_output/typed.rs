@@ -1,4 +1,4 @@
-//! What people type, and what strangers wrote.
+//! Tests the parsing of user input and the escaping of untrusted text.
 
 use super::server::{Server, Setup, front_node};
 use super::{bare, muxcli, run, text};
@@ -50,17 +50,17 @@ async fn an_invoice_that_hardly_anybody_can_pay_carries_a_warning() {
     }
 }
 
-/// None of these reaches a server.
+/// The invalid arguments are rejected before `muxcli` connects to a server.
 #[tokio::test]
 async fn what_is_shown_elsewhere_can_be_typed_and_what_cannot_is_told_with_what_can() {
     for (typed, told) in [
         (vec!["invoice", "list", "--limit", "1.000"], "write 1000 or 1"),
-        (vec!["invoice", "add", "--min-final-cltv", "80 days"], "write digits alone"),
-        (vec!["member", "promote", "mux-3"], "a new mux-3 begins as 4"),
+        (vec!["invoice", "add", "--min-final-cltv", "80 days"], "write only digits"),
+        (vec!["member", "promote", "mux-3"], "a new mux-3 starts with id 4"),
         (vec!["invoice", "list", "--timeout", "1,5s"], "write 1s or 2s"),
         (
             vec!["htlc", "resolve", "lost", "--node", "n1", "--htlc-id", "1", "--chan-id", "638x1"],
-            "as in 638x2765x0",
+            "such as 638x2765x0",
         ),
         (vec!["settings", "--auto-settle", "perhaps"], "write true or false"),
     ] {
@@ -152,8 +152,8 @@ async fn a_macaroon_in_place_of_its_path_is_refused_and_shown_nowhere() {
             muxcli(&server, &[&add[..], &["--no-check", "--lnd-macaroon", &text_of_it]].concat()).await;
         assert_eq!(refused.status.code(), Some(2));
         let said = text(&refused.stderr);
-        assert!(said.contains("give the path") && !said.contains(&text_of_it), "{said}");
-        // Another client.
+        assert!(said.contains("pass the path") && !said.contains(&text_of_it), "{said}");
+        // The server also rejects the macaroon when another client sends it.
         let request = mux_proto::mux::v1::AddFrontNodeRequest {
             pub_key: front_node(9).0.to_vec().into(),
             alias: "carol".into(),
@@ -196,5 +196,5 @@ async fn an_address_for_peers_is_told_with_the_one_that_is_probably_meant() {
     let add = ["front-node", "add", &uri, "--alias", "carol", "--endpoint", &uri, "--lnd-cert", cert];
     let refused = muxcli(&server, &[&add[..], &["--lnd-macaroon", "carol.macaroon"]].concat()).await;
     assert_eq!(refused.status.code(), Some(1));
-    assert!(text(&refused.stderr).contains("as a rule carol.example:10009"), "{}", text(&refused.stderr));
+    assert!(text(&refused.stderr).contains("usually carol.example:10009"), "{}", text(&refused.stderr));
 }

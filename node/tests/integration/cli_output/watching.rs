@@ -1,4 +1,4 @@
-//! `muxcli invoice watch` behind a proxy that ends connections.
+//! Tests `muxcli invoice watch` behind a TCP proxy that drops connections.
 
 use super::bare;
 use super::server::{Server, Setup, soon};
@@ -12,10 +12,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// More than the watcher ever took in a row.
+/// Number of consecutive disconnects. It is high enough to expose a retry limit in the watcher.
 const CUTS: u32 = 25;
 
-/// What the proxy does; and how many connections it has had.
+/// A TCP proxy that can drop or refuse connections, and that counts them.
 #[derive(Clone)]
 struct Proxy {
     address: SocketAddr,
@@ -24,7 +24,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Hands on what comes to the server, until it is told to cut.
+    /// Starts a proxy that forwards connections to `server` until the test cuts them.
     async fn before(server: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = Self {
@@ -54,7 +54,7 @@ impl Proxy {
 
     async fn had(&self, connections: u32) {
         soon(self.connections.subscribe().wait_for(|had| *had >= connections)).await.unwrap();
-        // The call follows the connection. Cut before it, the test would only see less.
+        // Give the client time to send its request. Cutting earlier would only weaken the test.
         sleep(Duration::from_millis(150)).await;
     }
 
@@ -63,12 +63,12 @@ impl Proxy {
     }
 }
 
-/// Ended with the test, whatever happens.
+/// A `muxcli` process that is killed on drop.
 pub(crate) struct Watcher(pub(crate) Child);
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        // Gone already, perhaps.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -86,9 +86,9 @@ async fn a_watcher_goes_on_whatever_ends_its_connections_and_misses_nothing() {
     command.stdout(File::create(&shown).unwrap()).stderr(File::create(&said).unwrap());
     let mut watcher = Watcher(command.spawn().unwrap());
     has_lines(&said, 1).await;
-    assert_eq!(std::fs::read_to_string(&said).unwrap(), "muxcli: showing what comes after event 0\n");
+    assert_eq!(std::fs::read_to_string(&said).unwrap(), "muxcli: showing events after sequence number 0\n");
 
-    // Nobody answers, and that is when something happens for the first time.
+    // The first event occurs while the server is unreachable.
     proxy.lets_through.send_replace(false);
     server.add(1_000).await;
     has_lines(&said, 2).await;

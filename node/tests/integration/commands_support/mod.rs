@@ -1,4 +1,4 @@
-//! Finds the command lines in a text, and asks the programs' own definitions about them.
+//! Finds the command lines in a text, and validates them against the programs' clap definitions.
 
 #![allow(unreachable_pub)] // shared test code
 
@@ -6,10 +6,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory as _};
 use muxd::muxcli::Cli;
 
-/// Programs whose command lines are looked at.
+/// The programs whose command lines are checked.
 const PROGRAMS: [&str; 2] = ["muxd", "muxcli"];
 
-/// What stands for a value in a text, and a value.
+/// Placeholders that appear in the documentation, each with a valid value to substitute.
 const PLACEHOLDERS: [(&str, &str); 7] = [
     ("FILE", "some.file"),
     ("DIR", "some-dir"),
@@ -20,18 +20,18 @@ const PLACEHOLDERS: [(&str, &str); 7] = [
     ("02...", "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"),
 ];
 
-/// What a text tells to type.
+/// A command or flag that appears in documentation or in a program's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// A command line, program first, that must be right as it stands.
+    /// A complete command line, starting with the program name, that must be valid as written.
     Line(Vec<String>),
-    /// A command named within a sentence, perhaps without its program and without all that it needs.
+    /// A command mentioned in a sentence. It may omit the program name and required arguments.
     Mention(Vec<String>),
-    /// A flag named within a sentence. Of which program it is only the page knows.
+    /// A flag mentioned in a sentence. It may belong to either program.
     Flag(Vec<String>),
 }
 
-/// Both programs' definitions.
+/// The clap definitions of both programs.
 pub struct Definitions([Command; 2]);
 
 impl Definitions {
@@ -43,7 +43,7 @@ impl Definitions {
         self.0.iter().find(|command| command.get_name() == program)
     }
 
-    /// Whether it exists; what is wrong otherwise.
+    /// Checks that the command or flag exists, and returns the parse error otherwise.
     pub fn check(&self, told: &Told) -> Result<(), String> {
         match told {
             Told::Line(words) => self.parse(words).map_err(|error| error.to_string()),
@@ -73,7 +73,7 @@ impl Definitions {
         command.clone().try_get_matches_from(words).map(drop)
     }
 
-    /// All that is named is known; what is not named may be missing.
+    /// Checks that all words are valid, but allows required arguments to be missing.
     fn mentioned(&self, words: &[String]) -> Result<(), String> {
         let Err(error) = self.parse(words) else { return Ok(()) };
         let lacks_value = error.kind() == ErrorKind::InvalidValue
@@ -88,7 +88,7 @@ impl Definitions {
         }
     }
 
-    /// Whether a sentence that begins so speaks of a command.
+    /// Returns whether `word` is the name of a program or of a top-level subcommand.
     fn begins(&self, word: &str) -> bool {
         PROGRAMS.contains(&word) || self.0.iter().any(|program| program.find_subcommand(word).is_some())
     }
@@ -102,7 +102,7 @@ fn has(command: &Command, flag: &str) -> bool {
     command.get_arguments().any(is_called) || command.get_subcommands().any(|command| has(command, flag))
 }
 
-/// Everything that a document in Markdown tells to type: its code blocks, and what is set as code in its text.
+/// Extracts the commands from the code blocks and the inline code of a Markdown document.
 pub fn lines_in(document: &str) -> Vec<Told> {
     let definitions = Definitions::new();
     let (mut told, mut text, mut block) = (Vec::new(), String::new(), String::new());
@@ -129,12 +129,12 @@ pub fn lines_in(document: &str) -> Vec<Told> {
     told
 }
 
-/// What a program's own advice tells to type: from its name to the end of the line.
+/// Extracts the commands from a program's output. Each runs from the program name to the end of the line.
 pub fn printed(text: &str) -> Vec<Told> {
     text.lines().map(str::trim).flat_map(commands).collect()
 }
 
-/// What is set as code in a paragraph.
+/// Extracts the commands from the inline code of a paragraph.
 fn inline(definitions: &Definitions, paragraph: &str) -> Vec<Told> {
     let mut told = Vec::new();
     for code in paragraph.split('`').skip(1).step_by(2) {
@@ -155,11 +155,11 @@ fn inline(definitions: &Definitions, paragraph: &str) -> Vec<Told> {
     told
 }
 
-/// The command lines in one line of a shell.
+/// Extracts the commands from one line of shell code.
 fn commands(line: &str) -> Vec<Told> {
     let words = variants(line).into_iter().flat_map(|words| {
         let parts = words.split(|word| ["&&", "|", ";"].contains(&word.as_str()));
-        // Where its output goes is no part of a command line.
+        // Drop output redirections.
         let parts: Vec<Vec<String>> =
             parts.map(|part| part.iter().take_while(|word| *word != ">").cloned().collect()).collect();
         parts
@@ -173,7 +173,7 @@ fn commands(line: &str) -> Vec<Told> {
         .collect()
 }
 
-/// The words of a line, once with and once without what stands in brackets.
+/// Splits a line into words, once without and once with its optional part in brackets.
 fn variants(line: &str) -> Vec<Vec<String>> {
     let mut texts = vec![line.to_owned()];
     if let (Some(open), Some(close)) = (line.find('['), line.rfind(']'))
@@ -185,7 +185,7 @@ fn variants(line: &str) -> Vec<Vec<String>> {
     texts.iter().map(|text| words(text)).collect()
 }
 
-/// As a shell divides them; what stands for a value is replaced by one.
+/// Splits `text` into words like a shell, and substitutes values for the placeholders.
 fn words(text: &str) -> Vec<String> {
     let (mut words, mut word, mut quoted, mut depth) = (Vec::new(), String::new(), false, 0_u32);
     for letter in text.chars().chain([' ']) {

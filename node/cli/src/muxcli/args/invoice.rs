@@ -1,4 +1,4 @@
-//! `muxcli invoice …`: its part of the command line.
+//! The arguments of `muxcli invoice …`.
 
 use crate::muxcli::failure::Failure;
 use bitcoin::hashes::Hash as _;
@@ -14,82 +14,82 @@ use std::convert::Infallible;
 /// `muxcli invoice …`
 #[derive(Debug, Subcommand)]
 pub enum InvoiceCommand {
-    /// Makes an invoice.
+    /// Create an invoice.
     Add(AddArgs),
-    /// Makes a hold invoice: what is paid is held until you settle it with the preimage, or cancel it.
+    /// Create a hold invoice. Its payment is held until you settle it with the preimage or cancel it.
     Hold(HoldArgs),
-    /// Shows an invoice.
+    /// Show an invoice.
     Show {
-        /// Its payment hash, or the invoice itself.
+        /// Payment hash or payment request of the invoice.
         #[arg(value_parser = parse_hash)]
         hash: PaymentHash,
-        /// Ask only the replica at hand, quorum or not.
+        /// Read the connected replica's local state. This works without a quorum, but the result may be stale.
         #[arg(long)]
         stale: bool,
-        /// And as a QR code.
+        /// Also print a QR code.
         #[arg(long)]
         qr: bool,
     },
-    /// Lists invoices, newest first.
+    /// List invoices, newest first.
     List(ListArgs),
-    /// Follows what happens, at another replica if this one ends.
+    /// Stream invoice events. Resumes on another replica if the connection is lost.
     Watch(WatchArgs),
-    /// Settles what is accepted for an invoice.
+    /// Settle the accepted payment of an invoice.
     Settle {
-        /// Its payment hash, or the invoice itself. A preimage says it, too.
+        /// Payment hash or payment request of the invoice. Optional with --preimage.
         #[arg(required_unless_present = "preimage", value_parser = parse_hash)]
         hash: Option<PaymentHash>,
-        /// Of a hold invoice.
-        #[arg(long, value_name = "HEX", value_parser = GivenPreimage::read)]
-        preimage: Option<GivenPreimage>,
-        /// Only this set.
+        /// Preimage of a hold invoice.
+        #[arg(long, value_name = "HEX", value_parser = PreimageArg::read)]
+        preimage: Option<PreimageArg>,
+        /// Settle only if the accepted HTLC set has this id.
         #[arg(long, value_name = "ID", value_parser = parse_identifier::<SetId>)]
         set: Option<SetId>,
     },
-    /// Cancels an invoice, or only the set that is held for it.
+    /// Cancel an invoice, or fail back only its held HTLC set.
     Cancel {
-        /// Its payment hash, or the invoice itself.
+        /// Payment hash or payment request of the invoice.
         #[arg(required_unless_present = "payment_request", value_parser = parse_hash)]
         hash: Option<PaymentHash>,
-        /// Only this set; the invoice stays payable.
+        /// Fail back only this HTLC set. The invoice remains payable.
         #[arg(long, value_name = "ID", conflicts_with = "payment_request", value_parser = parse_identifier::<SetId>)]
         set: Option<SetId>,
-        /// The invoice's text, for a stateless one that nobody has paid yet.
+        /// Payment request of the invoice. Use this for a stateless invoice that has not been paid yet.
         #[arg(long, value_name = "BOLT11")]
         payment_request: Option<String>,
     },
-    /// Makes an invoice of 1 sat and cancels it: whether applications can use the cluster.
+    /// Create a 1 sat invoice and cancel it, to check that applications can use the cluster.
     Try,
 }
 
-/// What `muxcli invoice add` and `hold` have in common.
+/// Arguments shared by `muxcli invoice add` and `muxcli invoice hold`.
 #[derive(Debug, Args)]
-pub struct TermsArgs {
-    /// Such as 2500sat, 1000msat or 0.001btc. Left out, or 0sat: the payer chooses.
+pub struct InvoiceTermsArgs {
+    /// Amount with a unit, such as 2500sat, 1000msat or 0.001btc. If omitted or 0sat, the payer chooses the amount.
     #[arg(value_parser = parse_amount)]
     pub amount: Option<Msat>,
-    /// There is nothing more to say without a flag.
+    /// Catches an extra positional argument, in order to report a helpful error.
     #[arg(hide = true, value_parser = nothing_more)]
     pub more: Option<String>,
-    /// What it is for.
+    /// Description of the payment, shown to the payer.
     #[arg(long, short, conflicts_with = "description_hash")]
     pub description: Option<String>,
-    /// SHA-256 of a longer description.
+    /// SHA-256 hash of a longer description.
     #[arg(long, value_name = "HEX", value_parser = parse_identifier::<PaymentHash>)]
     pub description_hash: Option<PaymentHash>,
-    /// How long it can be paid, in seconds or as in 15min, 1h, 2d.
+    /// Time until the invoice expires, in seconds or with a unit such as 15min, 1h or 2d.
     #[arg(long, value_name = "TIME", value_parser = duration::seconds)]
     pub expiry: Option<u64>,
-    /// Blocks for the last hop.
+    /// Minimum CLTV expiry delta of the final hop.
     #[arg(long, value_name = "BLOCKS", value_parser = blocks::<u32>)]
     pub min_final_cltv: Option<u32>,
-    /// On chain, for payers who cannot pay over Lightning. Nobody here looks whether anything arrives there.
+    /// On-chain address for payers who cannot pay over Lightning. The cluster does not monitor this address.
     #[arg(long, value_name = "ADDRESS")]
     pub fallback_address: Option<String>,
-    /// Two calls with the same key make one invoice.
+    /// Idempotency key. Repeating the command with the same key returns the same invoice.
     #[arg(long)]
     pub key: Option<String>,
-    /// And as a QR code.
+    /// Also print a QR code.
     #[arg(long)]
     pub qr: bool,
 }
@@ -97,45 +97,45 @@ pub struct TermsArgs {
 /// `muxcli invoice add`
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// What is asked for.
+    /// The amount, description and other invoice terms.
     #[command(flatten)]
-    pub terms: TermsArgs,
-    /// Store nothing until it is paid; needs no quorum.
+    pub terms: InvoiceTermsArgs,
+    /// Do not store the invoice until it is paid. This works without a quorum.
     #[arg(long, conflicts_with = "key")]
     pub stateless: bool,
-    /// 32 bytes of your own for the payer to get. Left out: the cluster has some.
-    #[arg(long, value_name = "HEX", conflicts_with = "stateless", value_parser = GivenPreimage::read)]
-    pub preimage: Option<GivenPreimage>,
+    /// Custom 32-byte preimage, which the payer receives. Default: the cluster derives one.
+    #[arg(long, value_name = "HEX", conflicts_with = "stateless", value_parser = PreimageArg::read)]
+    pub preimage: Option<PreimageArg>,
 }
 
 /// `muxcli invoice hold`
 #[derive(Debug, Args)]
 pub struct HoldArgs {
-    /// What is asked for.
+    /// The amount, description and other invoice terms.
     #[command(flatten)]
-    pub terms: TermsArgs,
-    /// 32 bytes of your own, to settle with. Left out: new ones, which are shown.
-    #[arg(long, value_name = "HEX", value_parser = GivenPreimage::read)]
-    pub preimage: Option<GivenPreimage>,
-    /// SHA-256 of a preimage that is kept elsewhere.
+    pub terms: InvoiceTermsArgs,
+    /// The 32-byte preimage that you will settle with. Default: a random preimage is generated and printed.
+    #[arg(long, value_name = "HEX", value_parser = PreimageArg::read)]
+    pub preimage: Option<PreimageArg>,
+    /// Payment hash (SHA-256) of a preimage that is kept elsewhere.
     #[arg(long, value_name = "HEX", conflicts_with = "preimage", value_parser = parse_identifier::<PaymentHash>)]
     pub hash: Option<PaymentHash>,
 }
 
-/// A preimage as it was typed. What is wrong with it is told later: clap would print it.
+/// A parsed preimage argument. A parse error is deferred, because clap would print the secret value in its message.
 #[derive(Clone, Debug)]
-pub struct GivenPreimage(Result<Preimage, String>);
+pub struct PreimageArg(Result<Preimage, String>);
 
-impl GivenPreimage {
+impl PreimageArg {
     fn read(text: &str) -> Result<Self, Infallible> {
         let digits = parse_identifier::<PaymentHash>(text);
         Ok(Self(digits.map(|digits| Preimage(digits.0)).map_err(|error| error.to_string())))
     }
 
-    /// The preimage.
+    /// Returns the preimage.
     ///
     /// # Errors
-    /// [`Failure::Usage`]: it is none.
+    /// Returns [`Failure::Usage`] if the argument was not a valid preimage.
     pub fn get(self) -> Result<Preimage, Failure> {
         self.0.map_err(|wrong| Failure::Usage(format!("--preimage: {wrong}")))
     }
@@ -144,19 +144,19 @@ impl GivenPreimage {
 /// `muxcli invoice list`
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// At most this many.
+    /// Maximum number of invoices to list.
     #[arg(long, default_value_t = 20, value_parser = count::<u32>)]
     pub limit: u32,
-    /// Only those in this state; may be repeated.
+    /// List only invoices in this state. Can be repeated.
     #[arg(long, ignore_case = true)]
-    pub state: Vec<State>,
-    /// Oldest first.
+    pub state: Vec<InvoiceStateArg>,
+    /// List the oldest invoices first.
     #[arg(long)]
     pub oldest_first: bool,
-    /// Go on after this add_index.
+    /// Continue a previous listing after this add_index.
     #[arg(long, default_value_t = 0, value_name = "ADD_INDEX", value_parser = count::<u64>)]
     pub after: u64,
-    /// Ask only the replica at hand, quorum or not.
+    /// Read the connected replica's local state. This works without a quorum, but the result may be stale.
     #[arg(long)]
     pub stale: bool,
 }
@@ -164,39 +164,39 @@ pub struct ListArgs {
 /// `muxcli invoice watch`
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// Only this invoice; ends when nothing more can happen to it.
+    /// Watch only the invoice with this payment hash, and exit when it reaches a final state.
     #[arg(value_parser = parse_hash)]
     pub hash: Option<PaymentHash>,
-    /// Events after this number. Left out: from now on (for one invoice: from its beginning).
+    /// Start after this event sequence number. Default: only new events, or all events if one invoice is watched.
     #[arg(long, value_name = "SEQUENCE", value_parser = count::<u64>)]
     pub after: Option<u64>,
 }
 
-/// An invoice's state.
+/// The state of an invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum State {
-    /// Payable.
+pub enum InvoiceStateArg {
+    /// Waiting for a payment.
     Open,
-    /// Held, undecided.
+    /// A complete payment is held and not decided yet.
     Accepted,
-    /// Decided.
+    /// The cluster decided to settle and waits for the final resolution.
     Settling,
-    /// Paid.
+    /// Paid in full.
     Settled,
-    /// Decided, and some of it was lost.
+    /// The cluster decided to settle, but at least one part was lost.
     Partial,
-    /// Cancelled.
+    /// Canceled and no longer payable.
     #[value(alias = "cancelled")]
     Canceled,
-    /// Expired.
+    /// Expired without being paid.
     Expired,
 }
 
 fn nothing_more(_: &str) -> Result<String, String> {
-    Err("the amount is one word, as in 2500sat; what it is for goes after --description".to_owned())
+    Err("unexpected argument: write the amount as one word, such as 2500sat, and pass a description with --description".to_owned())
 }
 
-/// Of an invoice, or of what it says.
+/// Parses a payment hash, or extracts it from a payment request.
 pub(super) fn parse_hash(text: &str) -> Result<PaymentHash, ParseHexError> {
     match parse_payment_request(text) {
         Ok(invoice) => Ok(PaymentHash(invoice.payment_hash().to_byte_array())),

@@ -1,4 +1,4 @@
-//! `muxcli front-node disable --wait`: until an LND can be restarted without hitting a payment.
+//! `muxcli front-node disable --wait`: waits until an LND can be restarted without affecting a payment.
 
 use super::connect::Client;
 use super::failure::Failure;
@@ -10,61 +10,63 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-/// Unless --timeout says otherwise.
+/// Default for `--timeout`.
 const VACATE_MAX: Duration = Duration::from_secs(600);
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(500);
+/// Interval between checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// For one answer; another replica is asked then.
+/// Timeout for one response, after which the next replica is tried.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// More need not be told apart from that many.
+/// Maximum number of HTLCs to fetch. An exact count above this number is not needed.
 const COUNTED_MAX: u32 = 1_000;
 
-/// What a front node has of ours.
+/// The numbers of the cluster's HTLCs that are still pending at a front node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Left {
-    /// Held for a set that is not complete or not decided.
+struct PendingHtlcs {
+    /// HTLCs that are held because their set is incomplete or undecided.
     undecided: usize,
-    /// Answered, and LND has not said how they ended.
+    /// HTLCs that are decided, but whose final resolution LND has not reported.
     not_final: usize,
 }
 
-impl Left {
-    /// An older replica answers with those of all front nodes.
+impl PendingHtlcs {
+    /// Counts the HTLCs of `node`. The filter is needed because an older replica returns the HTLCs of all front nodes.
     fn of(node: &NodePubkey, htlcs: &[HtlcInfo]) -> Self {
-        let here = htlcs.iter().filter(|htlc| htlc.front_node[..] == node.0 && !is_out_of_its_hands(htlc));
+        let here =
+            htlcs.iter().filter(|htlc| htlc.front_node[..] == node.0 && !is_unaffected_by_restart(htlc));
         let (undecided, decided): (Vec<_>, Vec<_>) = here.partition(|htlc| htlc.verdict == "held");
         Self { undecided: undecided.len(), not_final: decided.len() }
     }
 }
 
-/// LND has forgotten it, or claims it on chain, which outlives a restart and may take weeks.
-fn is_out_of_its_hands(htlc: &HtlcInfo) -> bool {
+/// Returns whether a restart of LND cannot affect `htlc`: LND has forgotten it, or is claiming it on chain, which
+/// survives a restart and can take weeks.
+fn is_unaffected_by_restart(htlc: &HtlcInfo) -> bool {
     htlc.r#final == "unconfirmed" || (htlc.on_chain && htlc.verdict == "settle")
 }
 
-impl fmt::Display for Left {
+impl fmt::Display for PendingHtlcs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { undecided, not_final } = self;
-        write!(f, "HTLCs there: {undecided} not decided, {not_final} decided and not final yet")
+        write!(f, "pending HTLCs: {undecided} not decided, {not_final} decided and not final yet")
     }
 }
 
-/// Waits until nothing is held at a front node that is disabled. Returns how many invoices are open then: they may have
-/// been made before, and name it.
+/// Waits until a disabled front node holds no HTLCs. Returns the number of open invoices, which may still have a route
+/// hint for the node.
 pub(super) async fn wait(client: &mut Client, node: &NodePubkey, alias: &str) -> Result<u64, Failure> {
     let deadline = Instant::now() + client.timeout_or(VACATE_MAX);
     let mut said = String::new();
     loop {
         let progress = match look(client, node).await {
-            Ok((Left { undecided: 0, not_final: 0 }, status)) => return Ok(open_invoices(&status)),
+            Ok((PendingHtlcs { undecided: 0, not_final: 0 }, status)) => return Ok(open_invoices(&status)),
             Ok((left, _)) => left.to_string(),
-            Err(status) if is_passing(&status) => {
-                // Another replica may know; if none answers, they may do so in a moment.
+            Err(status) if is_transient(&status) => {
+                // Try another replica. If none is reachable, the next iteration tries again.
                 let _ = client.reconnect().await;
-                format!("not known now: {}", status.message())
+                format!("status unavailable: {}", status.message())
             }
             Err(status) => return Err(Failure::of_read(status)),
         };
@@ -72,17 +74,17 @@ pub(super) async fn wait(client: &mut Client, node: &NodePubkey, alias: &str) ->
             note(&format!("front node {alias}: {progress}"));
             said = progress;
         }
-        if Instant::now() + LOOK >= deadline {
+        if Instant::now() + POLL_INTERVAL >= deadline {
             return Err(Failure::Unavailable(format!(
-                "front node {alias} is disabled, but not empty ({said}): repeat the command to go on waiting (`muxcli htlc list --node \
-                 {alias} --unresolved` shows which)"
+                "front node {alias} is disabled, but the wait timed out ({said}): repeat the command to keep waiting (`muxcli htlc list --node \
+                 {alias} --unresolved` lists the HTLCs)"
             )));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn look(client: &Client, node: &NodePubkey) -> Result<(Left, GetStatusResponse), Status> {
+async fn look(client: &Client, node: &NodePubkey) -> Result<(PendingHtlcs, GetStatusResponse), Status> {
     let front_node = node.0.to_vec().into();
     let wanted =
         ListHtlcsRequest { front_node, only_unresolved: true, limit: COUNTED_MAX, ..Default::default() };
@@ -90,10 +92,10 @@ async fn look(client: &Client, node: &NodePubkey) -> Result<(Left, GetStatusResp
     let htlcs = client.cluster().list_htlcs(request).await?.into_inner().htlcs;
     let request = client.request_within(GetStatusRequest {}, ANSWER_TIMEOUT);
     let status = client.cluster().get_status(request).await?.into_inner();
-    Ok((Left::of(node, &htlcs), status))
+    Ok((PendingHtlcs::of(node, &htlcs), status))
 }
 
-fn is_passing(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     let codes = [Code::Unavailable, Code::DeadlineExceeded, Code::Aborted, Code::Cancelled, Code::Unknown];
     codes.contains(&status.code())
 }
@@ -124,6 +126,6 @@ mod tests {
             htlc(2, "settle", "unconfirmed", false),
             htlc(2, "settle", "open", true),
         ];
-        assert_eq!(Left::of(&node, &htlcs), Left { undecided: 1, not_final: 2 });
+        assert_eq!(PendingHtlcs::of(&node, &htlcs), PendingHtlcs { undecided: 1, not_final: 2 });
     }
 }

@@ -1,8 +1,8 @@
-//! Text as it is typed and pasted, before anything is parsed.
+//! Normalizes typed or pasted text before it is parsed.
 
 use super::shown::is_invisible;
 
-/// The zeros of the scripts whose digits people type; nine more follow each of them.
+/// The digit zero of each supported script. The digits 1 to 9 are the next nine code points.
 const ZEROS: [char; 18] = [
     '\u{660}',  // Arabic
     '\u{6f0}',  // Persian, Urdu
@@ -24,11 +24,11 @@ const ZEROS: [char; 18] = [
     '\u{ff10}', // full width
 ];
 
-/// From the full-width form of an ASCII character to itself.
+/// The full-width forms of ASCII characters, and their offset from ASCII.
 const FULL_WIDTH: std::ops::RangeInclusive<u32> = 0xff01..=0xff5e;
 const FULL_WIDTH_OFFSET: u32 = 0xff01 - 0x21;
 
-/// The same text with plain digits, blanks and marks, without what is not seen, and without blanks at its ends.
+/// Converts digits, spaces and punctuation to ASCII, removes invisible characters, and trims the result.
 pub(super) fn plain(text: &str) -> String {
     let text: String = text.chars().filter(|c| !is_invisible(*c)).map(plain_char).collect();
     text.trim().to_owned()
@@ -41,7 +41,7 @@ fn plain_char(c: char) -> char {
         _ if c.is_ascii() => c,
         _ if digit.is_some() => digit.and_then(|digit| char::from_digit(digit, 10)).unwrap_or(c),
         _ if FULL_WIDTH.contains(&code) => char::from_u32(code - FULL_WIDTH_OFFSET).unwrap_or(c),
-        // Arabic's own marks; each has one meaning.
+        // The Arabic decimal and thousands separators are unambiguous.
         '\u{66b}' => '.',
         '\u{66c}' | '\u{2019}' => '\'',
         '\u{2212}' => '-',

@@ -1,11 +1,11 @@
 //! `muxcli invoice add` and `muxcli invoice hold`.
 
-use super::args::{AddArgs, HoldArgs, TermsArgs};
+use super::args::{AddArgs, HoldArgs, InvoiceTermsArgs};
 use super::connect::{Client, InvoiceApi};
+use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{self, json, pairs};
 use super::qr;
-use super::turns::Effect;
 use lightning_invoice::Bolt11Invoice;
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::add_invoice_request::What;
@@ -32,8 +32,9 @@ pub(super) async fn hold(client: &mut Client, args: HoldArgs, as_json: bool) -> 
     let HoldArgs { terms, preimage, hash } = args;
     let is_new = preimage.is_none() && hash.is_none();
     if is_new && terms.key.is_some() {
-        // A repeated call would make another preimage, and so another invoice.
-        let why = "--key needs --preimage or --hash, too: a call is only repeated if it names the same one";
+        // A repeated command would generate a different preimage, and therefore a different invoice.
+        let why =
+            "--key requires --preimage or --hash, because a repeated command must use the same payment hash";
         return Err(Failure::Usage(why.into()));
     }
     let preimage = match (preimage, hash) {
@@ -45,24 +46,24 @@ pub(super) async fn hold(client: &mut Client, args: HoldArgs, as_json: bool) -> 
     let preimage = preimage.map_or_else(String::new, |preimage| hex::encode(preimage.0));
     let (with_qr, mut request) = (terms.qr, asked(terms));
     request.payment_hash = hash.map_or_else(Default::default, |hash| hash.0.to_vec().into());
-    // Nobody else could repeat it.
+    // A retry needs the generated preimage, which only this process knows.
     let again = if is_new { format!(" --preimage {preimage}") } else { String::new() };
     let mut made = make(client, request, hash, &again).await?;
     made.preimage = Some(preimage);
     show(&made, with_qr, as_json)?;
     if is_new {
         output::note(
-            "muxcli: keep the preimage: what is paid can be settled with it alone, and nobody else has it",
+            "muxcli: keep the preimage: you need it to settle the payment, and the cluster does not have a copy",
         );
     }
     Ok(())
 }
 
-fn asked(terms: TermsArgs) -> proto::AddInvoiceRequest {
+fn asked(terms: InvoiceTermsArgs) -> proto::AddInvoiceRequest {
     proto::AddInvoiceRequest {
         amount_msat: terms.amount.map_or(0, |amount| amount.0),
         expiry_secs: terms.expiry.unwrap_or(0),
-        // A key of our own lets the call be repeated when its outcome is unknown, here and by whoever reads of it.
+        // A generated key makes it safe to retry after an unknown outcome, both automatically and by hand.
         idempotency_key: terms.key.unwrap_or_else(new_key),
         min_final_cltv: terms.min_final_cltv.unwrap_or(0),
         what: Some(match terms.description_hash {
@@ -78,26 +79,27 @@ pub(super) fn new_key() -> String {
     hex::encode(rand::random::<[u8; 16]>())
 }
 
-/// An invoice as it is shown.
-struct Made {
+/// A newly created invoice, with the details to print.
+struct CreatedInvoice {
     answer: proto::AddInvoiceResponse,
-    /// What payers will see, whatever was typed. 0: they choose.
+    /// The amount in the payment request, in msat. 0 means that the payer chooses.
     amount_msat: u64,
-    /// Of a hold invoice; empty if somebody else has it.
+    /// The preimage of a hold invoice, in hexadecimal. Empty if only the hash was given.
     preimage: Option<String>,
 }
 
-/// `hash`: what it must have. `again`: what has to be added to the command, beside the key, to repeat it.
+/// Creates an invoice, and checks that its payment hash is `hash` if one is given. `again` holds the arguments that a
+/// manual retry needs in addition to `--key`.
 async fn make(
     client: &mut Client,
     request: proto::AddInvoiceRequest,
     hash: Option<PaymentHash>,
     again: &str,
-) -> Result<Made, Failure> {
+) -> Result<CreatedInvoice, Failure> {
     let (key, has_fallback) = (request.idempotency_key.clone(), !request.fallback_address.is_empty());
     let typed_msat = request.amount_msat;
     let answer = client
-        .call(Effect::Idempotent, request, async |channel, request| {
+        .call(CallEffect::Idempotent, request, async |channel, request| {
             InvoiceApi::new(channel).add_invoice(request).await
         })
         .await
@@ -108,28 +110,29 @@ async fn make(
             other => other,
         })?;
     let invoice = answer.payment_request.parse::<Bolt11Invoice>().ok();
-    // Older replicas pass over what they do not know.
+    // Older replicas ignore request fields that they do not know.
     let is_other = hash.is_some_and(|hash| answer.hash != hash.0.as_slice());
     let lacks_fallback =
         invoice.as_ref().is_some_and(|invoice| has_fallback && invoice.fallbacks().is_empty());
     if is_other || lacks_fallback {
         let payment_request = answer.payment_request;
-        // If that fails, what it made ends by itself: nobody hears of it.
+        // If the cancellation fails, the invoice expires unpaid, because it is never printed.
         let _ = cancel(client, proto::CancelInvoiceRequest { payment_request, ..Default::default() }).await;
         return Err(Failure::Refused(
-            "this replica is of an older version, which makes no such invoice: upgrade it first".into(),
+            "this replica runs an older version that does not support this kind of invoice: upgrade it first"
+                .into(),
         ));
     }
     for warning in &answer.warnings {
         output::note(&format!("warning: {warning}"));
     }
     let amount_msat = invoice.and_then(|invoice| invoice.amount_milli_satoshis()).unwrap_or(typed_msat);
-    Ok(Made { answer, amount_msat, preimage: None })
+    Ok(CreatedInvoice { answer, amount_msat, preimage: None })
 }
 
-/// A set may be followed by another one with which the same words would do more.
+/// Cancels an invoice or one HTLC set. Canceling a set is not retried, because a retry could also affect a later set.
 pub(super) async fn cancel(client: &mut Client, request: proto::CancelInvoiceRequest) -> Result<(), Failure> {
-    let effect = if request.set_id.is_empty() { Effect::Idempotent } else { Effect::Once };
+    let effect = if request.set_id.is_empty() { CallEffect::Idempotent } else { CallEffect::Once };
     client
         .call(effect, request, async |channel, request| {
             InvoiceApi::new(channel).cancel_invoice(request).await
@@ -138,12 +141,12 @@ pub(super) async fn cancel(client: &mut Client, request: proto::CancelInvoiceReq
         .map(drop)
 }
 
-fn show(made: &Made, with_qr: bool, as_json: bool) -> Result<(), Failure> {
+fn show(made: &CreatedInvoice, with_qr: bool, as_json: bool) -> Result<(), Failure> {
     output::print(&if as_json { json(&to_json(made)) } else { to_text(made) })?;
     if with_qr { qr::show(&made.answer.payment_request, as_json) } else { Ok(()) }
 }
 
-fn to_json(Made { answer, amount_msat, preimage }: &Made) -> Value {
+fn to_json(CreatedInvoice { answer, amount_msat, preimage }: &CreatedInvoice) -> Value {
     let mut shown = value!({
         "hash": hex::encode(&answer.hash),
         "amount_msat": amount_msat,
@@ -158,7 +161,7 @@ fn to_json(Made { answer, amount_msat, preimage }: &Made) -> Value {
     shown
 }
 
-fn to_text(Made { answer, amount_msat, preimage }: &Made) -> String {
+fn to_text(CreatedInvoice { answer, amount_msat, preimage }: &CreatedInvoice) -> String {
     let amount = match amount_msat {
         0 => "any: the payer chooses".to_owned(),
         amount_msat => format_amount(*amount_msat),

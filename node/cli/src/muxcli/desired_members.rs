@@ -1,6 +1,6 @@
 //! `muxcli member want`.
 
-use super::args::{Target, WantArgs};
+use super::args::{ConnectionArgs, WantArgs};
 use super::connect::Client;
 use super::failure::Failure;
 use super::output::{json, note};
@@ -15,23 +15,23 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-/// Some replicas go, one after the other.
+/// Default timeout for the call, which may remove several replicas in sequence.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
-/// How long a cluster that does not answer is tried again, with `--former` and without `--timeout`.
+/// Default time for which `--former` retries an unreachable cluster.
 const TRY_MAX: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// `--former`: there may be no cluster yet, or none that answers.
+/// Runs `member want --former`, which allows for a cluster that does not exist yet or is unreachable.
 pub(super) async fn run_in_place_of(
     former: &Path,
-    target: &Target,
+    target: &ConnectionArgs,
     wish: &WantArgs,
     as_json: bool,
 ) -> Result<String, Failure> {
     let nothing = || Ok(show(&WantMembersResponse::default(), as_json));
     if !former.exists() {
-        note(&format!("{} is not there: there is no cluster yet", mask::path(former)));
+        note(&format!("{} does not exist, so there is no cluster yet", mask::path(former)));
         return nothing();
     }
     let (before, after) = (members_of(former)?, ids_of(&wish.names)?);
@@ -45,10 +45,10 @@ pub(super) async fn run_in_place_of(
             Err(Failure::Unavailable(_) | Failure::Unknown(_)) if began.elapsed() < patience => {
                 sleep(PAUSE).await
             }
-            // What is about to be installed may be what repairs it.
+            // Do not block the deployment, because it may be the fix for the outage.
             Err(Failure::Unavailable(why)) if before == after => {
                 note(&format!(
-                    "warning: the cluster does not answer, and the same replicas are wanted as before: {why}"
+                    "warning: the cluster is unavailable; continuing because the desired members are unchanged: {why}"
                 ));
                 return nothing();
             }
@@ -57,7 +57,7 @@ pub(super) async fn run_in_place_of(
     }
 }
 
-/// `stay`: nobody is to go.
+/// Declares the desired members. If `stay` is set, no member is removed.
 pub(super) async fn run(
     client: &Client,
     wish: &WantArgs,
@@ -71,7 +71,9 @@ pub(super) async fn run(
         Ok(answer) => Ok(show(&answer.into_inner(), as_json)),
         Err(status) if status.code() == Code::Unimplemented => {
             check_nothing_changes(client, &ids, stay).await?;
-            note("the replicas are of an older version, which notes no names: there is nothing to change");
+            note(
+                "the replicas run an older version that does not record desired members, but the members already match",
+            );
             Ok(show(&WantMembersResponse::default(), as_json))
         }
         Err(status) => Err(Failure::of_write(status)),
@@ -82,13 +84,13 @@ fn ids_of(names: &[String]) -> Result<BTreeSet<ReplicaId>, Failure> {
     names.iter().map(|name| id_of_key(name).map_err(Failure::Usage)).collect()
 }
 
-/// Whom a configuration names, whatever is wrong with it otherwise.
+/// Returns the initial members in a configuration file, even if the file has other errors.
 fn members_of(config: &Path) -> Result<BTreeSet<ReplicaId>, Failure> {
     let examined = Config::examine(config, &[]).map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(examined.config.cluster.initial_members.into_keys().collect())
 }
 
-/// An older version cannot be told. It need not be, if its members are those that are wanted.
+/// Checks that the current members already match the desired ones, for an older cluster that lacks `WantMembers`.
 async fn check_nothing_changes(
     client: &Client,
     ids: &BTreeSet<ReplicaId>,
@@ -101,7 +103,7 @@ async fn check_nothing_changes(
     if ids.is_subset(&members) && (stay || members.is_subset(ids)) {
         return Ok(());
     }
-    let text = "the replicas are of an older version, which notes no names: upgrade them first, and change their number afterwards";
+    let text = "the replicas run an older version that does not record desired members: upgrade them first, then change the number of replicas";
     Err(Failure::Refused(text.to_owned()))
 }
 
@@ -114,15 +116,15 @@ fn show(answer: &WantMembersResponse, as_json: bool) -> String {
         note(&format!("warning: {warning}"));
     }
     if !removed.is_empty() {
-        note("what was removed ends by itself within seconds; only its name may come back");
+        note("removed replicas exit within seconds; their names can be reused, but not their ids or data");
     }
     if !awaited.is_empty() {
-        note("who is awaited joins by himself once he runs: muxcli member list");
+        note("missing replicas join automatically once they are running; check with: muxcli member list");
     }
-    let removed = removed.iter().map(|id| format!("replica {id} is removed\n"));
-    let awaited = awaited.iter().map(|name| format!("{name} is awaited\n"));
+    let removed = removed.iter().map(|id| format!("replica {id} was removed\n"));
+    let awaited = awaited.iter().map(|name| format!("{name} has not joined yet\n"));
     match removed.chain(awaited).collect::<String>() {
-        nothing if nothing.is_empty() => "nothing changes\n".to_owned(),
+        nothing if nothing.is_empty() => "no changes\n".to_owned(),
         changes => changes,
     }
 }

@@ -1,4 +1,4 @@
-//! The way to one replica's API, and what it must show there.
+//! The endpoint of one replica's API, and the verification of its TLS certificate.
 
 use super::failure::Failure;
 use http::Uri;
@@ -10,42 +10,43 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Error};
 
-/// For one replica; the next is tried then.
+/// Connect timeout for one replica, after which the next replica is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Whoever waits for days notices with these that the other end is gone, and what is between the two that it is not.
+/// HTTP/2 keepalive interval. On a long-lived stream, pings detect a dead server and stop middleboxes from closing the
+/// idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a replica must show.
+/// The certificates that the client accepts from a replica.
 #[derive(Clone, Debug)]
-pub(super) enum Trust {
-    /// One of these certificates (PEM), or what they issued, for the address that is called.
+pub(super) enum CertificateTrust {
+    /// One of these PEM certificates, or a certificate issued by one of them. It must be valid for the dialed address.
     Issuers(Vec<u8>),
-    /// The certificate in this file, whatever its names: the file is the replica's own.
+    /// Exactly the certificate in this file, regardless of its host names. The file is the replica's own certificate.
     Exactly(PathBuf),
 }
 
-/// See the module.
-pub(super) struct Way {
+/// One address of a replica's API, with its TLS configuration.
+pub(super) struct ReplicaEndpoint {
     endpoint: Endpoint,
-    /// `None`: the endpoint knows whom to trust.
+    /// The TLS connector for a pinned certificate, or `None` if `endpoint` verifies the certificate itself.
     pinned: Option<Arc<EndpointTls>>,
 }
 
-impl Way {
-    pub(super) fn new(address: &Address, trust: &Trust) -> Result<Self, Failure> {
+impl ReplicaEndpoint {
+    pub(super) fn new(address: &Address, trust: &CertificateTrust) -> Result<Self, Failure> {
         let wrong =
             |error: Error| Failure::Usage(format!("--rpc {address}: {}", super::connect::chain(&error)));
         let uri = format!("https://{address}");
         let (endpoint, pinned) = match trust {
-            Trust::Issuers(pem) => {
+            CertificateTrust::Issuers(pem) => {
                 let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem));
                 (Endpoint::from_shared(uri).and_then(|endpoint| endpoint.tls_config(tls)), None)
             }
-            Trust::Exactly(file) => {
+            CertificateTrust::Exactly(file) => {
                 let config = EndpointConfig { address: address.to_string(), tls_cert: file.clone().into() };
-                // For an https address tonic would insist on doing TLS itself.
+                // With an https URI, tonic would insist on performing the TLS handshake itself.
                 let endpoint = Endpoint::from_shared(format!("http://{address}"));
                 let origin = uri.parse::<Uri>().map_err(|error| Failure::Usage(format!("--rpc: {error}")))?;
                 (endpoint.map(|endpoint| endpoint.origin(origin)), Some(Arc::new(EndpointTls::new(config))))
@@ -60,7 +61,7 @@ impl Way {
         Ok(Self { endpoint, pinned })
     }
 
-    /// `host:port`.
+    /// Returns the address as `host:port`.
     pub(super) fn address(&self) -> &str {
         self.endpoint.uri().authority().map_or("", |authority| authority.as_str())
     }

@@ -1,23 +1,23 @@
-//! Long lists, a page at a time: what is printed is the same as if all of it had been put together first.
+//! Prints long lists page by page, in the same format as if the whole list had been collected first.
 
 use super::output::table;
 use muxd_common::input::shown;
 use serde_json::Value;
 use std::fmt::Write as _;
 
-/// In the form that was asked for.
-pub(super) enum Listed {
+/// A list that is printed page by page, as JSON or as a table.
+pub(super) enum PagedList {
     Json(JsonList),
     Table(TableList),
 }
 
-impl Listed {
-    /// An object with the list under this name.
+impl PagedList {
+    /// Starts a JSON object that holds the list in the field `name`.
     pub(super) fn json(name: &'static str) -> Self {
         Self::Json(JsonList { name, is_begun: false })
     }
 
-    /// `nothing` is said of an empty list.
+    /// Starts a table. The text `nothing` is printed instead if the list is empty.
     pub(super) fn table(header: &[&str], nothing: &'static str) -> Self {
         let widest = header.iter().map(ToString::to_string).collect();
         Self::Table(TableList { widest, nothing, is_begun: false })
@@ -30,7 +30,7 @@ pub(super) struct JsonList {
 }
 
 impl JsonList {
-    /// What the next items add.
+    /// Returns the output for the next page of items.
     pub(super) fn page(&mut self, items: impl Iterator<Item = Value>) -> String {
         let mut text = String::new();
         for item in items {
@@ -41,7 +41,7 @@ impl JsonList {
                 text.push('\n');
             }
             self.is_begun = true;
-            // Line ends within texts are written as `\n`.
+            // Newlines inside JSON strings are escaped, so this replacement only affects the indentation.
             let item = format!("{item:#}").replace('\n', "\n    ");
             text.push_str("    ");
             text.push_str(&shown::json(&item));
@@ -49,7 +49,7 @@ impl JsonList {
         text
     }
 
-    /// What is left to print, with what follows the list in the object.
+    /// Returns the output that closes the list, followed by the object's remaining fields, `rest`.
     pub(super) fn end(self, rest: &[(&str, Value)]) -> String {
         let mut text = if self.is_begun { "\n  ]".to_owned() } else { self.beginning() + "]" };
         for (name, value) in rest {
@@ -65,14 +65,14 @@ impl JsonList {
 }
 
 pub(super) struct TableList {
-    /// Of each column the widest cell so far, at first its header.
+    /// The widest cell of each column so far, initially the header.
     widest: Vec<String>,
     nothing: &'static str,
     is_begun: bool,
 }
 
 impl TableList {
-    /// The next rows, in columns that are never narrower than those above them.
+    /// Returns the output for the next page of rows. Columns never become narrower than on earlier pages.
     pub(super) fn page(&mut self, rows: impl Iterator<Item = Vec<String>>) -> String {
         let rows: Vec<_> = rows.collect();
         if rows.is_empty() {
@@ -89,7 +89,7 @@ impl TableList {
             }
         }
         let is_first = !std::mem::replace(&mut self.is_begun, true);
-        // Later pages get their widths from a header that nobody sees.
+        // On later pages, the header only sets the column widths and is not printed.
         if is_first {
             text
         } else {
@@ -97,7 +97,7 @@ impl TableList {
         }
     }
 
-    /// What is left to print.
+    /// Returns the remaining output: the placeholder text if the list was empty.
     pub(super) fn end(self) -> String {
         if self.is_begun { String::new() } else { format!("{}\n", self.nothing) }
     }
@@ -116,7 +116,7 @@ mod tests {
             let items = &items[..count];
             let whole = json(&value!({ "items": items, "next": 7 }));
             for size in 1..=3 {
-                let Listed::Json(mut list) = Listed::json("items") else { unreachable!() };
+                let PagedList::Json(mut list) = PagedList::json("items") else { unreachable!() };
                 let mut text: String =
                     items.chunks(size).map(|page| list.page(page.iter().cloned())).collect();
                 text.push_str(&list.page([].into_iter()));
@@ -130,11 +130,11 @@ mod tests {
     fn columns_stay_where_they_are_unless_something_is_wider() {
         let row = |cells: [&str; 2]| cells.map(ToOwned::to_owned).to_vec();
         let pages = [vec![row(["12345", "a\nb"])], vec![], vec![row(["1", "c"]), row(["1234567", "d"])]];
-        let Listed::Table(mut list) = Listed::table(&["N", "WHAT"], "None.") else { unreachable!() };
+        let PagedList::Table(mut list) = PagedList::table(&["N", "WHAT"], "None.") else { unreachable!() };
         let text: String = pages.into_iter().map(|page| list.page(page.into_iter())).collect();
         assert_eq!(text, "N      WHAT\n12345  a\\nb\n1        c\n1234567  d\n");
         assert_eq!(list.end(), "");
-        let Listed::Table(list) = Listed::table(&["N"], "None.") else { unreachable!() };
+        let PagedList::Table(list) = PagedList::table(&["N"], "None.") else { unreachable!() };
         assert_eq!(list.end(), "None.\n");
     }
 }

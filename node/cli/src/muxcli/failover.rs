@@ -1,0 +1,152 @@
+//! The policy for retrying a failed call on the next replica. It uses no clock and no network.
+//!
+//! Each replica is tried once. If the outcome of a call is unknown and the call is idempotent, it is retried in further
+//! rounds until a replica gives a definite response or the timeout expires.
+
+use super::failure::Failure;
+use std::time::Duration;
+use tonic::Status;
+
+/// Minimum timeout of one attempt, if that much time remains. A write in a healthy cluster can take this long.
+const SHARE_MIN: Duration = Duration::from_secs(1);
+
+/// Minimum remaining time for another attempt.
+const LEFT_MIN: Duration = Duration::from_millis(50);
+
+/// Pause between rounds, because the cluster may be electing a leader.
+const ROUND_PAUSE: Duration = Duration::from_millis(250);
+
+/// The side effect of a call, which determines whether it can be retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CallEffect {
+    /// The call is read-only.
+    Reads,
+    /// The call changes state, but repeating it has no further effect.
+    Idempotent,
+    /// The call may be retried only if the previous attempt definitely had no effect.
+    Once,
+}
+
+impl CallEffect {
+    pub(super) fn failure(self, status: Status) -> Failure {
+        match self {
+            Self::Reads => Failure::of_read(status),
+            Self::Idempotent | Self::Once => Failure::of_write(status),
+        }
+    }
+}
+
+/// The action to take after a failed attempt.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NextStep {
+    /// Try the next replica after this pause.
+    Ask(Duration),
+    /// Stop and report this failure.
+    End(Failure),
+}
+
+/// The retry state of one call across replicas.
+#[derive(Debug)]
+pub(super) struct Failover {
+    effect: CallEffect,
+    replicas: usize,
+    /// The error messages of the replicas that were tried in this round.
+    said: Vec<String>,
+    /// The error message of the last attempt with an unknown outcome, if there was one.
+    unknown: Option<String>,
+}
+
+impl Failover {
+    pub(super) fn new(effect: CallEffect, replicas: usize) -> Self {
+        Self { effect, replicas, said: Vec::new(), unknown: None }
+    }
+
+    /// Returns the timeout of the next attempt, as a share of the remaining time `left`. A call that cannot be retried
+    /// gets all of the remaining time.
+    pub(super) fn share(&self, left: Duration) -> Duration {
+        let waiting = u32::try_from(self.replicas.saturating_sub(self.said.len())).unwrap_or(u32::MAX);
+        match self.effect {
+            CallEffect::Once => left,
+            CallEffect::Reads | CallEffect::Idempotent => (left / waiting.max(1)).max(SHARE_MIN).min(left),
+        }
+    }
+
+    pub(super) fn after(&mut self, failure: Failure, left: Duration) -> NextStep {
+        let why = match failure {
+            Failure::Refused(_) | Failure::Usage(_) => return NextStep::End(failure),
+            Failure::Unknown(_) if self.effect == CallEffect::Once => return NextStep::End(failure),
+            Failure::Unknown(why) => {
+                self.unknown = Some(why.clone());
+                why
+            }
+            Failure::Unavailable(why) => why,
+        };
+        self.said.push(why);
+        let is_round_over = self.said.len() >= self.replicas;
+        if left < LEFT_MIN || is_round_over && (self.unknown.is_none() || left < SHARE_MIN) {
+            return NextStep::End(self.failure());
+        }
+        if is_round_over {
+            self.said.clear();
+        }
+        NextStep::Ask(if is_round_over { ROUND_PAUSE } else { Duration::ZERO })
+    }
+
+    fn failure(&mut self) -> Failure {
+        match self.unknown.take() {
+            Some(why) => Failure::Unknown(why),
+            None => Failure::Unavailable(self.said.join("; ")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEN: Duration = Duration::from_secs(10);
+
+    fn unavailable() -> Failure {
+        Failure::Unavailable("no quorum".into())
+    }
+
+    fn unknown() -> Failure {
+        Failure::Unknown("no answer".into())
+    }
+
+    #[test]
+    fn each_is_asked_once_if_nothing_happened() {
+        for effect in [CallEffect::Reads, CallEffect::Idempotent, CallEffect::Once] {
+            let mut turns = Failover::new(effect, 3);
+            assert_eq!(turns.after(unavailable(), TEN), NextStep::Ask(Duration::ZERO));
+            assert_eq!(turns.after(unavailable(), TEN), NextStep::Ask(Duration::ZERO));
+            let all = "no quorum; no quorum; no quorum".to_owned();
+            assert_eq!(turns.after(unavailable(), TEN), NextStep::End(Failure::Unavailable(all)));
+        }
+    }
+
+    #[test]
+    fn an_unknown_outcome_is_found_out_only_where_a_second_call_does_no_harm() {
+        assert_eq!(Failover::new(CallEffect::Once, 3).after(unknown(), TEN), NextStep::End(unknown()));
+        let mut turns = Failover::new(CallEffect::Idempotent, 2);
+        for _ in 0..3 {
+            assert_eq!(turns.after(unknown(), TEN), NextStep::Ask(Duration::ZERO));
+            // The second replica did nothing, but the first may have applied the call.
+            assert_eq!(turns.after(unavailable(), TEN), NextStep::Ask(ROUND_PAUSE));
+        }
+        assert_eq!(turns.after(unavailable(), Duration::ZERO), NextStep::End(unknown()));
+        let refused = Failure::Refused("there is none".into());
+        assert_eq!(turns.after(refused.clone(), TEN), NextStep::End(refused));
+    }
+
+    #[test]
+    fn one_that_hangs_leaves_time_for_the_others() {
+        let mut turns = Failover::new(CallEffect::Reads, 4);
+        assert_eq!(turns.share(TEN), TEN / 4);
+        turns.after(unavailable(), TEN);
+        assert_eq!(turns.share(TEN * 3 / 4), TEN / 4);
+        assert_eq!(turns.share(SHARE_MIN * 2), SHARE_MIN);
+        assert_eq!(turns.share(SHARE_MIN / 2), SHARE_MIN / 2);
+        assert_eq!(Failover::new(CallEffect::Once, 4).share(TEN), TEN);
+    }
+}
