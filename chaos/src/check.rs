@@ -1,11 +1,14 @@
-//! Whether what clients saw can be explained at all.
+//! Checkers for the histories that clients record during a run.
 //!
-//! A run of the real cluster leaves a history: who asked what, when, and what came back. The checkers here know
-//! nothing of the cluster but its promises. They are themselves tested with histories that must be rejected.
+//! A history lists every call with its timing and its result. The checkers know only the cluster's guarantees, not its
+//! implementation. They are themselves tested with histories that they must reject.
 //!
-//! * `linear`: linearizability of any history against any model. `invoice`: the model of one invoice.
-//! * `history`: what clients record. `events`: what subscribers saw. `webhooks`: what a receiver was told.
-//!   `ways`: whether those who could pay were paid.
+//! * `linear`: linearizability of any history against any model.
+//! * `invoice`: the model of one invoice.
+//! * `history`: the calls that clients record.
+//! * `events`: the events that subscribers received.
+//! * `webhooks`: the deliveries that a webhook receiver got.
+//! * `availability`: whether payments succeeded when a usable route existed.
 
 pub mod events;
 pub mod history;

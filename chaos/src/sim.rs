@@ -1,21 +1,26 @@
 //! Deterministic simulation: real replicas in one thread, with simulated network, time and disks.
 //!
-//! Each process of the cluster is a [`host::Host`]: a tokio runtime of its own whose time stands still until the driver
-//! lets it run for a tick. Between hosts there is only [`net`], which lives outside of all runtimes and delivers at moments
-//! that it drew; a tick is no longer than the least time a message takes, so nothing that hosts say to each other within a
-//! tick is missed. All randomness of a run follows from one seed: what the simulation draws itself ([`random`]), and
-//! what the code under test draws from the operating system ([`entropy`]).
+//! Each process of the cluster is a [`host::Host`]: a separate tokio runtime whose clock is paused until the driver
+//! runs it for one tick. Hosts communicate only through [`net`], which lives outside all runtimes and delivers messages
+//! after random delays. A tick is no longer than the minimum message delay, so no message is due in the tick in which
+//! it was sent. All randomness in a run derives from one seed: both the simulation's own choices ([`random`]) and what
+//! the code under test requests from the operating system ([`entropy`]).
 //!
-//! Nothing may depend on real time, on the order of anything that is unordered, or on what ran before in the process. The
-//! last cannot be had within one process (tokio counts its runtimes, and seeds its own choices with the number): so a seed
-//! is run in a fresh process, by the binary `simulate`.
+//! Nothing may depend on real time, on the iteration order of unordered collections, or on what ran earlier in the
+//! process. Tokio counts its runtimes and seeds its own random choices with that count, so the `simulate` binary runs
+//! each seed in a new process.
 //!
-//! * `time`, `random`, `entropy`: what time it is, and where chance comes from.
-//! * `host`: a simulated process. `net`: between hosts. `disk`: what survives them.
-//! * `lnd`: LND nodes on hosts of their own. `payments`: payers and applications.
-//! * `trace`: what happened, and its hash. `panics`: whether anything panicked. `coverage`: what must have happened for a run to count.
-//! * `swarm`: what a seed draws. `world`: a cluster, its load, its faults, and what is checked. `day`: what takes hours, of the state
-//!   machine alone. `command`: the program.
+//! * `time`, `random`, `entropy`: simulated time and seeded randomness.
+//! * `host`, `net`, `disk`: simulated processes, the network between them, and their disks.
+//! * `lnd`: LND nodes, each on its own host.
+//! * `payments`: payers and applications.
+//! * `trace`: the event trace and its hash.
+//! * `panics`: detection of panics in tasks.
+//! * `coverage`: the conditions that a set of runs must reach to be valid.
+//! * `swarm`: the run configuration derived from a seed.
+//! * `world`: the cluster with its load, faults and invariant checks.
+//! * `day`: a simulation of the state machine alone, for scenarios that take hours.
+//! * `command`: the `simulate` program.
 
 pub mod command;
 pub mod coverage;

@@ -1,63 +1,64 @@
-//! What subscribers saw of the events: without a gap, without a double, and the same for everybody.
+//! Checks that all subscribers received the same events, without gaps or duplicates.
 
 use std::collections::BTreeMap;
 
-/// An event as a subscriber saw it.
+/// An event that a subscriber received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// Its number.
+    /// The event's sequence number.
     pub sequence: u64,
-    /// What it said, in any form that is the same for the same event.
+    /// The event's content, in any format that is equal for equal events.
     pub what: String,
 }
 
-/// What is wrong with what subscribers saw.
+/// A violation in the events that subscribers received.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EventFault {
-    /// A subscriber got events out of order, or twice, or with one missing.
-    #[error("{subscriber}: event {got} came after {before}")]
+    /// A subscriber received an event out of order or twice, or skipped one.
+    #[error("{subscriber}: received event {got} directly after event {before}")]
     Order {
-        /// Who.
+        /// The subscriber's name.
         subscriber: String,
-        /// The number of the event before.
+        /// The sequence number of the previous event.
         before: u64,
-        /// The number that came.
+        /// The sequence number that was received.
         got: u64,
     },
-    /// A subscriber began with another event than the first there is.
-    #[error("{subscriber}: began with event {got}")]
+    /// A subscriber did not start with event 1.
+    #[error("{subscriber}: started with event {got} instead of event 1")]
     Began {
-        /// Who.
+        /// The subscriber's name.
         subscriber: String,
-        /// The number of the event with which it began.
+        /// The sequence number of the first event received.
         got: u64,
     },
-    /// A subscriber has not seen the last event there is.
-    #[error("{subscriber}: saw event {last} last, of {newest}")]
+    /// A subscriber did not receive the newest event.
+    #[error("{subscriber}: received events only up to {last}, but the newest is {newest}")]
     Ended {
-        /// Who.
+        /// The subscriber's name.
         subscriber: String,
-        /// The number of its last event; 0: it saw none.
+        /// The sequence number of the last event received, or 0 if there was none.
         last: u64,
-        /// The number of the last event that there is.
+        /// The sequence number of the cluster's newest event.
         newest: u64,
     },
-    /// Two subscribers saw different events under one number.
-    #[error("event {sequence} is {one:?} to one and {other:?} to another")]
+    /// Two subscribers received different events with the same sequence number.
+    #[error("event {sequence} differs between subscribers: {one:?} and {other:?}")]
     Differs {
-        /// Its number.
+        /// The event's sequence number.
         sequence: u64,
-        /// What one saw.
+        /// The content that the first subscriber received.
         one: String,
-        /// What the other saw.
+        /// The content that the second subscriber received.
         other: String,
     },
 }
 
-/// Each subscriber's events, over all its streams: who resumes must ask for what follows the last one it saw.
+/// Checks each subscriber's events across all of its streams. A subscriber that reconnects must resume after the last
+/// event that it received.
 ///
 /// # Errors
-/// The first fault.
+/// Returns the first violation.
 pub fn check<'a>(subscribers: impl IntoIterator<Item = (&'a str, &'a [Seen])>) -> Result<(), EventFault> {
     let mut known: BTreeMap<u64, &str> = BTreeMap::new();
     for (subscriber, events) in subscribers {
@@ -84,10 +85,10 @@ pub fn check<'a>(subscribers: impl IntoIterator<Item = (&'a str, &'a [Seen])>) -
     Ok(())
 }
 
-/// The same for subscribers that asked for everything from the first event on, and had the time to see all up to `newest`.
+/// Runs [`check`] and also requires that each subscriber received every event from 1 to `newest`.
 ///
 /// # Errors
-/// The first fault.
+/// Returns the first violation.
 pub fn check_all<'a>(
     subscribers: impl IntoIterator<Item = (&'a str, &'a [Seen])> + Clone,
     newest: u64,

@@ -1,4 +1,4 @@
-//! What clients record while a cluster is tormented.
+//! The history of calls that clients record while faults are injected.
 
 use super::invoice::{Action, InvoiceModel, Outcome};
 use super::linear::{Call, Stuck, check};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// A call on an invoice.
 pub type InvoiceCall = Call<Action, Outcome>;
 
-/// Calls of all clients, by invoice. Clones share it.
+/// The calls of all clients, by invoice. Clones share the same history.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     inner: Arc<Inner>,
@@ -19,17 +19,17 @@ pub struct History {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Orders invocations and answers: what really was one after the other gets ascending numbers.
+    /// A logical clock that orders invocations and responses: a later event gets a higher number.
     moments: AtomicU64,
-    /// `None`: a call that certainly did nothing.
+    /// The calls by invoice. `None` replaces a call that certainly had no effect.
     calls: Mutex<BTreeMap<PaymentHash, Vec<Option<InvoiceCall>>>>,
 }
 
-/// A moment of a history: what really came later has a later one.
+/// A logical timestamp in a history. Later events have higher timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment(u64);
+pub struct LogicalTime(u64);
 
-/// A call whose answer is awaited. If it is dropped the outcome stays unknown.
+/// A call that is waiting for its response. Dropping it leaves the outcome unknown.
 #[derive(Debug)]
 pub struct Pending {
     history: History,
@@ -38,7 +38,7 @@ pub struct Pending {
 }
 
 impl History {
-    /// A client is about to ask.
+    /// Records that a client is about to make a call.
     #[must_use]
     pub fn invoke(&self, hash: PaymentHash, action: Action) -> Pending {
         let mut calls = self.inner.calls.lock();
@@ -47,20 +47,20 @@ impl History {
         Pending { history: self.clone(), hash, at: calls.len() - 1 }
     }
 
-    /// Now: for a call whose invoice is known only by its answer.
+    /// Returns the current timestamp, for a call whose invoice is known only from its response.
     #[must_use]
-    pub fn moment(&self) -> Moment {
-        Moment(self.now())
+    pub fn moment(&self) -> LogicalTime {
+        LogicalTime(self.now())
     }
 
-    /// A call that was made at some moment has just been answered, and only now its invoice is known.
-    pub fn answered(&self, hash: PaymentHash, action: Action, since: Moment, outcome: Outcome) {
+    /// Records a completed call that was invoked at `since` and whose invoice is known only now.
+    pub fn answered(&self, hash: PaymentHash, action: Action, since: LogicalTime, outcome: Outcome) {
         let mut calls = self.inner.calls.lock();
         let returned = Some((self.now(), outcome));
         calls.entry(hash).or_default().push(Some(Call { action, invoked: since.0, returned }));
     }
 
-    /// Calls so far, and how many of them have an unknown outcome.
+    /// Returns the number of calls and the number of calls with an unknown outcome.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
         let calls = self.inner.calls.lock();
@@ -68,14 +68,14 @@ impl History {
         (all().count(), all().filter(|call| call.returned.is_none()).count())
     }
 
-    /// The calls on each invoice.
+    /// Returns the calls on each invoice.
     #[must_use]
     pub fn calls(&self) -> BTreeMap<PaymentHash, Vec<InvoiceCall>> {
         let calls = self.inner.calls.lock();
         calls.iter().map(|(hash, calls)| (*hash, calls.iter().flatten().cloned().collect())).collect()
     }
 
-    /// Every invoice whose calls no order explains, with these calls and where the search got stuck.
+    /// Returns every invoice whose history is not linearizable, with the point where the search failed and the calls.
     #[must_use]
     pub fn violations(&self, model: &InvoiceModel) -> Vec<(PaymentHash, Stuck, Vec<InvoiceCall>)> {
         let stuck = |(hash, calls): (PaymentHash, Vec<InvoiceCall>)| {
@@ -91,7 +91,7 @@ impl History {
 }
 
 impl Pending {
-    /// The answer has come.
+    /// Records the call's response.
     pub fn returned(self, outcome: Outcome) {
         let now = self.history.now();
         let mut calls = self.history.inner.calls.lock();
@@ -100,8 +100,8 @@ impl Pending {
         }
     }
 
-    /// It certainly did nothing, and nothing was learned: it was never sent, or a replica says so, or it is a lookup
-    /// without an answer.
+    /// Removes a call that had no effect and revealed nothing: it was never sent, a replica reported that it had no
+    /// effect, or it was a lookup without a response.
     pub fn withdrawn(self) {
         let mut calls = self.history.inner.calls.lock();
         if let Some(call) = calls.get_mut(&self.hash).and_then(|calls| calls.get_mut(self.at)) {

@@ -1,13 +1,13 @@
-//! One invoice as its clients may see it.
+//! A model of one invoice as clients observe it.
 //!
-//! Payers, block deadlines and LND move an invoice as well, and no client's history shows when. So the model keeps
-//! the *set* of states that the invoice may be in, lets it drift wherever the world may push it, and lets each
-//! answer narrow it down.
+//! Payers, block deadlines and LND also change an invoice's state, and the client history does not show when. The model
+//! therefore tracks the *set* of possible states. It adds every state that an external cause could lead to, and narrows
+//! the set with each response.
 
 use super::linear::Model;
 use mux_raft::machine::model::InvoiceState;
 
-/// What a client asks.
+/// An operation that a client invokes on an invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// `AddInvoice`.
@@ -20,34 +20,34 @@ pub enum Action {
     Cancel,
 }
 
-/// What comes back.
+/// The response to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// It was done, or had been done before.
+    /// The operation succeeded, now or in an earlier call.
     Done,
-    /// It was refused: the invoice is not in a state for it.
+    /// The operation was rejected because the invoice's state does not allow it.
     Refused,
-    /// Lookup: it is there.
+    /// The lookup found the invoice in this state.
     Found(InvoiceState),
-    /// Lookup: nobody knows it.
+    /// The lookup did not find the invoice.
     NotFound,
 }
 
-/// See the [module](self).
+/// The linearizability model of one invoice.
 #[derive(Clone, Copy, Debug)]
 pub struct InvoiceModel {
-    /// The cluster settles complete sets by itself.
+    /// Whether the cluster settles complete HTLC sets automatically.
     pub auto_settle: bool,
-    /// Invoices are known before they are added: others may have done that.
+    /// Whether the invoice already exists at the start of the history, because another client added it.
     pub known: bool,
 }
 
-/// States that an invoice may be in.
+/// The set of states that an invoice may be in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct States(u16);
+pub struct StateSet(u16);
 
-const ABSENT: States = States(1);
-const NONE: States = States(0);
+const ABSENT: StateSet = StateSet(1);
+const NONE: StateSet = StateSet(0);
 
 const ALL: [InvoiceState; 7] = [
     InvoiceState::Open,
@@ -59,7 +59,7 @@ const ALL: [InvoiceState; 7] = [
     InvoiceState::Expired,
 ];
 
-impl States {
+impl StateSet {
     fn of(states: &[InvoiceState]) -> Self {
         states.iter().fold(NONE, |sum, state| sum.or(Self::one(*state)))
     }
@@ -91,12 +91,12 @@ impl States {
 }
 
 impl InvoiceModel {
-    /// Wherever payers, deadlines and LND may have pushed it.
-    fn drift(self, states: States) -> States {
+    /// Adds every state that payers, deadlines or LND could have moved the invoice to.
+    fn drift(self, states: StateSet) -> StateSet {
         use InvoiceState as S;
         let mut moves = vec![
             (S::Open, S::Accepted),
-            // A set that nobody decides on in time is given back.
+            // The cluster fails an accepted HTLC set back if it is not decided in time.
             (S::Accepted, S::Open),
             (S::Open, S::Expired),
             (S::Settling, S::Settled),
@@ -108,7 +108,7 @@ impl InvoiceModel {
         let mut reached = states;
         loop {
             let further = moves.iter().fold(reached, |reached, (from, to)| {
-                if reached.has(States::one(*from)) { reached.or(States::one(*to)) } else { reached }
+                if reached.has(StateSet::one(*from)) { reached.or(StateSet::one(*to)) } else { reached }
             });
             if further == reached {
                 return reached;
@@ -119,37 +119,37 @@ impl InvoiceModel {
 }
 
 impl Model for InvoiceModel {
-    type State = States;
+    type State = StateSet;
     type Action = Action;
     type Outcome = Outcome;
 
-    fn initial(&self) -> States {
-        if self.known { States::one(InvoiceState::Open) } else { ABSENT }
+    fn initial(&self) -> StateSet {
+        if self.known { StateSet::one(InvoiceState::Open) } else { ABSENT }
     }
 
-    fn after(&self, states: &States, action: &Action, outcome: Option<&Outcome>) -> Option<States> {
+    fn after(&self, states: &StateSet, action: &Action, outcome: Option<&Outcome>) -> Option<StateSet> {
         use InvoiceState as S;
         let states = self.drift(*states);
-        let decided = States::of(&[S::Settling, S::Settled, S::Partial]);
+        let decided = StateSet::of(&[S::Settling, S::Settled, S::Partial]);
         let (accepted, cancelable) =
-            (States::one(S::Accepted), States::of(&[S::Open, S::Accepted, S::Canceled]));
-        // What the action makes of the states in which it is done, and the states in which it is refused.
+            (StateSet::one(S::Accepted), StateSet::of(&[S::Open, S::Accepted, S::Canceled]));
+        // The resulting states if the action succeeds, and the states in which it is rejected.
         let (done, refused) = match action {
             Action::Add => {
-                (if states.has(ABSENT) { States::one(S::Open) } else { NONE }, states.without(ABSENT))
+                (if states.has(ABSENT) { StateSet::one(S::Open) } else { NONE }, states.without(ABSENT))
             }
             Action::Settle => {
-                let now = if states.has(accepted) { States::one(S::Settling) } else { NONE };
+                let now = if states.has(accepted) { StateSet::one(S::Settling) } else { NONE };
                 (states.and(decided).or(now), states.without(decided.or(accepted)))
             }
             Action::Cancel => (
-                if states.has(cancelable) { States::one(S::Canceled) } else { NONE },
+                if states.has(cancelable) { StateSet::one(S::Canceled) } else { NONE },
                 states.without(cancelable),
             ),
             Action::Lookup => (NONE, states),
         };
         match (action, outcome) {
-            (Action::Lookup, Some(Outcome::Found(state))) => states.and(States::one(*state)).known(),
+            (Action::Lookup, Some(Outcome::Found(state))) => states.and(StateSet::one(*state)).known(),
             (Action::Lookup, Some(Outcome::NotFound)) => states.and(ABSENT).known(),
             (Action::Lookup, Some(Outcome::Done | Outcome::Refused)) => None,
             (_, Some(Outcome::Done)) => done.known(),

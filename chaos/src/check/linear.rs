@@ -1,27 +1,27 @@
 //! Linearizability (Herlihy and Wing, "Linearizability: a correctness condition for concurrent objects", 1990).
 //!
-//! The search is that of Wing and Gong ("Testing and verifying concurrent objects", 1993), with Lowe's memo of
-//! what was tried in vain ("Testing for linearizability", 2017). Time is exponential at worst, in the number of
-//! calls that overlap; so a history is cut into objects first, and few clients work on one.
+//! The search follows Wing and Gong ("Testing and verifying concurrent objects", 1993), with Lowe's memoization of
+//! failed attempts ("Testing for linearizability", 2017). The worst-case time is exponential in the number of
+//! overlapping calls, so histories are split by object and only a few clients use each object.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// What one object may do.
+/// The sequential specification of one object.
 pub trait Model {
-    /// What the object is, between two calls.
+    /// The object's state between calls.
     type State: Clone + Eq + Hash;
-    /// What is asked.
+    /// An operation on the object.
     type Action;
-    /// What comes back.
+    /// The response to an operation.
     type Outcome;
 
-    /// Before the first call.
+    /// Returns the state before the first call.
     fn initial(&self) -> Self::State;
 
-    /// What the object is after a call with this outcome; `None` if it could not have answered so. An unknown
-    /// outcome (`None`) means that the call took effect, and nobody saw how it was answered.
+    /// Returns the state after a call with this outcome, or `None` if the outcome is impossible in `state`. An
+    /// `outcome` of `None` means that the call took effect but the client did not see the response.
     fn after(
         &self,
         state: &Self::State,
@@ -33,38 +33,38 @@ pub trait Model {
 /// One call of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call<Action, Outcome> {
-    /// What was asked.
+    /// The invoked operation.
     pub action: Action,
-    /// When, in any unit.
+    /// The time of the invocation, in any unit.
     pub invoked: u64,
-    /// When it was answered, and how. `None`: the outcome is unknown. Then it may have taken effect at any time
-    /// since it was invoked, may still do so, or never.
+    /// The time and content of the response. `None` if the outcome is unknown: the call may take effect at any time
+    /// after its invocation, or never.
     pub returned: Option<(u64, Outcome)>,
 }
 
-/// Why a history is not linearizable: whatever order is tried, this call's answer does not fit.
+/// Evidence that a history is not linearizable: a call whose response fits no ordering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stuck {
-    /// Position of the call in the history.
+    /// The index of the call in the history.
     pub call: usize,
-    /// So many calls could be put in order before it at best.
+    /// The largest number of calls that could be linearized before this call.
     pub explained: usize,
 }
 
-/// Whether one order of the calls explains all answers, in which every call lies between its invocation and its
-/// answer.
+/// Checks that some ordering of the calls explains all responses, with each call taking effect between its invocation
+/// and its response.
 ///
 /// # Errors
-/// [`Stuck`]: there is none.
+/// Returns [`Stuck`] if no such ordering exists.
 pub fn check<M: Model>(model: &M, calls: &[Call<M::Action, M::Outcome>]) -> Result<(), Stuck> {
     let mut search = Search::new(model, calls);
     let mut at = search.events.first();
     while search.unanswered > 0 {
         let Some(event) = at else { return Err(search.worst) };
         match search.events.kind(event) {
-            Kind::Invoked(call) if search.take(call, event) => at = search.events.first(),
-            Kind::Invoked(_) => at = search.events.next(event),
-            Kind::Returned(call) => at = search.give_back(call)?,
+            EventKind::Invoked(call) if search.take(call, event) => at = search.events.first(),
+            EventKind::Invoked(_) => at = search.events.next(event),
+            EventKind::Returned(call) => at = search.give_back(call)?,
         }
     }
     Ok(())
@@ -73,13 +73,13 @@ pub fn check<M: Model>(model: &M, calls: &[Call<M::Action, M::Outcome>]) -> Resu
 struct Search<'a, M: Model> {
     model: &'a M,
     calls: &'a [Call<M::Action, M::Outcome>],
-    events: Events,
+    events: EventList,
     state: M::State,
-    /// Calls in order so far: the event, and the state before.
+    /// The calls linearized so far, each as its invocation event and the preceding state.
     order: Vec<(usize, M::State)>,
-    taken: Bits,
-    tried: HashSet<(Bits, M::State)>,
-    /// Answered calls that are not in order yet.
+    taken: BitSet,
+    tried: HashSet<(BitSet, M::State)>,
+    /// The number of completed calls that are not linearized yet.
     unanswered: usize,
     worst: Stuck,
 }
@@ -89,17 +89,17 @@ impl<'a, M: Model> Search<'a, M> {
         Self {
             model,
             calls,
-            events: Events::of(calls),
+            events: EventList::of(calls),
             state: model.initial(),
             order: Vec::new(),
-            taken: Bits(vec![0; calls.len().div_ceil(64)]),
+            taken: BitSet(vec![0; calls.len().div_ceil(64)]),
             tried: HashSet::new(),
             unanswered: calls.iter().filter(|call| call.returned.is_some()).count(),
             worst: Stuck { call: 0, explained: 0 },
         }
     }
 
-    /// Puts a call next in order, if that is possible and was not tried from here.
+    /// Linearizes a call next, unless the model forbids it or the search has already tried that configuration.
     fn take(&mut self, call: usize, event: usize) -> bool {
         let Call { action, returned, .. } = &self.calls[call];
         let outcome = returned.as_ref().map(|(_, outcome)| outcome);
@@ -115,14 +115,14 @@ impl<'a, M: Model> Search<'a, M> {
         true
     }
 
-    /// A call was answered and is not in order: the last one that is must be another. Returns where to go on.
+    /// Backtracks after reaching the response of a call that is not linearized. Returns the event to continue from.
     fn give_back(&mut self, call: usize) -> Result<Option<usize>, Stuck> {
         if self.order.len() >= self.worst.explained {
             self.worst = Stuck { call, explained: self.order.len() };
         }
         let (event, state) = self.order.pop().ok_or(self.worst)?;
         self.state = state;
-        if let Kind::Invoked(call) = self.events.kind(event) {
+        if let EventKind::Invoked(call) = self.events.kind(event) {
             self.taken.set(call, false);
             self.unanswered += usize::from(self.calls[call].returned.is_some());
         }
@@ -132,26 +132,27 @@ impl<'a, M: Model> Search<'a, M> {
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum EventKind {
     Invoked(usize),
     Returned(usize),
 }
 
-/// Invocations and answers by time, as a list from which a call's two events can be taken and put back.
-struct Events {
-    kinds: Vec<Kind>,
-    /// By event: where its answer is.
+/// Invocations and responses in time order, as a linked list from which a call's two events can be removed and
+/// restored.
+struct EventList {
+    kinds: Vec<EventKind>,
+    /// For each invocation event, the index of its response event.
     answers: Vec<Option<usize>>,
-    /// By event + 1; 0 is the head, and stands for the end as well.
+    /// Links indexed by event + 1. Index 0 is the sentinel for both ends of the list.
     next: Vec<usize>,
     before: Vec<usize>,
 }
 
-impl Events {
+impl EventList {
     fn of<A, O>(calls: &[Call<A, O>]) -> Self {
         let mut events = Vec::new();
         for (number, call) in calls.iter().enumerate() {
-            // At the same time an invocation comes first: the calls overlap.
+            // On equal timestamps, invocations sort first, so the calls count as overlapping.
             events.push((call.invoked, 0, number));
             events.extend(call.returned.as_ref().map(|(returned, _)| (*returned, 1, number)));
         }
@@ -161,15 +162,15 @@ impl Events {
         let answers = events.iter().map(|(_, kind, call)| if *kind == 0 { answer(*call) } else { None });
         let answers = answers.collect();
         let kinds = events.iter().map(|(_, kind, call)| match kind {
-            0 => Kind::Invoked(*call),
-            _ => Kind::Returned(*call),
+            0 => EventKind::Invoked(*call),
+            _ => EventKind::Returned(*call),
         });
         let next = (0..=count).map(|at| if at == count { 0 } else { at + 1 }).collect();
         let before = (0..=count).map(|at| at.checked_sub(1).unwrap_or(count)).collect();
         Self { kinds: kinds.collect(), answers, next, before }
     }
 
-    fn kind(&self, event: usize) -> Kind {
+    fn kind(&self, event: usize) -> EventKind {
         self.kinds[event]
     }
 
@@ -181,7 +182,7 @@ impl Events {
         self.next[event + 1].checked_sub(1)
     }
 
-    /// Takes an invocation and its answer out.
+    /// Removes an invocation and its response from the list.
     fn remove(&mut self, event: usize) {
         self.unlink(event);
         if let Some(answer) = self.answers[event] {
@@ -189,7 +190,7 @@ impl Events {
         }
     }
 
-    /// The reverse of the last [`Events::remove`].
+    /// Undoes the last [`EventList::remove`].
     fn restore(&mut self, event: usize) {
         if let Some(answer) = self.answers[event] {
             self.link(answer);
@@ -210,11 +211,11 @@ impl Events {
     }
 }
 
-/// A set of calls.
+/// A bit set of call indices.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Bits(Vec<u64>);
+struct BitSet(Vec<u64>);
 
-impl Bits {
+impl BitSet {
     fn set(&mut self, at: usize, value: bool) {
         let bit = 1 << (at % 64);
         if value {

@@ -1,23 +1,26 @@
-//! Whether those who could pay were paid: *a payment whose payer has a funded way to a living front node succeeds*.
+//! The availability check: *a payment succeeds if its payer has a funded route to a working front node*.
 //!
-//! A front node is **open** at a moment if
+//! A front node is **available** at a given time if
 //!
-//! 1. it runs, and takes and passes on what its peers and clients say;
-//! 2. a majority of the replicas can work: they run, do not stand still, hear each other without delay, and their disks write;
-//! 3. one of these and the node hear each other.
+//! 1. it is running and processes messages from its peers and clients;
+//! 2. a majority of the replicas can work: they are running, not paused, reach each other without delay, and can write
+//!    to disk;
+//! 3. one of those replicas and the node can reach each other.
 //!
-//! A payer **has a way** over it if it is open and has been for as long as the cluster may take until it holds the node's stream
-//! ([`TAKEN_WITHIN_MS`], whatever broke it; a simulation knows how slow its own network is), a channel between the two is active with the money and a free slot, and the payer does
-//! not remember a failure there. What must come of it:
+//! A payer has a **usable route** through a node if the node has been available for as long as the cluster may take to
+//! acquire its interceptor stream, a channel between the two is active with enough balance and a free HTLC slot, and
+//! the payer remembers no failure there. The time limit is [`TAKEN_WITHIN_MS`], whatever broke the stream; the
+//! simulation derives its own limit from its network delays. The check requires:
 //!
-//! * No open node refuses an HTLC because nobody has held its stream for longer than that.
-//! * A payment as its invoice asks for succeeds if the nodes that its parts went over were open from its beginning to its end.
-//! * Nothing is ever failed in words that cost a node its name with payers: by the virtual node only `mpp_timeout` and
-//!   `incorrect_or_unknown_payment_details`, in the front node's name nothing.
+//! * An available node never rejects an HTLC because its stream has had no client for longer than that limit.
+//! * A valid payment (one that follows its invoice) succeeds if the nodes that carried its parts were available
+//!   throughout.
+//! * No HTLC fails with a code that makes payers penalize a node. The virtual node returns only `mpp_timeout` and
+//!   `incorrect_or_unknown_payment_details`, and the cluster never fails an HTLC in the front node's name.
 //!
-//! A failed payment is **excused** if no node took its HTLCs (what a node says of itself counts), if its payer remembered
-//! refusals (each is judged itself), if a node that had a part of it was not open all the time, if its channel was closed, or if
-//! blocks ran out.
+//! A failed payment is **excused** if no node accepted its HTLCs (as reported by the nodes themselves), if its payer
+//! remembered earlier rejections (each is checked separately), if a node that carried a part was not available
+//! throughout, if its channel was closed, or if too few blocks remained before expiry.
 
 use crate::ledger::{
     Closed, ClosedWay, Expectation, FailureSource, LndView, PartEnd, PartFailure, PartRecord, PaymentEnd,
@@ -30,29 +33,30 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// In this time the cluster holds an open node's stream, milliseconds: on a machine with more processes than cores, and with
-/// versions among the replicas that take it over after a second.
+/// The time in milliseconds within which the cluster must acquire an available node's stream. It allows for an
+/// overloaded machine and for replica versions that take a stream over only after one second.
 pub const TAKEN_WITHIN_MS: u64 = 5_000;
 
-/// Blocks that an invoice asks for, without those that may be found while an HTLC is under way: with fewer it may be refused.
+/// The CLTV delta that an invoice requires, minus the blocks that may be mined while an HTLC is in flight. The cluster
+/// may reject an HTLC with fewer blocks left.
 const BLOCKS_ENOUGH: u32 = 77;
 
-/// When a front node was open, in Unix milliseconds.
+/// The intervals during which a front node was available, in Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Openings {
-    /// From, to; in order.
+    /// The start and end of each interval, in order.
     stretches: Vec<(u64, u64)>,
     is_open: bool,
 }
 
 impl Openings {
-    /// Open from a moment on, for ever.
+    /// Creates a record for a node that is available from `unix_ms` on.
     #[must_use]
     pub fn since(unix_ms: u64) -> Self {
         Self { stretches: vec![(unix_ms, u64::MAX)], is_open: true }
     }
 
-    /// It was looked at: it has been open, or not, since the last look.
+    /// Records a sample: whether the node has been available since the previous sample.
     pub fn look(&mut self, unix_ms: u64, is_open: bool) {
         match self.stretches.last_mut().filter(|_| self.is_open) {
             Some((_, to_ms)) if is_open => *to_ms = unix_ms,
@@ -62,7 +66,7 @@ impl Openings {
         self.is_open = is_open;
     }
 
-    /// It was not, between two moments.
+    /// Marks the node as unavailable between two times.
     pub fn close(&mut self, from_ms: u64, to_ms: u64) {
         let cut = |(from, to): (u64, u64)| {
             [(from, to.min(from_ms)), (from.max(to_ms), to)].into_iter().filter(|(from, to)| from < to)
@@ -70,39 +74,39 @@ impl Openings {
         self.stretches = std::mem::take(&mut self.stretches).into_iter().flat_map(cut).collect();
     }
 
-    /// Whether it was open all the time.
+    /// Returns whether the node was available for the whole interval.
     #[must_use]
     pub fn cover(&self, from_ms: u64, to_ms: u64) -> bool {
         self.stretches.iter().any(|(from, to)| *from <= from_ms && to_ms <= *to)
     }
 }
 
-/// What became of payments as their invoices ask for, and of what front nodes refused.
+/// The outcomes of valid payments and the HTLCs that front nodes rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
-    /// Payments as their invoices ask for.
+    /// Valid payments, meaning those that follow their invoice.
     pub right: u64,
-    /// Of these, settled.
+    /// Valid payments that settled.
     pub settled: u64,
-    /// Failed: no node took their HTLCs.
+    /// Payments that failed because no node accepted their HTLCs.
     pub nobody_there: u64,
-    /// Failed: their payers remembered refusals of every node.
+    /// Payments that failed because the payer remembered rejections from every node.
     pub remembered: u64,
-    /// Failed: a node was not open, a channel was closed, or blocks ran out.
+    /// Payments that failed because a node was unavailable, a channel was closed, or too few blocks remained.
     pub not_open: u64,
-    /// Failed without an excuse.
+    /// Payments that failed without an excuse.
     pub unexcused: u64,
-    /// For how long nobody had held the stream when a node refused an HTLC for that, milliseconds.
+    /// For each HTLC rejected for lack of an interceptor, how long the stream had had no client, in milliseconds.
     pub unheld_ms: Vec<u64>,
-    /// HTLCs refused by a node that was open, when nobody had held its stream for too long.
+    /// HTLCs that an available node rejected after its stream had had no client for too long.
     pub refused_unexcused: u64,
-    /// HTLCs failed in words that cost a node its name.
+    /// HTLCs failed with a code that makes payers penalize a node.
     pub in_bad_words: u64,
 }
 
 impl Counts {
-    /// Adds those of another run.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         self.right += other.right;
         self.settled += other.settled;
@@ -123,9 +127,10 @@ impl fmt::Display for Counts {
         let unheld = |percent| crate::demo::percentile(&self.unheld_ms, percent);
         write!(
             f,
-            "Of {} payments as their invoices ask for {failed} failed: no node took {}, {} payers remembered refusals, {} had no \
-             open way, {} have no excuse. {} HTLCs were refused because nobody held the stream (for p50 {} ms, p95 {} ms, max {} \
-             ms), {} without an excuse; {} were failed in words that cost a node its name",
+            "{failed} of {} valid payments failed: {} accepted by no node, {} due to rejections that the payer \
+             remembered, {} without a usable route, {} unexcused. {} HTLCs were rejected because the stream had no \
+             client (for p50 {} ms, p95 {} ms, max {} ms), {} of them unexcused; {} were failed with a code that \
+             penalizes a node",
             self.right,
             self.nobody_there,
             self.remembered,
@@ -141,25 +146,25 @@ impl fmt::Display for Counts {
     }
 }
 
-/// What came out, and what nothing excuses.
+/// The result of the availability check.
 #[derive(Debug, Default)]
-pub struct Judged {
-    /// All of it.
+pub struct AvailabilityReport {
+    /// The counts of all outcomes.
     pub counts: Counts,
-    /// In words.
+    /// A description of each violation.
     pub unexcused: Vec<String>,
 }
 
-/// Looks at all payments, and at everything that front nodes refused. `open`: when each node was; those that are missing never
-/// were. `taken_within_ms`: how long the cluster may take to hold a stream.
+/// Checks all payments and all HTLCs that front nodes rejected. `open` holds when each node was available; a missing
+/// node never was. `taken_within_ms` is the time that the cluster may take to acquire a stream.
 #[must_use]
 pub fn judge(
     payments: &[PaymentRecord],
     lnds: &[LndView],
     open: &BTreeMap<NodePubkey, Openings>,
     taken_within_ms: u64,
-) -> Judged {
-    let mut judge = Judge { open, taken_within_ms, judged: Judged::default() };
+) -> AvailabilityReport {
+    let mut judge = AvailabilityChecker { open, taken_within_ms, judged: AvailabilityReport::default() };
     for lnd in lnds {
         lnd.htlcs.iter().for_each(|htlc| judge.look_at_htlc(lnd, htlc));
     }
@@ -169,7 +174,10 @@ pub fn judge(
         let hash = payment.order.hash;
         for failure in bad_words(payment) {
             judge.judged.counts.in_bad_words += 1;
-            judge.blame(format!("{hash}: the virtual node said {:#06x}", failure.code));
+            judge.blame(format!(
+                "{hash}: the virtual node returned the penalizing failure code {:#06x}",
+                failure.code
+            ));
         }
         if payment.order.expect == Expectation::Settle {
             let excused = on_closed.contains(hash.0.as_slice()) || blocks_ran_out(payment, lnds);
@@ -179,18 +187,18 @@ pub fn judge(
     judge.judged
 }
 
-struct Judge<'a> {
+struct AvailabilityChecker<'a> {
     open: &'a BTreeMap<NodePubkey, Openings>,
     taken_within_ms: u64,
-    judged: Judged,
+    judged: AvailabilityReport,
 }
 
-impl Judge<'_> {
+impl AvailabilityChecker<'_> {
     fn blame(&mut self, text: String) {
         self.judged.unexcused.push(text);
     }
 
-    /// Whether the cluster could have had the node's stream at the first of these moments, and could keep it until the other.
+    /// Returns whether the cluster could have acquired the node's stream by `from_ms` and kept it until `to_ms`.
     fn was_open(&self, node: &NodePubkey, from_ms: u64, to_ms: u64) -> bool {
         let since_ms = from_ms.saturating_sub(self.taken_within_ms);
         self.open.get(node).is_some_and(|openings| openings.cover(since_ms, to_ms))
@@ -203,16 +211,16 @@ impl Judge<'_> {
             let at_ms = htlc.added_unix_ms;
             if unheld_ms > self.taken_within_ms && self.was_open(&lnd.node, at_ms, at_ms) {
                 self.judged.counts.refused_unexcused += 1;
-                self.blame(format!("{} was refused: nobody had held the stream for {unheld_ms} ms", name()));
+                self.blame(format!("{} was rejected: the stream had no client for {unheld_ms} ms", name()));
             }
         }
         if is_failed_by_cluster_in_nodes_name(htlc) {
             self.judged.counts.in_bad_words += 1;
-            self.blame(format!("{} was failed in the front node's name", name()));
+            self.blame(format!("{} was failed by the cluster in the front node's name", name()));
         }
     }
 
-    /// `excused`: by what its HTLCs met.
+    /// Classifies a valid payment. `excused` is set if its channel was closed or too few blocks remained.
     fn look_at_payment(&mut self, payment: &PaymentRecord, excused: bool) {
         let (began_ms, ended_ms) = (payment.started_unix_ms, payment.ended_unix_ms);
         let was_open = |part: &PartRecord| self.was_open(&part.front, began_ms, ended_ms.max(began_ms));
@@ -231,14 +239,16 @@ impl Judge<'_> {
             Some(PaymentEnd::Failed(_) | PaymentEnd::Partial | PaymentEnd::Undecided) | None => {
                 counts.unexcused += 1;
                 let (label, hash) = (&payment.order.label, payment.order.hash);
-                return self.blame(format!("a payment ({label}) of {hash} failed, its nodes open: {end:?}"));
+                return self.blame(format!(
+                    "payment {hash} ({label}) failed although its nodes were available: {end:?}"
+                ));
             }
         };
         *count += 1;
     }
 }
 
-/// Failures by which a payer's node holds the virtual node itself for broken (`payer::mission_control`).
+/// Returns the failures that make a payer's node penalize the virtual node itself (see `payer::mission_control`).
 fn bad_words(payment: &PaymentRecord) -> impl Iterator<Item = &PartFailure> {
     let failures = payment.parts.iter().filter_map(|part| match &part.end {
         Some(PartEnd::Failed(failure)) => Some(failure),
@@ -250,24 +260,25 @@ fn bad_words(payment: &PaymentRecord) -> impl Iterator<Item = &PartFailure> {
     })
 }
 
-/// By an answer with a code instead of a message of the virtual node's own.
+/// Returns whether the cluster failed the HTLC with a bare failure code instead of a failure message from the virtual
+/// node.
 fn is_failed_by_cluster_in_nodes_name(htlc: &HtlcEntry) -> bool {
     let failed = htlc.outcome.as_ref().and_then(|outcome| match &outcome.result {
         Some(outcome::Result::Failed(failure)) => Some(failure.speaker()),
         _ => None,
     });
-    // After another answer that it has lost, the node may fail it in its own name by itself.
+    // A node that lost a different response may also fail the HTLC in its own name, without the cluster.
     let answered = htlc.answers.last().is_some_and(|answer| answer.in_nodes_name && answer.error.is_empty());
     failed == Some(Speaker::FrontNode) && answered
 }
 
-/// What was paid by HTLCs whose channel was closed.
+/// Returns the payment hashes of HTLCs whose channel was closed.
 fn closed_hashes(lnds: &[LndView]) -> BTreeSet<&[u8]> {
     let htlcs = lnds.iter().flat_map(|lnd| &lnd.htlcs).filter(|htlc| htlc.closing_unix_ms > 0);
     htlcs.map(|htlc| htlc.payment_hash.as_ref()).collect()
 }
 
-/// The last word was the virtual node's, at a height at which too few blocks were left.
+/// Returns whether the virtual node failed the payment at a height that left too few blocks before expiry.
 fn blocks_ran_out(payment: &PaymentRecord, lnds: &[LndView]) -> bool {
     let Some(PaymentEnd::Failed(failure)) = payment.ends.first() else { return false };
     let Some(height) = failure.height() else { return false };

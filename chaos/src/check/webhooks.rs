@@ -1,39 +1,39 @@
-//! What a webhook's receiver was told of invoices: every change that happened, in order for each invoice, and nothing else.
+//! Checks that a webhook receiver got every invoice change, in order for each invoice, and nothing else.
 
 use crate::receiver::Change;
 use mux_proto::mux::v1::{EventKind, InvoiceState, SubscribeEventsResponse};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Changes that subscribers of events saw, by the event's number.
+/// The invoice changes that event subscribers received, by sequence number.
 pub type Changes = BTreeMap<u64, Change>;
 
-/// What is wrong with what a receiver was told.
+/// A violation in the deliveries to a webhook receiver.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WebhookFault {
-    /// It was told of something that no subscriber saw so.
-    #[error("told, and no subscriber saw it so: {0}")]
+    /// The receiver got a change that matches no event that subscribers received.
+    #[error("delivered a change that no subscriber received: {0}")]
     Invented(Change),
-    /// Of one invoice, an event came after a later one, or again as if it were new.
-    #[error("told after event {before} of the same invoice: {change}")]
+    /// A change was delivered after a later change of the same invoice, or was repeated as if it were new.
+    #[error("delivered out of order, after event {before} of the same invoice: {change}")]
     Order {
-        /// The number of the event before.
+        /// The sequence number of the previously delivered event.
         before: u64,
-        /// What came then.
+        /// The change that was delivered out of order.
         change: Change,
     },
-    /// It was never told.
-    #[error("never told: {0}")]
+    /// A change was never delivered.
+    #[error("change was never delivered: {0}")]
     Missing(Change),
 }
 
-/// What an event says of its invoice's state, as docs/webhooks.md has it; `None`: nothing.
+/// Converts an event to the invoice state change defined in docs/webhooks.md. Returns `None` if the event is not one.
 #[must_use]
 pub fn change(event: &SubscribeEventsResponse) -> Option<Change> {
     let (amount_msat, of_set) = match event.kind() {
         EventKind::Added | EventKind::Canceled | EventKind::Expired => (None, false),
         EventKind::Accepted | EventKind::Settling => (Some(event.amount_msat), true),
         EventKind::Settled | EventKind::Partial => (Some(event.amount_msat), false),
-        // A payment was given back, and the invoice can be paid again.
+        // The HTLC set was failed back, and the invoice is payable again.
         EventKind::SetFailed if event.invoice_state() == InvoiceState::Open => (None, false),
         EventKind::SetFailed
         | EventKind::HtlcJoined
@@ -50,8 +50,8 @@ pub fn change(event: &SubscribeEventsResponse) -> Option<Change> {
     })
 }
 
-/// Compares. `told`: in the order in which it came, each once. Of what happened, everything after event `after` and up to event
-/// `newest` must have been told; the rest may be.
+/// Compares the deliveries with the changes that happened. `told` lists each delivery once, in order of arrival. Every
+/// change after event `after` up to event `newest` must have been delivered; the others are optional.
 #[must_use]
 pub fn check(happened: &Changes, (after, newest): (u64, u64), told: &[Change]) -> Vec<WebhookFault> {
     let mut faults = Vec::new();

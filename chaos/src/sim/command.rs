@@ -1,10 +1,12 @@
-//! The program `simulate`: many seeds, each in a process of its own.
+//! The `simulate` program, which runs many seeds, each in its own process.
 //!
-//! * `one`: runs a seed, and reports in one line of JSON. `child`: starts that in a process. `many`: starts those, and sums up.
+//! * `single`: runs one seed and prints its report as one line of JSON.
+//! * `child`: starts a child process for one seed.
+//! * `batch`: runs many child processes and summarizes their reports.
 
+mod batch;
 mod child;
-mod many;
-mod one;
+mod single;
 
 pub use child::{Child, Here};
 use clap::Parser;
@@ -12,44 +14,44 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Of a run, unless something else is asked for.
+/// The default duration of a run's fault phase, in simulated seconds.
 const SECONDS: u64 = 60;
 
-/// Simulated clusters under faults, deterministically. Exits with 0 if nothing went wrong, and everything happened that
-/// must have happened for the runs to count; with 5 if something of that never did; with 1 if something went wrong. Fewer than
-/// 200 seeds cannot meet everything: nothing is asked of them, and they never count. What is rare must have happened from 1,000
-/// on.
+/// Run deterministic simulations of a cluster under faults. Exits with 0 if there was no violation and all required
+/// coverage conditions were reached, with 5 if a required condition was never reached, and with 1 on a violation.
+/// Coverage is not enforced below 200 seeds, so such runs do not count as a full test. Rare conditions are required
+/// from 1,000 seeds on.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "simulate")]
 pub struct SimulateArgs {
-    /// How many seeds
+    /// Number of seeds to run
     #[arg(long, default_value_t = 20)]
     seeds: u64,
-    /// The first seed; the others follow it
+    /// First seed; the following seeds are consecutive
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Simulated hours in all, divided among the seeds
+    /// Total simulated hours, divided among the seeds
     #[arg(long, conflicts_with = "seconds")]
     hours: Option<f64>,
-    /// Simulated seconds with faults of each seed [default: 60]
+    /// Simulated seconds of fault injection per seed [default: 60]
     #[arg(long)]
     seconds: Option<u64>,
-    /// Seeds that run at the same time [default: as many as there are cores]
+    /// Number of seeds to run in parallel [default: the number of cores]
     #[arg(long)]
     jobs: Option<usize>,
     /// Print one JSON object with the result as the last line
     #[arg(long)]
     json: bool,
-    /// Runs each seed twice and compares what happened
+    /// Run each seed twice and compare the results, to check determinism
     #[arg(long)]
     twice: bool,
-    /// Prints what happened, one column a host
+    /// Print the event trace, with one column per host
     #[arg(long)]
     trace: bool,
-    /// Where to write what happened in seeds that fail [default: the directory for temporary files]
+    /// Directory for the traces of failed seeds [default: the system's temporary directory]
     #[arg(long)]
     traces: Option<PathBuf>,
-    /// Calls every seed a failure, to show what becomes of one
+    /// Report every seed as failed, to test failure reporting
     #[arg(long, hide = true)]
     doctor: bool,
     #[command(flatten)]
@@ -73,7 +75,7 @@ impl SimulateArgs {
     }
 }
 
-/// For ratios that people read.
+/// Converts a count for use in ratios that are only displayed.
 fn to_f64(number: u64) -> f64 {
     // Exact up to 2^32, which is enough here.
     f64::from(u32::try_from(number).unwrap_or(u32::MAX))
@@ -82,5 +84,5 @@ fn to_f64(number: u64) -> f64 {
 /// Runs the program.
 #[must_use]
 pub fn simulate(args: &SimulateArgs) -> ExitCode {
-    args.here.run().unwrap_or_else(|| many::run(args))
+    args.here.run().unwrap_or_else(|| batch::run(args))
 }

@@ -1,4 +1,4 @@
-//! What must have happened for runs to count: a simulation that never met the hard moments proves nothing.
+//! Coverage conditions that a set of runs must reach. A simulation that never hits the difficult cases proves nothing.
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -7,41 +7,42 @@ use std::sync::Arc;
 
 macro_rules! conditions {
     ($($condition:ident $need:ident $text:literal,)*) => {
-        /// A moment worth meeting.
+        /// A situation that the simulation should reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Condition {
             $(#[doc = $text] $condition,)*
         }
 
         impl Condition {
-            /// All there are.
+            /// All conditions.
             pub const ALL: &[Self] = &[$(Self::$condition,)*];
 
-            /// In words.
+            /// Returns the condition's description.
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self { $(Self::$condition => $text,)* }
             }
 
-            /// Whether runs in which it never happened count.
+            /// Returns the condition's requirement level.
             #[must_use]
-            pub const fn need(self) -> Need {
-                match self { $(Self::$condition => Need::$need,)* }
+            pub const fn need(self) -> Requirement {
+                match self { $(Self::$condition => Requirement::$need,)* }
             }
         }
     };
 }
 
-/// Whether something must have happened for runs to count.
+/// How strictly a coverage condition is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
-    /// It must.
+pub enum Requirement {
+    /// Required in every batch of seeds that counts as a full test.
     Required,
-    /// It is rare: it must in many runs.
+    /// Rare, so required only in large batches of seeds.
     InMany,
 }
 
-// To be continued by whoever adds hosts and faults: a name, whether runs without it count, and what it says.
+// Extend this list when you add hosts or faults. Each line has a name, a requirement level and a description. The
+// descriptions are also the keys of `happened` in the output of `simulate --json`.
 conditions! {
     Killed Required "a replica was killed and came back",
     LeaderKilled Required "the leader was killed",
@@ -144,44 +145,44 @@ conditions! {
     ForwardedWithoutLeader Required "an HTLC for somebody else passed while nobody led",
 }
 
-/// How often each condition was met. Clones share it.
+/// The number of times each condition was reached. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
     counts: Arc<Mutex<Counts>>,
 }
 
-/// By condition; those that never were are missing.
+/// Counts by condition. Conditions that were never reached are absent.
 pub type Counts = BTreeMap<Condition, u64>;
 
 impl Coverage {
-    /// It happened.
+    /// Records that a condition was reached.
     pub fn met(&self, condition: Condition) {
         self.met_times(condition, 1);
     }
 
-    /// It happened this often.
+    /// Records that a condition was reached `times` times.
     pub fn met_times(&self, condition: Condition, times: u64) {
         if times > 0 {
             *self.counts.lock().entry(condition).or_default() += times;
         }
     }
 
-    /// So far.
+    /// Returns the counts so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts.lock().clone()
     }
 
-    /// Adds those of another run.
+    /// Adds the counts of another run.
     pub fn add(&self, counts: &Counts) {
         for (condition, times) in counts {
             self.met_times(*condition, *times);
         }
     }
 
-    /// What must have happened, as this says, and never did.
+    /// Returns the conditions at this requirement level that were never reached.
     #[must_use]
-    pub fn missing(&self, need: Need) -> Vec<Condition> {
+    pub fn missing(&self, need: Requirement) -> Vec<Condition> {
         let counts = self.counts.lock();
         let never = |condition: &&Condition| condition.need() == need && !counts.contains_key(condition);
         Condition::ALL.iter().filter(never).copied().collect()
@@ -195,13 +196,13 @@ mod tests {
     #[test]
     fn runs_count_when_everything_required_has_happened() {
         let (all, part) = (Coverage::default(), Coverage::default());
-        for condition in Condition::ALL.iter().filter(|condition| condition.need() == Need::Required) {
+        for condition in Condition::ALL.iter().filter(|condition| condition.need() == Requirement::Required) {
             if *condition == Condition::Paused { part.met(*condition) } else { all.met(*condition) }
         }
-        assert_eq!(all.missing(Need::Required), [Condition::Paused]);
+        assert_eq!(all.missing(Requirement::Required), [Condition::Paused]);
         all.add(&part.counts());
-        assert_eq!(all.missing(Need::Required), []);
-        let rare = all.missing(Need::InMany);
+        assert_eq!(all.missing(Requirement::Required), []);
+        let rare = all.missing(Requirement::InMany);
         assert!(rare.contains(&Condition::BatchTorn), "never met: {rare:?}");
     }
 }

@@ -1,18 +1,20 @@
-//! A day of the state machine alone, for what takes hours: whole replicas cannot be simulated for so long.
+//! Simulates one day of the state machine alone, for scenarios that take hours. Whole replicas are too slow to simulate
+//! for that long.
 //!
-//! Chain backends of front nodes stand still, some for more than an hour; applications keep invoices held until blocks run short;
-//! the nodes' streams change hands, and claims of them come late. All is judged by what the log cannot know: how high the chain
-//! really is, and who really has a stream.
+//! The chain backends of front nodes stall, some for more than an hour. Applications hold invoices until few blocks
+//! remain. Streams move between replicas, and their claims reach the Raft log late. The checks use facts that the state
+//! machine cannot know: the real chain height and the real holder of each stream.
 //!
-//! * `fronts`: LND nodes, what they hear of the chain, and their streams. `holds`: who pays, and what becomes of it.
+//! * `front_nodes`: LND nodes, their view of the chain, and their streams.
+//! * `holds`: held payments and their resolution.
 
-mod fronts;
+mod front_nodes;
 mod holds;
 
 use super::coverage::{Condition, Coverage};
 use super::random;
-use fronts::Front;
-use holds::Hold;
+use front_nodes::FrontNodeModel;
+use holds::HeldPayment;
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::machine::command::{COMMAND_FORMAT, Command, Envelope};
 use mux_raft::machine::model::{DetailsCause, Event, EventKind, FailReason, LND_INTERCEPT_DELTA, Settings};
@@ -26,16 +28,16 @@ use std::ops::RangeInclusive;
 
 const MINUTE_MS: LogTimeMs = 60_000;
 const DAY_MS: LogTimeMs = 24 * 60 * MINUTE_MS;
-/// Between two looks at everything.
+/// The length of one simulation step, in milliseconds.
 const STEP_MS: LogTimeMs = 20_000;
 const BEGINS_AT_MS: LogTimeMs = 1_700_000_000_000;
 const HEIGHT: BlockHeight = 800_000;
-/// Between two blocks: as irregular as it may be for the cluster's guess, one in five minutes and six more, to hold over the
-/// longest silence of a backend ([`fronts`]).
+/// The range of block intervals, in milliseconds. It is as wide as possible while the cluster's estimate (one block per
+/// five minutes, plus six) still holds over the longest backend stall (see [`front_nodes`]).
 const BLOCK_MS: RangeInclusive<LogTimeMs> = 4 * MINUTE_MS..=16 * MINUTE_MS;
 
-/// The state machine, and the world as it really is.
-struct Day {
+/// The state machine and the true state of its environment.
+struct DaySimulation {
     rng: StdRng,
     coverage: Coverage,
     state: State,
@@ -43,24 +45,25 @@ struct Day {
     time_ms: LogTimeMs,
     height: BlockHeight,
     next_block_ms: LogTimeMs,
-    fronts: Vec<Front>,
-    holds: BTreeMap<PaymentHash, Hold>,
+    fronts: Vec<FrontNodeModel>,
+    holds: BTreeMap<PaymentHash, HeldPayment>,
     wrong: Vec<String>,
 }
 
-/// Lets a day pass that follows from this seed. Gives what must not have happened, in words.
+/// Simulates one day derived from this seed. Returns a description of each violation.
 #[must_use]
 pub fn pass(seed: u64, coverage: &Coverage) -> Vec<String> {
-    let mut day = Day::begin(random::stream(seed, "day"), coverage.clone());
+    let mut day = DaySimulation::begin(random::stream(seed, "day"), coverage.clone());
     while day.time_ms < BEGINS_AT_MS + DAY_MS && day.wrong.is_empty() {
         day.step();
     }
     day.wrong
 }
 
-impl Day {
+impl DaySimulation {
     fn begin(mut rng: StdRng, coverage: Coverage) -> Self {
-        let fronts = (1..=rng.random_range(1..=3)).map(|number| Front::new(number, &mut rng)).collect();
+        let fronts =
+            (1..=rng.random_range(1..=3)).map(|number| FrontNodeModel::new(number, &mut rng)).collect();
         let mut day = Self {
             rng,
             coverage,
@@ -96,19 +99,19 @@ impl Day {
         self.apply(Command::Tick);
     }
 
-    /// Applies an entry and looks at what it has changed.
+    /// Applies an entry and checks the resulting events.
     fn apply(&mut self, command: Command) -> Option<Reply> {
         let at = LogPosition { term: 1, index: self.state.applied().index + 1 };
         let envelope = Envelope { format: COMMAND_FORMAT, time_ms: self.time_ms, request_id: None, command };
         let applied = match self.state.apply(at, Some(&envelope), &self.archive) {
             Ok(applied) => applied,
             Err(error) => {
-                self.wrong.push(format!("an entry cannot be applied: {error}"));
+                self.wrong.push(format!("cannot apply an entry: {error}"));
                 return None;
             }
         };
         if let Err(error) = self.archive.append(applied.archived) {
-            self.wrong.push(format!("the archive takes no records: {error}"));
+            self.wrong.push(format!("cannot append to the archive: {error}"));
         }
         for event in &applied.changes {
             let wrong = self.judge(event);
@@ -117,7 +120,7 @@ impl Day {
         applied.reply
     }
 
-    /// What must not be of this event, by the chain as it really is.
+    /// Checks an event against the real chain height and returns the violation, if any.
     fn judge(&mut self, event: &Event) -> Option<String> {
         let (hash, height) = (event.hash, self.height);
         let hold = self.holds.get_mut(&hash)?;
@@ -130,7 +133,7 @@ impl Day {
                     u64::from(self.fronts[hold.front].is_blind(self.time_ms)),
                 );
                 (hold.is_preimage_given && height >= lnd_fails_at).then(|| {
-                    format!("{hash} was decided when the chain was at {height}, and LND fails its HTLC at {lnd_fails_at}")
+                    format!("{hash} was decided at height {height}, but LND fails its HTLC at height {lnd_fails_at}")
                 })
             }
             EventKind::SetFailed {
@@ -140,12 +143,12 @@ impl Day {
                 hold.decided = true;
                 let deadline = lnd_fails_at - self.state.settings().margin_blocks;
                 (height < deadline).then(|| {
-                    format!("{hash} was failed for its deadline of {deadline}, and the chain was at {height}")
+                    format!("{hash} was failed at height {height}, before its deadline at height {deadline}")
                 })
             }
             EventKind::SetFailed { reason, .. } => {
                 hold.decided = true;
-                Some(format!("{hash} was failed, and nothing was wrong with it: {reason:?}"))
+                Some(format!("{hash} was failed although it was valid: {reason:?}"))
             }
             _ => None,
         }

@@ -1,17 +1,18 @@
-//! A host's disk: what a process has written, what of it is durable, and what a crash leaves.
+//! A simulated disk, which tracks what was written, what is durable, and what survives a crash.
 //!
-//! * `log`: below the replica's log, written in batches and synced. `archive`: the same for what left the state.
-//! * `state`: both, how the disk fares, and what an ending does to it.
+//! * `log`: the storage below the Raft log, written in batches and synced.
+//! * `archive`: the storage below the archive.
+//! * `state`: the disk that holds both, its health, and the effects of a crash.
 //!
-//! Snapshots are real files below a temporary directory: they are written once, synced and renamed, and the named points
-//! (`mux_raft::fault`) cut that in two.
+//! Snapshots are real files in a temporary directory. They are written once, synced and renamed, and fault points
+//! (`mux_raft::fault`) inject crashes between those steps.
 
 mod archive;
 mod log;
 mod state;
 
-pub use log::{LogNews, Remains};
-pub use state::{Latency, Mood, SimDisk};
+pub use log::{LogEvent, UnsyncedWrites};
+pub use state::{DiskHealth, Latency, SimDisk};
 
 #[cfg(test)]
 mod tests;

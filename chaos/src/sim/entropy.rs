@@ -1,9 +1,9 @@
-//! What the operating system gives as randomness, from a seed.
+//! Replaces the operating system's randomness with a seeded generator.
 //!
-//! Hash maps, openraft's timeouts, tokio's choices and key generation all draw from the operating system, through the C
-//! library's `getrandom`, `getentropy` or `syscall`. A program that is to be deterministic defines these itself
-//! (`entropy/symbols.rs`, included by its `main.rs` and by nothing that may ever hold money); they ask here whether their
-//! thread was given a seed.
+//! Hash maps, openraft's timeouts, tokio's choices and key generation all get randomness through the C library's
+//! `getrandom`, `getentropy` or `syscall`. A deterministic program overrides these functions by including
+//! `entropy/symbols.rs` in its `main.rs`. A program that may hold real funds must never do so. The overrides use this
+//! module's generator on threads that were given a seed.
 
 use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
@@ -18,16 +18,16 @@ thread_local! {
     static STREAM: RefCell<Option<Stream>> = const { RefCell::new(None) };
 }
 
-/// From now on everything that this thread draws follows from the seed, if the program has the symbols. To be called
-/// before the thread does anything else: the standard library draws the keys of its hash maps once a thread.
+/// Derives all further randomness on this thread from the seed, if the program includes the overrides. Call this before
+/// the thread does anything else, because the standard library generates its hash map keys once per thread.
 pub fn seed_thread(seed: [u8; 32]) {
     let fresh = Stream { rng: StdRng::from_seed(seed), drawn: 0 };
     STREAM.with(|stream| *stream.borrow_mut() = Some(fresh));
 }
 
-/// Fills this from the thread's stream. False: the thread has no seed, and nothing was written.
+/// Fills `bytes` from the thread's generator. Returns false and writes nothing if the thread has no seed.
 pub fn fill(bytes: &mut [u8]) -> bool {
-    // Called from C, at the very end of a thread too: it must not panic.
+    // This is called from C, even during thread shutdown, so it must not panic.
     let filled = STREAM.try_with(|stream| {
         let mut stream = stream.try_borrow_mut().ok()?;
         let stream = stream.as_mut()?;
@@ -38,14 +38,14 @@ pub fn fill(bytes: &mut [u8]) -> bool {
     matches!(filled, Ok(Some(())))
 }
 
-/// Bytes that this thread has drawn since it was given its seed.
+/// Returns the number of random bytes that this thread has used since it was seeded.
 #[must_use]
 pub fn drawn() -> u64 {
     STREAM.with(|stream| stream.borrow().as_ref().map_or(0, |stream| stream.drawn))
 }
 
-/// Whether what the standard library draws on a thread follows from the seed: false in a program without the
-/// symbols.
+/// Returns whether the standard library's randomness is derived from the thread's seed. This is false in a program
+/// without the overrides.
 #[must_use]
 pub fn is_in_force() -> bool {
     use std::hash::BuildHasher as _;

@@ -13,24 +13,24 @@ use tokio::runtime::{self, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Tasks polled before the step looks whether it is over. Fixed, as it decides the order of things.
+/// The number of tasks polled before the runtime checks its timers. It is fixed because it affects the order of events.
 const EVENT_INTERVAL: u32 = 61;
 const GLOBAL_QUEUE_INTERVAL: u32 = 31;
 
-/// Names a host; its number is its column in the trace, so the first is 1.
+/// The ID of a host. It is also the host's column in the trace, so the first ID is 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostId(pub usize);
 
-/// How a process ends.
+/// The way in which a process crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// kill -9: the operating system goes on, tells those it was connected with, and writes what it was given.
+pub enum CrashKind {
+    /// SIGKILL: the operating system keeps running, resets the process's connections and keeps its writes.
     Killed,
-    /// With its machine: nobody is told anything, and what was not synced may be gone.
+    /// Power loss: peers are not notified, and unsynced writes may be lost.
     PowerCut,
 }
 
-/// A process that runs, stands still, or is down.
+/// A simulated process, which is running, paused or down.
 #[derive(Debug)]
 pub struct Host {
     id: HostId,
@@ -43,37 +43,37 @@ struct Process {
     runtime: Runtime,
     clock: HostClock,
     port: Port,
-    /// How far it has run.
+    /// The time up to which the process has run.
     reached: SimTime,
     paused: bool,
-    /// Threads that were started, of which there may be none.
+    /// The number of threads that the runtime started, which must stay zero.
     threads: Arc<AtomicUsize>,
 }
 
 impl Host {
-    /// A host that is down.
+    /// Creates a host whose process is down.
     #[must_use]
     pub fn new(id: HostId, network: Network) -> Self {
         Self { id, network, process: None }
     }
 
-    /// Its name.
+    /// Returns the host's ID.
     #[must_use]
     pub fn id(&self) -> HostId {
         self.id
     }
 
-    /// Starts the process. `main` gets its port and its clock; it runs from the next step on.
+    /// Starts the process. `main` receives the port and the clock, and runs from the next step on.
     ///
     /// # Panics
-    /// It runs already.
+    /// Panics if the process is already running.
     pub fn start<F: Future<Output = ()> + Send + 'static>(
         &mut self,
         now: SimTime,
         wall_offset_ms: i64,
         main: impl FnOnce(Port, HostClock) -> F,
     ) {
-        assert!(self.process.is_none(), "host {:?} runs already", self.id);
+        assert!(self.process.is_none(), "host {:?} is already running", self.id);
         let threads = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&threads);
         let runtime = runtime::Builder::new_current_thread()
@@ -85,7 +85,7 @@ impl Host {
                 counted.fetch_add(1, Ordering::Relaxed);
             })
             .build()
-            .expect("a runtime without IO asks nothing of the system");
+            .expect("building a runtime without I/O cannot fail");
         let clock = {
             let _inside = runtime.enter();
             HostClock::new(now, Instant::now(), wall_offset_ms)
@@ -96,20 +96,20 @@ impl Host {
         self.process = Some(Process { runtime, clock, port, reached: now, paused: false, threads });
     }
 
-    /// Whether there is a process.
+    /// Returns whether the process exists, even if it is paused.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Whether it stands still.
+    /// Returns whether the process is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.paused)
     }
 
-    /// Lets it run from now until a moment. A process that stood still wakes up late: its clock jumps to now first.
-    /// Nothing, if it is down or stands still.
+    /// Runs the process from `now` to `until`. After a pause, its clock first jumps to `now`. Does nothing if the
+    /// process is down or paused.
     pub fn step(&mut self, now: SimTime, until: SimTime) {
         let Some(process) = self.process.as_mut().filter(|process| !process.paused) else { return };
         let missed = now.since(process.reached);
@@ -128,12 +128,12 @@ impl Host {
         process.reached = until;
     }
 
-    /// It stands still from now on, as under SIGSTOP.
+    /// Pauses the process, like SIGSTOP.
     pub fn pause(&mut self) {
         self.set_paused(true);
     }
 
-    /// It goes on with the next step.
+    /// Resumes the process from the next step on.
     pub fn resume(&mut self) {
         self.set_paused(false);
     }
@@ -145,23 +145,23 @@ impl Host {
         }
     }
 
-    /// Ends the process where it is: every task is dropped at the point where it waits. What it keeps on disk is not
-    /// this one's concern.
+    /// Crashes the process by dropping every task at its current await point. The caller handles the effects on the
+    /// disk.
     ///
     /// # Panics
-    /// It had started a thread, which nothing in a simulation may do.
-    pub fn crash(&mut self, how: Ending) {
+    /// Panics if the process started a thread, which simulated code must never do.
+    pub fn crash(&mut self, how: CrashKind) {
         let Some(process) = self.process.take() else { return };
         self.network.host_ended(self.id, how);
         process.port.cut();
-        // Waits for threads, if there are any.
+        // Dropping the runtime waits for any threads that it started.
         drop(process.runtime);
         process.port.clear();
         let threads = process.threads.load(Ordering::Relaxed);
-        assert_eq!(threads, 0, "host {:?} ran something on threads", self.id);
+        assert_eq!(threads, 0, "host {:?} started threads, which breaks determinism", self.id);
     }
 
-    /// Runs something as a task of the process, from the next step on. None: it is down.
+    /// Spawns a task in the process, to run from the next step on. Returns `None` if the process is down.
     pub fn spawn<F>(&self, task: F) -> Option<JoinHandle<F::Output>>
     where
         F: Future + Send + 'static,
@@ -170,19 +170,19 @@ impl Host {
         self.process.as_ref().map(|process| process.runtime.spawn(task))
     }
 
-    /// Its end of the network. None: it is down.
+    /// Returns the process's network port, or `None` if the process is down.
     #[must_use]
     pub fn port(&self) -> Option<&Port> {
         self.process.as_ref().map(|process| &process.port)
     }
 
-    /// Its clock. None: it is down.
+    /// Returns the process's clock, or `None` if the process is down.
     #[must_use]
     pub fn clock(&self) -> Option<&HostClock> {
         self.process.as_ref().map(|process| &process.clock)
     }
 
-    /// How long it has stood still; zero if it does not.
+    /// Returns how long the process has been paused, or zero if it is not.
     #[must_use]
     pub fn behind(&self, now: SimTime) -> Duration {
         self.process.as_ref().map_or(Duration::ZERO, |process| now.since(process.reached))
@@ -192,7 +192,7 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.crash(Ending::Killed);
+            self.crash(CrashKind::Killed);
         }
     }
 }

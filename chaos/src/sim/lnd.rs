@@ -1,13 +1,15 @@
-//! Simulated LND nodes as hosts of the simulated world.
+//! Simulated LND nodes as hosts in the simulation.
 //!
-//! * `beside`: a proxy and another interceptor, in some worlds. `host`: a node's process, its database, the chain that all see. `net`: how replicas reach it. `peer`: how payers do,
-//!   who stand for the peers of its channels, and so are part of the node rather than of the network.
+//! * `host`: a node's process and database, and the chain that all nodes share.
+//! * `net`: the connections from replicas to a node.
+//! * `peer`: the interface for payers. Payers act as the node's channel peers and bypass the simulated network.
+//! * `sidecar`: a proxy and a third-party interceptor, present in some runs.
 
-mod beside;
 mod host;
 mod net;
 mod peer;
+mod sidecar;
 
-pub use host::{Chain, FORWARD_CHANNEL, LndHost, Running};
+pub use host::{Chain, FORWARD_CHANNEL, LndHost, RunningLnd};
 pub use net::SimLnds;
-pub use peer::{Desk, SimPeer};
+pub use peer::{PeerQueue, SimPeer};

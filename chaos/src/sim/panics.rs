@@ -1,10 +1,10 @@
-//! Panics: a task that panics ends quietly, so a run has to ask.
+//! Records panics. A panicking tokio task exits silently, so the simulation has to poll for panics.
 
 use parking_lot::Mutex;
 
 static FIRST: Mutex<Option<String>> = Mutex::new(None);
 
-/// From now on the first panic anywhere in the process is kept.
+/// Installs a hook that records the first panic in the process.
 pub fn keep() {
     let tell = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -13,7 +13,7 @@ pub fn keep() {
     }));
 }
 
-/// The first panic since this was asked last.
+/// Returns the first panic since the previous call.
 #[must_use]
 pub fn take() -> Option<String> {
     FIRST.lock().take()

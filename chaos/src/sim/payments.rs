@@ -1,23 +1,27 @@
-//! Payers and applications, on a host of their own that never fails: they are not what is tested.
+//! Payers and applications. They are not under test, so they run on a separate host that never fails.
 //!
-//! Payers hand their HTLCs to the simulated LND nodes ([`super::lnd::SimPeer`]), applications call the replicas' API over the
-//! simulated network, at another replica when one does not answer. What both did and learned is written down: the money
-//! ledger, the history of calls, the events that subscribers saw.
+//! Payers send HTLCs to the simulated LND nodes ([`super::lnd::SimPeer`]). Applications call the replicas' API over the
+//! simulated network and switch replicas when one does not respond. Both record what they observe: the payment ledger,
+//! the call history and the events that subscribers received.
 //!
-//! * `host`: where they run. `kind`: the ways to pay. `play`: one payment of a kind, from its invoice to its end.
-//! * `fresh`: what is paid once nothing is wrong any more. `books`: everybody's word at the end. `hook`: who is told by webhook.
+//! * `host`: the host that runs them.
+//! * `kind`: the kinds of payments.
+//! * `runner`: runs one payment, from its invoice to its resolution.
+//! * `after_recovery`: the payments made after all faults have ended.
+//! * `replica_views`: each replica's view of the invoices at the end of a run.
+//! * `webhook`: the webhook receiver.
 
-mod books;
-mod fresh;
-mod hook;
+mod after_recovery;
 mod host;
 mod kind;
-mod play;
+mod replica_views;
+mod runner;
+mod webhook;
 
-pub use books::Books;
-pub use hook::RECEIVER;
 pub use host::PaymentsHost;
-pub use kind::Kind;
+pub use kind::PaymentKind;
+pub use replica_views::ReplicaViews;
+pub use webhook::RECEIVER;
 
 use crate::check::events;
 use crate::check::history::History;
@@ -26,8 +30,7 @@ use crate::check::webhooks::Changes;
 use crate::ledger::{Ledger, Totals};
 use crate::nemesis::clients::watcher::Watcher;
 use crate::payer::Payer;
-use crate::sim::swarm::Payments as Plan;
-use hook::Hook;
+use crate::sim::swarm::PaymentsConfig;
 use mux_raft::types::PaymentHash;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -35,15 +38,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::watch;
+use webhook::WebhookReceiver;
 
-/// What payers and applications share with whoever watches over them. Clones share it.
+/// The state that payers and applications share with the simulation driver. Clones share the same state.
 #[derive(Clone)]
 pub struct Payments {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    plan: Plan,
+    plan: PaymentsConfig,
     seed: u64,
     unix_ms: Arc<AtomicU64>,
     ledger: Arc<Ledger>,
@@ -52,12 +56,12 @@ struct Shared {
     over: watch::Sender<bool>,
     under_way: AtomicUsize,
     watchers: Mutex<Vec<Watcher>>,
-    hook: Hook,
-    books: Mutex<Option<Books>>,
+    hook: WebhookReceiver,
+    books: Mutex<Option<ReplicaViews>>,
     problems: Arc<Mutex<Vec<String>>>,
-    /// LND nodes over which something was paid after the faults.
+    /// The number of LND nodes through which a payment settled after the faults ended.
     fresh: AtomicUsize,
-    /// Those who paid during the faults, once there are any.
+    /// The payer used during the fault phase, once it has been created.
     payer: Mutex<Option<Payer>>,
 }
 
@@ -67,26 +71,26 @@ impl fmt::Debug for Payments {
     }
 }
 
-/// Counts as under way for as long as it lives.
-struct UnderWay(Payments);
+/// A guard that counts a payment as in flight until it is dropped.
+struct InFlightGuard(Payments);
 
-impl UnderWay {
+impl InFlightGuard {
     fn begin(payments: &Payments) -> Self {
         payments.shared.under_way.fetch_add(1, Ordering::Relaxed);
         Self(payments.clone())
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.shared.under_way.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Payments {
-    /// Nothing was paid yet.
+    /// Creates the state for a run with no payments yet.
     #[must_use]
-    pub fn new(seed: u64, plan: Plan) -> Self {
+    pub fn new(seed: u64, plan: PaymentsConfig) -> Self {
         let unix_ms = Arc::new(AtomicU64::new(0));
         let clock = Arc::clone(&unix_ms);
         let ledger = Ledger::by_clock(Arc::new(move || clock.load(Ordering::Relaxed)));
@@ -100,7 +104,7 @@ impl Payments {
             known: Arc::default(),
             under_way: AtomicUsize::new(0),
             watchers: Mutex::default(),
-            hook: Hook::new(seed, over.subscribe()),
+            hook: WebhookReceiver::new(seed, over.subscribe()),
             over,
             books: Mutex::default(),
             problems: Arc::default(),
@@ -110,59 +114,59 @@ impl Payments {
         Self { shared: Arc::new(shared) }
     }
 
-    /// What time it is from now on.
+    /// Sets the time used for ledger records.
     pub fn set_time(&self, unix_ms: u64) {
         self.shared.unix_ms.store(unix_ms, Ordering::Relaxed);
     }
 
-    /// Nobody begins anything any more; what is under way goes on.
+    /// Stops starting new payments. Payments in flight continue.
     pub fn stop(&self) {
         self.shared.over.send_replace(true);
     }
 
-    /// Payments that have not ended.
+    /// Returns the number of payments in flight.
     #[must_use]
     pub fn under_way(&self) -> usize {
         self.shared.under_way.load(Ordering::Relaxed)
     }
 
-    /// The money ledger.
+    /// Returns the payment ledger.
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.shared.ledger
     }
 
-    /// How many payments ended how.
+    /// Returns the number of payments by outcome.
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.shared.ledger.totals()
     }
 
-    /// Calls of the history.
+    /// Returns the number of calls in the history.
     #[must_use]
     pub fn calls(&self) -> u64 {
         u64::try_from(self.shared.history.counts().0).unwrap_or(u64::MAX)
     }
 
-    /// The number of the last event that every subscriber has seen.
+    /// Returns the sequence number of the last event that every subscriber has received.
     #[must_use]
     pub fn events_seen(&self) -> u64 {
         self.shared.watchers.lock().iter().map(Watcher::last).min().unwrap_or(0)
     }
 
-    /// Whether the cluster has a webhook.
+    /// Returns whether the webhook is registered with the cluster.
     #[must_use]
     pub fn has_webhook(&self) -> bool {
         self.shared.hook.is_registered()
     }
 
-    /// Whether its receiver was told of everything up to this event that subscribers saw, as far as it should be.
+    /// Returns whether the webhook receiver got all due changes up to event `newest`, without violations.
     #[must_use]
     pub fn told(&self, newest: u64) -> bool {
         self.shared.hook.faults(&self.changes(), newest).is_empty()
     }
 
-    /// Deliveries to it of what it had.
+    /// Returns the number of duplicate webhook deliveries.
     #[must_use]
     pub fn told_again(&self) -> u64 {
         self.shared.hook.repeated()
@@ -174,14 +178,14 @@ impl Payments {
         changes.map(|change| (change.sequence, change)).collect()
     }
 
-    /// What clients found that cannot be.
+    /// Returns the violations that clients detected.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         self.shared.problems.lock().clone()
     }
 
-    /// What the histories and the subscribers tell that cannot be. All subscribers have had the time to see every event up
-    /// to `newest`.
+    /// Checks the call history, webhook deliveries and events, and returns all violations. Every subscriber must have
+    /// had time to receive all events up to `newest`.
     #[must_use]
     pub fn check(&self, newest: u64) -> Vec<String> {
         let mut found = self.problems();
@@ -207,7 +211,7 @@ mod tests {
     use super::*;
     use crate::check::events::Seen;
     use crate::check::invoice::{Action, Outcome};
-    use crate::sim::swarm::Swarm;
+    use crate::sim::swarm::RunConfig;
     use mux_raft::machine::model::InvoiceState;
 
     fn seen(sequences: &[u64]) -> Vec<Seen> {
@@ -219,7 +223,7 @@ mod tests {
 
     #[test]
     fn what_clients_saw_that_cannot_be_is_told() {
-        let payments = Payments::new(1, Swarm::draw(1).payments);
+        let payments = Payments::new(1, RunConfig::draw(1).payments);
         let (history, hash) = (&payments.shared.history, PaymentHash([1; 32]));
         let now = |action, outcome| history.answered(hash, action, history.moment(), outcome);
         now(Action::Add, Outcome::Done);
@@ -235,7 +239,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_subscribers_missed_is_told() {
-        let payments = Payments::new(1, Swarm::draw(1).payments);
+        let payments = Payments::new(1, RunConfig::draw(1).payments);
         payments.shared.watchers.lock().push(Watcher::having("one", seen(&[1, 2, 3])));
         assert_eq!(payments.check(3), Vec::<String>::new());
         payments.shared.watchers.lock().push(Watcher::having("two", seen(&[1, 3])));

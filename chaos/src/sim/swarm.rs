@@ -1,9 +1,9 @@
-//! What a seed draws: each run is another kind of bad day, with some faults in it and others not.
+//! Swarm testing: each seed selects its own configuration and its own subset of the faults.
 //!
-//! A run with every fault at once explores less than many runs with a few each: where everything fails, nothing gets far
+//! Many runs with a few faults each explore more than one run with every fault: when everything fails, nothing gets far
 //! enough to fail in an interesting way.
 //!
-//! * `kind`: what can happen to a cluster.
+//! * `kind`: the kinds of faults.
 
 mod kind;
 
@@ -18,147 +18,150 @@ use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A run's kind.
+/// The configuration of one run, derived from its seed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Swarm {
-    /// What all of it follows from.
+pub struct RunConfig {
+    /// The seed from which the configuration is derived.
     pub seed: u64,
-    /// Replicas: 3 to 5.
+    /// The number of replicas, from 3 to 5.
     pub replicas: usize,
-    /// How messages fare in general.
+    /// The default network conditions.
     pub network: Conditions,
-    /// How disks fare in general.
+    /// The default disk latency.
     pub disk: Latency,
-    /// How much slower heartbeats and elections are than is usual in production.
+    /// The factor by which heartbeats and elections are slower than the production defaults.
     pub pace: u32,
     /// Whether a power cut may leave a part of a batch.
     pub torn_writes: bool,
-    /// Entries between snapshots.
+    /// The number of Raft log entries between snapshots.
     pub snapshot_every: u64,
-    /// Entries kept although a snapshot has them.
+    /// The number of Raft log entries kept although a snapshot covers them.
     pub keep_logs: u64,
-    /// Faults that happen in this run, with the mean time between two of the kind, in milliseconds.
+    /// The enabled faults, each with its mean interval in milliseconds.
     pub faults: Vec<(FaultKind, u64)>,
-    /// What applications do.
-    pub load: Load,
-    /// The LND nodes.
-    pub lnds: Lnds,
-    /// How payers pay.
-    pub payments: Payments,
+    /// The background load of proposals.
+    pub load: LoadConfig,
+    /// The configuration of the LND nodes.
+    pub lnds: LndSetup,
+    /// The configuration of the payers.
+    pub payments: PaymentsConfig,
 }
 
-/// What applications do.
+/// The configuration of the background load.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Load {
-    /// Proposers at each replica.
+pub struct LoadConfig {
+    /// The number of proposers at each replica.
     pub clients: usize,
-    /// Between two proposals of one, on average, in milliseconds.
+    /// The mean interval between one proposer's proposals, in milliseconds.
     pub pause_ms: u64,
-    /// Invoices that are added one after the other at first, that nobody pays, and that expire in one moment.
+    /// The number of invoices that are added at the start, are never paid, and all expire at the same time.
     pub hoard: usize,
 }
 
-/// Open invoices in one of ten runs: many more than end with one tick.
+/// The number of unpaid invoices added in one of ten runs. It is far more than one `Tick` command expires.
 const HOARD: usize = 1_000;
 
-/// What the LND nodes are like.
+/// The configuration of the LND nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Lnds {
-    /// 2 or 3.
+pub struct LndSetup {
+    /// The number of nodes, 2 or 3.
     pub nodes: usize,
-    /// Channels of each at first, beside the one for forwards.
+    /// The initial number of channels per node, excluding the channel for forwards.
     pub channels: u32,
-    /// They have a standby each, with an address of its own, which takes over when they are started again.
+    /// Whether each node has a standby with its own address, which takes over on a restart.
     pub standbys: bool,
-    /// A `muxd proxy` stands beside each, and replicas connect there.
+    /// Whether each node has a `muxd proxy` sidecar that the replicas connect to.
     #[serde(default)]
     pub proxies: bool,
-    /// Between two blocks on average, in milliseconds.
+    /// The mean block interval, in milliseconds.
     pub block_ms: u64,
-    /// HTLCs that come to a channel within this time are locked in together, and LND confuses them when it starts again.
+    /// The commitment batching interval, in milliseconds. HTLCs that arrive on a channel within it are locked in
+    /// together, and LND confuses them after a restart.
     pub commitment_ms: u32,
 }
 
-impl Lnds {
-    /// Whether HTLCs that come one after the other share a commitment as a rule.
+impl LndSetup {
+    /// Returns whether consecutive HTLCs usually share a commitment.
     #[must_use]
     pub fn locks_together(&self) -> bool {
         self.commitment_ms > COMMITMENTS_MS[0]
     }
 }
 
-/// LND's peers wait 50 ms. Hardly two payments come within that in a simulation, so others wait longer.
+/// The commitment batching intervals, in milliseconds. Real LND peers wait 50 ms, but simulated payments rarely arrive
+/// that close together, so longer intervals are used too.
 const COMMITMENTS_MS: [u32; 3] = [50, 5_000, 60_000];
 
-/// Pauses that are drawn. Many proposals at once are of interest now and then, and cost more time than anything else: five
-/// replicas apply all of them.
+/// The choices for the interval between proposals, in milliseconds. Heavy load is rare because it is the most expensive
+/// part of a run: up to five replicas apply every proposal.
 const LOADS_MS: [u64; 8] = [20, 100, 200, 400, 400, 1_000, 1_000, 2_000];
 
-/// What every message takes at least: each tick of the driver is as long ([`Swarm::tick`]). Short ticks see the moments in
-/// between, long ones cost less. What happens at round times must be at the end of a tick.
+/// The choices for the minimum message delay in milliseconds, which is also the driver's tick ([`RunConfig::tick`]). Short
+/// ticks reach more interleavings, and long ticks run faster. Each value must divide the intervals of periodic checks.
 const LEAST_DELAYS_MS: [u64; 4] = [5, 10, 20, 20];
 
-/// Proxies stand beside LND nodes where messages take no more than this.
+/// Proxies are used only in runs whose minimum message delay is at most this many milliseconds.
 const PROXIED_DELAY_MS: u64 = 10;
 
-/// A disk that syncs in this time, at most, delays no heartbeat.
+/// The longest sync time that delays no heartbeat, in milliseconds.
 pub const QUICK_SYNC_MS: u64 = 25;
 
-/// Clusters over long distances are configured to be slower.
+/// The choices for [`RunConfig::pace`]. Geographically distributed clusters are configured with slower timers.
 const PACES: [u32; 4] = [1, 1, 2, 3];
 
-/// What payers do.
+/// The configuration of the payers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Payments {
-    /// Which ways, how often.
+pub struct PaymentsConfig {
+    /// The weights of the payment kinds.
     pub mix: PaymentMix,
-    /// Between two payments on average, in milliseconds.
+    /// The mean interval between payments, in milliseconds.
     pub pause_ms: u64,
-    /// The cluster settles by itself; otherwise applications do.
+    /// Whether the cluster settles automatically. Otherwise applications settle.
     pub auto_settle: bool,
-    /// Many blocks may come at once, so that nobody can say what an expiry is worth to a cluster that has not heard of them.
+    /// Whether many blocks may be mined at once. A payer then cannot predict how a lagging cluster evaluates an HTLC's
+    /// expiry.
     pub blocks_jump: bool,
 }
 
-/// Weights of the ways in which invoices are paid.
+/// The relative weights of the payment kinds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PaymentMix {
-    /// In one part.
+    /// Single-part payments.
     pub single: u32,
-    /// In parts over several nodes.
+    /// Multi-part payments through several nodes.
     pub multi_part: u32,
-    /// Accepted, then settled or cancelled by the application.
+    /// Payments that are accepted and then settled or cancelled by the application.
     pub two_phase: u32,
-    /// Nothing stored before the first HTLC.
+    /// Payments of stateless invoices, for which nothing is stored before the first HTLC.
     pub stateless: u32,
-    /// More than asked for.
+    /// Payments of more than the invoice amount.
     pub overpaid: u32,
-    /// Twice.
+    /// Duplicate payments of one invoice.
     pub duplicate: u32,
-    /// A guess at a hash.
+    /// Probes and other payments that deviate from the invoice.
     pub probe: u32,
-    /// In too few parts, which are given back: the invoice is payable again.
+    /// Incomplete payments. Their parts are failed back, and the invoice stays payable.
     pub abandoned: u32,
-    /// After its expiry.
+    /// Payments of expired invoices.
     pub expired: u32,
-    /// Cancelled while parts are under way.
+    /// Payments whose invoice is cancelled while parts are in flight.
     pub cancelled: u32,
-    /// Not for the virtual node at all.
+    /// Forwarded payments that are not for the virtual node.
     pub forward: u32,
-    /// Held until an application brings the preimage, or cancels.
+    /// Payments of hold invoices.
     pub held: u32,
-    /// With a preimage that an application chose.
+    /// Payments of invoices with an application-chosen preimage.
     pub given: u32,
 }
 
-impl Swarm {
-    /// Whether this can happen in this run.
+impl RunConfig {
+    /// Returns whether this fault is enabled in the run.
     #[must_use]
     pub fn has(&self, fault: FaultKind) -> bool {
         self.faults.iter().any(|(kind, _)| *kind == fault)
     }
 
-    /// The replicas' timers.
+    /// Returns the replicas' timer settings.
     #[must_use]
     pub fn timing(&self) -> Timing {
         let usual = Timing::default();
@@ -170,28 +173,29 @@ impl Swarm {
         }
     }
 
-    /// What a tick of the driver is.
+    /// Returns the length of the driver's tick.
     #[must_use]
     pub fn tick(&self) -> Duration {
         Duration::from_millis(*self.network.delay_ms.start())
     }
 
-    /// The feature level that replicas know at first.
+    /// Returns the highest feature level that replicas support at the start.
     #[must_use]
     pub fn first_level(&self) -> u16 {
         if self.has(FaultKind::Upgrade) { COMMAND_FORMAT - 1 } else { COMMAND_FORMAT }
     }
 
-    /// What this seed draws.
+    /// Derives the configuration from a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         let (rng, late) = (&mut random::stream(seed, "swarm"), &mut random::stream(seed, "more faults"));
         let mut faults = Vec::new();
         for kind in FaultKind::ALL {
-            // Each in one of four runs, from rare to often: every three to sixty seconds. There are many points.
+            // By default, a fault is enabled in one of four runs, with a mean interval of 3 to 60 seconds. Crashes at
+            // fault points are more frequent because there are many points.
             let (chance, least, most) = match kind {
                 FaultKind::CrashAtPoint => (0.3, 1_000.0_f64, 8_000.0_f64),
-                // Each is a story of several seconds, which needs the right moment.
+                // These are scenarios of several seconds with preconditions, so they are attempted more often.
                 FaultKind::StaleTail
                 | FaultKind::LaggingOwner
                 | FaultKind::LndStrands
@@ -211,7 +215,7 @@ impl Swarm {
         let (replicas, torn_writes) = (*pick(rng, &[3, 3, 3, 4, 5]), rng.random_bool(0.5));
         let (snapshot_every, keep_logs) =
             (*pick(rng, &[50, 200, 1_000, 5_000]), *pick(rng, &[10, 100, 1_000]));
-        // Who falls behind is to need a snapshot.
+        // Some faults need other settings: for example, a lagging replica must need a snapshot.
         let has = |fault| faults.iter().any(|(kind, _)| *kind == fault);
         let blocks_jump =
             [FaultKind::LastBlocks, FaultKind::LndStrands, FaultKind::LndFails, FaultKind::BlocksLeap]
@@ -221,10 +225,10 @@ impl Swarm {
         let (network, disk) =
             if has(FaultKind::LosesLeader) { punctual(network, disk(rng)) } else { (network, disk(rng)) };
         let (installs, lags) = (has(FaultKind::CrashInInstall), has(FaultKind::LaggingOwner));
-        let haunted = has(FaultKind::LndRestart) || has(FaultKind::ListsWait);
+        let replays_ghosts = has(FaultKind::LndRestart) || has(FaultKind::ListsWait);
         let has_hostile_peer = has(FaultKind::HostilePeer);
         let hoards = random::stream(seed, "hoard").random_bool(0.1);
-        // Beside a node nothing takes long, and here nothing takes less than a tick.
+        // A proxy needs a fast connection to its node, but no simulated message is faster than one tick.
         let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
         Self {
             seed,
@@ -236,15 +240,15 @@ impl Swarm {
             snapshot_every: if installs || hoards { 50 } else { snapshot_every },
             keep_logs: if installs { 10 } else { keep_logs },
             faults,
-            load: Load {
+            load: LoadConfig {
                 clients: rng.random_range(1..=3),
                 pause_ms: *pick(rng, &LOADS_MS),
                 hoard: if hoards { HOARD } else { 0 },
             },
-            payments: payments(rng, (lags, haunted), blocks_jump, has_hostile_peer),
-            lnds: Lnds {
+            payments: payments(rng, (lags, replays_ghosts), blocks_jump, has_hostile_peer),
+            lnds: LndSetup {
                 proxies: is_quick && random::stream(seed, "proxies").random_bool(0.6),
-                ..lnds(rng, &mut random::stream(seed, "commitments"), haunted)
+                ..lnds(rng, &mut random::stream(seed, "commitments"), replays_ghosts)
             },
         }
     }
@@ -266,7 +270,7 @@ fn network(rng: &mut StdRng) -> Conditions {
     }
 }
 
-/// The same, with connections that break in the wrong moment.
+/// Adds lost responses and stray requests to the network conditions.
 fn mishaps(network: Conditions, rng: &mut StdRng) -> Conditions {
     Conditions {
         lose: *pick(rng, &[0.0, 0.0, 0.0005, 0.005]),
@@ -276,7 +280,7 @@ fn mishaps(network: Conditions, rng: &mut StdRng) -> Conditions {
     }
 }
 
-/// The same without what delays a heartbeat by chance: whoever is elected is so for another reason.
+/// Removes everything that can randomly delay a heartbeat, so that any election has another cause.
 fn punctual(network: Conditions, disk: Latency) -> (Conditions, Latency) {
     let sync_ms = (*disk.sync_ms.start()).min(5)..=(*disk.sync_ms.end()).min(QUICK_SYNC_MS);
     (Conditions { slow: 0.0, lose: 0.0, stray: 0.0, ..network }, Latency { sync_ms, ..disk })
@@ -289,13 +293,13 @@ fn disk(rng: &mut StdRng) -> Latency {
 
 fn payments(
     rng: &mut StdRng,
-    (lags, haunted): (bool, bool),
+    (lags, replays_ghosts): (bool, bool),
     blocks_jump: bool,
     has_hostile_peer: bool,
-) -> Payments {
+) -> PaymentsConfig {
     let mut weight = || *pick(rng, &[0, 0, 1, 3, 10]);
     let mix = PaymentMix {
-        // Something must be paid whatever else is drawn.
+        // The weight is at least 1, so that every run has payments.
         single: 1 + weight(),
         multi_part: weight(),
         two_phase: weight(),
@@ -310,26 +314,29 @@ fn payments(
         held: weight(),
         given: weight(),
     };
-    // Who lags behind is to have something to fail.
+    // A lagging link owner needs HTLCs that it could fail.
     let mix = PaymentMix { probe: mix.probe + if lags { 10 } else { 0 }, ..mix };
-    // What LND offers again after its end is to find its invoice unpaid.
-    let mix = PaymentMix { abandoned: if haunted { 5 } else { 0 }, ..mix };
+    // LND's replay of a resolved HTLC should find its invoice still unpaid.
+    let mix = PaymentMix { abandoned: if replays_ghosts { 5 } else { 0 }, ..mix };
     // A hostile peer needs forwards to replay.
     let mix = PaymentMix { forward: mix.forward + if has_hostile_peer { 30 } else { 0 }, ..mix };
-    // Without an application nothing has two phases.
+    // Two-phase payments require the application to settle.
     let auto_settle = mix.two_phase == 0;
-    Payments { mix, pause_ms: *pick(rng, &[700, 1_500, 4_000]), auto_settle, blocks_jump }
+    PaymentsConfig { mix, pause_ms: *pick(rng, &[700, 1_500, 4_000]), auto_settle, blocks_jump }
 }
 
-/// `haunted`: LND nodes are to confuse HTLCs when they start again.
-fn lnds(rng: &mut StdRng, commitments: &mut StdRng, haunted: bool) -> Lnds {
-    Lnds {
+/// Draws the LND configuration. With `replays_ghosts`, commitments are batched so that LND confuses HTLCs after a restart.
+fn lnds(rng: &mut StdRng, commitments: &mut StdRng, replays_ghosts: bool) -> LndSetup {
+    LndSetup {
         nodes: rng.random_range(2..=3),
         channels: rng.random_range(1..=2),
         standbys: rng.random_bool(0.3),
         proxies: false,
         block_ms: *pick(rng, &[4_000, 15_000, 60_000]),
-        commitment_ms: *pick(commitments, if haunted { &COMMITMENTS_MS[1..] } else { &COMMITMENTS_MS }),
+        commitment_ms: *pick(
+            commitments,
+            if replays_ghosts { &COMMITMENTS_MS[1..] } else { &COMMITMENTS_MS },
+        ),
     }
 }
 
@@ -341,14 +348,14 @@ mod tests {
     #[test]
     fn a_seed_always_draws_the_same() {
         for seed in 0..100 {
-            assert_eq!(Swarm::draw(seed), Swarm::draw(seed));
+            assert_eq!(RunConfig::draw(seed), RunConfig::draw(seed));
         }
-        assert_ne!(Swarm::draw(1).faults, Swarm::draw(2).faults);
+        assert_ne!(RunConfig::draw(1).faults, RunConfig::draw(2).faults);
     }
 
     #[test]
     fn seeds_differ_in_everything_that_is_drawn() {
-        let drawn: Vec<Swarm> = (0..300).map(Swarm::draw).collect();
+        let drawn: Vec<RunConfig> = (0..300).map(RunConfig::draw).collect();
         let sizes: BTreeSet<usize> = drawn.iter().map(|swarm| swarm.replicas).collect();
         assert_eq!(sizes, BTreeSet::from([3, 4, 5]));
         let paces: BTreeSet<u32> = drawn.iter().map(|swarm| swarm.pace).collect();

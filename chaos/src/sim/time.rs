@@ -4,42 +4,42 @@ use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
-/// The shortest tick of a driver. No message takes less than its driver's tick, so hosts may run a tick one after the other.
+/// The shortest tick of a driver. No message is faster than one tick, so hosts can run each tick sequentially.
 pub const TICK: Duration = Duration::from_millis(5);
 
-/// A moment of the simulated world: whole milliseconds since it began.
+/// A simulated time, in whole milliseconds since the start of the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SimTime(u64);
 
 impl SimTime {
-    /// When the world began.
+    /// The start of the run.
     pub const ZERO: Self = Self(0);
 
-    /// This many milliseconds after the beginning.
+    /// Creates a time from milliseconds since the start.
     #[must_use]
     pub const fn from_ms(ms: u64) -> Self {
         Self(ms)
     }
 
-    /// Milliseconds since the beginning.
+    /// Returns the milliseconds since the start.
     #[must_use]
     pub const fn as_ms(self) -> u64 {
         self.0
     }
 
-    /// Time since the beginning.
+    /// Returns the duration since the start.
     #[must_use]
     pub const fn elapsed(self) -> Duration {
         Duration::from_millis(self.0)
     }
 
-    /// Whether this is a whole multiple of a time after the beginning.
+    /// Returns whether the duration since the start is a multiple of `time`.
     #[must_use]
     pub fn is_multiple_of(self, time: Duration) -> bool {
         u64::try_from(time.as_millis()).is_ok_and(|ms| self.0.is_multiple_of(ms))
     }
 
-    /// How much later this is; zero if it is not.
+    /// Returns the duration since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))

@@ -1,4 +1,4 @@
-//! What happened in a run: a hash over all of it, and the last of it in words, one column a host.
+//! The event trace of a run: a hash of all events, and the most recent events as text with one column per host.
 
 use super::time::SimTime;
 use parking_lot::Mutex;
@@ -7,16 +7,16 @@ use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-/// Where in the trace: 0 is the world itself, then the hosts in order.
+/// A column of the trace. Column 0 is for global events, followed by the hosts in order.
 pub type Column = usize;
 
-/// Of the world: faults, checks.
+/// The column for global events such as faults and checks.
 pub const WORLD: Column = 0;
 
 const TIME_WIDTH: usize = 9;
 const COLUMN_WIDTH: usize = 38;
 
-/// What happened. Clones share it.
+/// The event trace of a run. Clones share the same trace.
 #[derive(Clone, Debug)]
 pub struct Trace {
     inner: Arc<Mutex<Inner>>,
@@ -27,7 +27,7 @@ struct Inner {
     events: u64,
     columns: Vec<String>,
     lines: VecDeque<Line>,
-    /// Lines kept, at most.
+    /// The maximum number of lines kept.
     keep: usize,
 }
 
@@ -44,10 +44,10 @@ struct Line {
     text: String,
 }
 
-/// Gives what is written to the hash.
-struct Hashing<'a>(&'a mut Sha256);
+/// An adapter that feeds formatted text into the hash.
+struct HashWriter<'a>(&'a mut Sha256);
 
-impl fmt::Write for Hashing<'_> {
+impl fmt::Write for HashWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.0.update(text.as_bytes());
         Ok(())
@@ -63,7 +63,7 @@ impl Inner {
 }
 
 impl Trace {
-    /// Columns of these names after the world's; the last `keep` lines are kept (zero: only the hash).
+    /// Creates a trace with one column per host, which keeps the last `keep` lines. With zero, only the hash is kept.
     #[must_use]
     pub fn new(hosts: impl IntoIterator<Item = String>, keep: usize) -> Self {
         let columns = std::iter::once("world".to_owned()).chain(hosts).collect();
@@ -71,12 +71,12 @@ impl Trace {
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// Something worth a line.
+    /// Records an event in the hash and as a line of text.
     pub fn event(&self, at: SimTime, column: Column, text: fmt::Arguments<'_>) {
         let mut inner = self.inner.lock();
         inner.begin(at, column);
-        // The hash takes everything: writing to it cannot fail.
-        let _ = Hashing(&mut inner.hasher).write_fmt(text);
+        // Writing to the hash cannot fail.
+        let _ = HashWriter(&mut inner.hasher).write_fmt(text);
         inner.hasher.update([0]);
         if inner.keep > 0 {
             if inner.lines.len() >= inner.keep {
@@ -86,7 +86,7 @@ impl Trace {
         }
     }
 
-    /// Something that only the hash has to know.
+    /// Records an event in the hash only.
     pub fn digest(&self, at: SimTime, column: Column, parts: &[&[u8]]) {
         let mut inner = self.inner.lock();
         inner.begin(at, column);
@@ -96,19 +96,19 @@ impl Trace {
         }
     }
 
-    /// The hash over everything so far.
+    /// Returns the hash of all events so far.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         self.inner.lock().hasher.clone().finalize().into()
     }
 
-    /// How much has happened so far.
+    /// Returns the number of events so far.
     #[must_use]
     pub fn events(&self) -> u64 {
         self.inner.lock().events
     }
 
-    /// The lines that were kept, as a table: time, then a column for the world and for each host.
+    /// Formats the kept lines as a table, with columns for the time, global events and each host.
     #[must_use]
     pub fn table(&self) -> String {
         let inner = self.inner.lock();
@@ -117,7 +117,7 @@ impl Trace {
             let _ = write!(table, "{time:>TIME_WIDTH$} ");
             for number in 0..inner.columns.len() {
                 if number == column {
-                    // A long text runs into the columns after its own, which are empty in this row.
+                    // Long text overflows into the following columns, which are empty in this row.
                     let _ = write!(table, "| {text}");
                     break;
                 }

@@ -1,105 +1,118 @@
-//! A cluster of real replicas with LND nodes, who uses it, what happens to it, and what is checked after each tick.
+//! A simulated cluster of real replicas and LND nodes, with its load, its faults, and the checks that run after each
+//! tick.
 //!
-//! * `replica_host`: a replica on a host with its disk. `fronts`: the LND nodes. `load`, `reads`: commands by the thousand, and
-//!   reads, without payments. Payments: [`super::payments`].
-//! * `schedule`: when what happens; `faults`, `points`, `replacing`, `returning`, `founding`, `upgrading`, `stale`, `lnd_faults`,
-//!   `backends`, `blocks`, `own`, `stranding`, `leaving`: what that does.
-//! * `watch`: what must hold of replicas; `logs`: of what is on their disks. `ways`: that those who can pay are paid; `succession`: that no leader is replaced
-//!   who is well; `takeovers`: that streams are never without an owner for long; `spread`: that no replica has many more than another. `settlements`, `decisions`, `patience`,
-//!   `promises`, `ghosts`: what must hold of money. `rest`: the end of a run, when all must have ended and everybody's books agree; `replays`: that states are what the
-//!   log makes them. `outcome`: what a run reports.
+//! Hosts and load (for payments see [`super::payments`]):
+//!
+//! * `replica_host`, `front_nodes`, `links`: the replicas with their disks, the LND nodes, and the link owners.
+//! * `load`, `reads`: background proposals and linearizable reads.
+//! * `direct_payments`: payments to the LND nodes themselves.
+//!
+//! Faults, timed by `schedule`:
+//!
+//! * Replicas: `faults`, `fault_points`, `member_replacement`, `rejoin`, `bootstrap`, `rolling_upgrade`,
+//!   `stale_replicas`, `graceful_shutdown`.
+//! * LND and the chain: `lnd_faults`, `backends`, `blocks`, `stalling_peers`, `hostile_peers`.
 //! * `swaps`: a last phase, in which hostile payers try to get accepted hold invoices refunded.
+//!
+//! Checks, whose results `outcome` reports:
+//!
+//! * `invariants`, `logs`, `wall_clocks`, `state_replay`: Raft safety, durability, log time and deterministic state.
+//! * `availability`: payments with a usable route succeed.
+//! * `leader_stability`: a healthy leader is not replaced.
+//! * `takeovers`, `link_balance`: streams get a new owner quickly, and links are spread evenly.
+//! * `settlements`, `decisions`, `set_timeouts`, `link_guarantees`, `ghost_htlcs`: the safety of funds.
+//! * `final_checks`: at the end, everything is resolved and payers, LND nodes and replicas agree.
 
+mod availability;
 mod backends;
 mod blocks;
+mod bootstrap;
 mod decisions;
+mod direct_payments;
+mod fault_points;
 mod faults;
-mod founding;
-mod fronts;
-mod ghosts;
+mod final_checks;
+mod front_nodes;
+mod ghost_htlcs;
+mod graceful_shutdown;
 mod hostile_peers;
-mod leaving;
+mod invariants;
+mod leader_stability;
+mod link_balance;
+mod link_guarantees;
 mod links;
 mod lnd_faults;
 mod load;
 mod logs;
+mod member_replacement;
 mod outcome;
-mod own;
-mod patience;
-mod points;
-mod promises;
 mod reads;
-mod replacing;
-mod replays;
+mod rejoin;
 mod replica_host;
-mod rest;
-mod returning;
+mod rolling_upgrade;
 mod schedule;
+mod set_timeouts;
 mod settlements;
-mod spread;
-mod stale;
-mod stranding;
-mod succession;
+mod stale_replicas;
+mod stalling_peers;
+mod state_replay;
 mod swaps;
 mod takeovers;
-mod upgrading;
 mod wall_clocks;
-mod watch;
-mod ways;
 
 use super::coverage::{Condition, Coverage};
 use super::day;
-use super::disk::Remains;
-use super::host::{Ending, HostClock, HostId};
+use super::disk::UnsyncedWrites;
+use super::host::{CrashKind, HostClock, HostId};
 use super::lnd::{Chain, LndHost};
 use super::net::Network;
 use super::payments::{Payments, PaymentsHost, RECEIVER};
 use super::random;
-use super::swarm::Swarm;
+use super::swarm::RunConfig;
 use super::time::SimTime;
 use super::trace::{self, Trace};
 use crate::lndsim::core::Command;
-use backends::Backends;
-use blocks::Blocks;
+use availability::AvailabilityTracker;
+use backends::BackendFaults;
+use blocks::BlockSchedule;
+use bootstrap::LateMember;
+use fault_points::FaultPoints;
+pub(crate) use fault_points::needed as needed_points;
 use faults::Faults;
-use founding::Latecomer;
-use fronts::Fronts;
-use ghosts::Ghosts;
-use leaving::Leaving;
-use links::Owners;
-use lnd_faults::Silences;
-use load::Book;
+use front_nodes::FrontNodeSetup;
+use ghost_htlcs::GhostHtlcs;
+use graceful_shutdown::GracefulShutdown;
+use invariants::InvariantChecker;
+use leader_stability::LeaderStability;
+use link_balance::LinkImbalance;
+use links::LinkOwners;
+use lnd_faults::EventOutages;
+use load::ProposalRecord;
+use member_replacement::ReplacementQueue;
 use mux_proto::lndsim::v1::OpenChannelRequest;
 use mux_raft::types::ReplicaId;
-pub use outcome::{Outcome, PaymentCounts, Proposals};
-use points::Points;
-pub(crate) use points::needed as needed_points;
+pub use outcome::{Outcome, PaymentCounts, ProposalCounts};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use replacing::Replacing;
-use replica_host::{Cluster, ReplicaHost};
+use replica_host::{ClusterSetup, ReplicaHost};
 use schedule::Schedule;
 use settlements::Settlements;
-use spread::Spread;
-use stale::StaleTail;
+use stale_replicas::StaleTail;
+use stalling_peers::StallingPeers;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use stranding::Stranding;
-use succession::Succession;
-use takeovers::TakeOvers;
-use watch::Watch;
-use ways::Ways;
+use takeovers::TakeoverChecker;
 
-/// In this time everything must have converged once nothing is wrong any more.
+/// The time limit for convergence after all faults have ended.
 const HEALED_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks whether it has.
+/// The interval between periodic checks.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// A simulated cluster.
 #[derive(Debug)]
 pub struct World {
-    swarm: Swarm,
+    swarm: RunConfig,
     dir: String,
     now: SimTime,
     order: StdRng,
@@ -109,51 +122,51 @@ pub struct World {
     hosts: Vec<ReplicaHost>,
     lnds: Vec<LndHost>,
     chain: Chain,
-    blocks: Blocks,
-    backends: Backends,
-    silences: Silences,
-    stranding: Stranding,
+    blocks: BlockSchedule,
+    backends: BackendFaults,
+    silences: EventOutages,
+    stranding: StallingPeers,
     payments: Payments,
     payers: PaymentsHost,
     settlements: Settlements,
-    ghosts: Ghosts,
-    owners: Owners,
-    spread: Spread,
-    leaving: Leaving,
+    ghosts: GhostHtlcs,
+    owners: LinkOwners,
+    spread: LinkImbalance,
+    leaving: GracefulShutdown,
     schedule: Schedule,
     faults: Faults,
-    points: Points,
-    replacing: Replacing,
-    latecomer: Latecomer,
+    points: FaultPoints,
+    replacing: ReplacementQueue,
+    latecomer: LateMember,
     tail: StaleTail,
-    book: Book,
-    watch: Watch,
-    ways: Ways,
-    succession: Succession,
-    takeovers: TakeOvers,
+    book: ProposalRecord,
+    watch: InvariantChecker,
+    ways: AvailabilityTracker,
+    succession: LeaderStability,
+    takeovers: TakeoverChecker,
 }
 
 impl World {
-    /// A world that begins with all replicas down and empty. Below `dir` are the snapshots. The last `keep` lines of the
-    /// trace are kept.
+    /// Creates a world in which all replicas are down and empty. Snapshots are stored under `dir`, and the last `keep`
+    /// trace lines are kept.
     #[must_use]
-    pub fn new(swarm: Swarm, dir: &Path, keep: usize) -> Self {
+    pub fn new(swarm: RunConfig, dir: &Path, keep: usize) -> Self {
         let seed = swarm.seed;
         let ids: Vec<ReplicaId> =
             (1..=swarm.replicas).filter_map(|id| ReplicaId::try_from(id).ok()).collect();
         let replicas = ids.iter().map(|id| format!("replica {id}"));
-        let others = fronts::aliases(&swarm).map(str::to_owned).chain(["payers".to_owned()]);
+        let others = front_nodes::aliases(&swarm).map(str::to_owned).chain(["payers".to_owned()]);
         let trace = Trace::new(replicas.chain(others), keep);
         let network = Network::new(seed, swarm.network.clone(), trace.clone());
-        let (coverage, book) = (Coverage::default(), Book::new(seed, swarm.load.clone()));
-        let chain = fronts::chain();
-        let lnds = fronts::nodes(&swarm, ids.len() + 1, &chain, &network);
-        let cluster = Cluster::new(&ids, dir, &swarm, Arc::new(Fronts::new(&swarm, &lnds)));
+        let (coverage, book) = (Coverage::default(), ProposalRecord::new(seed, swarm.load.clone()));
+        let chain = front_nodes::chain();
+        let lnds = front_nodes::nodes(&swarm, ids.len() + 1, &chain, &network);
+        let cluster = ClusterSetup::new(&ids, dir, &swarm, Arc::new(FrontNodeSetup::new(&swarm, &lnds)));
         let hosts: Vec<ReplicaHost> =
             ids.iter().map(|id| ReplicaHost::new(*id, &cluster, &network, &swarm)).collect();
         let clients = HostId(hosts.len() + lnds.len() + 1);
-        let of_lnds = lnds.iter().map(|lnd| (lnd.host_id(), fronts::of_lnds(&swarm)));
-        for (at, conditions) in of_lnds.chain([(clients, fronts::of_clients(&swarm))]) {
+        let of_lnds = lnds.iter().map(|lnd| (lnd.host_id(), front_nodes::of_lnds(&swarm)));
+        for (at, conditions) in of_lnds.chain([(clients, front_nodes::of_clients(&swarm))]) {
             for replica in hosts.iter().map(ReplicaHost::host_id) {
                 network.set_conditions(at, replica, Some(conditions.clone()));
                 network.set_conditions(replica, at, Some(conditions.clone()));
@@ -170,27 +183,27 @@ impl World {
             order: random::stream(seed, "order"),
             schedule: Schedule::new(&swarm),
             faults: Faults::new(seed),
-            points: Points::default(),
-            replacing: Replacing::default(),
-            latecomer: Latecomer::default(),
+            points: FaultPoints::default(),
+            replacing: ReplacementQueue::default(),
+            latecomer: LateMember::default(),
             tail: StaleTail::default(),
-            watch: Watch::new(hosts.len(), swarm.timing().election_max),
-            blocks: Blocks::new(&swarm),
-            backends: Backends::default(),
-            silences: Silences::default(),
-            stranding: Stranding::default(),
+            watch: InvariantChecker::new(hosts.len(), swarm.timing().election_max),
+            blocks: BlockSchedule::new(&swarm),
+            backends: BackendFaults::default(),
+            silences: EventOutages::default(),
+            stranding: StallingPeers::default(),
             swarm,
             network,
             trace,
             coverage,
             settlements: Settlements::default(),
-            ways: Ways::default(),
-            succession: Succession::default(),
-            takeovers: TakeOvers::default(),
-            ghosts: Ghosts::default(),
-            owners: Owners::default(),
-            spread: Spread::default(),
-            leaving: Leaving::default(),
+            ways: AvailabilityTracker::default(),
+            succession: LeaderStability::default(),
+            takeovers: TakeoverChecker::default(),
+            ghosts: GhostHtlcs::default(),
+            owners: LinkOwners::default(),
+            spread: LinkImbalance::default(),
+            leaving: GracefulShutdown::default(),
             hosts,
             lnds,
             chain,
@@ -200,7 +213,7 @@ impl World {
         }
     }
 
-    /// Runs for this long with faults, then heals and waits for all to converge. Ends early with the first violation.
+    /// Injects faults for this duration, then ends them and waits for convergence. Stops at the first violation.
     #[must_use]
     pub fn run(mut self, time: Duration) -> (Outcome, Trace) {
         let end = SimTime::ZERO + time;
@@ -216,7 +229,7 @@ impl World {
             self.heal();
         }
         if self.watch.is_fine() {
-            self.come_to_rest();
+            self.run_final_checks();
         }
         if self.watch.is_fine() {
             self.run_hostile_swaps();
@@ -248,7 +261,7 @@ impl World {
             }
         }
         self.now = until;
-        // Before the dead are buried: what they applied in their last tick may have been told already.
+        // Check before removing crashed processes, because they may have acted on what they applied in their last tick.
         self.look_at_settlements();
         self.look_at_settles();
         self.look_at_offers();
@@ -256,16 +269,16 @@ impl World {
         self.look_at_closes();
         self.look_at_resumes();
         self.watch.look(self.now, &mut self.hosts, &self.trace, &self.coverage);
-        self.bury_those_at_points();
+        self.end_crashed_processes();
         self.strike_when_decided();
         if self.now.is_multiple_of(LOOK) {
             self.look_at_links();
-            self.look_at_ways();
+            self.sample_availability();
             self.look_at_takeovers();
             self.look_at_spread();
         }
         self.go_on_leaving();
-        self.bury_the_dead();
+        self.restart_stopped_replicas();
         for problem in self.network.take_double_votes().into_iter().chain(self.book.take_problems()) {
             self.watch.violated(self.now, problem);
         }
@@ -274,15 +287,15 @@ impl World {
     fn start(&mut self, at: usize) {
         let Some(host) = self.hosts.get_mut(at) else { return };
         self.trace.event(self.now, host.column(), format_args!("starts"));
-        self.succession.shake(self.now);
+        self.succession.record_disturbance(self.now);
         host.start(self.now, &self.book, &self.coverage);
         self.look_at_latecomer(at);
     }
 
-    fn end_process(&mut self, at: usize, how: Ending) {
-        self.succession.shake(self.now);
+    fn end_process(&mut self, at: usize, how: CrashKind) {
+        self.succession.record_disturbance(self.now);
         self.expects_streams_to_move();
-        if how == Ending::Killed {
+        if how == CrashKind::Killed {
             self.orphans_streams(at);
         }
         self.coverage.met_times(Condition::DiedDecided, u64::from(self.leads_untold(at)));
@@ -300,20 +313,20 @@ impl World {
         }
     }
 
-    fn note_remains(&self, remains: Remains) {
+    fn note_remains(&self, remains: UnsyncedWrites) {
         self.coverage.met_times(Condition::UnsyncedLost, u64::from(remains.lost > 0));
         self.coverage.met_times(Condition::BatchTorn, u64::from(remains.torn));
     }
 
-    /// Replicas that cannot go on end their processes, and are started again as a supervisor would.
-    fn bury_the_dead(&mut self) {
+    /// Ends the processes of replicas that stopped themselves, and restarts them as a supervisor would.
+    fn restart_stopped_replicas(&mut self) {
         for at in 0..self.hosts.len() {
             let Some(host) = self.hosts.get_mut(at) else { continue };
             let Some(reason) = host.take_stopped() else { continue };
-            // Where the files are differs from run to run.
+            // Remove the temporary directory, whose path differs between runs.
             let reason = reason.replace(&self.dir, "");
             if self.is_refused(at, &reason) {
-                self.end_process(at, Ending::Killed);
+                self.end_process(at, CrashKind::Killed);
                 self.take_new_id(at);
                 continue;
             }
@@ -325,9 +338,9 @@ impl World {
             self.trace.event(self.now, host.column(), format_args!("stops: {reason}"));
             match blamed {
                 Some(condition) => self.coverage.met(condition),
-                None => self.watch.violated(self.now, format!("replica {id} stopped by itself: {reason}")),
+                None => self.watch.violated(self.now, format!("replica {id} stopped unexpectedly: {reason}")),
             }
-            self.end_process(at, Ending::Killed);
+            self.end_process(at, CrashKind::Killed);
             self.faults.starts_again(self.now, at);
         }
     }
@@ -353,14 +366,16 @@ impl World {
                 Ok(()) if unfinished == 0 => break,
                 _ if self.now < deadline => {}
                 state => {
-                    let why = state.err().unwrap_or_else(|| format!("{unfinished} proposals are under way"));
-                    let text = format!("not converged {HEALED_WITHIN:?} after the last fault: {why}");
+                    let why = state.err().unwrap_or_else(|| format!("{unfinished} proposals are in flight"));
+                    let text = format!(
+                        "the cluster did not converge within {HEALED_WITHIN:?} of the last fault: {why}"
+                    );
                     return self.watch.violated(self.now, text);
                 }
             }
         }
         self.watch.healed(self.now);
-        // What was paid before may have left no room.
+        // Earlier payments may have used up the inbound liquidity.
         for lnd in &self.lnds {
             lnd.command(Command::OpenChannel(OpenChannelRequest::default()));
         }
@@ -407,7 +422,8 @@ impl World {
         lnd.start(self.now);
     }
 
-    /// Whether this one leads, and a set is decided of which no LND node has heard.
+    /// Returns whether this replica is the leader while a decided HTLC set's preimage has not been sent to any LND
+    /// node.
     fn leads_untold(&self, at: usize) -> bool {
         self.hosts.get(at).is_some_and(ReplicaHost::leads) && self.settlements.is_untold()
     }

@@ -1,7 +1,7 @@
-//! Hosts with the toy service, driven as the world drives them.
+//! A test harness that drives hosts with the toy service in the same way as the simulation does.
 
-use crate::toy::{self, Seen, Toy};
-use mux_chaos::sim::host::{Ending, Host, HostClock, HostId};
+use crate::toy::{self, CallLog, ToyService};
+use mux_chaos::sim::host::{CrashKind, Host, HostClock, HostId};
 use mux_chaos::sim::net::{ChannelSettings, Conditions, Network, Port, SimChannel};
 use mux_chaos::sim::time::{SimTime, TICK};
 use mux_chaos::sim::trace::Trace;
@@ -16,23 +16,23 @@ pub(crate) const ADDRESS: &str = "server:1";
 
 pub(crate) type Client = RaftTransportClient<SimChannel>;
 
-/// A client's host and a server's.
-pub(crate) struct Bench {
+/// A client host and a server host on a simulated network.
+pub(crate) struct Harness {
     pub(crate) network: Network,
     pub(crate) trace: Trace,
     pub(crate) client: Host,
     pub(crate) server: Host,
     pub(crate) now: SimTime,
-    pub(crate) seen: Seen,
+    pub(crate) seen: CallLog,
     told: Arc<Mutex<Vec<String>>>,
 }
 
-/// Every message takes this long.
+/// Returns network conditions with a constant delay.
 pub(crate) fn fixed(delay_ms: u64) -> Conditions {
     Conditions { delay_ms: delay_ms..=delay_ms, ..Conditions::default() }
 }
 
-impl Bench {
+impl Harness {
     pub(crate) fn new(seed: u64, conditions: Conditions) -> Self {
         let trace = Trace::new(["client".to_owned(), "server".to_owned()], 0);
         let network = Network::new(seed, conditions, trace.clone());
@@ -44,7 +44,7 @@ impl Bench {
             client,
             server,
             now: SimTime::ZERO,
-            seen: Seen::default(),
+            seen: CallLog::default(),
             told: Arc::default(),
         };
         bench.client.start(bench.now, 0, |_, _| async {});
@@ -55,11 +55,11 @@ impl Bench {
     pub(crate) fn start_server(&mut self) {
         let seen = self.seen.clone();
         self.server.start(self.now, 0, |port, clock| async move {
-            port.listen(ADDRESS, toy::routes(Toy { seen, clock }), Arc::new(|_, _| {}));
+            port.listen(ADDRESS, toy::routes(ToyService { seen, clock }), Arc::new(|_, _| {}));
         });
     }
 
-    /// Runs something at the client. What it says is kept, with the time in milliseconds.
+    /// Runs a task on the client host, and records its result with the time in milliseconds.
     pub(crate) fn at_client<F: Future<Output = String> + Send>(
         &self,
         task: impl FnOnce(Client) -> F + Send + 'static,
@@ -68,7 +68,7 @@ impl Bench {
         self.at_client_by(SimChannel::new(port.clone(), ADDRESS, ChannelSettings::REPLICAS), task);
     }
 
-    /// The same by a channel that is shared.
+    /// Runs a task like [`Harness::at_client`], on an existing channel.
     pub(crate) fn at_client_by<F: Future<Output = String> + Send>(
         &self,
         channel: SimChannel,
@@ -95,12 +95,12 @@ impl Bench {
         }
     }
 
-    /// What was said at the client, with the time.
+    /// Returns the results of the client's tasks, with their times.
     pub(crate) fn told(&self) -> Vec<String> {
         self.told.lock().clone()
     }
 
-    /// The time of the only thing that was said, and what it was.
+    /// Returns the time and result of the client's only task.
     pub(crate) fn only(&self) -> (u64, String) {
         let told = self.told();
         assert_eq!(told.len(), 1, "{told:?}");
@@ -108,12 +108,12 @@ impl Bench {
         (at.parse().unwrap(), text.to_owned())
     }
 
-    pub(crate) fn end_server(&mut self, how: Ending) {
+    pub(crate) fn end_server(&mut self, how: CrashKind) {
         self.server.crash(how);
     }
 }
 
-/// A single host without a network to speak of.
+/// Starts a single host without peers.
 pub(crate) fn lone_host<F: Future<Output = ()> + Send + 'static>(
     main: impl FnOnce(Port, HostClock) -> F,
 ) -> Host {

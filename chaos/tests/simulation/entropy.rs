@@ -4,7 +4,7 @@ use rand::TryRngCore as _;
 use std::hash::BuildHasher as _;
 use std::thread;
 
-/// Something drawn on a new thread, which was given a seed, or none.
+/// Draws random bytes on a new thread, with or without a seed.
 fn draw(seed: Option<u64>, source: fn() -> Vec<u8>) -> Vec<u8> {
     let thread = thread::spawn(move || {
         if let Some(seed) = seed {
@@ -97,7 +97,7 @@ fn the_program_has_the_symbols() {
     assert!(entropy::is_in_force());
 }
 
-/// Every version that anything is built with is among those tested above.
+/// Checks that the tests above cover every version of the randomness crates in Cargo.lock.
 #[test]
 fn there_are_no_other_versions() {
     let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.lock")).unwrap();

@@ -1,5 +1,5 @@
 use crate::bench::lone_host;
-use mux_chaos::sim::host::{Ending, Host};
+use mux_chaos::sim::host::{CrashKind, Host};
 use mux_chaos::sim::time::SimTime;
 use mux_raft::clock::Clock as _;
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ fn time_passes_only_while_a_host_is_stepped_and_timers_fire_at_their_moment() {
     assert_eq!(*fired.lock(), [3, 7, 17, 47]);
 }
 
-/// Says so when it is dropped.
+/// Sets a flag when it is dropped.
 struct Guard(Arc<AtomicBool>);
 
 impl Drop for Guard {
@@ -53,7 +53,7 @@ fn a_crash_drops_every_task_where_it_waits() {
     });
     step(&mut host, 0, 95);
     assert!(!dropped.load(Ordering::Relaxed));
-    host.crash(Ending::Killed);
+    host.crash(CrashKind::Killed);
     assert!(dropped.load(Ordering::Relaxed) && !host.is_up());
     step(&mut host, 95, 200);
     assert!(!finished.load(Ordering::Relaxed));
@@ -87,7 +87,7 @@ fn a_host_that_stands_still_wakes_up_late_and_finds_that_time_has_jumped() {
 fn a_new_process_lives_in_the_same_world() {
     let mut host = lone_host(|_, _| async {});
     step(&mut host, 0, 500);
-    host.crash(Ending::PowerCut);
+    host.crash(CrashKind::PowerCut);
     let seen = Arc::new(Mutex::new(None));
     let writes = Arc::clone(&seen);
     host.start(SimTime::from_ms(700), 5_000, |_, clock| async move {
@@ -98,11 +98,11 @@ fn a_new_process_lives_in_the_same_world() {
 }
 
 #[test]
-#[should_panic(expected = "ran something on threads")]
+#[should_panic(expected = "started threads")]
 fn nothing_may_run_on_threads() {
     let mut host = lone_host(|_, _| async {
         tokio::task::spawn_blocking(|| {});
     });
     step(&mut host, 0, 5);
-    host.crash(Ending::Killed);
+    host.crash(CrashKind::Killed);
 }

@@ -1,8 +1,8 @@
-//! The parts of the deterministic simulation: what the operating system gives, hosts, and the network between them.
+//! Tests of the simulation's building blocks: seeded randomness, hosts and the network.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
-// What is tested here needs the symbols that the program `simulate` has.
+// These tests need the same randomness overrides as the `simulate` program.
 #[path = "../../src/sim/entropy/symbols.rs"]
 mod symbols;
 

@@ -1,6 +1,6 @@
-//! How messages travel when nothing is wrong.
+//! Tests of the simulated network without faults.
 
-use crate::bench::{Bench, fixed};
+use crate::bench::{Harness, fixed};
 use crate::toy;
 use futures::StreamExt as _;
 use mux_chaos::sim::net::Conditions;
@@ -13,7 +13,7 @@ fn varying() -> Conditions {
 
 #[test]
 fn a_connection_takes_a_round_trip_and_a_call_another() {
-    let mut bench = Bench::new(1, fixed(12));
+    let mut bench = Harness::new(1, fixed(12));
     bench.at_client(|mut client| async move {
         let first = client.vote(toy::vote(7)).await.unwrap().into_inner().vote.unwrap().term;
         let again = tokio::time::Instant::now();
@@ -27,7 +27,7 @@ fn a_connection_takes_a_round_trip_and_a_call_another() {
 
 #[test]
 fn what_a_service_refuses_arrives_as_it_said_it() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let status = client.append(toy::append(1, 0)).await.unwrap_err();
         format!("{:?}, {}", status.code(), status.message())
@@ -38,7 +38,7 @@ fn what_a_service_refuses_arrives_as_it_said_it() {
 
 #[test]
 fn nobody_can_be_called_at_an_address_where_nobody_listens() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.server.port().unwrap().clone().hang_up("nothing");
     bench.run_until(5);
     bench.server.port().unwrap().hang_up(crate::bench::ADDRESS);
@@ -55,7 +55,7 @@ fn nobody_can_be_called_at_an_address_where_nobody_listens() {
 #[test]
 fn a_stream_goes_both_ways_in_order() {
     for seed in 0..20 {
-        let mut bench = Bench::new(seed, varying());
+        let mut bench = Harness::new(seed, varying());
         bench.at_client(|mut client| async move {
             let messages = futures::stream::iter(0..100).then(|number| async move {
                 tokio::time::sleep(Duration::from_millis(3)).await;
@@ -72,9 +72,9 @@ fn a_stream_goes_both_ways_in_order() {
     }
 }
 
-/// The numbers of unary calls in the order in which they arrived.
+/// Returns the numbers of the unary calls in order of arrival.
 fn arrivals(conditions: Conditions, seed: u64) -> Vec<u64> {
-    let mut bench = Bench::new(seed, conditions);
+    let mut bench = Harness::new(seed, conditions);
     let channel = bench.channel();
     for number in 0..20 {
         bench.at_client_by(channel.clone(), move |mut client| async move {
@@ -102,7 +102,7 @@ fn calls_overtake_each_other_unless_the_connection_keeps_the_order() {
 #[test]
 fn the_same_seed_gives_the_same_deliveries_and_another_seed_others() {
     let run = |seed| {
-        let mut bench = Bench::new(seed, Conditions { duplicate: 0.3, slow: 0.1, ..varying() });
+        let mut bench = Harness::new(seed, Conditions { duplicate: 0.3, slow: 0.1, ..varying() });
         for number in 0..30 {
             bench.at_client(move |mut client| async move {
                 client.vote(toy::vote(number)).await.unwrap();
@@ -122,7 +122,7 @@ fn the_same_seed_gives_the_same_deliveries_and_another_seed_others() {
 #[test]
 fn a_sender_waits_for_a_receiver_that_takes_nothing() {
     const CHUNK: usize = 64 << 10;
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let (sent, count) = tokio::sync::watch::channel(0);
         let chunks = futures::stream::iter(0..1_000).map(move |number| {
@@ -141,7 +141,7 @@ fn a_sender_waits_for_a_receiver_that_takes_nothing() {
 
 #[test]
 fn a_receiver_that_takes_everything_gets_more_than_the_window() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let messages = futures::stream::iter((0..200).map(|number| toy::append(number, 64 << 10)));
         let answers = client.stream_append(messages).await.unwrap().into_inner();

@@ -1,27 +1,27 @@
-//! What clients and services see of a network, or of each other, when something is wrong.
+//! Tests of what clients and services observe under network and process faults.
 
-use crate::bench::{Bench, CLIENT, SERVER, fixed};
+use crate::bench::{CLIENT, Harness, SERVER, fixed};
 use crate::toy;
-use mux_chaos::sim::host::{Ending, HostId};
+use mux_chaos::sim::host::{CrashKind, HostId};
 use mux_chaos::sim::net::Conditions;
 use mux_proto::mux::raft::v1::TransferLeaderRequest;
 use std::time::Duration;
 
-/// A call that never ends by itself, and how it ended.
-fn hang(bench: &Bench) {
+/// Starts a call that the server never answers, and records how it fails.
+fn hang(bench: &Harness) {
     bench.at_client(|mut client| async move {
         let status = client.transfer_leader(TransferLeaderRequest::default()).await.unwrap_err();
         format!("{:?}, {}", status.code(), status.message())
     });
 }
 
-fn was_dropped(bench: &Bench) -> bool {
+fn was_dropped(bench: &Harness) -> bool {
     bench.seen.all().iter().any(|line| line == "dropped")
 }
 
-/// Holds directions under a call that hangs, and checks that both ends notice by their keep-alive.
+/// Blocks these directions during a hanging call, and checks that the keep-alive detects it at both ends.
 fn held(directions: &[(HostId, HostId)]) {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(1_000);
     for (from, to) in directions {
@@ -51,7 +51,7 @@ fn one_direction_is_enough() {
 
 #[test]
 fn what_was_held_arrives_if_the_partition_ends_in_time() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         client.vote(toy::vote(1)).await.unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -71,10 +71,10 @@ fn what_was_held_arrives_if_the_partition_ends_in_time() {
 
 #[test]
 fn what_was_on_its_way_when_a_partition_began_is_held_too() {
-    let mut bench = Bench::new(1, fixed(50));
+    let mut bench = Harness::new(1, fixed(50));
     bench.at_client(|mut client| async move { format!("{}", client.vote(toy::vote(1)).await.is_ok()) });
     bench.run_until(120);
-    // The request has left.
+    // The request is now in flight.
     bench.network.hold(CLIENT, SERVER);
     bench.run_until(1_000);
     assert!(bench.seen.all().is_empty());
@@ -85,7 +85,7 @@ fn what_was_on_its_way_when_a_partition_began_is_held_too() {
 
 #[test]
 fn a_new_connection_into_a_partition_times_out() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.network.hold(SERVER, CLIENT);
     bench.at_client(|mut client| async move { client.vote(toy::vote(1)).await.unwrap_err().to_string() });
     bench.run_until(2_000);
@@ -96,7 +96,7 @@ fn a_new_connection_into_a_partition_times_out() {
 
 #[test]
 fn a_broken_connection_ends_its_calls_and_the_next_makes_another() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let first = client.transfer_leader(TransferLeaderRequest::default()).await.unwrap_err();
         let second = client.vote(toy::vote(1)).await.is_ok();
@@ -112,7 +112,7 @@ fn a_broken_connection_ends_its_calls_and_the_next_makes_another() {
 
 #[test]
 fn connections_are_refused_while_they_are_to_be() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.network.refuse(CLIENT, SERVER, true);
     bench.at_client(|mut client| async move {
         let refused = client.vote(toy::vote(1)).await.unwrap_err().to_string();
@@ -127,7 +127,7 @@ fn connections_are_refused_while_they_are_to_be() {
 
 #[test]
 fn a_killed_server_ends_its_calls_at_once_and_refuses_until_it_is_back() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let first = client.transfer_leader(TransferLeaderRequest::default()).await.unwrap_err();
         let second = client.vote(toy::vote(1)).await.unwrap_err();
@@ -136,7 +136,7 @@ fn a_killed_server_ends_its_calls_at_once_and_refuses_until_it_is_back() {
         format!("{:?}, {}, {third}", first.code(), second.message().contains("refused"))
     });
     bench.run_until(500);
-    bench.end_server(Ending::Killed);
+    bench.end_server(CrashKind::Killed);
     bench.run_until(1_000);
     bench.start_server();
     bench.run_until(3_000);
@@ -147,10 +147,10 @@ fn a_killed_server_ends_its_calls_at_once_and_refuses_until_it_is_back() {
 
 #[test]
 fn a_server_without_power_says_nothing() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
-    bench.end_server(Ending::PowerCut);
+    bench.end_server(CrashKind::PowerCut);
     bench.run_until(2_400);
     assert!(bench.told().is_empty());
     bench.at_client(|mut client| async move { client.vote(toy::vote(1)).await.unwrap_err().to_string() });
@@ -162,10 +162,10 @@ fn a_server_without_power_says_nothing() {
 
 #[test]
 fn a_server_that_is_back_knows_nothing_of_older_connections() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
-    bench.end_server(Ending::PowerCut);
+    bench.end_server(CrashKind::PowerCut);
     bench.run_until(600);
     bench.start_server();
     bench.run_until(700);
@@ -175,10 +175,10 @@ fn a_server_that_is_back_knows_nothing_of_older_connections() {
 
 #[test]
 fn a_killed_client_ends_its_calls_at_the_server() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
-    bench.client.crash(Ending::Killed);
+    bench.client.crash(CrashKind::Killed);
     bench.run_until(500 + 15);
     assert!(was_dropped(&bench));
     assert!(bench.told().is_empty(), "nobody is there to be told");
@@ -186,10 +186,10 @@ fn a_killed_client_ends_its_calls_at_the_server() {
 
 #[test]
 fn a_client_without_power_is_noticed_by_the_server_in_the_end() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
-    bench.client.crash(Ending::PowerCut);
+    bench.client.crash(CrashKind::PowerCut);
     bench.run_until(4_400);
     assert!(!was_dropped(&bench));
     bench.run_until(6_600);
@@ -198,7 +198,7 @@ fn a_client_without_power_is_noticed_by_the_server_in_the_end() {
 
 #[test]
 fn a_call_that_is_given_up_is_dropped_at_the_server() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let call = client.transfer_leader(TransferLeaderRequest::default());
         let ended = tokio::time::timeout(Duration::from_millis(200), call).await;
@@ -213,7 +213,7 @@ fn a_call_that_is_given_up_is_dropped_at_the_server() {
 
 #[test]
 fn a_server_that_stands_still_is_given_up_and_finds_its_connections_gone() {
-    let mut bench = Bench::new(1, fixed(5));
+    let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
     bench.server.pause();
@@ -228,7 +228,7 @@ fn a_server_that_stands_still_is_given_up_and_finds_its_connections_gone() {
 
 #[test]
 fn a_request_may_arrive_twice_and_is_answered_once() {
-    let mut bench = Bench::new(1, Conditions { duplicate: 1.0, ..fixed(5) });
+    let mut bench = Harness::new(1, Conditions { duplicate: 1.0, ..fixed(5) });
     bench.at_client(|mut client| async move {
         let answers = [client.vote(toy::vote(1)).await.is_ok(), client.vote(toy::vote(2)).await.is_ok()];
         format!("{answers:?}")
@@ -242,14 +242,14 @@ fn a_request_may_arrive_twice_and_is_answered_once() {
     assert_eq!(bench.network.traffic().duplicated, 2);
 }
 
-/// What the service saw, without the times.
-fn heard(bench: &Bench) -> Vec<String> {
+/// Returns the service's records without their times.
+fn heard(bench: &Harness) -> Vec<String> {
     bench.seen.all().iter().map(|line| line.split_once(": ").unwrap_or(("", line)).1.to_owned()).collect()
 }
 
 #[test]
 fn an_answer_can_be_lost_after_its_request_was_heard() {
-    let mut bench = Bench::new(1, Conditions { lose: 1.0, ..fixed(5) });
+    let mut bench = Harness::new(1, Conditions { lose: 1.0, ..fixed(5) });
     bench.at_client(|mut client| async move {
         let first = client.vote(toy::vote(1)).await.unwrap_err();
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -266,8 +266,8 @@ fn an_answer_can_be_lost_after_its_request_was_heard() {
 
 #[test]
 fn a_request_that_strays_is_heard_after_what_was_sent_over_the_next_connection() {
-    let mut bench = Bench::new(1, Conditions { stray: 1.0, stray_ms: 500..=500, ..fixed(5) });
-    // A message of a stream; its caller tries again.
+    let mut bench = Harness::new(1, Conditions { stray: 1.0, stray_ms: 500..=500, ..fixed(5) });
+    // The stray request is a stream message, and its caller retries.
     bench.at_client(|mut client| async move {
         let messages = |number| futures::stream::iter([toy::append(number, 10)]);
         let first = client.stream_append(messages(1)).await.unwrap_err();
@@ -289,7 +289,7 @@ fn a_request_that_strays_is_heard_after_what_was_sent_over_the_next_connection()
 
 #[test]
 fn a_unary_request_that_strays_is_heard_late() {
-    let mut bench = Bench::new(3, Conditions { stray: 0.5, stray_ms: 500..=500, ..fixed(5) });
+    let mut bench = Harness::new(3, Conditions { stray: 0.5, stray_ms: 500..=500, ..fixed(5) });
     for number in 0..20 {
         bench.at_client(move |mut client| async move {
             format!("{}", client.vote(toy::vote(number)).await.is_ok())

@@ -1,4 +1,5 @@
-//! A small service with the replicas' generated code: a unary call, one that never ends, a stream in both directions.
+//! A small test service built on the replicas' generated gRPC code, with a unary call, a hanging call and a
+//! bidirectional stream.
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -10,38 +11,38 @@ use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
-/// What the service saw, with the time in milliseconds.
+/// The calls that the service received, with their times in milliseconds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Seen(Arc<Mutex<Vec<String>>>);
+pub(crate) struct CallLog(Arc<Mutex<Vec<String>>>);
 
-impl Seen {
+impl CallLog {
     pub(crate) fn all(&self) -> Vec<String> {
         self.0.lock().clone()
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Toy {
-    pub(crate) seen: Seen,
+pub(crate) struct ToyService {
+    pub(crate) seen: CallLog,
     pub(crate) clock: HostClock,
 }
 
-impl Toy {
+impl ToyService {
     fn saw(&self, text: &str) {
         self.seen.0.lock().push(format!("{}: {text}", self.clock.now().as_ms()));
     }
 }
 
-/// Says so when it is dropped. Not with the time: its process may be dead.
-struct Dropped(Seen);
+/// Records that it was dropped. The record has no time, because the process may have crashed.
+struct DropRecorder(CallLog);
 
-impl Drop for Dropped {
+impl Drop for DropRecorder {
     fn drop(&mut self) {
         self.0.0.lock().push("dropped".into());
     }
 }
 
-pub(crate) fn routes(toy: Toy) -> Routes {
+pub(crate) fn routes(toy: ToyService) -> Routes {
     Routes::new(RaftTransportServer::new(toy))
 }
 
@@ -60,16 +61,16 @@ fn log_id(index: u64) -> pb::LogId {
 }
 
 #[tonic::async_trait]
-impl RaftTransport for Toy {
+impl RaftTransport for ToyService {
     type StreamAppendStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
 
-    /// Echoes the numbers of the messages.
+    /// Echoes the sequence number of each message.
     async fn stream_append(
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         let this = self.clone();
-        let dropped = Dropped(self.seen.clone());
+        let dropped = DropRecorder(self.seen.clone());
         let answers = request.into_inner().map(move |message| {
             let _alive = &dropped;
             let number = message?.prev_log_id.unwrap_or_default().index;
@@ -79,7 +80,7 @@ impl RaftTransport for Toy {
         Ok(Response::new(answers.boxed()))
     }
 
-    /// Not asked for.
+    /// Always returns an error.
     async fn append(&self, _: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
         Err(Status::invalid_argument("not asked for"))
     }
@@ -91,7 +92,7 @@ impl RaftTransport for Toy {
         Ok(Response::new(pb::VoteResponse { vote, ..pb::VoteResponse::default() }))
     }
 
-    /// Answers after a second.
+    /// Responds after one second.
     async fn pre_vote(
         &self,
         request: Request<pb::VoteRequest>,
@@ -100,17 +101,17 @@ impl RaftTransport for Toy {
         self.vote(request).await
     }
 
-    /// Never answers.
+    /// Never responds.
     async fn transfer_leader(
         &self,
         _: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        let _dropped = Dropped(self.seen.clone());
+        let _dropped = DropRecorder(self.seen.clone());
         self.saw("transfer");
         futures::future::pending().await
     }
 
-    /// Takes the first part and no more.
+    /// Reads only the first chunk.
     async fn install_snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotChunk>>,

@@ -1,5 +1,5 @@
-//! The checkers: what must be rejected is, what can be explained is not, and on small random histories they say
-//! what other checkers say.
+//! Tests that the checkers reject invalid histories, accept valid ones, and agree with independent checkers on small
+//! random histories.
 
 use mux_chaos::check::history::History;
 use mux_chaos::check::invoice::{Action, InvoiceModel, Outcome};
@@ -11,14 +11,14 @@ use rand::{Rng as _, SeedableRng as _};
 use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester as _, LinearizabilityTester};
 
-/// One number that is written and read.
-struct Number;
+/// The model of a read/write register.
+struct RegisterModel;
 
-impl Model for Number {
+impl Model for RegisterModel {
     type State = u8;
-    /// `Some`: write it.
+    /// `Some` writes the value, and `None` reads.
     type Action = Option<u8>;
-    /// What was read; of a write nothing.
+    /// The value read, or `None` for a write.
     type Outcome = Option<u8>;
 
     fn initial(&self) -> u8 {
@@ -34,13 +34,12 @@ impl Model for Number {
     }
 }
 
-type NumberCall = Call<Option<u8>, Option<u8>>;
+type RegisterCall = Call<Option<u8>, Option<u8>>;
 
-/// Up to three clients that write and read one number, with answers that are right, stale or wrong; some calls
-/// are never answered.
-fn random_history(rng: &mut StdRng) -> Vec<NumberCall> {
+/// Generates a history of up to three clients on one register. Responses may be correct, stale, wrong or missing.
+fn random_history(rng: &mut StdRng) -> Vec<RegisterCall> {
     let clients = rng.random_range(2..=3);
-    let (mut calls, mut now, mut number) = (Vec::<NumberCall>::new(), 0, 0);
+    let (mut calls, mut now, mut number) = (Vec::<RegisterCall>::new(), 0, 0);
     let mut open: Vec<Option<usize>> = vec![None; clients];
     let mut gone = vec![false; clients];
     for _ in 0..rng.random_range(4..=14) {
@@ -53,7 +52,8 @@ fn random_history(rng: &mut StdRng) -> Vec<NumberCall> {
                 open[client] = Some(calls.len());
                 calls.push(Call { action, invoked: now, returned: None });
             }
-            // Who gets no answer asks no more: the other checker knows one call by client.
+            // A client without a response makes no more calls, because `stateright` allows only one open call per
+            // client.
             Some(_) if rng.random_bool(0.1) => gone[client] = true,
             Some(call) => {
                 if let Some(value) = calls[call].action {
@@ -68,8 +68,8 @@ fn random_history(rng: &mut StdRng) -> Vec<NumberCall> {
     calls
 }
 
-/// What `stateright` says.
-fn by_stateright(calls: &[NumberCall]) -> bool {
+/// Checks linearizability with `stateright`.
+fn by_stateright(calls: &[RegisterCall]) -> bool {
     let mut tester = LinearizabilityTester::new(Register(0));
     let mut events: Vec<(u64, usize, bool)> = Vec::new();
     for (at, call) in calls.iter().enumerate() {
@@ -97,20 +97,20 @@ fn by_stateright(calls: &[NumberCall]) -> bool {
     tester.is_consistent()
 }
 
-/// Every order of every choice of unanswered calls.
-fn by_brute_force(calls: &[NumberCall]) -> bool {
-    fn explains(calls: &[NumberCall], left: &mut Vec<usize>, state: u8) -> bool {
+/// Checks linearizability by trying every order, with every subset of the unanswered calls.
+fn by_brute_force(calls: &[RegisterCall]) -> bool {
+    fn explains(calls: &[RegisterCall], left: &mut Vec<usize>, state: u8) -> bool {
         if left.iter().all(|at| calls[*at].returned.is_none()) {
             return true;
         }
-        // Whoever is next must have been invoked before every answer that is left.
+        // The next call must have been invoked before every remaining response.
         let answers =
             left.iter().filter_map(|at| calls[*at].returned.as_ref().map(|(returned, _)| *returned));
         let first = answers.min().unwrap_or(u64::MAX);
         for place in 0..left.len() {
             let call = &calls[left[place]];
             let outcome = call.returned.as_ref().map(|(_, outcome)| outcome);
-            let Some(after) = Number.after(&state, &call.action, outcome) else { continue };
+            let Some(after) = RegisterModel.after(&state, &call.action, outcome) else { continue };
             if call.invoked > first {
                 continue;
             }
@@ -134,7 +134,7 @@ fn on_small_random_histories_three_checkers_agree() {
     let (mut good, mut bad) = (0, 0);
     for _ in 0..3_000 {
         let calls = random_history(&mut rng);
-        let mine = check(&Number, &calls).is_ok();
+        let mine = check(&RegisterModel, &calls).is_ok();
         assert_eq!(mine, by_stateright(&calls), "stateright, seed {seed}: {calls:#?}");
         assert_eq!(mine, by_brute_force(&calls), "brute force, seed {seed}: {calls:#?}");
         if mine { good += 1 } else { bad += 1 }
@@ -142,7 +142,7 @@ fn on_small_random_histories_three_checkers_agree() {
     assert!(good > 300 && bad > 300, "{good} good, {bad} bad: they do not tell much");
 }
 
-/// One client after the other.
+/// Builds a history of sequential calls.
 fn in_turn(steps: &[(Action, Option<Outcome>)]) -> Vec<Call<Action, Outcome>> {
     let call = |(at, (action, outcome)): (u64, &(Action, Option<Outcome>))| Call {
         action: *action,
@@ -266,10 +266,10 @@ fn a_call_that_did_nothing_leaves_no_trace_and_one_that_named_its_invoice_late_b
     history.invoke(hash, Action::Cancel).withdrawn();
     history.invoke(hash, Action::Lookup).returned(Outcome::Found(InvoiceState::Open));
     assert_eq!((history.counts(), history.violations(&STORED).len()), ((3, 0), 0));
-    // The cancel did nothing, so nobody can see it.
+    // The cancel had no effect, so no lookup may observe it.
     history.invoke(hash, Action::Lookup).returned(Outcome::Found(InvoiceState::Canceled));
     assert_eq!(history.violations(&STORED).len(), 1);
-    // Made only after it had been found.
+    // This invoice is added only after a lookup has found it.
     let late = PaymentHash([4; 32]);
     history.invoke(late, Action::Lookup).returned(Outcome::Found(InvoiceState::Open));
     history.answered(late, Action::Add, history.moment(), Outcome::Done);
@@ -284,7 +284,7 @@ fn a_thousand_calls_of_five_clients_are_checked_whether_good_or_bad() {
         let action = (at % 3 == 0).then(|| rng.random_range(0..200));
         calls.push(Call { action, invoked: at * 10, returned: Some((at * 10 + 45, None)) });
     }
-    // Reads see the last write that had been answered when they were asked.
+    // Each read returns the last write that completed before the read was invoked.
     for at in 0..calls.len() {
         if calls[at].action.is_none() {
             let asked = calls[at].invoked;
@@ -295,8 +295,8 @@ fn a_thousand_calls_of_five_clients_are_checked_whether_good_or_bad() {
             calls[at].returned = Some((calls[at].invoked + 45, Some(read)));
         }
     }
-    assert_eq!(check(&Number, &calls), Ok(()));
+    assert_eq!(check(&RegisterModel, &calls), Ok(()));
     let last = calls.last_mut().unwrap();
     *last = Call { action: None, invoked: last.invoked, returned: Some((last.invoked + 45, Some(201))) };
-    assert_eq!(check(&Number, &calls).unwrap_err().call, 999);
+    assert_eq!(check(&RegisterModel, &calls).unwrap_err().call, 999);
 }

@@ -1,6 +1,6 @@
-//! A simulated LND without sockets: its connections are only what calls say of themselves.
+//! Tests of the simulated LND without sockets, where each request carries its own connection ID.
 
-use crate::sim_support::{PATIENCE, TokioClock, Wires, eventually, simulate, soon};
+use crate::sim_support::{MemoryNetwork, PATIENCE, TokioClock, eventually, simulate, soon};
 use mux_chaos::lndsim::{Config, Hosted, MemoryJournal, core::Command};
 use mux_proto::{
     lndsim::v1::{self as ctl, Power, cut_streams_request::Mode, restart_request::Phase},
@@ -22,23 +22,23 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 const ADDRESS: &str = "alice:10009";
 
-struct Rig {
-    wires: Wires,
+struct Fixture {
+    wires: MemoryNetwork,
     clock: TokioClock,
     config: Config,
     journal: MemoryJournal,
     lnd: Hosted,
 }
 
-/// An interceptor stream that is being opened: LND answers with the first HTLC.
+/// An interceptor stream that is being opened. LND sends the response head together with the first HTLC.
 struct Interception {
     _answers: mpsc::Sender<ForwardHtlcInterceptResponse>,
     opening: JoinHandle<Result<Response<Streaming<ForwardHtlcInterceptRequest>>, Status>>,
 }
 
-impl Rig {
+impl Fixture {
     fn new() -> Self {
-        let (wires, clock) = (Wires::default(), TokioClock::new());
+        let (wires, clock) = (MemoryNetwork::default(), TokioClock::new());
         let (config, journal) = (Config::new("alice"), MemoryJournal::default());
         let lnd = Hosted::start(&config, &journal, clock.wall_ms()).unwrap();
         wires.listen(ADDRESS, lnd.routes());
@@ -49,7 +49,7 @@ impl Rig {
         StateClient::new(self.wires.channel(ADDRESS))
     }
 
-    /// On this connection, by the side of what else is on it.
+    /// Opens an interceptor stream on this connection, alongside its other calls.
     async fn intercept(&self, channel: PeerChannel) -> Interception {
         let (answers, receiver) = mpsc::channel(8);
         let mut request = Request::new(ReceiverStream::new(receiver));
@@ -81,7 +81,7 @@ async fn subscribe(client: &mut StateClient<PeerChannel>) -> Streaming<Subscribe
 #[test]
 fn a_reset_ends_the_calls_of_one_connection_and_of_no_other() {
     simulate(async {
-        let rig = Rig::new();
+        let rig = Fixture::new();
         let channel = rig.wires.channel(ADDRESS);
         let (mut same, mut other) = (StateClient::new(channel.clone()), rig.connect());
         let (mut with_it, mut apart) = (subscribe(&mut same).await, subscribe(&mut other).await);
@@ -102,7 +102,7 @@ fn a_reset_ends_the_calls_of_one_connection_and_of_no_other() {
 #[test]
 fn nothing_passes_on_a_stalled_connection_until_keepalives_give_it_up() {
     simulate(async {
-        let rig = Rig::new();
+        let rig = Fixture::new();
         let channel = rig.wires.channel(ADDRESS);
         let (mut same, mut other) = (StateClient::new(channel.clone()), rig.connect());
         let mut with_it = subscribe(&mut same).await;
@@ -123,7 +123,7 @@ fn nothing_passes_on_a_stalled_connection_until_keepalives_give_it_up() {
 #[test]
 fn a_node_that_is_down_answers_nobody_and_comes_back_when_it_is_time() {
     simulate(async {
-        let rig = Rig::new();
+        let rig = Fixture::new();
         let mut client = rig.connect();
         let mut states = subscribe(&mut client).await;
         let phases = vec![
@@ -145,7 +145,7 @@ fn a_node_that_is_down_answers_nobody_and_comes_back_when_it_is_time() {
 #[test]
 fn a_killed_node_is_silent_and_its_successor_has_what_was_in_the_journal() {
     simulate(async {
-        let rig = Rig::new();
+        let rig = Fixture::new();
         let mut client = rig.connect();
         let mut states = subscribe(&mut client).await;
         let mine = Command::MineBlocks(ctl::MineBlocksRequest { blocks: 5 });

@@ -1,6 +1,7 @@
-//! A whole replica (consensus, links, API) and two simulated LNDs in one thread, without sockets and real time.
+//! Tests of a whole replica (consensus, links, API) and two simulated LND nodes in one thread, without sockets or real
+//! time.
 
-use crate::sim_support::{Alone, MemoryLog, TokioClock, Wires, eventually, simulate, soon};
+use crate::sim_support::{MemoryLog, MemoryNetwork, NoPeers, TokioClock, eventually, simulate, soon};
 use mux_chaos::{
     ledger::{Ledger, PaymentEnd, PaymentId},
     lndsim::{Config as LndConfig, Hosted, MemoryJournal},
@@ -37,12 +38,12 @@ use tokio::time::timeout;
 const ALIASES: [&str; 2] = ["alice", "bob"];
 const ALICE: usize = 0;
 
-/// How long a sync of the log takes.
+/// The duration of a Raft log sync.
 const SYNC: Duration = Duration::from_millis(2);
 
 const AMOUNT_MSAT: u64 = 50_000;
 
-/// An LND that can be killed and started again.
+/// An LND node that can be killed and restarted.
 struct Lnd {
     config: LndConfig,
     journal: MemoryJournal,
@@ -50,7 +51,7 @@ struct Lnd {
 }
 
 impl Lnd {
-    fn start(alias: &str, (wires, clock): (&Wires, TokioClock)) -> Self {
+    fn start(alias: &str, (wires, clock): (&MemoryNetwork, TokioClock)) -> Self {
         let config = LndConfig { seed: 7, ..LndConfig::new(alias) };
         let journal = MemoryJournal::default();
         let running = Hosted::start(&config, &journal, clock.wall_ms()).unwrap();
@@ -59,14 +60,14 @@ impl Lnd {
         lnd
     }
 
-    /// All that is not in the journal is lost.
-    fn restart(&mut self, (wires, clock): (&Wires, TokioClock)) {
+    /// Restarts the node, which loses everything that is not in its journal.
+    fn restart(&mut self, (wires, clock): (&MemoryNetwork, TokioClock)) {
         self.running.kill();
         self.running = Hosted::start(&self.config, &self.journal, clock.wall_ms()).unwrap();
         self.serve(wires);
     }
 
-    fn serve(&self, wires: &Wires) {
+    fn serve(&self, wires: &MemoryNetwork) {
         let alias = &self.config.alias;
         wires.listen(&format!("{alias}:10009"), self.running.routes());
         wires.listen(&format!("{alias}:control"), self.running.control_routes());
@@ -81,7 +82,7 @@ impl Lnd {
 }
 
 struct World {
-    wires: Wires,
+    wires: MemoryNetwork,
     clock: TokioClock,
     lnds: Vec<Lnd>,
     replica: Arc<Replica>,
@@ -92,14 +93,14 @@ struct World {
 
 impl World {
     async fn start() -> Self {
-        let (wires, clock, dir) = (Wires::default(), TokioClock::new(), TempDir::new().unwrap());
+        let (wires, clock, dir) = (MemoryNetwork::default(), TokioClock::new(), TempDir::new().unwrap());
         let lnds: Vec<Lnd> = ALIASES.iter().map(|alias| Lnd::start(alias, (&wires, clock))).collect();
         let keys = Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([9; 32])));
         let config = configuration(&lnds, dir.path());
         let takes = |work| if work == Work::LogSync { SYNC } else { Duration::ZERO };
         let blocking = Blocking::inline(takes);
         let wiring = Wiring {
-            net: Some(Arc::new(Alone)),
+            net: Some(Arc::new(NoPeers)),
             blocking: blocking.clone(),
             clock: Arc::new(clock),
             engine: Arc::new(MemoryLog::default()),
@@ -166,7 +167,7 @@ impl World {
         .await;
     }
 
-    /// In two parts, one through each LND.
+    /// Pays an invoice in two parts, one through each LND node.
     fn pay(&self, invoice: &AddInvoiceResponse) -> impl Future<Output = PaymentId> + Send + use<> {
         let plan = PaymentPlan::new("two parts", &invoice.payment_request, ALIASES.len());
         let payer = self.payer.clone();
@@ -190,7 +191,7 @@ impl World {
     }
 }
 
-/// Of a cluster of one. No file that it names is there.
+/// Builds the configuration of a single-replica cluster. The files that it names do not exist.
 fn configuration(lnds: &[Lnd], dir: &Path) -> Config {
     let mut text = format!(
         r#"
@@ -245,7 +246,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
             assert!(htlcs.len() == 1 && htlcs[0].node_paid, "{htlcs:?}");
         }
 
-        // Held at both; one of them forgets everything but its database, and offers its part again.
+        // Both nodes hold a part. One of them restarts from its database and replays its part.
         world.hold().await;
         let invoice = world.add().await;
         let paying = tokio::spawn(world.pay(&invoice));
@@ -264,7 +265,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
     });
 }
 
-/// As with a busy database (lnd issue 8009).
+/// `ListChannels` is slow when LND's database is busy (LND issue 8009).
 #[test]
 fn payments_go_on_where_lnd_needs_long_for_a_list_of_its_channels() {
     simulate(async {
@@ -275,7 +276,7 @@ fn payments_go_on_where_lnd_needs_long_for_a_list_of_its_channels() {
         let invoice = world.add().await;
         let payment = timeout(Duration::from_secs(120), world.pay(&invoice)).await.unwrap();
         assert_eq!(world.end_of(payment), [PaymentEnd::Settled]);
-        // Once there was a list, LND's events tell what is new.
+        // After the first channel list, LND's events identify new HTLCs.
         let invoice = world.add().await;
         let payment = soon(world.pay(&invoice)).await;
         assert_eq!(world.end_of(payment), [PaymentEnd::Settled]);

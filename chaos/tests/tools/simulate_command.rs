@@ -1,4 +1,4 @@
-//! The program `simulate`, with a few short runs: that it finds nothing, repeats itself, and says how to repeat.
+//! Tests that short runs of `simulate` find no violations, are deterministic, and report how to reproduce a failure.
 
 use std::process::{Command, Output};
 
@@ -51,7 +51,7 @@ fn the_trace_has_a_column_for_each_host() {
         assert!(text.contains(name), "{name}: {text}");
     }
     assert!(text.contains("leads, term"), "{text}");
-    // What an LND node does is told in its own column.
+    // Each LND node's events appear in its own column.
     let table: Vec<&str> = text.lines().take_while(|line| !line.starts_with("trace ")).collect();
     let place = |text: &str| table.iter().find_map(|line| line.find(text));
     let alice = place("| alice").unwrap();
@@ -72,9 +72,10 @@ fn a_seed_that_fails_is_told_with_a_command_that_repeats_it_and_what_happened_is
     let kept = dir.path().join("simulate-3.trace");
     for line in [
         "seed 3 FAILED".to_owned(),
-        "  doctored: nothing else is wrong".to_owned(),
-        format!("  what happened: {}", kept.display()),
-        "  again: cargo run --release --bin simulate -- --seeds 1 --seed 3 --seconds 4 --trace".to_owned(),
+        "  failure forced by --doctor".to_owned(),
+        format!("  trace saved to {}", kept.display()),
+        "  to reproduce: cargo run --release --bin simulate -- --seeds 1 --seed 3 --seconds 4 --trace"
+            .to_owned(),
         "1 seeds of 4 s with faults, 1 failed".to_owned(),
     ] {
         assert!(text.lines().any(|told| told == line), "{line}: {text}");
@@ -84,7 +85,7 @@ fn a_seed_that_fails_is_told_with_a_command_that_repeats_it_and_what_happened_is
         trace.contains("| replica 1") && trace.contains("| alice") && trace.contains("starts"),
         "{trace}"
     );
-    // The command it tells is one that finds the same.
+    // Without `--doctor`, the same seed passes.
     let (_, again) = simulate(&["--seeds", "1", "--seed", "3", "--seconds", "4"]);
     assert!(
         again.contains("1 seeds of 4 s with faults, 0 failed"),

@@ -11,7 +11,7 @@ fn failure(code: u16) -> PartFailure {
     PartFailure { source: FailureSource::VirtualNode, code, data: String::new() }
 }
 
-/// Begun at 10 s, ended at 12 s, with a part over each of these nodes.
+/// Creates a payment that runs from 10 s to 12 s, with one part through each of these nodes.
 fn payment(end: PaymentEnd, over: &[NodePubkey]) -> PaymentRecord {
     let order = PaymentOrder {
         label: "test".into(),

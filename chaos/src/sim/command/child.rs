@@ -1,34 +1,34 @@
-use super::one::{self, Report};
+use super::single::{self, SeedReport};
 use crate::sim::entropy;
 use clap::Args;
 use std::io::Read as _;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
-/// Real time after which a seed is taken to hang: this, and as long as it would take at real speed.
+/// A seed counts as hung after this much real time plus its simulated duration.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two looks at a process.
+/// The interval for polling a child process.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// A seed to be run in a process of its own: a fresh one, of the same program.
+/// One seed to run in a new process of the same program.
 #[derive(Clone, Debug)]
 pub struct Child {
     /// The seed.
     pub seed: u64,
-    /// Simulated time with faults.
+    /// The simulated duration of the fault phase.
     pub time: Duration,
-    /// Whether what happened is printed.
+    /// Whether to print the event trace.
     pub trace: bool,
-    /// A deliberate bug, see [`mux_raft::mutant`]. Only in a program that has them.
+    /// The mutant to enable, see [`mux_raft::mutant`]. Requires a program built with mutants.
     pub mutant: Option<&'static str>,
-    /// It is called a failure whatever happens.
+    /// Whether to report the seed as failed regardless of the result.
     pub doctored: bool,
 }
 
-/// What such a process is started with. For programs that start them: part of their arguments.
+/// The hidden arguments of a child process. Programs that start child processes include them in their own arguments.
 #[derive(Clone, Debug, Args)]
 pub struct Here {
-    /// One seed in this process
+    /// Run this one seed in the current process
     #[arg(long, hide = true, requires = "here_seconds")]
     here: Option<u64>,
     #[arg(long, hide = true)]
@@ -40,21 +40,23 @@ pub struct Here {
 }
 
 impl Here {
-    /// Runs the seed, if this process is to run one. Every program that starts such processes does this first.
+    /// Runs the seed if this is a child process. Every program that starts child processes must call this first.
     #[must_use]
     pub fn run(&self) -> Option<ExitCode> {
         if !entropy::is_in_force() {
-            eprintln!("this program was built without its own source of randomness: runs would not repeat");
+            eprintln!(
+                "cannot simulate: this program was built without the seeded randomness of sim/entropy/symbols.rs, so runs would not be reproducible"
+            );
             return Some(ExitCode::FAILURE);
         }
         let (seed, seconds) = self.here.zip(self.here_seconds)?;
-        Some(one::run(seed, Duration::from_secs(seconds), self.here_trace, self.here_doctor))
+        Some(single::run(seed, Duration::from_secs(seconds), self.here_trace, self.here_doctor))
     }
 }
 
 impl Child {
-    /// Runs it. An error says why there is no report, which is as bad as a violation.
-    pub(crate) fn run(&self) -> Result<Report, String> {
+    /// Runs the seed. An error explains why there is no report, which is as serious as a violation.
+    pub(crate) fn run(&self) -> Result<SeedReport, String> {
         let (report, trace) = self.run_to_end(self.errors())?;
         if self.trace {
             println!("{trace}");
@@ -62,14 +64,14 @@ impl Child {
         Ok(report)
     }
 
-    /// Runs it again, for its trace.
+    /// Runs the seed again and returns its trace.
     pub(crate) fn trace(&self) -> Result<String, String> {
         Self { trace: true, ..self.clone() }.run_to_end(self.errors()).map(|(_, trace)| trace)
     }
 
-    /// Runs it again, for what it says while it comes to no report.
-    pub(crate) fn last_words(&self, errors: std::fs::File) {
-        // That there is no report is known.
+    /// Reruns a seed that produced no report, and writes its standard error to `errors`.
+    pub(crate) fn capture_stderr(&self, errors: std::fs::File) {
+        // The caller already knows that this run produces no report.
         let _ = self.run_to_end(errors.into());
     }
 
@@ -78,10 +80,11 @@ impl Child {
         if told { Stdio::inherit() } else { Stdio::null() }
     }
 
-    /// The report, and what was printed before it.
-    fn run_to_end(&self, errors: Stdio) -> Result<(Report, String), String> {
+    /// Runs the child process and returns its report and the output that preceded the report.
+    fn run_to_end(&self, errors: Stdio) -> Result<(SeedReport, String), String> {
         let failed = |doing: &str, error: &dyn std::fmt::Display| format!("{doing}: {error}");
-        let program = std::env::current_exe().map_err(|error| failed("finding this program", &error))?;
+        let program = std::env::current_exe()
+            .map_err(|error| failed("cannot find this program's executable", &error))?;
         let mut command = Command::new(program);
         let (seed, seconds) = (self.seed.to_string(), self.time.as_secs().to_string());
         command.args(["--here", &seed, "--here-seconds", &seconds]).env_remove(mux_raft::mutant::VARIABLE);
@@ -98,8 +101,10 @@ impl Child {
             .stdout(Stdio::piped())
             .stderr(errors)
             .spawn()
-            .map_err(|error| failed("starting a process", &error))?;
-        let Some(mut output) = child.stdout.take() else { return Err("a process without output".into()) };
+            .map_err(|error| failed("cannot start the child process", &error))?;
+        let Some(mut output) = child.stdout.take() else {
+            return Err("the child process has no stdout pipe".into());
+        };
         let reader = std::thread::spawn(move || {
             let mut text = String::new();
             output.read_to_string(&mut text).map(|_| text)
@@ -112,17 +117,18 @@ impl Child {
                 Ok(None) => {
                     let _ = child.kill();
                     let _ = child.wait();
-                    return Err("it hangs".into());
+                    return Err("the child process hung and was killed".into());
                 }
-                Err(error) => return Err(failed("waiting for a process", &error)),
+                Err(error) => return Err(failed("cannot wait for the child process", &error)),
             }
         };
-        let text = reader.join().map_err(|_| "reading a process's output panicked".to_owned())?;
-        let text = text.map_err(|error| failed("reading a process's output", &error))?;
+        let text = reader.join().map_err(|_| "the thread reading the child's output panicked".to_owned())?;
+        let text = text.map_err(|error| failed("cannot read the child's output", &error))?;
         let text = text.trim_end();
         let (before, last) = text.rsplit_once('\n').unwrap_or(("", text));
-        let report = serde_json::from_str(last)
-            .map_err(|error| format!("its process ended with {status} and no report ({error})"))?;
+        let report = serde_json::from_str(last).map_err(|error| {
+            format!("the child process exited with {status} and printed no report ({error})")
+        })?;
         Ok((report, before.to_owned()))
     }
 }

@@ -1,4 +1,4 @@
-use super::{DAY_MS, Day};
+use super::{DAY_MS, DaySimulation};
 use crate::sim::coverage::Condition;
 use mux_raft::machine::command::{Command, FinalOutcome, HtlcFinal, HtlcOffer, NewInvoice};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms, Verdict};
@@ -7,22 +7,23 @@ use mux_raft::types::{BlockHeight, CircuitKey, Msat, PaymentHash, PaymentSecret,
 use rand::Rng as _;
 use std::ops::RangeInclusive;
 
-/// That somebody pays, in one step.
+/// The probability of a new payment in each step.
 const PAYS: f64 = 0.05;
 const CHAN_ID: u64 = 7;
 const AMOUNT: Msat = Msat(1_000);
-/// Blocks that the invoice asks for, and those that an HTLC has: few, so that many run short in a day.
+/// The CLTV delta that an invoice requires, and the blocks that an HTLC has until expiry. Both are low so that many
+/// HTLCs reach their deadline within a day.
 const MIN_FINAL_CLTV: u16 = 18;
 const BLOCKS: RangeInclusive<BlockHeight> = 40..=60;
-/// Blocks before LND's own deadline at which applications settle. Some are late.
+/// The number of blocks before LND's deadline at which an application settles. Negative values are late.
 const SETTLED_AT: RangeInclusive<i64> = -8..=20;
-/// LND fails what is held so many blocks before its expiry.
+/// LND fails a held HTLC this many blocks before its expiry.
 const LND_FAILS: BlockHeight = 19;
 
-/// An invoice that waits for its application, with the one HTLC that pays it.
+/// An invoice that waits for its application to settle it, with the single HTLC that pays it.
 #[derive(Debug)]
-pub(super) struct Hold {
-    /// Over which node.
+pub(super) struct HeldPayment {
+    /// The index of the front node that received the HTLC.
     pub(super) front: usize,
     htlc_id: u64,
     preimage: Preimage,
@@ -30,12 +31,12 @@ pub(super) struct Hold {
     pub(super) is_preimage_given: bool,
     secret: PaymentSecret,
     pub(super) expiry: BlockHeight,
-    /// The chain's height at which the application settles it.
+    /// The chain height at which the application settles the invoice.
     settled_at: BlockHeight,
-    /// The log knows the HTLC.
+    /// Whether the state machine has recorded the HTLC.
     taken: bool,
     asked: bool,
-    /// One way or the other.
+    /// Whether the HTLC was decided, either to settle or to fail.
     pub(super) decided: bool,
 }
 
@@ -49,8 +50,8 @@ fn terms(now_ms: u64) -> InvoiceTerms {
     }
 }
 
-impl Day {
-    /// Somebody may pay an invoice over one of the nodes.
+impl DaySimulation {
+    /// Starts a payment through a random node, with probability [`PAYS`].
     pub(super) fn pay(&mut self) {
         if !self.rng.random_bool(PAYS) {
             return;
@@ -69,7 +70,7 @@ impl Day {
             description: String::new(),
             description_hash: None,
         };
-        let hold = Hold {
+        let hold = HeldPayment {
             front,
             htlc_id: self.fronts[front].next_htlc,
             preimage,
@@ -90,7 +91,8 @@ impl Day {
         self.holds.insert(hash, hold);
     }
 
-    /// Each is offered until the log has it, settled when its application wants to, and ended by its LND node.
+    /// Advances each payment: proposes its HTLC until it is recorded, settles it when the application wants to, and
+    /// reports LND's final resolution.
     pub(super) fn go_on_with_holds(&mut self) {
         let open: Vec<PaymentHash> = self.holds.keys().copied().collect();
         for hash in open {
@@ -105,8 +107,9 @@ impl Day {
                 if let Some(hold) = self.holds.get_mut(&hash) {
                     hold.asked = true;
                     if !hold.is_preimage_given && !hold.decided {
-                        self.wrong
-                            .push(format!("hold invoice {hash} was not decided when it got its preimage"));
+                        self.wrong.push(format!(
+                            "hold invoice {hash} was not decided when its preimage was supplied"
+                        ));
                     }
                 }
             }
@@ -132,7 +135,7 @@ impl Day {
             on_chain: false,
         };
         let (expiry, is_first) = (hold.expiry, front.tip.is_none());
-        // Blocks may have run short while nobody could take it.
+        // The HTLC may have come too close to expiry while no replica could propose it.
         let is_late = expiry < self.height + BLOCKS.start();
         match self.apply(Command::OfferHtlcs { node, session, offers: vec![offer] }) {
             Some(Reply::Offers(replies)) => match replies.first() {
@@ -140,7 +143,7 @@ impl Day {
                     self.coverage.met_times(Condition::NoHeight, u64::from(is_first));
                 }
                 Some(OfferReply::Decided(Verdict::Fail(reason))) if !is_late => {
-                    self.wrong.push(format!("{hash} was refused at height {}: {reason:?}", self.height));
+                    self.wrong.push(format!("{hash} was rejected at height {}: {reason:?}", self.height));
                 }
                 reply => {
                     let refused = matches!(reply, Some(OfferReply::Decided(_)));
@@ -149,11 +152,11 @@ impl Day {
                     }
                 }
             },
-            other => self.wrong.push(format!("an offer was answered with {other:?}")),
+            other => self.wrong.push(format!("unexpected reply to OfferHtlcs: {other:?}")),
         }
     }
 
-    /// LND says how the HTLC ended.
+    /// Applies LND's final resolution of the HTLC.
     fn end(&mut self, hash: PaymentHash) {
         let Some(hold) = self.holds.remove(&hash) else { return };
         let (node, htlc_id) = (self.fronts[hold.front].node, hold.htlc_id);

@@ -12,32 +12,33 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-/// What is on the disk of an archive: what was done to it, in order.
+/// The on-disk content of an archive, as an ordered list of operations.
 #[derive(Debug, Default)]
 pub(super) struct ArchiveDisk {
     cluster: Option<[u8; 32]>,
-    steps: Vec<Step>,
-    /// How many of them are durable for certain.
+    steps: Vec<ArchiveOperation>,
+    /// The number of steps that are guaranteed to be durable.
     synced: usize,
 }
 
 #[derive(Debug)]
-enum Step {
+enum ArchiveOperation {
     Append(NewRecord),
     StartAt(u64, [u8; 32]),
     Forget(ArchiveTip),
 }
 
 impl ArchiveDisk {
-    /// A process writes behind, so that its death costs what a power cut does: some of what was not synced.
+    /// Drops some of the unsynced steps. The archive is written asynchronously, so a kill loses data just as a power
+    /// cut does.
     pub(super) fn process_ended(&mut self, rng: &mut StdRng) {
         let kept = rng.random_range(self.synced..=self.steps.len());
         self.steps.truncate(kept);
     }
 
-    /// Everything up to these records is durable.
+    /// Marks everything before record `next` as durable.
     fn sync(&mut self, next: u64) {
-        let within = |step: &Step| matches!(step, Step::Append(record) if record.number < next);
+        let within = |step: &ArchiveOperation| matches!(step, ArchiveOperation::Append(record) if record.number < next);
         let last = self.steps.iter().rposition(within);
         self.synced = self.synced.max(last.map_or(0, |last| last + 1));
     }
@@ -46,9 +47,9 @@ impl ArchiveDisk {
         let archive = MemoryArchive::default();
         for step in &self.steps {
             match step {
-                Step::Append(record) => archive.append(vec![record.clone()])?,
-                Step::StartAt(number, hash) => archive.start_at(*number, *hash)?,
-                Step::Forget(tip) => archive.forget(tip)?,
+                ArchiveOperation::Append(record) => archive.append(vec![record.clone()])?,
+                ArchiveOperation::StartAt(number, hash) => archive.start_at(*number, *hash)?,
+                ArchiveOperation::Forget(tip) => archive.forget(tip)?,
             }
         }
         Ok(archive)
@@ -70,7 +71,7 @@ impl OpenArchive for ArchiveOpener {
 }
 
 impl ArchiveOpener {
-    /// What a process has that opens it. Nothing here fails while nobody calls it, so there is no need of a latch.
+    /// Opens the archive for the current process. No latch is needed, because nothing fails in the background.
     pub(super) fn archive_of(&self, cluster_id: &[u8; 32]) -> Result<Arc<dyn Archive>, ArchiveOpenError> {
         let unusable = |reason: String| ArchiveOpenError::Unusable(reason);
         let mut state = self.0.state();
@@ -78,14 +79,14 @@ impl ArchiveOpener {
             return Err(unusable(reason));
         }
         if state.archive.cluster.get_or_insert(*cluster_id) != cluster_id {
-            return Err(ArchiveOpenError::Foreign("the archive is of another cluster".into()));
+            return Err(ArchiveOpenError::Foreign("the archive belongs to another cluster".into()));
         }
         let content = state.archive.content().map_err(|error| unusable(error.to_string()))?;
         Ok(Arc::new(SimArchive { content, disk: self.0.clone(), incarnation: state.incarnation }))
     }
 }
 
-/// One process's way to the archive.
+/// One process's handle to the archive.
 #[derive(Debug)]
 struct SimArchive {
     content: MemoryArchive,
@@ -94,7 +95,7 @@ struct SimArchive {
 }
 
 impl SimArchive {
-    /// Does something to the archive on disk, if it can be written.
+    /// Applies a change to the on-disk archive, or fails if the disk is not writable.
     fn change(&self, change: impl FnOnce(&mut ArchiveDisk)) -> Result<(), ArchiveUnreadable> {
         let mut state = self.disk.state();
         if let Some(reason) = state.failure(self.incarnation) {
@@ -132,7 +133,7 @@ impl Archive for SimArchive {
         let (end, _) = self.content.end()?;
         let new: Vec<NewRecord> = records.iter().filter(|record| record.number >= end).cloned().collect();
         self.content.append(records)?;
-        self.change(|disk| disk.steps.extend(new.into_iter().map(Step::Append)))
+        self.change(|disk| disk.steps.extend(new.into_iter().map(ArchiveOperation::Append)))
     }
 
     fn has_room(&self) -> Result<bool, ArchiveUnreadable> {
@@ -145,7 +146,7 @@ impl Archive for SimArchive {
 
     fn start_at(&self, number: u64, hash: [u8; 32]) -> Result<(), ArchiveUnreadable> {
         self.content.start_at(number, hash)?;
-        self.change(|disk| disk.steps.push(Step::StartAt(number, hash)))
+        self.change(|disk| disk.steps.push(ArchiveOperation::StartAt(number, hash)))
     }
 
     fn sync(&self, next: u64) -> Result<(), ArchiveUnreadable> {
@@ -155,7 +156,7 @@ impl Archive for SimArchive {
 
     fn forget(&self, tip: &ArchiveTip) -> Result<(), ArchiveUnreadable> {
         self.content.forget(tip)?;
-        self.change(|disk| disk.steps.push(Step::Forget(*tip)))
+        self.change(|disk| disk.steps.push(ArchiveOperation::Forget(*tip)))
     }
 
     fn end(&self) -> Result<(u64, [u8; 32]), ArchiveUnreadable> {

@@ -1,6 +1,6 @@
-use super::state::{Mood, SimDisk};
+use super::state::{DiskHealth, SimDisk};
 use crate::sim::random;
-use mux_raft::store::{Change, Engine, EngineError, Identity, Loaded, Mark, OpenEngine, Record};
+use mux_raft::store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
 use mux_raft::types::StoreId;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -8,25 +8,25 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// What is on the disk of a log.
+/// The on-disk content of a Raft log.
 #[derive(Debug, Default)]
 pub(super) struct LogDisk {
     owner: Option<(Identity, [u8; 16])>,
     synced: Content,
-    /// Batches that were written since.
+    /// The batches written since the last sync.
     unsynced: Vec<Vec<Change>>,
-    /// What became of it since somebody looked last.
-    news: Vec<LogNews>,
+    /// The events since the last call to `take_news`.
+    news: Vec<LogEvent>,
 }
 
-/// What became of what a power cut cannot take.
+/// An event in the durable part of a Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LogNews {
-    /// These are durable now, in this order.
+pub enum LogEvent {
+    /// These changes became durable, in this order.
     Synced(Vec<Change>),
-    /// A sync ended that took so long.
+    /// A sync completed after this duration.
     SyncTook(Duration),
-    /// Everything is gone.
+    /// The disk was wiped.
     Wiped,
 }
 
@@ -36,14 +36,14 @@ struct Content {
     marks: BTreeMap<Mark, Vec<u8>>,
 }
 
-/// What a power cut left of what was not synced.
+/// The effect of a power cut on unsynced writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Remains {
-    /// Batches that were not synced.
+pub struct UnsyncedWrites {
+    /// The number of unsynced batches.
     pub unsynced: usize,
-    /// Those of them that are gone, or of which a part is.
+    /// The number of unsynced batches that were lost completely or in part.
     pub lost: usize,
-    /// A part of one is left.
+    /// Whether only part of a batch survived (a torn write).
     pub torn: bool,
 }
 
@@ -60,15 +60,15 @@ impl Content {
 }
 
 impl LogDisk {
-    /// What a process reads that opens it: everything, synced or not.
-    fn open(&mut self, identity: Identity, rng: &mut StdRng) -> Result<Loaded, EngineError> {
+    /// Returns what a process reads when it opens the log: all writes, synced or not.
+    fn open(&mut self, identity: Identity, rng: &mut StdRng) -> Result<StoreContents, EngineError> {
         let (owner, store_id) = *self.owner.get_or_insert_with(|| (identity, rng.random()));
         if owner != identity {
-            return Err(EngineError::Foreign(format!("the store is of replica {}", owner.replica)));
+            return Err(EngineError::Foreign(format!("the store belongs to replica {}", owner.replica)));
         }
         let mut content = self.synced.clone();
         self.unsynced.iter().for_each(|batch| content.apply(batch));
-        Ok(Loaded {
+        Ok(StoreContents {
             store_id,
             records: content.records.into_values().collect(),
             marks: content.marks.into_iter().collect(),
@@ -80,56 +80,57 @@ impl LogDisk {
     }
 
     fn sync(&mut self, took: Duration) {
-        self.news.push(LogNews::SyncTook(took));
+        self.news.push(LogEvent::SyncTook(took));
         for batch in std::mem::take(&mut self.unsynced) {
-            self.is_durable(batch);
+            self.make_durable(batch);
         }
     }
 
-    fn is_durable(&mut self, changes: Vec<Change>) {
+    fn make_durable(&mut self, changes: Vec<Change>) {
         self.synced.apply(&changes);
-        self.news.push(LogNews::Synced(changes));
+        self.news.push(LogEvent::Synced(changes));
     }
 
-    /// Everything on it is gone. Which store it was.
+    /// Erases the log and returns the ID of the store that it held.
     pub(super) fn wipe(&mut self) -> Option<StoreId> {
         let mut news = std::mem::take(&mut self.news);
-        news.push(LogNews::Wiped);
+        news.push(LogEvent::Wiped);
         let was = std::mem::replace(self, Self { news, ..Self::default() });
         was.owner.map(|(_, store_id)| StoreId(store_id))
     }
 
-    /// What became of it since this was asked last.
-    pub(super) fn take_news(&mut self) -> Vec<LogNews> {
+    /// Returns the events since the previous call.
+    pub(super) fn take_news(&mut self) -> Vec<LogEvent> {
         std::mem::take(&mut self.news)
     }
 
-    /// A sync failed: the operating system may have dropped what it could not write.
+    /// Drops some unsynced batches, as the operating system may do after a failed sync.
     fn drop_some(&mut self, rng: &mut StdRng) {
         let kept = rng.random_range(0..=self.unsynced.len());
         self.unsynced.truncate(kept);
     }
 
-    /// The power is gone: some of the batches that were not synced are there, in order; with `tears` a part of the next.
-    pub(super) fn power_cut(&mut self, tears: bool, rng: &mut StdRng) -> Remains {
+    /// Simulates a power cut, which keeps a random prefix of the unsynced batches. With `tears`, part of the next batch
+    /// may survive too.
+    pub(super) fn power_cut(&mut self, tears: bool, rng: &mut StdRng) -> UnsyncedWrites {
         let unsynced = self.unsynced.len();
         if unsynced == 0 {
-            return Remains::default();
+            return UnsyncedWrites::default();
         }
         let kept = rng.random_range(0..=unsynced);
         let mut batches = std::mem::take(&mut self.unsynced).into_iter();
-        batches.by_ref().take(kept).for_each(|batch| self.is_durable(batch));
+        batches.by_ref().take(kept).for_each(|batch| self.make_durable(batch));
         let next = batches.next().filter(|batch| batch.len() > 1);
         let torn = next.filter(|_| tears && random::chance(rng, 0.5));
         let is_torn = torn.is_some();
         if let Some(mut batch) = torn {
             batch.truncate(rng.random_range(1..batch.len()));
-            self.is_durable(batch);
+            self.make_durable(batch);
         }
-        Remains { unsynced, lost: unsynced - kept, torn: is_torn }
+        UnsyncedWrites { unsynced, lost: unsynced - kept, torn: is_torn }
     }
 
-    /// The last entry that a process which opens it may read.
+    /// Returns the index of the last entry that a process could read after opening the log.
     pub(super) fn last_index(&self) -> u64 {
         let written = self.unsynced.iter().flatten().filter_map(|change| match change {
             Change::Put(record) => Some(record.index),
@@ -139,20 +140,20 @@ impl LogDisk {
         written.chain(synced).max().unwrap_or(0)
     }
 
-    /// Whether something is written that is not synced.
+    /// Returns whether there are unsynced writes.
     pub(super) fn is_unsynced(&self) -> bool {
         !self.unsynced.is_empty()
     }
 }
 
-/// One process's way to the log.
+/// One process's handle to the Raft log.
 struct LogEngine {
     disk: SimDisk,
     incarnation: u64,
 }
 
 impl OpenEngine for SimDisk {
-    fn open(&self, _: &Path, identity: Identity) -> Result<(Box<dyn Engine>, Loaded), EngineError> {
+    fn open(&self, _: &Path, identity: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let mut state = self.state();
         if let Some(reason) = state.failure(state.incarnation) {
             return Err(EngineError::Io { doing: "opening", reason });
@@ -171,8 +172,11 @@ impl Engine for LogEngine {
             state.log.write(changes);
             return Ok(());
         };
-        // Nobody knows then whether it was written. A process that has ended writes nothing.
-        if state.incarnation == self.incarnation && state.mood == Mood::Fails && state.rng.random_bool(0.5) {
+        // A write that fails with an I/O error may still reach the disk. A process that has exited writes nothing.
+        if state.incarnation == self.incarnation
+            && state.mood == DiskHealth::Fails
+            && state.rng.random_bool(0.5)
+        {
             state.log.write(changes);
         }
         Err(EngineError::Io { doing: "writing", reason })

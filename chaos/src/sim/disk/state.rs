@@ -1,6 +1,6 @@
 use super::archive::{ArchiveDisk, ArchiveOpener};
-use super::log::{LogDisk, LogNews, Remains};
-use crate::sim::host::Ending;
+use super::log::{LogDisk, LogEvent, UnsyncedWrites};
+use crate::sim::host::CrashKind;
 use crate::sim::random;
 use mux_raft::archive::OpenArchive;
 use mux_raft::blocking::{Blocking, Work};
@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A host's disk. Clones share it; it outlives the processes that write to it.
+/// A host's disk, which outlives the processes that write to it. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     state: Arc<Mutex<DiskState>>,
@@ -24,31 +24,31 @@ pub(super) struct DiskState {
     pub(super) rng: StdRng,
     pub(super) log: LogDisk,
     pub(super) archive: ArchiveDisk,
-    pub(super) mood: Mood,
-    /// Which process may use it: the others have ended.
+    pub(super) mood: DiskHealth,
+    /// The generation number of the process that may use the disk. Earlier processes have exited.
     pub(super) incarnation: u64,
-    /// What the sync under way takes.
+    /// The duration of the sync in progress.
     pub(super) sync_takes: Duration,
     latency: Latency,
     tears: bool,
 }
 
-/// How a disk takes what it is given.
+/// The health of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mood {
-    /// All is well.
+pub enum DiskHealth {
+    /// The disk works normally.
     Works,
-    /// Nothing fits any more (ENOSPC); what is there is safe.
+    /// Writes fail with ENOSPC. Existing data is safe.
     Full,
-    /// Whatever it does fails (EIO), and nobody knows what it did.
+    /// Every operation fails with EIO, and its effect is unknown.
     Fails,
 }
 
-impl Mood {
-    /// All there are.
+impl DiskHealth {
+    /// All health states.
     pub const ALL: [Self; 3] = [Self::Works, Self::Full, Self::Fails];
 
-    /// What the operating system says to whoever wants to write.
+    /// Returns the operating system's error text for a write, if writes fail.
     #[must_use]
     pub const fn error(self) -> Option<&'static str> {
         match self {
@@ -59,12 +59,12 @@ impl Mood {
     }
 }
 
-/// How long a disk takes, in milliseconds.
+/// The latency of a disk, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Latency {
-    /// A sync of the log.
+    /// The latency of a Raft log sync.
     pub sync_ms: RangeInclusive<u64>,
-    /// Everything else.
+    /// The latency of all other operations.
     pub other_ms: RangeInclusive<u64>,
 }
 
@@ -75,20 +75,20 @@ impl Default for Latency {
 }
 
 impl SimDisk {
-    /// The last entry of its log, whether it is synced or not; 0: none.
+    /// Returns the index of the last Raft log entry, synced or not, or 0 if there is none.
     #[must_use]
     pub fn last_log_index(&self) -> u64 {
         self.state().log.last_index()
     }
 
-    /// An empty disk. `tears`: at a power cut a part of a batch may be left.
+    /// Creates an empty disk. With `tears`, a power cut may leave part of a batch.
     #[must_use]
     pub fn new(rng: StdRng, latency: Latency, tears: bool) -> Self {
         let state = DiskState {
             rng,
             log: LogDisk::default(),
             archive: ArchiveDisk::default(),
-            mood: Mood::Works,
+            mood: DiskHealth::Works,
             incarnation: 0,
             sync_takes: Duration::ZERO,
             latency,
@@ -97,19 +97,19 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Opens the log.
+    /// Returns the opener for the Raft log on this disk.
     #[must_use]
     pub fn engine(&self) -> Arc<dyn OpenEngine> {
         Arc::new(self.clone())
     }
 
-    /// Opens the archive.
+    /// Returns the opener for the archive on this disk.
     #[must_use]
     pub fn archive(&self) -> Arc<dyn OpenArchive> {
         Arc::new(ArchiveOpener(self.clone()))
     }
 
-    /// Work on this disk: it takes as long as the disk does.
+    /// Returns an executor for blocking work that adds this disk's latency.
     #[must_use]
     pub fn blocking(&self) -> Blocking {
         let disk = self.clone();
@@ -127,49 +127,49 @@ impl SimDisk {
         time
     }
 
-    /// How the disk takes things from now on.
-    pub fn set_mood(&self, mood: Mood) {
+    /// Sets the disk's health.
+    pub fn set_health(&self, mood: DiskHealth) {
         self.state().mood = mood;
     }
 
-    /// How long things take from now on.
+    /// Sets the disk's latency.
     pub fn set_latency(&self, latency: Latency) {
         self.state().latency = latency;
     }
 
-    /// Whether it takes things, and in the usual time.
+    /// Returns whether the disk works and has its usual latency.
     #[must_use]
     pub fn is_well(&self, usual: &Latency) -> bool {
         let state = self.state();
-        state.mood == Mood::Works && state.latency == *usual
+        state.mood == DiskHealth::Works && state.latency == *usual
     }
 
-    /// The process that used it has ended: whatever of it still runs can do nothing any more.
-    pub fn process_ended(&self, how: Ending) -> Remains {
+    /// Applies the effects of a process exit. Any remaining task of that process can no longer write.
+    pub fn process_ended(&self, how: CrashKind) -> UnsyncedWrites {
         let mut state = self.state();
         let state = &mut *state;
         state.incarnation += 1;
         state.archive.process_ended(&mut state.rng);
         match how {
-            Ending::Killed => Remains::default(),
-            Ending::PowerCut => state.log.power_cut(state.tears, &mut state.rng),
+            CrashKind::Killed => UnsyncedWrites::default(),
+            CrashKind::PowerCut => state.log.power_cut(state.tears, &mut state.rng),
         }
     }
 
-    /// Everything on it is gone; no process may use it at the moment. Which store it was, if a process had opened it.
+    /// Erases the disk, which must not be in use. Returns the store's ID if a process had opened it.
     pub fn wipe(&self) -> Option<StoreId> {
         let mut state = self.state();
         state.archive = ArchiveDisk::default();
         state.log.wipe()
     }
 
-    /// What became of its log, as far as it is durable, since this was asked last.
+    /// Returns the events in the durable part of the Raft log since the previous call.
     #[must_use]
-    pub fn take_news(&self) -> Vec<LogNews> {
+    pub fn take_news(&self) -> Vec<LogEvent> {
         self.state().log.take_news()
     }
 
-    /// Whether the log has something that is written and not synced.
+    /// Returns whether the Raft log has unsynced writes.
     #[must_use]
     pub fn is_unsynced(&self) -> bool {
         self.state().log.is_unsynced()
@@ -181,7 +181,7 @@ impl SimDisk {
 }
 
 impl DiskState {
-    /// Why nothing can be written now, if so.
+    /// Returns the reason why this process cannot write, if any.
     pub(super) fn failure(&self, incarnation: u64) -> Option<String> {
         if incarnation != self.incarnation {
             return Some("the process has ended".into());

@@ -1,21 +1,21 @@
 use super::archive::ArchiveOpener;
 use super::*;
-use crate::sim::host::Ending;
+use crate::sim::host::CrashKind;
 use crate::sim::random;
 use mux_raft::machine::archive::{ArchiveRecord, ArchiveTip, NewRecord, roll};
-use mux_raft::store::{Change, Engine, EngineError, Identity, Loaded, Mark, Record};
+use mux_raft::store::{Change, Engine, EngineError, Identity, Mark, Record, StoreContents};
 use std::collections::BTreeSet;
 use std::path::Path;
 
 const IDENTITY: Identity = Identity { cluster_id: [1; 32], replica: 1 };
-/// Enough for everything that is drawn to be drawn.
+/// Enough seeds for every random outcome to occur.
 const SEEDS: u64 = 200;
 
 fn disk(seed: u64) -> SimDisk {
     SimDisk::new(random::stream(seed, "disk"), Latency::default(), true)
 }
 
-fn open(disk: &SimDisk) -> (Box<dyn Engine>, Loaded) {
+fn open(disk: &SimDisk) -> (Box<dyn Engine>, StoreContents) {
     disk.engine().open(Path::new("unused"), IDENTITY).unwrap()
 }
 
@@ -24,7 +24,7 @@ fn entries(indices: impl IntoIterator<Item = u64>) -> Vec<Change> {
     indices.into_iter().map(put).collect()
 }
 
-fn indices(loaded: &Loaded) -> Vec<u64> {
+fn indices(loaded: &StoreContents) -> Vec<u64> {
     loaded.records.iter().map(|record| record.index).collect()
 }
 
@@ -36,7 +36,7 @@ fn a_kill_keeps_what_was_written() {
         engine.write(&entries(1..=3)).unwrap();
         engine.sync().unwrap();
         engine.write(&entries(4..=5)).unwrap();
-        assert_eq!(disk.process_ended(Ending::Killed), Remains::default());
+        assert_eq!(disk.process_ended(CrashKind::Killed), UnsyncedWrites::default());
         assert_eq!(indices(&open(&disk).1), [1, 2, 3, 4, 5]);
         assert!(disk.is_unsynced(), "a power cut may still take it");
     }
@@ -52,7 +52,7 @@ fn a_power_cut_keeps_what_was_synced_and_a_part_of_the_rest_in_order() {
         engine.sync().unwrap();
         engine.write(&entries(3..=4)).unwrap();
         engine.write(&entries(5..=6)).unwrap();
-        let remains = disk.process_ended(Ending::PowerCut);
+        let remains = disk.process_ended(CrashKind::PowerCut);
         let left = indices(&open(&disk).1);
         let last = *left.last().unwrap();
         assert_eq!(left, (1..=last).collect::<Vec<_>>(), "no holes");
@@ -74,7 +74,7 @@ fn deletions_and_marks_are_lost_too() {
         engine.sync().unwrap();
         let delete = Change::Delete { index: 1, bytes: 8 };
         engine.write(&[Change::Mark(Mark::Purged, vec![1]), delete]).unwrap();
-        disk.process_ended(Ending::PowerCut);
+        disk.process_ended(CrashKind::PowerCut);
         let (_, loaded) = open(&disk);
         kept.insert((indices(&loaded).len(), loaded.marks.len()));
     }
@@ -86,10 +86,10 @@ fn a_full_disk_takes_nothing_and_loses_nothing() {
     let disk = disk(1);
     let (mut engine, _) = open(&disk);
     engine.write(&entries(1..=2)).unwrap();
-    disk.set_mood(Mood::Full);
+    disk.set_health(DiskHealth::Full);
     let refused = engine.write(&entries(3..=3)).unwrap_err();
     assert!(matches!(&refused, EngineError::Io { reason, .. } if reason.contains("no space")), "{refused}");
-    disk.set_mood(Mood::Works);
+    disk.set_health(DiskHealth::Works);
     assert_eq!(indices(&open(&disk).1), [1, 2]);
 }
 
@@ -102,10 +102,10 @@ fn a_failing_disk_may_have_lost_what_was_not_synced_and_nothing_else() {
         engine.write(&entries(1..=1)).unwrap();
         engine.sync().unwrap();
         engine.write(&entries(2..=2)).unwrap();
-        disk.set_mood(Mood::Fails);
+        disk.set_health(DiskHealth::Fails);
         engine.sync().unwrap_err();
-        disk.set_mood(Mood::Works);
-        disk.process_ended(Ending::Killed);
+        disk.set_health(DiskHealth::Works);
+        disk.process_ended(CrashKind::Killed);
         seen.insert(indices(&open(&disk).1).len());
     }
     assert_eq!(seen, BTreeSet::from([1, 2]));
@@ -116,7 +116,7 @@ fn a_process_that_has_ended_writes_nothing_more() {
     let disk = disk(1);
     let (mut old, _) = open(&disk);
     let archive = open_archive(&disk);
-    disk.process_ended(Ending::Killed);
+    disk.process_ended(CrashKind::Killed);
     old.write(&entries(1..=1)).unwrap_err();
     old.sync().unwrap_err();
     archive.append(records(0..1)).unwrap_err();
@@ -128,7 +128,7 @@ fn a_process_that_has_ended_writes_nothing_more() {
 fn a_store_is_its_owners_and_keeps_its_name() {
     let disk = disk(1);
     let first = open(&disk).1.store_id;
-    disk.process_ended(Ending::PowerCut);
+    disk.process_ended(CrashKind::PowerCut);
     assert_eq!(open(&disk).1.store_id, first);
     let other = Identity { replica: 2, ..IDENTITY };
     let refused = disk.engine().open(Path::new("unused"), other).err().unwrap();
@@ -152,7 +152,7 @@ fn records(numbers: std::ops::Range<u64>) -> Vec<NewRecord> {
 
 #[test]
 fn an_archive_keeps_what_was_synced_and_a_part_of_the_rest_whatever_ends_its_process() {
-    for how in [Ending::Killed, Ending::PowerCut] {
+    for how in [CrashKind::Killed, CrashKind::PowerCut] {
         let mut seen = BTreeSet::new();
         for seed in 0..SEEDS {
             let disk = disk(seed);
@@ -176,7 +176,7 @@ fn an_archive_that_cannot_be_written_says_so() {
     let disk = disk(1);
     let archive = open_archive(&disk);
     archive.append(records(0..1)).unwrap();
-    disk.set_mood(Mood::Full);
+    disk.set_health(DiskHealth::Full);
     assert!(archive.append(records(1..2)).unwrap_err().0.contains("no space"));
     archive.sync(1).unwrap_err();
     archive.has_room().unwrap_err();

@@ -1,8 +1,8 @@
-// The C library's sources of randomness, for a program that includes this file (with `#[path]`): a thread with a seed
-// (`sim::entropy::seed_thread`) draws from it, any other from the operating system as always.
+// Overrides the C library's sources of randomness in any program that includes this file with `#[path]`. A seeded
+// thread (`sim::entropy::seed_thread`) uses its own generator; all other threads use the operating system.
 //
-// `getrandom` is what the standard library and getrandom 0.3 and 0.4 call (the latter two look it up by name: build.rs
-// exports it); getrandom 0.2, and with it ring, secp256k1 and rand 0.8, goes through `syscall`.
+// The standard library and getrandom 0.3 and 0.4 call `getrandom`. The two crates look it up by name, so build.rs
+// exports it. getrandom 0.2, which ring, secp256k1 and rand 0.8 use, calls `syscall`.
 #![allow(unsafe_code)]
 
 use mux_chaos::sim::entropy;
@@ -14,7 +14,7 @@ const SYS_GETRANDOM: c_long = 318;
 #[cfg(target_arch = "aarch64")]
 const SYS_GETRANDOM: c_long = 278;
 
-/// The next definition after this program's, in glibc.
+/// The glibc `dlsym` handle that finds the next definition of a symbol after this program's.
 const RTLD_NEXT: *mut c_void = usize::MAX as *mut c_void;
 
 type GetRandom = unsafe extern "C" fn(*mut c_void, usize, c_uint) -> isize;
@@ -27,13 +27,14 @@ unsafe extern "C" {
 static GETRANDOM: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 static SYSCALL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 
-/// The C library's own function. Not by any lock of the standard library, which would come here again.
+/// Looks up the C library's original function. This avoids the standard library's locks, which would call back into
+/// these overrides.
 fn real(cache: &AtomicPtr<c_void>, name: &CStr) -> *mut c_void {
     let known = cache.load(Ordering::Acquire);
     if !known.is_null() {
         return known;
     }
-    // SAFETY: a constant handle, and a string that ends.
+    // SAFETY: the handle is a constant and the name is NUL-terminated.
     let found = unsafe { dlsym(RTLD_NEXT, name.as_ptr()) };
     if found.is_null() {
         std::process::abort();
@@ -42,15 +43,15 @@ fn real(cache: &AtomicPtr<c_void>, name: &CStr) -> *mut c_void {
     found
 }
 
-/// Fills a caller's buffer from the thread's stream, if it has one.
+/// Fills the caller's buffer from the thread's generator, if the thread has one.
 ///
 /// # Safety
-/// `length` bytes at `buffer` may be written, or there are none.
+/// `buffer` must be valid for writes of `length` bytes, unless it is null or `length` is zero.
 unsafe fn seeded(buffer: *mut c_void, length: usize) -> bool {
     if buffer.is_null() || length == 0 {
         return entropy::fill(&mut []);
     }
-    // SAFETY: the caller may not have initialised it, so that is done first.
+    // SAFETY: the buffer may be uninitialized, so it is zeroed before the slice is created.
     let bytes = unsafe {
         std::ptr::write_bytes(buffer.cast::<u8>(), 0, length);
         std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length)
@@ -58,13 +59,13 @@ unsafe fn seeded(buffer: *mut c_void, length: usize) -> bool {
     entropy::fill(bytes)
 }
 
-/// As in the C library.
+/// Overrides the C library's `getrandom`.
 ///
 /// # Safety
-/// `length` bytes at `buffer` may be written.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
-    // SAFETY: our caller's promise; the type is that of the C library's header.
+    // SAFETY: the caller guarantees a valid buffer, and the function type matches the C header.
     unsafe {
         if seeded(buffer, length) {
             return isize::try_from(length).unwrap_or(isize::MAX);
@@ -74,22 +75,22 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint
     }
 }
 
-/// As in the C library.
+/// Overrides the C library's `getentropy`.
 ///
 /// # Safety
-/// `length` bytes at `buffer` may be written.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getentropy(buffer: *mut c_void, length: usize) -> c_int {
-    // SAFETY: our caller's promise.
+    // SAFETY: the caller guarantees a valid buffer.
     let got = unsafe { getrandom(buffer, length, 0) };
     if usize::try_from(got).is_ok_and(|got| got == length) { 0 } else { -1 }
 }
 
-/// As in the C library, where it takes any number of arguments: on these architectures they arrive in the same
-/// places, and what a caller did not pass is passed on as it was found.
+/// Overrides the C library's variadic `syscall`. On the supported architectures, variadic and fixed arguments arrive in
+/// the same places, and arguments that the caller omitted are passed on unchanged.
 ///
 /// # Safety
-/// That of the system call.
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(
     number: c_long,
@@ -100,7 +101,7 @@ unsafe extern "C" fn syscall(
     e: usize,
     f: usize,
 ) -> c_long {
-    // SAFETY: our caller's promise; the type is that of the C library's header.
+    // SAFETY: the caller guarantees valid arguments, and the function type matches the C header.
     unsafe {
         if number == SYS_GETRANDOM && seeded(a as *mut c_void, b) {
             return c_long::try_from(b).unwrap_or(c_long::MAX);

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What wall clocks showed when the world began: some day in 2023.
+/// The wall clock time at the start of the simulation (a day in 2023), in Unix milliseconds.
 const WALL_AT_BEGINNING_MS: u64 = 1_700_000_000_000;
 
-/// What a process sees of time. It follows its runtime's clock, so it can be read inside of its runtime only. Clones
-/// share the wall clock's error.
+/// A process's clock. It follows the runtime's clock, so it can be read only inside that runtime. Clones share the wall
+/// clock offset.
 #[derive(Clone, Debug)]
 pub struct HostClock {
     began: SimTime,
@@ -22,25 +22,25 @@ impl HostClock {
         Self { began, epoch, wall_offset_ms: Arc::new(AtomicI64::new(wall_offset_ms)) }
     }
 
-    /// The time in the world. Only inside of the process.
+    /// Returns the simulated time. Call this only inside the process's runtime.
     #[must_use]
     pub fn now(&self) -> SimTime {
         self.began + self.epoch.elapsed()
     }
 
-    /// A moment as tokio counts it in this process.
+    /// Converts a simulated time to a tokio instant of this process.
     #[must_use]
     pub fn instant(&self, at: SimTime) -> Instant {
         self.epoch + at.since(self.began)
     }
 
-    /// What a right wall clock shows at a moment of the world, in milliseconds since the Unix epoch.
+    /// Returns what a correct wall clock shows at a simulated time, in Unix milliseconds.
     #[must_use]
     pub const fn wall_at(at: SimTime) -> u64 {
         WALL_AT_BEGINNING_MS + at.as_ms()
     }
 
-    /// Sets the wall clock wrong by this much from now on.
+    /// Sets the wall clock's offset from the correct time.
     pub fn set_wall_offset_ms(&self, offset_ms: i64) {
         self.wall_offset_ms.store(offset_ms, Ordering::Relaxed);
     }

@@ -1,11 +1,11 @@
-use super::beside::{self, Listeners, Seen};
-use super::peer::{Desk, SimPeer};
+use super::peer::{PeerQueue, SimPeer};
+use super::sidecar::{self, ProxyAddresses, SeenForwards};
 use crate::lndsim::core::Command;
 use crate::lndsim::{Config, ConnId, Hosted, MemoryJournal};
 use crate::payer::FrontPeer;
-use crate::sim::host::{Ending, Host, HostClock, HostId};
+use crate::sim::host::{CrashKind, Host, HostClock, HostId};
 use crate::sim::net::{ConnectionId, Network, Port};
-use crate::sim::swarm::Lnds;
+use crate::sim::swarm::LndSetup;
 use crate::sim::time::SimTime;
 use crate::sim::trace::Column;
 use mux_proto::lndsim::v1::{OpenChannelRequest, SetFlagsRequest, SetHeightRequest};
@@ -16,42 +16,42 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The channel of each node by which forwards leave, with the node's money on it.
+/// The ID of each node's outgoing channel for forwards, which is funded by the node.
 pub const FORWARD_CHANNEL: u64 = (700 << 40) | (9 << 16);
 
-/// Satoshi on it.
+/// The capacity of the forwarding channel, in satoshis.
 const FORWARD_SAT: i64 = 100_000_000;
 
-/// The chain's tip, which every node sees that runs. Clones share it.
+/// The chain tip, which every running node sees. Clones share the same chain.
 #[derive(Clone, Debug)]
 pub struct Chain(Arc<AtomicU32>);
 
 impl Chain {
-    /// The chain at this height.
+    /// Creates a chain at this height.
     #[must_use]
     pub fn at(height: u32) -> Self {
         Self(Arc::new(AtomicU32::new(height)))
     }
 
-    /// The tip's height.
+    /// Returns the height of the tip.
     #[must_use]
     pub fn height(&self) -> u32 {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Blocks are found.
+    /// Mines blocks.
     pub fn grow(&self, blocks: u32) {
         self.0.fetch_add(blocks, Ordering::Relaxed);
     }
 
-    /// The last blocks are not part of it any more.
+    /// Removes blocks from the tip, as in a reorganization.
     pub fn shrink(&self, blocks: u32) {
         self.0.fetch_sub(blocks, Ordering::Relaxed);
     }
 }
 
-/// A node that runs.
-pub type Running = Arc<Hosted>;
+/// A running LND node.
+pub type RunningLnd = Arc<Hosted>;
 
 /// A node's host, with the database that outlives its processes.
 pub struct LndHost {
@@ -60,15 +60,15 @@ pub struct LndHost {
     journal: MemoryJournal,
     node: NodePubkey,
     macaroon: Vec<u8>,
-    /// A second process waits at a second address; they change places at every start.
+    /// Whether a standby process waits at a second address. The two swap roles at every start.
     standby: bool,
     proxied: bool,
-    seen: Seen,
+    seen: SeenForwards,
     commitment_ms: u32,
     starts: usize,
     chain: Chain,
-    desk: Desk,
-    running: Arc<Mutex<Option<Running>>>,
+    desk: PeerQueue,
+    running: Arc<Mutex<Option<RunningLnd>>>,
 }
 
 impl fmt::Debug for LndHost {
@@ -78,14 +78,14 @@ impl fmt::Debug for LndHost {
 }
 
 impl LndHost {
-    /// A node that is down and was never up.
+    /// Creates a node that has not been started yet.
     ///
     /// # Panics
-    /// The name and the seed give no key, which they do for practically every seed.
+    /// Panics if the alias and seed do not hash to a valid key, which is practically impossible.
     #[must_use]
-    pub fn new(host: HostId, config: Config, like: &Lnds, chain: Chain, network: &Network) -> Self {
-        let (pubkey, macaroon) = Hosted::identity(&config).expect("a hash is a secret key");
-        let node = pubkey.parse().expect("a public key in hexadecimal");
+    pub fn new(host: HostId, config: Config, like: &LndSetup, chain: Chain, network: &Network) -> Self {
+        let (pubkey, macaroon) = Hosted::identity(&config).expect("the hash should be a valid secret key");
+        let node = pubkey.parse().expect("the public key should be valid hex");
         let this = Self {
             host: Host::new(host, network.clone()),
             journal: MemoryJournal::default(),
@@ -93,103 +93,103 @@ impl LndHost {
             macaroon,
             standby: like.standbys,
             proxied: like.proxies,
-            seen: Seen::default(),
+            seen: SeenForwards::default(),
             commitment_ms: like.commitment_ms,
             starts: 0,
             chain,
-            desk: Desk::default(),
+            desk: PeerQueue::default(),
             running: Arc::default(),
             config,
         };
-        let Listeners { cluster, other } = this.proxy();
+        let ProxyAddresses { cluster, other } = this.proxy();
         let listeners = this.addresses().into_iter().chain([cluster, other]);
         listeners.for_each(|address| network.name(&address, host));
         this
     }
 
-    /// Its gRPC listeners: one, or that of its standby as well.
+    /// Returns the node's gRPC addresses, including that of its standby, if any.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         (0..=usize::from(self.standby)).map(|at| format!("{}-{at}:10009", self.config.alias)).collect()
     }
 
-    /// The listeners of the proxy beside it.
-    fn proxy(&self) -> Listeners {
+    /// Returns the listen addresses of the node's proxy.
+    fn proxy(&self) -> ProxyAddresses {
         let alias = &self.config.alias;
-        Listeners { cluster: format!("{alias}-proxy:10019"), other: format!("{alias}-proxy:10029") }
+        ProxyAddresses { cluster: format!("{alias}-proxy:10019"), other: format!("{alias}-proxy:10029") }
     }
 
-    /// Where replicas are to connect.
+    /// Returns the addresses that replicas connect to.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         if self.proxied { vec![self.proxy().cluster] } else { self.addresses() }
     }
 
-    /// Its name.
+    /// Returns the node's alias.
     #[must_use]
     pub fn alias(&self) -> &str {
         &self.config.alias
     }
 
-    /// Its identity.
+    /// Returns the node's public key.
     #[must_use]
     pub fn node(&self) -> NodePubkey {
         self.node
     }
 
-    /// The macaroon that permits everything.
+    /// Returns the node's admin macaroon.
     #[must_use]
     pub fn macaroon(&self) -> &[u8] {
         &self.macaroon
     }
 
-    /// Where it runs.
+    /// Returns the ID of the node's host.
     #[must_use]
     pub fn host_id(&self) -> HostId {
         self.host.id()
     }
 
-    /// Its column in the trace.
+    /// Returns the node's column in the trace.
     #[must_use]
     pub fn column(&self) -> Column {
         self.host.id().0
     }
 
-    /// For payers.
+    /// Returns the interface through which payers send HTLCs to the node.
     #[must_use]
     pub fn peer(&self) -> Arc<dyn FrontPeer> {
         Arc::new(SimPeer::new(self.node, self.desk.clone()))
     }
 
-    /// Whether there is a process.
+    /// Returns whether the node's process exists, even if it is paused.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.host.is_up()
     }
 
-    /// Whether it stands still.
+    /// Returns whether the node is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.host.is_paused()
     }
 
-    /// It stands still, or goes on.
+    /// Pauses or resumes the node.
     pub fn pause(&mut self, paused: bool) {
         if paused { self.host.pause() } else { self.host.resume() }
     }
 
-    /// The node, if it runs.
+    /// Returns the node if it is running.
     #[must_use]
-    pub fn running(&self) -> Option<Running> {
+    pub fn running(&self) -> Option<RunningLnd> {
         self.running.lock().clone()
     }
 
-    /// Starts a process with what the database holds.
+    /// Starts a process from the node's database.
     pub fn start(&mut self, now: SimTime) {
         let mut addresses = self.addresses();
         let active = self.starts % addresses.len();
         self.starts += 1;
-        let start = Start {
+        let start = LndProcess {
             address: addresses.swap_remove(active),
             standby: addresses.pop(),
             proxy: self.proxied.then(|| (self.proxy(), self.macaroon.clone(), Arc::clone(&self.seen))),
@@ -203,9 +203,9 @@ impl LndHost {
         self.host.start(now, 0, |port, clock| start.run(port, clock));
     }
 
-    /// Ends the process.
-    pub fn end(&mut self, how: Ending) {
-        // First what can still write: nothing is written after the end.
+    /// Crashes the node's process.
+    pub fn end(&mut self, how: CrashKind) {
+        // Stop the writers first, so that nothing is written after the crash.
         let running = self.running.lock().take();
         self.desk.close();
         if let Some(running) = &running {
@@ -214,40 +214,41 @@ impl LndHost {
         self.host.crash(how);
     }
 
-    /// Lets it run until a moment.
+    /// Runs the node from `now` to `until`.
     pub fn step(&mut self, now: SimTime, until: SimTime) {
         self.host.step(now, until);
     }
 
-    /// Does something to the node, in the next step, if it runs then.
+    /// Sends a control command to the node in the next step, if the node is still running then.
     pub fn command(&self, command: Command) {
         if let Some(node) = self.running() {
-            // What cannot be done at the moment is not done.
+            // A command that cannot be executed at that moment is dropped.
             self.host.spawn(async move { drop(node.command(command)) });
         }
     }
 }
 
-/// What a process does.
-struct Start {
+/// Everything needed to run one process of a node.
+struct LndProcess {
     address: String,
-    /// Where the other one waits.
+    /// The standby's address.
     standby: Option<String>,
-    /// The listeners of a proxy, which starts with the node, the node's macaroon, and what somebody behind the proxy knows.
-    proxy: Option<(Listeners, Vec<u8>, Seen)>,
+    /// The addresses of the proxy that starts with the node, the node's macaroon, and the third-party interceptor's
+    /// state.
+    proxy: Option<(ProxyAddresses, Vec<u8>, SeenForwards)>,
     commitment_ms: u32,
     config: Config,
     journal: MemoryJournal,
     chain: Chain,
-    desk: Desk,
-    running: Arc<Mutex<Option<Running>>>,
+    desk: PeerQueue,
+    running: Arc<Mutex<Option<RunningLnd>>>,
 }
 
-impl Start {
+impl LndProcess {
     async fn run(self, port: Port, clock: HostClock) {
         let node = Hosted::start(&self.config, &self.journal, clock.wall_ms());
-        // In memory nothing fails, and a panic is a violation.
-        let node = Arc::new(node.expect("a node without files starts"));
+        // An in-memory node cannot fail to start, and a panic is reported as a violation.
+        let node = Arc::new(node.expect("an in-memory node should start"));
         if node.state().channels.iter().all(|channel| channel.chan_id != FORWARD_CHANNEL) {
             let forward = OpenChannelRequest {
                 chan_id: FORWARD_CHANNEL,
@@ -262,7 +263,7 @@ impl Start {
             node.command(Command::SetFlags(SetFlagsRequest { commitment_ms, ..SetFlagsRequest::default() })),
         );
         let height = self.chain.height();
-        // Which may have lost blocks meanwhile.
+        // The chain may also have become shorter while the node was down.
         if height != node.state().chain.unwrap_or_default().tip_height {
             drop(node.command(Command::SetHeight(SetHeightRequest { height })));
         }
@@ -275,16 +276,16 @@ impl Start {
                 }
             }),
         );
-        // Waits for the first to end, and says so.
+        // The standby only reports that it is waiting to become the leader.
         let waiting = Config { standby: true, ..self.config.clone() };
         let waiting = self.standby.map(|address| {
             let other = Hosted::start(&waiting, &MemoryJournal::default(), clock.wall_ms());
-            let other = other.expect("a node without files starts");
+            let other = other.expect("an in-memory node should start");
             port.listen(&address, other.routes(), Arc::new(|_, _| ()));
             other
         });
         if let Some((listeners, macaroon, seen)) = self.proxy {
-            beside::start(&port, &self.address, macaroon, &listeners, seen);
+            sidecar::start(&port, &self.address, macaroon, &listeners, seen);
         }
         *self.running.lock() = Some(Arc::clone(&node));
         self.desk.open();

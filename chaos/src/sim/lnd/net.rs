@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// As in node/src/lnd/tls_net.rs, and with the flags that docs/getting-started.md asks of LND.
+/// The settings of the real LND client, with the LND keep-alive flags that docs/getting-started.md requires.
 const SETTINGS: ChannelSettings = ChannelSettings {
     connect_timeout: Duration::from_secs(5),
     client: KeepAlive { interval: Duration::from_secs(10), timeout: Duration::from_secs(5) },
     server: KeepAlive { interval: Duration::from_secs(5), timeout: Duration::from_secs(5) },
 };
 
-/// How a replica reaches LND nodes from its host.
+/// A replica's connections to the simulated LND nodes.
 #[derive(Clone, Debug)]
 pub struct SimLnds {
     port: Port,
@@ -23,7 +23,7 @@ pub struct SimLnds {
 }
 
 impl SimLnds {
-    /// From this host, with these macaroons by the name of their files.
+    /// Creates the connector for a host. `macaroons` maps file names to their contents.
     #[must_use]
     pub fn new(port: Port, macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>) -> Self {
         Self { port, macaroons }

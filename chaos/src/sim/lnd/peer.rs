@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
-/// Where the peers of a node's channels wait: what they want of it, and how their HTLCs ended. It outlives the node's
-/// processes. Clones share it.
+/// The queue between a node and its channel peers: their requests and the outcomes of their HTLCs. It outlives the
+/// node's processes. Clones share the same queue.
 #[derive(Clone, Default)]
-pub struct Desk {
+pub struct PeerQueue {
     inner: Arc<Mutex<Inner>>,
     wanted: Arc<Notify>,
     ends: Ends,
@@ -20,33 +20,33 @@ pub struct Desk {
 #[derive(Default)]
 struct Inner {
     open: bool,
-    wishes: VecDeque<Wish>,
-    /// Outcomes that were told.
+    wishes: VecDeque<PeerRequest>,
+    /// The number of HTLC outcomes delivered so far.
     told: usize,
 }
 
-enum Wish {
+enum PeerRequest {
     Height(oneshot::Sender<BlockHeight>),
     Add(Box<NewHtlc>, oneshot::Sender<Result<HtlcKey, PeerError>>),
 }
 
-impl Desk {
-    /// The node has started.
+impl PeerQueue {
+    /// Starts accepting requests, after the node has started.
     pub(super) fn open(&self) {
         self.inner.lock().open = true;
     }
 
-    /// The node is gone: nobody is served.
+    /// Stops accepting requests and drops the queued ones, after the node has exited.
     pub(super) fn close(&self) {
         let mut inner = self.inner.lock();
         inner.open = false;
-        // Dropped, which tells those who wait.
+        // Dropping the requests wakes their callers with an error.
         let wishes = std::mem::take(&mut inner.wishes);
         drop(inner);
         drop(wishes);
     }
 
-    fn wish<T>(&self, wish: impl FnOnce(oneshot::Sender<T>) -> Wish) -> Option<oneshot::Receiver<T>> {
+    fn wish<T>(&self, wish: impl FnOnce(oneshot::Sender<T>) -> PeerRequest) -> Option<oneshot::Receiver<T>> {
         let (answer, waiting) = oneshot::channel();
         let mut inner = self.inner.lock();
         if !inner.open {
@@ -58,8 +58,8 @@ impl Desk {
         Some(waiting)
     }
 
-    /// Serves all who wait, at a node that runs on this host, for as long as it does. What is wished for is done and
-    /// answered in one step, which no crash cuts in two.
+    /// Serves requests for as long as the node runs. Each request is executed and answered in one step, so a crash
+    /// cannot separate the two.
     pub(super) async fn serve(&self, node: &Hosted) {
         loop {
             while let Some(wish) = self.next() {
@@ -75,7 +75,7 @@ impl Desk {
         }
     }
 
-    fn next(&self) -> Option<Wish> {
+    fn next(&self) -> Option<PeerRequest> {
         self.inner.lock().wishes.pop_front()
     }
 
@@ -88,16 +88,16 @@ impl Desk {
     }
 }
 
-fn carry_out(node: &Hosted, wish: Wish) {
-    // Whoever wished may be gone.
+fn carry_out(node: &Hosted, wish: PeerRequest) {
+    // The caller may have stopped waiting, so send errors are ignored.
     match wish {
-        Wish::Height(answer) => {
+        PeerRequest::Height(answer) => {
             let _ = answer.send(node.state().chain.unwrap_or_default().tip_height);
         }
-        Wish::Add(htlc, answer) => {
+        PeerRequest::Add(htlc, answer) => {
             let _ = answer.send(match node.command(Command::AddHtlc((*htlc).into())) {
                 Ok(Reply::Added(key)) => Ok(HtlcKey { chan_id: key.chan_id, htlc_id: key.htlc_id }),
-                Ok(_) => Err(PeerError::Refused("an answer to something else".into())),
+                Ok(_) => Err(PeerError::Refused("unexpected reply to AddHtlc".into())),
                 Err(Rejected::Invalid(text)) => Err(PeerError::Refused(text)),
                 Err(rejected) => Err(PeerError::Unavailable(rejected.to_string())),
             });
@@ -105,16 +105,16 @@ fn carry_out(node: &Hosted, wish: Wish) {
     }
 }
 
-/// A node as the payers see it.
+/// A payer's interface to a simulated node.
 pub struct SimPeer {
     node: NodePubkey,
-    desk: Desk,
+    desk: PeerQueue,
 }
 
 impl SimPeer {
-    /// Of this node.
+    /// Creates the interface for this node.
     #[must_use]
-    pub fn new(node: NodePubkey, desk: Desk) -> Self {
+    pub fn new(node: NodePubkey, desk: PeerQueue) -> Self {
         Self { node, desk }
     }
 }
@@ -130,12 +130,12 @@ impl FrontPeer for SimPeer {
     }
 
     async fn height(&self) -> Result<BlockHeight, PeerError> {
-        let waiting = self.desk.wish(Wish::Height).ok_or_else(down)?;
+        let waiting = self.desk.wish(PeerRequest::Height).ok_or_else(down)?;
         waiting.await.map_err(|_| down())
     }
 
     async fn add_htlc(&self, htlc: NewHtlc) -> Result<HtlcKey, PeerError> {
-        let waiting = self.desk.wish(|answer| Wish::Add(Box::new(htlc), answer)).ok_or_else(down)?;
+        let waiting = self.desk.wish(|answer| PeerRequest::Add(Box::new(htlc), answer)).ok_or_else(down)?;
         waiting.await.map_err(|_| down())?
     }
 

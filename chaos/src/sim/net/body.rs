@@ -8,15 +8,15 @@ use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// A body that arrives. At the client, dropping it before its end cancels the call.
+/// An incoming HTTP body. If a client drops it before the end, the call is cancelled.
 pub(super) struct IncomingBody {
     frames: mpsc::UnboundedReceiver<Result<Frame<Bytes>, Status>>,
-    /// Taken, and not yet told to the sender.
+    /// The bytes consumed but not yet returned to the sender as flow-control credit.
     taken: u32,
     port: Port,
     key: StreamKey,
-    /// At the client.
-    _call: Option<Call>,
+    /// The guard that cancels the call. Set only on the client side.
+    _call: Option<CallGuard>,
 }
 
 impl IncomingBody {
@@ -24,7 +24,7 @@ impl IncomingBody {
         frames: mpsc::UnboundedReceiver<Result<Frame<Bytes>, Status>>,
         port: Port,
         key: StreamKey,
-        call: Option<Call>,
+        call: Option<CallGuard>,
     ) -> Self {
         Self { frames, taken: 0, port, key, _call: call }
     }
@@ -52,19 +52,19 @@ impl Body for IncomingBody {
     }
 }
 
-/// A client's call. Dropped before the call has ended, it cancels it.
-pub(super) struct Call {
+/// A guard that cancels a client's call if it is dropped before the call completes.
+pub(super) struct CallGuard {
     port: Port,
     key: StreamKey,
 }
 
-impl Call {
+impl CallGuard {
     pub(super) fn new(port: Port, key: StreamKey) -> Self {
         Self { port, key }
     }
 }
 
-impl Drop for Call {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         self.port.cancel(self.key);
     }

@@ -1,6 +1,6 @@
 use super::conditions::KeepAlive;
 use super::packet::ConnectionId;
-use super::port::{Broken, Port};
+use super::port::{ConnectionLost, Port};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use mux_raft::network::ChannelError;
@@ -13,19 +13,19 @@ use tonic::ConnectError;
 use tonic::body::Body;
 use tower::Service;
 
-/// What a client wants of its connection.
+/// The timeouts of a client connection.
 #[derive(Clone, Copy, Debug)]
 pub struct ChannelSettings {
-    /// How long making one may take.
+    /// The time limit for connecting.
     pub connect_timeout: Duration,
-    /// When the client gives it up.
+    /// The client's keep-alive settings.
     pub client: KeepAlive,
-    /// When the server does.
+    /// The server's keep-alive settings.
     pub server: KeepAlive,
 }
 
 impl ChannelSettings {
-    /// As between replicas (raft/src/network/tls_net.rs, raft/src/replica/startup.rs).
+    /// The settings used between replicas (raft/src/network/tls_net.rs, raft/src/replica/startup.rs).
     pub const REPLICAS: Self = Self {
         connect_timeout: Duration::from_secs(1),
         client: KeepAlive { interval: Duration::from_secs(1), timeout: Duration::from_secs(2) },
@@ -33,8 +33,8 @@ impl ChannelSettings {
     };
 }
 
-/// A client's connection to an address, for tonic's generated clients: made on first use and again when it is
-/// gone. Clones share it.
+/// A connection for tonic's generated clients. It connects on first use and reconnects after a loss. Clones share the
+/// connection.
 #[derive(Clone)]
 pub struct SimChannel {
     shared: Arc<Channel>,
@@ -44,14 +44,14 @@ struct Channel {
     port: Port,
     address: Arc<str>,
     settings: ChannelSettings,
-    state: Mutex<Connecting>,
+    state: Mutex<ConnectionState>,
 }
 
-type Attempt = Shared<BoxFuture<'static, Result<ConnectionId, &'static str>>>;
+type ConnectAttempt = Shared<BoxFuture<'static, Result<ConnectionId, &'static str>>>;
 
-enum Connecting {
+enum ConnectionState {
     Idle,
-    UnderWay(Attempt),
+    UnderWay(ConnectAttempt),
     Made(ConnectionId),
 }
 
@@ -62,31 +62,31 @@ impl fmt::Debug for SimChannel {
 }
 
 impl SimChannel {
-    /// From a host to an address.
+    /// Creates a channel from a host to an address.
     #[must_use]
     pub fn new(port: Port, address: &str, settings: ChannelSettings) -> Self {
-        let state = Mutex::new(Connecting::Idle);
+        let state = Mutex::new(ConnectionState::Idle);
         Self { shared: Arc::new(Channel { port, address: address.into(), settings, state }) }
     }
 
-    /// The connection, which is made if there is none.
+    /// Returns the connection, and connects first if necessary.
     async fn connection(&self) -> Result<ConnectionId, &'static str> {
         let attempt = {
             let mut state = self.shared.state.lock();
             match &*state {
-                Connecting::Made(id) if self.shared.port.is_connected(*id) => return Ok(*id),
-                Connecting::UnderWay(attempt) if attempt.peek().is_none() => attempt.clone(),
+                ConnectionState::Made(id) if self.shared.port.is_connected(*id) => return Ok(*id),
+                ConnectionState::UnderWay(attempt) if attempt.peek().is_none() => attempt.clone(),
                 _ => {
                     let attempt = connect(Arc::clone(&self.shared)).boxed().shared();
-                    *state = Connecting::UnderWay(attempt.clone());
+                    *state = ConnectionState::UnderWay(attempt.clone());
                     attempt
                 }
             }
         };
         let made = attempt.await;
         let mut state = self.shared.state.lock();
-        if let (Ok(id), Connecting::UnderWay(_)) = (&made, &*state) {
-            *state = Connecting::Made(*id);
+        if let (Ok(id), ConnectionState::UnderWay(_)) = (&made, &*state) {
+            *state = ConnectionState::Made(*id);
         }
         made
     }
@@ -122,7 +122,7 @@ impl Service<http::Request<Body>> for SimChannel {
             };
             let connection = this.connection().await.map_err(unreachable)?;
             let called = this.shared.port.call(connection, request).await;
-            called.map_err(|status| ChannelError::new(Broken(status)))
+            called.map_err(|status| ChannelError::new(ConnectionLost(status)))
         })
     }
 }

@@ -4,26 +4,25 @@ use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// How messages fare in one direction between two hosts.
+/// The delays and fault probabilities for one direction between two hosts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Conditions {
-    /// Milliseconds that a message takes. Never less than a tick of the driver, which is the least of all of these.
+    /// The normal message delay, in milliseconds. It is never shorter than the driver's tick.
     pub delay_ms: RangeInclusive<u64>,
-    /// The chance of a message to take `slow_ms` instead.
+    /// The probability that a message is delayed by `slow_ms` instead.
     pub slow: f64,
-    /// Milliseconds that it then takes.
+    /// The delay of a slow message, in milliseconds.
     pub slow_ms: RangeInclusive<u64>,
-    /// The chance of a request with one message to arrive twice.
+    /// The probability that a unary request arrives twice.
     pub duplicate: f64,
-    /// The chance of a message that answers not to arrive, and its connection to break: whoever asked does not know whether
-    /// it was heard.
+    /// The probability that a response is lost and its connection breaks, so the caller does not know the outcome.
     pub lose: f64,
-    /// The chance of a message that asks to stray: its caller loses the connection at once and may ask again over another,
-    /// and what was sent over the old one arrives long after.
+    /// The probability that a request strays: the caller loses the connection immediately and may retry on another,
+    /// while the original request arrives much later.
     pub stray: f64,
-    /// Milliseconds that one that strays takes longer.
+    /// The additional delay of a stray request, in milliseconds.
     pub stray_ms: RangeInclusive<u64>,
-    /// Nothing on a connection overtakes anything, as over one TCP connection that nobody works around.
+    /// Whether all streams of a connection are delivered in order, as on a plain TCP connection.
     pub in_order: bool,
 }
 
@@ -43,34 +42,35 @@ impl Default for Conditions {
 }
 
 impl Conditions {
-    /// What a message takes this time.
+    /// Draws the delay of one message.
     pub(super) fn delay(&self, rng: &mut StdRng) -> Duration {
         let range = if random::chance(rng, self.slow) { &self.slow_ms } else { &self.delay_ms };
         random::time_in(rng, range)
     }
 
-    /// Whether a message can take longer than this by chance.
+    /// Returns whether a random delay can exceed `longer_than`.
     pub(super) fn can_take(&self, longer_than: Duration) -> bool {
         self.slow > 0.0 && Duration::from_millis(*self.slow_ms.end()) > longer_than
     }
 
-    /// Nothing is lost, and nothing strays.
+    /// Disables lost responses and stray requests.
     pub(super) fn calm(&mut self) {
         (self.lose, self.stray) = (0.0, 0.0);
     }
 }
 
-/// When an end gives a connection up on which nothing passes.
+/// The keep-alive settings that determine when one end closes a silent connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeepAlive {
-    /// Between two pings.
+    /// The interval between pings.
     pub interval: Duration,
-    /// How long the answer may take.
+    /// The time limit for the reply to a ping.
     pub timeout: Duration,
 }
 
 impl KeepAlive {
-    /// How long an end waits from when nothing passes any more: the next ping is due some time within the interval.
+    /// Draws the time from the start of the silence until the end closes the connection. The next ping is due at a
+    /// random point within the interval.
     pub(super) fn patience(self, rng: &mut StdRng) -> Duration {
         let interval = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
         self.timeout + random::time_in(rng, &(0..=interval))

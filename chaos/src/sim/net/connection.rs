@@ -5,28 +5,28 @@ use crate::sim::time::SimTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Streams whose last delivery is remembered before those that are over are forgotten.
+/// The number of tracked streams at which those without packets in flight are pruned.
 const STREAMS_REMEMBERED: usize = 64;
 
-/// What the network knows of a connection.
+/// The network's state for one connection.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// By [`End::index`].
+    /// The two hosts, indexed by [`End::index`].
     pub(super) hosts: [HostId; 2],
-    /// Whether an end has it still.
+    /// Whether each end still has the connection open.
     pub(super) open: [bool; 2],
-    /// Each end's.
+    /// The keep-alive settings of each end.
     pub(super) keep_alive: [KeepAlive; 2],
-    /// Since when nothing can make the round trip, and how long each end waits.
+    /// The time since which no round trip has been possible, and the keep-alive timeout of each end.
     pub(super) silent: Option<(SimTime, [Duration; 2])>,
-    /// What was sent last, and when it arrives.
-    last: BTreeMap<(End, StreamId), Last>,
-    /// Requests of which there is one message at most so far, for those that shall arrive twice.
+    /// The send and arrival times of the last packet on each stream.
+    last: BTreeMap<(End, StreamId), LastPacket>,
+    /// The packets of requests with at most one message so far, kept in case the request is duplicated.
     pub(super) requests: BTreeMap<StreamId, Vec<Packet>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Last {
+struct LastPacket {
     sent: SimTime,
     arrives: SimTime,
 }
@@ -55,8 +55,8 @@ impl Connection {
         self.open[end.index()] = false;
     }
 
-    /// When a packet arrives that would on its own at `alone`: not before what was sent before it on its stream, and
-    /// together with what was sent in the same moment.
+    /// Returns a packet's arrival time, given its independent arrival time `alone`. A packet never overtakes an earlier
+    /// one on its stream, and packets sent at the same time arrive together.
     pub(super) fn arrival(
         &mut self,
         (to, stream): (End, StreamId),
@@ -72,12 +72,12 @@ impl Connection {
         if self.last.len() >= STREAMS_REMEMBERED {
             self.last.retain(|_, last| last.arrives >= now);
         }
-        self.last.insert((to, stream), Last { sent: now, arrives });
+        self.last.insert((to, stream), LastPacket { sent: now, arrives });
         arrives
     }
 
-    /// The packets of a request that consists of one message, once it is whole, as they arrive for a second time if `draw`
-    /// says so. Nothing before, and for all others.
+    /// Returns a duplicate of a unary request's packets if `packet` completes the request and `draw` returns true.
+    /// Returns no packets otherwise.
     pub(super) fn second_arrival(&mut self, packet: &Packet, draw: impl FnOnce() -> bool) -> Vec<Packet> {
         if packet.to != End::Server || packet.stream == StreamId::NONE {
             return Vec::new();

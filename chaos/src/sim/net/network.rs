@@ -1,17 +1,17 @@
-mod mishaps;
+mod failures;
 
-use super::answers::{Answers, FailSent, OfferSent, SettleSent};
-use super::closes::Closes;
+use super::close_monitor::ForceCloseMonitor;
 use super::conditions::{Conditions, KeepAlive};
 use super::connection::Connection;
+use super::interceptor_monitor::{InterceptorMonitor, SentFail, SentHtlc, SentSettle};
+use super::lost_id_monitor::LostIdMonitor;
 use super::packet::{ConnectionId, Content, End, Packet, StreamId};
-use super::speakers::Speakers;
-use super::votes::Votes;
-use crate::sim::host::{Ending, HostId};
+use super::vote_monitor::VoteMonitor;
+use crate::sim::host::{CrashKind, HostId};
 use crate::sim::random;
 use crate::sim::time::SimTime;
 use crate::sim::trace::Trace;
-use mishaps::{Fate, Stray};
+use failures::{PacketFate, StrayRequest};
 use mux_raft::types::ReplicaId;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -20,26 +20,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Everything between hosts. Clones share it. Told by the driver what time it is ([`Network::tick`]) and what is wrong.
+/// The network between all hosts. The driver advances its time ([`Network::tick`]) and injects faults. Clones share the
+/// same network.
 #[derive(Clone, Debug)]
 pub struct Network {
     inner: Arc<Mutex<Inner>>,
 }
 
-/// What passed, since the beginning.
+/// Traffic counters since the start of the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
-    /// Packets given to a host.
+    /// Packets delivered to a host.
     pub delivered: u64,
-    /// Packets that never arrived, with their connection.
+    /// Packets lost together with their connection.
     pub lost: u64,
     /// Requests that arrived twice.
     pub duplicated: u64,
-    /// Answers that were lost, with their connection.
+    /// Responses lost together with their connection.
     pub answers_lost: u64,
-    /// Requests that arrived after what the same caller had sent later, over another connection.
+    /// Requests that arrived after a later request from the same caller on another connection.
     pub overtaken: u64,
-    /// Connections that were asked for.
+    /// Connection attempts.
     pub connects: u64,
     /// Connections that broke.
     pub broken: u64,
@@ -52,49 +53,49 @@ struct Inner {
     rng: StdRng,
     trace: Trace,
     standard: Conditions,
-    /// By (from, to).
+    /// The state of each direction, keyed by (from, to).
     links: BTreeMap<(HostId, HostId), Link>,
-    hosts: BTreeMap<HostId, Machine>,
+    hosts: BTreeMap<HostId, HostState>,
     addresses: BTreeMap<Arc<str>, HostId>,
     connections: BTreeMap<ConnectionId, Connection>,
     traffic: Traffic,
-    votes: Votes,
-    speakers: Speakers,
-    answers: Answers,
-    closes: Closes,
-    /// HTLCs for others that replicas kept.
+    votes: VoteMonitor,
+    speakers: LostIdMonitor,
+    answers: InterceptorMonitor,
+    closes: ForceCloseMonitor,
+    /// The forwarded HTLCs that replicas held for too long.
     kept: Vec<(u64, u64)>,
-    /// What is on its way although its caller has lost the connection.
-    strays: Vec<Stray>,
+    /// The requests still in flight whose callers have lost the connection.
+    strays: Vec<StrayRequest>,
 }
 
 /// One direction between two hosts.
 #[derive(Debug, Default)]
 struct Link {
     conditions: Option<Conditions>,
-    /// Nothing passes; what was sent waits, as TCP would send it again and again.
+    /// Whether traffic is blocked. Packets are queued, because TCP would keep retransmitting them.
     held: bool,
     waiting: Vec<Packet>,
     refuses: bool,
 }
 
-/// How often the network looks for connections that are gone. Nobody's patience is as short.
+/// The interval for checking keep-alive timeouts. It is shorter than any such timeout.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_millis(100);
 
-/// A host as the network sees it.
+/// The network's view of a host.
 #[derive(Debug, Default)]
-struct Machine {
-    /// Its process runs.
+struct HostState {
+    /// Whether the host's process exists.
     up: bool,
-    /// Its process stands still.
+    /// Whether the host's process is paused.
     paused: bool,
-    /// Its operating system does not answer either.
+    /// Whether the host is powered off, so that even its operating system does not respond.
     off: bool,
     inbox: BTreeMap<(SimTime, u64), Packet>,
 }
 
 impl Network {
-    /// A network in which all is well.
+    /// Creates a network without injected faults.
     #[must_use]
     pub fn new(seed: u64, standard: Conditions, trace: Trace) -> Self {
         let inner = Inner {
@@ -108,61 +109,61 @@ impl Network {
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
             traffic: Traffic::default(),
-            votes: Votes::default(),
-            speakers: Speakers::default(),
-            answers: Answers::default(),
-            closes: Closes::default(),
+            votes: VoteMonitor::default(),
+            speakers: LostIdMonitor::default(),
+            answers: InterceptorMonitor::default(),
+            closes: ForceCloseMonitor::default(),
             kept: Vec::new(),
             strays: Vec::new(),
         };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// Says which host an address leads to, whether it runs or not.
+    /// Maps an address to a host, whether or not the host is running.
     pub fn name(&self, address: &str, host: HostId) {
         self.inner.lock().addresses.insert(address.into(), host);
     }
 
-    /// The driver is about to step all hosts until a moment: answers for those that are down, and breaks what was
-    /// silent for too long.
+    /// Prepares for the driver to run all hosts up to `until`: responds on behalf of hosts that are down, and breaks
+    /// connections that have been silent for too long.
     pub fn tick(&self, now: SimTime, until: SimTime) {
         let mut inner = self.inner.lock();
         inner.now = now;
-        inner.answer_for_the_dead(until);
+        inner.refuse_for_down_hosts(until);
         inner.look_for_kept(until.since(now));
         if now.is_multiple_of(KEEP_ALIVE_EVERY) {
-            inner.give_up_the_silent();
+            inner.close_silent_connections();
             inner.forget_strays();
             inner.connections.retain(|_, connection| connection.open != [false; 2]);
         }
     }
 
-    /// What passed so far.
+    /// Returns the traffic counters.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         self.inner.lock().traffic
     }
 
-    /// Sets the conditions of one direction; `None`: as everywhere.
+    /// Sets the conditions for one direction. `None` restores the default conditions.
     pub fn set_conditions(&self, from: HostId, to: HostId, conditions: Option<Conditions>) {
         self.inner.lock().links.entry((from, to)).or_default().conditions = conditions;
     }
 
-    /// From now on no answer is lost and no request strays, anywhere.
+    /// Disables lost responses and stray requests in the whole network.
     pub fn calm(&self) {
         let mut inner = self.inner.lock();
         inner.standard.calm();
         inner.links.values_mut().filter_map(|link| link.conditions.as_mut()).for_each(Conditions::calm);
     }
 
-    /// Nothing passes in this direction any more. What is on its way waits.
+    /// Blocks traffic in this direction. Packets in flight are queued.
     pub fn hold(&self, from: HostId, to: HostId) {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
         inner.links.entry((from, to)).or_default().held = true;
         let Some(machine) = inner.hosts.get_mut(&to) else { return };
         let waiting = &mut inner.links.entry((from, to)).or_default().waiting;
-        // Who is told of a loss has lost its end already.
+        // Do not queue a connection loss notice: its recipient's end is already closed.
         let comes_by_it = |packet: &Packet| {
             let connection = inner.connections.get(&packet.connection);
             connection.is_some_and(|connection| connection.host(packet.to.other()) == from)
@@ -173,7 +174,7 @@ impl Network {
         waiting.extend(held.iter().filter_map(|at| machine.inbox.remove(at)));
     }
 
-    /// Lets pass what waited and whatever follows.
+    /// Unblocks this direction and sends the queued packets.
     pub fn release(&self, from: HostId, to: HostId) {
         let mut inner = self.inner.lock();
         let now = inner.now;
@@ -184,30 +185,30 @@ impl Network {
         }
     }
 
-    /// Whether messages pass in this direction.
+    /// Returns whether messages can pass in this direction.
     #[must_use]
     pub fn passes(&self, from: HostId, to: HostId) -> bool {
         !self.inner.lock().is_held(from, to)
     }
 
-    /// Whether messages pass in this direction as they do everywhere.
+    /// Returns whether this direction is unblocked and has the default conditions.
     #[must_use]
     pub fn is_usual(&self, from: HostId, to: HostId) -> bool {
         self.inner.lock().links.get(&(from, to)).is_none_or(|link| !link.held && link.conditions.is_none())
     }
 
-    /// Whether a message can take longer than this by chance, where nothing is wrong.
+    /// Returns whether a random delay can exceed `longer_than` under the default conditions.
     #[must_use]
     pub fn can_take(&self, longer_than: Duration) -> bool {
         self.inner.lock().standard.can_take(longer_than)
     }
 
-    /// New connections in this direction are refused, or not any more.
+    /// Sets whether new connections in this direction are refused.
     pub fn refuse(&self, from: HostId, to: HostId, refuses: bool) {
         self.inner.lock().links.entry((from, to)).or_default().refuses = refuses;
     }
 
-    /// Breaks all connections between two hosts; returns how many.
+    /// Breaks all connections between two hosts and returns their number.
     pub fn break_connections(&self, one: HostId, other: HostId) -> usize {
         let mut inner = self.inner.lock();
         let now = inner.now;
@@ -228,13 +229,13 @@ impl Network {
         let now = inner.now;
         let machine = inner.hosts.entry(host).or_default();
         (machine.up, machine.paused, machine.off) = (true, false, false);
-        // It knows nothing of the connections it had before, and says so to whoever uses one.
+        // The new process does not know the old connections, so they are reset.
         for (id, end) in inner.ends_at(host) {
             inner.tell_lost(id, end.other(), now, "reset: unknown connection");
         }
     }
 
-    pub(in crate::sim) fn host_ended(&self, host: HostId, how: Ending) {
+    pub(in crate::sim) fn host_ended(&self, host: HostId, how: CrashKind) {
         self.inner.lock().host_ended(host, how);
     }
 
@@ -242,7 +243,7 @@ impl Network {
         self.inner.lock().hosts.entry(host).or_default().paused = paused;
     }
 
-    /// What reaches a host before a moment, in order.
+    /// Removes and returns the packets that reach a host before `until`, in order.
     pub(in crate::sim) fn take_due(&self, host: HostId, until: SimTime) -> Vec<(SimTime, Packet)> {
         let mut inner = self.inner.lock();
         let Some(machine) = inner.hosts.get_mut(&host) else { return Vec::new() };
@@ -264,7 +265,7 @@ impl Network {
         taken
     }
 
-    /// A client asks for a connection.
+    /// Starts a client's connection attempt.
     pub(super) fn connect(
         &self,
         from: HostId,
@@ -276,7 +277,7 @@ impl Network {
         inner.sequence += 1;
         inner.traffic.connects += 1;
         let id = ConnectionId(inner.sequence);
-        // An address that nobody has leads to the caller itself, who refuses.
+        // An unknown address resolves to the caller's own host, which refuses the connection.
         let to = inner.addresses.get(address).copied().unwrap_or(from);
         inner.connections.insert(id, Connection::new(from, to, keep_alive));
         let content = Content::Connect(Arc::clone(address), from);
@@ -285,7 +286,7 @@ impl Network {
         id
     }
 
-    /// Something leaves a host.
+    /// Passes a packet to the monitors and sends it.
     pub(super) fn send(&self, from: HostId, at: SimTime, packet: Packet) {
         let mut inner = self.inner.lock();
         inner.votes.see(&packet);
@@ -299,12 +300,13 @@ impl Network {
         inner.send(from, at, packet);
     }
 
-    /// A host has lost what a replica had promised: from now on it must not speak as that one.
+    /// Records that a host has lost a replica's durable state, so it must not use that replica's ID again.
     pub fn silence(&self, host: HostId, id: ReplicaId) {
         self.inner.lock().speakers.silence(host, id);
     }
 
-    /// Votes that a replica gave to two candidates of one term, since this was asked last; and what was said under a lost id.
+    /// Returns the violations since the previous call: votes for two candidates in one term, and messages sent under a
+    /// lost replica ID.
     #[must_use]
     pub fn take_double_votes(&self) -> Vec<String> {
         let mut inner = self.inner.lock();
@@ -312,37 +314,37 @@ impl Network {
         inner.votes.take_doubles().into_iter().chain(lost).collect()
     }
 
-    /// Replicas that let HTLCs pass since this was asked last.
+    /// Returns the replicas that resumed HTLCs since the previous call.
     pub(in crate::sim) fn take_resumes(&self) -> Vec<HostId> {
         self.inner.lock().answers.take_resumes()
     }
 
-    /// HTLCs for others, by channel and number there, that replicas did not let pass, since this was asked last.
+    /// Returns the forwarded HTLCs that replicas held for too long since the previous call, as (channel ID, HTLC ID).
     pub(in crate::sim) fn take_kept(&self) -> Vec<(u64, u64)> {
         std::mem::take(&mut self.inner.lock().kept)
     }
 
-    /// HTLCs that LND nodes offered since this was asked last.
-    pub(in crate::sim) fn take_offers(&self) -> Vec<OfferSent> {
+    /// Returns the intercepted HTLCs that LND nodes sent since the previous call.
+    pub(in crate::sim) fn take_offers(&self) -> Vec<SentHtlc> {
         self.inner.lock().answers.take_offers()
     }
 
-    /// Replicas that had a channel of an LND node closed whose stream they never had, since this was asked last.
+    /// Returns the force-closes since the previous call by replicas that never held the node's stream.
     pub(in crate::sim) fn take_closes_by_strangers(&self) -> Vec<(HostId, HostId)> {
         self.inner.lock().closes.take_by_strangers()
     }
 
-    /// HTLCs that replicas failed since this was asked last.
-    pub(in crate::sim) fn take_fails(&self) -> Vec<FailSent> {
+    /// Returns the HTLCs that replicas failed since the previous call.
+    pub(in crate::sim) fn take_fails(&self) -> Vec<SentFail> {
         self.inner.lock().answers.take_fails()
     }
 
-    /// HTLCs that replicas settled since this was asked last.
-    pub(in crate::sim) fn take_settles(&self) -> Vec<SettleSent> {
+    /// Returns the HTLCs that replicas settled since the previous call.
+    pub(in crate::sim) fn take_settles(&self) -> Vec<SentSettle> {
         self.inner.lock().answers.take_settles()
     }
 
-    /// An end gives a connection up.
+    /// Closes one end of a connection.
     pub(super) fn close(&self, id: ConnectionId, end: End, at: SimTime) {
         let mut inner = self.inner.lock();
         let Some(connection) = inner.connections.get_mut(&id) else { return };
@@ -374,13 +376,13 @@ impl Inner {
         let conditions = link.conditions.as_ref().unwrap_or(&self.standard);
         let refused = link.refuses && matches!(packet.content, Content::Connect(..));
         let rng = &mut self.rng;
-        let fate = Fate::draw(conditions, rng, &packet);
+        let fate = PacketFate::draw(conditions, rng, &packet);
         let stream = if conditions.in_order { StreamId::NONE } else { packet.stream };
         let arrives = connection.arrival((packet.to, stream), at, || at + conditions.delay(rng));
         match fate {
-            Fate::Arrives => {}
-            Fate::Lost => return self.lose_answer(packet.connection, at, arrives),
-            Fate::Strays(longer) => return self.stray((from, to), packet, at, (arrives, longer)),
+            PacketFate::Arrives => {}
+            PacketFate::Lost => return self.lose_answer(packet.connection, at, arrives),
+            PacketFate::Strays(longer) => return self.stray((from, to), packet, at, (arrives, longer)),
         }
         let copy = if conditions.duplicate > 0.0 {
             connection.second_arrival(&packet, || random::chance(rng, conditions.duplicate))
@@ -407,7 +409,7 @@ impl Inner {
         self.hosts.entry(host).or_default().inbox.insert(key, packet);
     }
 
-    /// An end learns, at a moment, that a connection is gone, and cannot use it from now on.
+    /// Closes one end of a connection immediately and notifies its host at time `at`.
     fn lose(&mut self, id: ConnectionId, end: End, at: SimTime, why: &'static str) {
         let Some(connection) = self.connections.get_mut(&id).filter(|connection| connection.is_open(end))
         else {
@@ -420,8 +422,8 @@ impl Inner {
         self.put(host, at, packet);
     }
 
-    /// An end learns from the other that a connection is gone, unless nothing passes between them: then it will find out
-    /// by itself.
+    /// Notifies one end that the other end has closed the connection. If traffic is blocked, the keep-alive detects the
+    /// loss instead.
     fn tell_lost(&mut self, id: ConnectionId, end: End, at: SimTime, why: &'static str) {
         let Some(connection) = self.connections.get(&id) else { return };
         let (from, to) = (connection.host(end.other()), connection.host(end));
@@ -433,15 +435,15 @@ impl Inner {
         self.lose(id, end, at + delay, why);
     }
 
-    fn host_ended(&mut self, host: HostId, how: Ending) {
+    fn host_ended(&mut self, host: HostId, how: CrashKind) {
         let machine = self.hosts.entry(host).or_default();
-        (machine.up, machine.paused, machine.off) = (false, false, how == Ending::PowerCut);
+        (machine.up, machine.paused, machine.off) = (false, false, how == CrashKind::PowerCut);
         let ends: Vec<(ConnectionId, End)> = self.ends_at(host);
         for (id, end) in ends {
             if let Some(connection) = self.connections.get_mut(&id) {
                 connection.close(end);
             }
-            if how == Ending::Killed {
+            if how == CrashKind::Killed {
                 self.tell_lost(id, end.other(), self.now, "reset: the process has ended");
             }
         }
@@ -461,15 +463,15 @@ impl Inner {
         let kept = answers.wait(passed, |id| {
             let connection = connections.get(&id).filter(|connection| connection.is_open(End::Client))?;
             let (client, server) = (connection.host(End::Client), connection.host(End::Server));
-            // Whoever keeps it may be waiting for what the node says of it.
+            // Both directions must work, because the replica may be waiting for a lookup at the node.
             let hear = !is_held(client, server) && !is_held(server, client);
             Some(runs(&client) && runs(&server) && hear)
         });
         self.kept.extend(kept);
     }
 
-    /// Where no process runs, an operating system that does refuses what arrives.
-    fn answer_for_the_dead(&mut self, until: SimTime) {
+    /// Refuses or resets connections to hosts whose process is down but whose operating system is running.
+    fn refuse_for_down_hosts(&mut self, until: SimTime) {
         let dead: Vec<HostId> =
             self.hosts.iter().filter(|(_, machine)| !machine.up).map(|(host, _)| *host).collect();
         for host in dead {
@@ -493,8 +495,9 @@ impl Inner {
         }
     }
 
-    /// Connections on which nothing can make the round trip are given up after a while by the ends that can notice.
-    fn give_up_the_silent(&mut self) {
+    /// Closes connections on which no round trip is possible, at each end that is not paused and whose keep-alive has
+    /// timed out.
+    fn close_silent_connections(&mut self) {
         let disturbed = self.links.values().any(|link| link.held)
             || self.hosts.values().any(|machine| machine.paused || !machine.up)
             || self.connections.values().any(|connection| connection.open != [true; 2]);

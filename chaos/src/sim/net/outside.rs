@@ -14,25 +14,28 @@ use std::time::Duration;
 use tonic::body::Body;
 use tower::Service as _;
 
-/// Nobody asks whether such a connection still lives: whoever waits for an answer has a patience of his own.
+/// Settings with a very slow keep-alive. Real webhook connections have none, because each request has its own timeout.
 const WAY: ChannelSettings = ChannelSettings {
     connect_timeout: Duration::from_secs(10),
     client: KeepAlive { interval: Duration::from_secs(60), timeout: Duration::from_secs(60) },
     server: KeepAlive { interval: Duration::from_secs(60), timeout: Duration::from_secs(60) },
 };
 
-/// Bytes on their way between the client and what stands for the wire.
+/// The size of the buffer between the HTTP client and the simulated network, in bytes.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// A replica's way to receivers of webhooks: HTTP/1.1 as it speaks it, up to this host's end of the network, which carries
-/// requests.
+/// A replica's connector to webhook receivers. The replica speaks real HTTP/1.1 to a local bridge, which sends the
+/// requests over the simulated network.
 #[derive(Debug)]
 pub struct SimOutside(pub Port);
 
 #[async_trait::async_trait]
 impl Outside for SimOutside {
     async fn resolve(&self, host: &str, _port: u16) -> io::Result<Vec<SocketAddr>> {
-        Err(io::Error::new(io::ErrorKind::NotFound, format!("nobody is called {host}")))
+        Err(io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("cannot resolve {host}: the simulation has no DNS"),
+        ))
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn ByteStream>> {
@@ -40,11 +43,11 @@ impl Outside for SimOutside {
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         let carry = service_fn(move |request: Request<Incoming>| {
             let mut channel = channel.clone();
-            // What fails ends the connection, as it would on the way.
+            // An error closes the connection, as a real network failure would.
             async move { channel.call(request.map(|body| Body::new(body.map_err(io::Error::other)))).await }
         });
         tokio::spawn(async move {
-            // Whoever made the connection hears of its end.
+            // The client notices when the connection closes, so the error can be ignored.
             let _ = http1::Builder::new().serve_connection(TokioIo::new(far), carry).await;
         });
         Ok(Box::new(near))

@@ -3,36 +3,36 @@ use bytes::Bytes;
 use http::HeaderMap;
 use std::sync::Arc;
 
-/// Names a connection for ever.
+/// The ID of a connection. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub(in crate::sim) u64);
 
-/// Names a call on its connection.
+/// The ID of a call within its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub(super) u32);
 
 impl StreamId {
-    /// What belongs to no call.
+    /// The stream ID of packets that belong to no call.
     pub(super) const NONE: Self = Self(0);
     const COPY: u32 = 1 << 31;
 
-    /// The call that this is, or is a copy of.
+    /// Returns the ID of the original call, even if this is a duplicate.
     pub(super) fn original(self) -> Self {
         Self(self.0 & !Self::COPY)
     }
 
-    /// The name of a request's second arrival, to which nobody waits for an answer.
+    /// Returns the ID for a duplicate of this call. No caller waits for the duplicate's response.
     pub(super) fn copy(self) -> Self {
         Self(self.0 | Self::COPY)
     }
 }
 
-/// An end of a connection.
+/// One end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum End {
-    /// Which made it.
+    /// The end that opened the connection.
     Client,
-    /// Which took it.
+    /// The end that accepted the connection.
     Server,
 }
 
@@ -52,26 +52,26 @@ impl End {
     }
 }
 
-/// What travels.
+/// The unit of delivery in the simulated network.
 #[derive(Clone, Debug)]
 pub struct Packet {
     pub(super) connection: ConnectionId,
-    /// Which end gets it.
+    /// The receiving end.
     pub(super) to: End,
     pub(super) stream: StreamId,
     pub(super) content: Content,
 }
 
-/// What a packet says.
+/// The payload of a packet.
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// A client asks for a connection to whoever listens at this address.
+    /// A connection request, with the destination address and the calling host.
     Connect(Arc<str>, HostId),
-    /// It has one.
+    /// The server accepted the connection.
     Accepted,
-    /// Nobody listens there.
+    /// No server listens at the address.
     Refused,
-    /// The connection is gone.
+    /// The connection was lost, for this reason.
     Lost(&'static str),
     /// The head of a request.
     Request(Box<http::request::Parts>),
@@ -83,14 +83,14 @@ pub enum Content {
     Trailers(HeaderMap),
     /// The end of a body.
     Finished,
-    /// Whoever sent the stream has given it up.
+    /// The sender aborted the stream.
     Reset(tonic::Code),
-    /// The receiver of a body has taken this much of it.
+    /// Flow-control credit: the receiver of a body has consumed this many bytes.
     Credit(u32),
 }
 
 impl Content {
-    /// A message as gRPC sends it.
+    /// Encodes a message with its gRPC prefix.
     #[cfg(test)]
     pub(super) fn framed(message: &impl prost::Message) -> Self {
         use bytes::BufMut as _;
@@ -101,7 +101,7 @@ impl Content {
         Self::Data(bytes.into())
     }
 
-    /// For the trace.
+    /// Returns the payload's kind, for the trace.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Connect(..) => "connect",
@@ -118,7 +118,7 @@ impl Content {
         }
     }
 
-    /// For the hash of the trace.
+    /// Returns the bytes to include in the trace hash.
     pub(super) fn bytes(&self) -> &[u8] {
         match self {
             Self::Data(bytes) => bytes,

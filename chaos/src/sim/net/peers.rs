@@ -1,27 +1,27 @@
 use super::channel::{ChannelSettings, SimChannel};
-use super::port::{Admit, Port};
+use super::port::{AdmitHook, Port};
 use crate::sim::host::HostId;
 use mux_raft::network::{CallerId, Lane, Net, PeerChannel};
 use mux_raft::types::ReplicaId;
 use std::sync::Arc;
 use tonic::Status;
 
-/// How a replica on a host reaches the others.
+/// A replica's connections to the other replicas.
 #[derive(Clone, Debug)]
 pub struct RaftNet {
     port: Port,
 }
 
 impl RaftNet {
-    /// From this host.
+    /// Creates the connector for a host.
     #[must_use]
     pub fn new(port: Port) -> Self {
         Self { port }
     }
 
-    /// Tells a replica who calls it, in place of a certificate: the replica that runs on the host.
+    /// Returns a hook that identifies the calling replica by its host, in place of a TLS certificate.
     #[must_use]
-    pub fn admit(replica_on: impl Fn(HostId) -> Option<ReplicaId> + Send + Sync + 'static) -> Admit {
+    pub fn admit(replica_on: impl Fn(HostId) -> Option<ReplicaId> + Send + Sync + 'static) -> AdmitHook {
         Arc::new(move |host, extensions| {
             if let Some(replica) = replica_on(host) {
                 extensions.insert(CallerId(replica));
@@ -31,7 +31,7 @@ impl RaftNet {
 }
 
 impl Net for RaftNet {
-    /// The lanes are different connections because each is asked for once.
+    /// Creates a channel. Each lane is requested once, so each gets its own connection.
     fn channel(&self, _target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
         Ok(PeerChannel::new(SimChannel::new(self.port.clone(), address, ChannelSettings::REPLICAS)))
     }

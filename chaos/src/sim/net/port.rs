@@ -1,4 +1,4 @@
-use super::body::{Call, IncomingBody};
+use super::body::{CallGuard, IncomingBody};
 use super::conditions::KeepAlive;
 use super::network::Network;
 use super::packet::{ConnectionId, Content, End, Packet, StreamId};
@@ -19,10 +19,10 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::Service as _;
 
-/// Marks a request, which has its [`ConnectionId`] already, with who called.
-pub type Admit = Arc<dyn Fn(HostId, &mut http::Extensions) + Send + Sync>;
+/// A hook that adds the caller's identity to a request. The request already has its [`ConnectionId`].
+pub type AdmitHook = Arc<dyn Fn(HostId, &mut http::Extensions) + Send + Sync>;
 
-/// A host's end of the network, for as long as its process lives. Clones share it.
+/// A host's network endpoint, which lives as long as its process. Clones share the same endpoint.
 #[derive(Clone)]
 pub struct Port {
     shared: Arc<Shared>,
@@ -39,25 +39,25 @@ struct Shared {
 #[derive(Default)]
 struct State {
     listeners: BTreeMap<Arc<str>, Listener>,
-    /// Connections that this host asked for.
+    /// The outgoing connections that are being established.
     connecting: BTreeMap<ConnectionId, oneshot::Sender<bool>>,
-    /// Those it made.
+    /// The established outgoing connections.
     made: BTreeSet<ConnectionId>,
-    /// Those it took: what listens there, and who called.
+    /// The accepted connections, each with its listen address and calling host.
     taken: BTreeMap<ConnectionId, (Arc<str>, HostId)>,
     streams: BTreeMap<StreamKey, Stream>,
     last_stream: u32,
 }
 
-/// A response ended with its connection.
+/// The error for a response that was cut off by a connection loss.
 #[derive(Debug, thiserror::Error)]
 #[error("the response did not arrive: {0}")]
-pub(super) struct Broken(#[source] pub(super) Status);
+pub(super) struct ConnectionLost(#[source] pub(super) Status);
 
 #[derive(Clone)]
 struct Listener {
     routes: Routes,
-    admit: Admit,
+    admit: AdmitHook,
 }
 
 impl fmt::Debug for Port {
@@ -72,12 +72,12 @@ impl Port {
         Self { shared: Arc::new(Shared { host, network, clock, state, cut }) }
     }
 
-    /// Serves what is called at this address, which the network must know.
-    pub fn listen(&self, address: &str, routes: Routes, admit: Admit) {
+    /// Serves `routes` at this address, which must be registered with the network.
+    pub fn listen(&self, address: &str, routes: Routes, admit: AdmitHook) {
         self.shared.state.lock().listeners.insert(address.into(), Listener { routes, admit });
     }
 
-    /// Refuses calls at this address from now on, and ends those under way.
+    /// Stops listening at this address and aborts the calls in flight.
     pub fn hang_up(&self, address: &str) {
         self.shared.state.lock().listeners.remove(address);
         let at_it = |(id, (taken, _)): (&ConnectionId, &(Arc<str>, HostId))| {
@@ -90,30 +90,30 @@ impl Port {
         }
     }
 
-    /// From now on nothing leaves this host: whatever its tasks still do, it is dead.
+    /// Disconnects the host: nothing that its tasks send from now on reaches the network.
     pub fn cut(&self) {
         self.shared.cut.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it was cut.
+    /// Returns whether [`Port::cut`] was called.
     #[must_use]
     pub fn is_cut(&self) -> bool {
         self.shared.cut.load(Ordering::Relaxed)
     }
 
-    /// Whose it is.
+    /// Returns the ID of the port's host.
     #[must_use]
     pub fn host(&self) -> HostId {
         self.shared.host
     }
 
-    /// The time in the world. Only inside of the process.
+    /// Returns the simulated time. Call this only inside the process's runtime.
     #[must_use]
     pub fn now(&self) -> SimTime {
         self.shared.clock.now()
     }
 
-    /// Drops everything that is kept for services and calls.
+    /// Drops all listeners, connections and calls.
     pub(in crate::sim) fn clear(&self) {
         let state = std::mem::take(&mut *self.shared.state.lock());
         drop(state);
@@ -125,7 +125,7 @@ impl Port {
         }
     }
 
-    /// Asks for a connection. The receiver says whether it was accepted.
+    /// Starts a connection attempt. The receiver yields whether the server accepted it.
     pub(super) fn connect(
         &self,
         address: &Arc<str>,
@@ -138,7 +138,7 @@ impl Port {
         (id, waiting)
     }
 
-    /// Gives up a connection that was asked for.
+    /// Abandons a connection attempt.
     pub(super) fn abandon(&self, id: ConnectionId) {
         self.shared.state.lock().connecting.remove(&id);
         if !self.is_cut() {
@@ -146,7 +146,7 @@ impl Port {
         }
     }
 
-    /// Whether this host can call on a connection.
+    /// Returns whether this outgoing connection is established.
     pub(super) fn is_connected(&self, id: ConnectionId) -> bool {
         self.shared.state.lock().made.contains(&id)
     }
@@ -158,12 +158,12 @@ impl Port {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
-        // What tonic notes there is for its own use, and does not travel.
+        // Request extensions are local to tonic and are not sent.
         head.extensions.clear();
         let (response, waiting) = oneshot::channel();
         let (frames, incoming) = mpsc::unbounded_channel();
         let (key, credit) = self.open_stream(connection, frames, response)?;
-        let call = Call::new(self.clone(), key);
+        let call = CallGuard::new(self.clone(), key);
         self.send(key, Content::Request(Box::new(head)));
         if body.is_end_stream() {
             self.send(key, Content::Finished);
@@ -177,8 +177,8 @@ impl Port {
         let gone = || Status::unavailable("the connection was lost");
         let head = waiting.await.map_err(|_| gone())??;
         let body = IncomingBody::new(incoming, self.clone(), key, Some(call));
-        // With a source, by which a caller tells what became of the connection from what the server says.
-        let body = body.map_err(Broken);
+        // Wrap the error as a source, so that the caller can distinguish a connection failure from a server status.
+        let body = body.map_err(ConnectionLost);
         Ok(http::Response::from_parts(head, Body::new(body)))
     }
 
@@ -207,19 +207,19 @@ impl Port {
         }
     }
 
-    /// The client does not want the rest of a call.
+    /// Cancels a client's call.
     pub(super) fn cancel(&self, key: StreamKey) {
         let stream = self.shared.state.lock().streams.remove(&key);
         if let Some(stream) = stream {
             stream.fail(Code::Cancelled, "cancelled");
-            // When the process dies its tasks are dropped: that tells nobody anything.
+            // A crash also drops the tasks, but must not notify the server.
             if !self.is_cut() {
                 self.send(key, Content::Reset(Code::Cancelled));
             }
         }
     }
 
-    /// Takes what has arrived. Inside of the process.
+    /// Handles an arriving packet. Call this only inside the process's runtime.
     pub(in crate::sim) fn deliver(&self, packet: Packet) {
         let key = packet.key();
         let (connection, end, _) = key;
@@ -265,7 +265,7 @@ impl Port {
         trace.digest(self.now(), column, &[content.name().as_bytes(), &connection, &stream, content.bytes()]);
     }
 
-    /// Somebody asks for a connection.
+    /// Accepts or refuses an incoming connection.
     fn take(&self, id: ConnectionId, address: Arc<str>, caller: HostId) {
         let listens = {
             let mut state = self.shared.state.lock();
@@ -296,7 +296,7 @@ impl Port {
         }
     }
 
-    /// A connection is gone, and with it all its streams.
+    /// Removes a lost connection and fails all of its streams.
     fn lost(&self, id: ConnectionId, end: End, why: &str) {
         let (waiting, streams) = {
             let mut state = self.shared.state.lock();
@@ -317,7 +317,7 @@ impl Port {
         }
     }
 
-    /// Gives a request to the service that it is for.
+    /// Dispatches a request to its service.
     fn serve(&self, key: StreamKey, mut head: http::request::Parts) {
         let (connection, end, _) = key;
         let (frames, incoming) = mpsc::unbounded_channel();
@@ -352,7 +352,7 @@ impl Port {
     fn arrived(&self, key: StreamKey, frame: Frame<Bytes>) {
         let state = self.shared.state.lock();
         if let Some(body) = state.streams.get(&key).and_then(|stream| stream.body.as_ref()) {
-            // Whoever reads it may not want the rest.
+            // The reader may have dropped the body.
             let _ = body.send(Ok(frame));
         }
     }
@@ -361,7 +361,7 @@ impl Port {
         let mut state = self.shared.state.lock();
         let (_, end, _) = key;
         match end {
-            // With the response the call is over, whatever of the request was not sent.
+            // The end of the response completes the call, even if part of the request was not sent.
             End::Client => {
                 let stream = state.streams.remove(&key);
                 drop(state);

@@ -9,27 +9,28 @@ use tokio::task::AbortHandle;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// What one side of a stream may send ahead of the receiver, as in production between replicas.
+/// The flow-control window of a stream, in bytes. Replicas use the same size in production.
 pub(super) const WINDOW_BYTES: u32 = 2 << 20;
-/// What a frame costs of the window beside its bytes, so that empty ones are bounded too.
+/// The window overhead of each frame, in bytes, so that the number of empty frames is bounded too.
 pub(super) const FRAME_BYTES: u32 = 64;
 
-/// Names an end of a stream within a host.
+/// The key of one end of a stream within a host.
 pub(super) type StreamKey = (ConnectionId, End, StreamId);
 
-/// What waits for the response's head.
+/// The sender that delivers the response head to the waiting caller.
 pub(super) type HeadSender = oneshot::Sender<Result<http::response::Parts, Status>>;
 
-/// An end of a stream, as its port keeps it.
+/// A port's state for one end of a stream.
 #[derive(Debug)]
 pub(super) struct Stream {
-    /// At the client, until it is there.
+    /// The sender for the response head. Set on the client side until the head arrives.
     pub(super) head: Option<HeadSender>,
-    /// What arrives of the body. Unbounded, since the window bounds it. None: it has ended.
+    /// The sender for incoming body frames, or `None` once the body has ended. The flow-control window bounds this
+    /// channel.
     pub(super) body: Option<mpsc::UnboundedSender<Result<Frame<Bytes>, Status>>>,
-    /// What may still be sent.
+    /// The remaining send window, in bytes.
     pub(super) credit: Arc<Semaphore>,
-    /// At the server what serves it, at the client what sends the body.
+    /// The task that handles the call (server side) or sends the request body (client side).
     pub(super) task: Option<AbortHandle>,
 }
 
@@ -40,12 +41,12 @@ impl Stream {
         Self { head: None, body: Some(body), credit, task: None }
     }
 
-    /// Ends it for this reason, wherever it is.
+    /// Aborts the stream with this status, at any stage of the call.
     pub(super) fn fail(self, code: Code, reason: &str) {
         if let Some(task) = self.task {
             task.abort();
         }
-        // Nobody may be waiting any more.
+        // The receivers may already have been dropped.
         if let Some(head) = self.head {
             let _ = head.send(Err(Status::new(code, reason)));
         }
@@ -55,8 +56,8 @@ impl Stream {
     }
 }
 
-/// Sends a body, frame by frame, as far as the receiver lets it. True: all of it, or it cannot be sent any more; false:
-/// the body failed.
+/// Sends a body frame by frame, subject to flow control. Returns false if the body itself failed, and true if it was
+/// sent completely or can no longer be sent.
 pub(super) async fn send_body(port: &Port, key: StreamKey, credit: &Semaphore, mut body: Body) -> bool {
     while let Some(frame) = body.frame().await {
         let Ok(frame) = frame else {
@@ -80,19 +81,19 @@ pub(super) async fn send_body(port: &Port, key: StreamKey, credit: &Semaphore, m
     true
 }
 
-/// What a frame takes of the window.
+/// Returns the number of window bytes that a frame uses.
 pub(super) fn cost(data: &Bytes) -> u32 {
-    // One that is larger than the window goes alone.
+    // A frame that is larger than the window uses the whole window.
     u32::try_from(data.len()).unwrap_or(u32::MAX).saturating_add(FRAME_BYTES).min(WINDOW_BYTES)
 }
 
 impl Packet {
-    /// For the other end of this stream.
+    /// Creates a packet for the other end of this stream.
     pub(super) fn from_end((connection, end, stream): StreamKey, content: Content) -> Self {
         Self { connection, to: end.other(), stream, content }
     }
 
-    /// The stream it belongs to where it arrives.
+    /// Returns the key of the packet's stream at the receiving host.
     pub(super) fn key(&self) -> StreamKey {
         (self.connection, self.to, self.stream)
     }

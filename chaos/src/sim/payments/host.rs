@@ -1,6 +1,6 @@
 use super::Payments;
-use super::play::Player;
-use super::{books, fresh};
+use super::runner::PaymentRunner;
+use super::{after_recovery, replica_views};
 use crate::cluster::ReplicaClient;
 use crate::nemesis::clients::watcher::Watcher;
 use crate::nemesis::clients::{Clients, application, roster::Roster};
@@ -18,27 +18,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A patient client's connection to the API.
+/// The settings for API connections, with generous timeouts.
 const API: ChannelSettings = ChannelSettings {
     connect_timeout: Duration::from_secs(2),
     client: KeepAlive { interval: Duration::from_secs(10), timeout: Duration::from_secs(5) },
     server: KeepAlive { interval: Duration::from_secs(10), timeout: Duration::from_secs(5) },
 };
 
-/// So that a run sees sets that time out.
+/// The cluster's timeouts in milliseconds, short enough for HTLC sets to time out within a run.
 const MPP_TIMEOUT_MS: u64 = 8_000;
 const ACCEPT_TIMEOUT_MS: u64 = 12_000;
 
-/// The application leaves so many accepted sets alone: they are given back, and their invoices are payable again.
+/// The fraction of accepted HTLC sets that the application ignores. They are failed back, and their invoices become
+/// payable again.
 const OVERLOOKS: f64 = 0.2;
 
-/// Before a call that came to nothing is repeated.
+/// The delay before retrying a failed call.
 const TRY_AGAIN: Duration = Duration::from_millis(200);
 
-/// Who pay: enough that one who remembers a refusal does not keep the others from paying.
+/// The number of payers. With several, one that remembers a rejection does not stop all payments.
 const PAYERS: usize = 8;
 
-/// Payments under way at a time, at most.
+/// The maximum number of payments in flight.
 const UNDER_WAY_MAX: usize = 12;
 
 /// The host of payers and applications.
@@ -55,7 +56,7 @@ impl fmt::Debug for PaymentsHost {
 }
 
 impl PaymentsHost {
-    /// Begins to pay through these nodes, and to use the replicas at these addresses.
+    /// Starts the host, which pays through these nodes and calls the replicas at these addresses.
     #[must_use]
     pub fn start(
         (id, network): (HostId, &Network),
@@ -65,12 +66,12 @@ impl PaymentsHost {
         replicas: Vec<(u64, String)>,
     ) -> Self {
         let mut host = Host::new(id, network.clone());
-        let main = Main { payments: payments.clone(), peers, replicas: replicas.clone() };
+        let main = PaymentsProcess { payments: payments.clone(), peers, replicas: replicas.clone() };
         host.start(now, 0, |port, _| main.run(port));
         Self { host, payments: payments.clone(), replicas }
     }
 
-    /// Lets it run until a moment.
+    /// Runs the host from `now` to `until`.
     pub fn step(&mut self, now: SimTime, until: SimTime) {
         self.host.step(now, until);
     }
@@ -95,52 +96,52 @@ impl PaymentsHost {
         receiver
     }
 
-    /// Asks all replicas for all invoices that were paid; see [`Payments::take_books`].
+    /// Starts reading all paid invoices from all replicas; see [`Payments::take_books`].
     pub fn ask_for_books(&self) {
         let (payments, replicas) = (self.payments.clone(), self.replicas.clone());
         let Some(port) = self.host.port().cloned() else { return };
         self.host.spawn(async move {
             let clients = replicas.iter().map(|(id, address)| (*id, client(&port, address)));
-            books::take(&payments, clients.collect()).await;
+            replica_views::take(&payments, clients.collect()).await;
         });
     }
 }
 
 impl PaymentsHost {
-    /// Nothing is wrong any more: something must be paid over each of these nodes; see [`Payments::paid_afresh`].
+    /// Starts payments through each of these nodes after the faults have ended; see [`Payments::paid_afresh`].
     pub fn pay_afresh(&self, peers: Vec<Arc<dyn FrontPeer>>) {
         let Some(port) = self.host.port().cloned() else { return };
         let count = peers.len();
         for (number, peer) in peers.into_iter().enumerate() {
-            // Every replica makes an invoice, every node gets one.
+            // Every replica creates an invoice, and every node carries at least one payment.
             let mut replicas: Vec<_> = self.replicas.iter().skip(number).step_by(count).collect();
             if replicas.is_empty() {
                 replicas.extend(self.replicas.get(number % self.replicas.len().max(1)));
             }
             let clients = replicas.into_iter().map(|(_, address)| client(&port, address)).collect();
             let rng = random::stream(self.payments.shared.seed, &format!("fresh {number}"));
-            let paid = fresh::pay(self.payments.clone(), clients, peer, rng);
+            let paid = after_recovery::pay(self.payments.clone(), clients, peer, rng);
             self.host.spawn(paid);
         }
         let payer = self.payments.shared.payer.lock().clone();
         if let (Some(payer), Some((_, address))) = (payer, self.replicas.first()) {
-            self.host.spawn(fresh::pay_again(self.payments.clone(), client(&port, address), payer));
+            self.host.spawn(after_recovery::pay_again(self.payments.clone(), client(&port, address), payer));
         }
     }
 }
 
-struct Main {
+struct PaymentsProcess {
     payments: Payments,
     peers: Vec<Arc<dyn FrontPeer>>,
     replicas: Vec<(u64, String)>,
 }
 
-/// A client of the replica whose API is at this address.
+/// Creates a client for the replica API at this address.
 fn client(port: &Port, address: &str) -> ReplicaClient {
     ReplicaClient::over(PeerChannel::new(SimChannel::new(port.clone(), address, API)))
 }
 
-impl Main {
+impl PaymentsProcess {
     async fn run(self, port: Port) {
         let shared = Arc::clone(&self.payments.shared);
         let seed = shared.seed;
@@ -175,12 +176,12 @@ impl Main {
         let payer =
             Payer::new(self.peers, Arc::clone(&shared.ledger), patience, rng.random()).remembering(PAYERS);
         *shared.payer.lock() = Some(payer.clone());
-        let player = Player::new(self.payments, clients, payer);
+        let player = PaymentRunner::new(self.payments, clients, payer);
         pay_for_ever(&player, &mut rng).await;
     }
 }
 
-/// The cluster's settings, made at any replica as soon as there is a leader.
+/// Updates the cluster's settings at any replica, retrying until there is a leader.
 async fn configure(roster: &Roster, auto_settle: bool, rng: &mut StdRng) {
     let settings = Settings {
         auto_settle: Some(auto_settle),
@@ -193,12 +194,12 @@ async fn configure(roster: &Roster, auto_settle: bool, rng: &mut StdRng) {
     }
 }
 
-async fn pay_for_ever(player: &Player, rng: &mut StdRng) {
+async fn pay_for_ever(player: &PaymentRunner, rng: &mut StdRng) {
     loop {
         let pause = random::interval(rng, player.pause());
         tokio::time::sleep(pause).await;
         if player.is_over() {
-            // What is under way has tasks of its own.
+            // Payments in flight continue in their own tasks.
             return std::future::pending().await;
         }
         if player.under_way() < UNDER_WAY_MAX {

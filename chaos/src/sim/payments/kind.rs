@@ -3,32 +3,32 @@ use crate::sim::swarm::PaymentMix;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
-/// A way to pay.
+/// A kind of simulated payment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// An honest payment of a stored invoice, in so many parts.
+pub enum PaymentKind {
+    /// A valid payment of a stored invoice, in this many parts.
     Pay(usize),
-    /// The same, and the application may think about it, and cancel.
+    /// A valid payment in this many parts, which the application may delay or cancel.
     TwoPhase(usize),
-    /// Of an invoice that nobody stored.
+    /// A payment of a stateless invoice, in this many parts.
     Stateless(usize),
-    /// More than asked for.
+    /// A payment of more than the invoice amount.
     Overpaid,
-    /// By two payers at once.
+    /// Two concurrent payments of one invoice.
     Twice,
-    /// Again, after it was paid.
+    /// A second payment of an invoice that is already paid.
     Again,
-    /// By somebody who does not do what the invoice says.
+    /// A payment that deviates from the invoice.
     Probe(Deviation),
-    /// After its end.
+    /// A payment of an expired invoice.
     Expired,
-    /// Cancelled meanwhile.
+    /// A payment whose invoice is cancelled while it is in flight.
     Canceled,
-    /// Not for the virtual node.
+    /// A forwarded payment that is not for the virtual node.
     Forward,
-    /// Of an invoice whose preimage its application keeps until it settles or cancels.
+    /// A payment of a hold invoice, in this many parts.
     Held(usize),
-    /// Of an invoice whose preimage its application chose.
+    /// A payment of an invoice with an application-chosen preimage, in this many parts.
     Given(usize),
 }
 
@@ -43,8 +43,8 @@ const PROBES: [Deviation; 8] = [
     Deviation::Incomplete,
 ];
 
-impl Kind {
-    /// One of them, by weight.
+impl PaymentKind {
+    /// Draws a kind according to the weights in `mix`.
     pub(super) fn draw(mix: &PaymentMix, rng: &mut StdRng) -> Self {
         let parts = rng.random_range(2..=4);
         let again = if rng.random_bool(0.5) { Self::Twice } else { Self::Again };
@@ -74,7 +74,8 @@ impl Kind {
         Self::Pay(1)
     }
 
-    /// Whether every call on the invoice is written down, and the application does with it what it likes.
+    /// Returns whether all calls on the invoice are recorded in the history, and the application may settle or cancel
+    /// it freely.
     pub(super) fn has_history(self) -> bool {
         matches!(self, Self::TwoPhase(_) | Self::Twice | Self::Canceled)
     }

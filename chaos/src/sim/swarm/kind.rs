@@ -1,27 +1,27 @@
 use serde::{Deserialize, Serialize};
 
-/// What can happen to a cluster.
+/// A kind of fault that the simulation injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum FaultKind {
-    /// A replica is killed, and comes back.
+    /// A replica is killed and restarted.
     Kill,
-    /// The leader is killed, and comes back.
+    /// The leader is killed and restarted.
     KillLeader,
-    /// A replica loses its power, and comes back.
+    /// A replica loses power and is restarted.
     PowerCut,
-    /// All replicas lose their power at once, and come back one after the other.
+    /// All replicas lose power at once and are restarted one by one.
     PowerCutAll,
-    /// The cluster is cut in two.
+    /// The network is partitioned into two groups.
     Partition,
     /// Messages between two replicas pass in one direction only.
     OneWay,
-    /// The leader cannot be reached, or reach anybody.
+    /// The leader is isolated in both directions.
     CutOffLeader,
-    /// A replica stands still.
+    /// A replica is paused.
     Pause,
-    /// The leader stands still.
+    /// The leader is paused.
     PauseLeader,
-    /// Connections break.
+    /// Connections between replicas break.
     Break,
     /// Messages between two replicas are slow.
     SlowLink,
@@ -29,76 +29,77 @@ pub enum FaultKind {
     ClockJump,
     /// A replica's disk is slow.
     SlowDisk,
-    /// A replica's disk is full, and is given room.
+    /// A replica's disk fills up, and space is freed later.
     FullDisk,
-    /// A replica's disk fails, and is well after a restart.
+    /// A replica's disk fails and works again after a restart.
     FailingDisk,
-    /// An LND node is killed, and comes back with its database; with a standby, the other one does.
+    /// An LND node is killed and restarts from its database. If it has a standby, the standby takes over.
     LndKill,
-    /// An LND node is stopped and started, in its own order.
+    /// An LND node shuts down gracefully and restarts.
     LndRestart,
     /// Connections to an LND node are reset, or stall.
     LndCut,
-    /// All peers of an LND node leave and return, several times: it offers all that is held again and again.
+    /// All peers of an LND node disconnect and reconnect several times, so the node repeatedly replays its held HTLCs.
     LndStorm,
-    /// Answers get no further than an LND node's memory, and are then lost.
+    /// An LND node keeps interceptor responses only in memory and then loses them.
     LndLosesAnswers,
-    /// A channel goes on chain with everything on it.
+    /// A channel is force-closed with its HTLCs.
     LndForceClose,
-    /// An LND node fails a held HTLC by itself, a block before it has to. Blocks come until there is one.
+    /// Blocks are mined until an LND node auto-fails a held HTLC, one block earlier than it has to.
     LndFails,
-    /// An LND node stands still.
+    /// An LND node is paused.
     LndPause,
-    /// A replica cannot reach an LND node, or the other way round, or both; mostly the one that has its link.
+    /// Traffic between an LND node and a replica, usually the link owner, is blocked in one or both directions.
     LndCutOff,
-    /// Blocks come fast, as long as nothing is decided and not settled.
+    /// Blocks are mined rapidly, as long as no decided HTLC is waiting to be settled.
     Blocks,
-    /// The leader is killed in the moment in which a set is decided.
+    /// The leader is killed at the moment when an HTLC set is decided.
     KillDecider,
-    /// A replica dies at a named point of its own code.
+    /// A replica crashes at a fault point in its code.
     CrashAtPoint,
-    /// A replica falls behind, and dies at a named point while it takes a snapshot.
+    /// A replica falls behind and crashes at a fault point while it installs a snapshot.
     CrashInInstall,
-    /// A replica loses its disk, and is replaced by one with another id.
+    /// A replica loses its disk and is replaced by one with a new ID.
     Wipe,
-    /// A replica that began with the version before this one gets this one. In runs without this fault all have it.
+    /// A replica is upgraded from the previous version. Without this fault, all replicas start with the current
+    /// version.
     Upgrade,
-    /// The leader is cut off with much that was proposed to it, comes back, and dies when that is being replaced.
+    /// The leader is isolated with many uncommitted entries, reconnects, and crashes while those entries are being
+    /// replaced.
     StaleTail,
-    /// The owner of a link hears of the log late, and has to open its stream anew.
+    /// A link owner lags behind the Raft log and has to reopen its stream.
     LaggingOwner,
-    /// Replicas that are well are removed, down to three or fewer, and join again under other ids.
+    /// Healthy replicas are removed until three or fewer remain, and rejoin with new IDs.
     Shrink,
-    /// For a while an LND node tells nobody how HTLCs end, as if each event had come while nobody listened.
+    /// An LND node temporarily drops its final HTLC events, as if no client had been subscribed.
     LndDropsFinals,
-    /// The chain loses blocks, and finds others, at once or by and by.
+    /// The chain is reorganized. The replacement blocks arrive at once or gradually.
     Reorg,
-    /// The peers of an LND node take preimages and sign nothing until HTLCs are near their end. In runs with this fault the
-    /// cluster may close channels.
+    /// The peers of an LND node receive preimages but stop signing until the HTLCs are close to expiry. Runs with this
+    /// fault allow the cluster to force-close channels.
     LndStrands,
-    /// Blocks come until HTLCs that are held are near their end, and LND fails by itself what nobody has answered.
+    /// Blocks are mined until held HTLCs are close to expiry and LND auto-fails the unanswered ones.
     LastBlocks,
-    /// The chain backend of LND nodes stands still.
+    /// The chain backend of one or all LND nodes stalls.
     BackendStops,
-    /// Thousands of blocks are found at once, and LND nodes catch up with them. Only while nothing is under way.
+    /// Thousands of blocks are mined at once, and the LND nodes catch up. This happens only while no HTLC is in flight.
     BlocksLeap,
-    /// An LND node does not say what is in its channels: it begins when it offers again what it holds.
+    /// An LND node stops listing its channels just as it replays its held HTLCs.
     ListsWait,
-    /// One replica loses its connection to the leader, and nobody else does. In runs with this fault messages are never late by
-    /// chance.
+    /// Exactly one replica loses its connection to the leader. Runs with this fault have no randomly slow messages.
     LosesLeader,
-    /// A replica is stopped in order, and comes back: it gives its links and its leadership away first.
+    /// A replica shuts down gracefully, after transferring its links and leadership, and is restarted.
     Leaves,
-    /// A replica loses its disk and comes back by itself. In runs with this fault all have names.
+    /// A replica loses its disk and rejoins automatically. In runs with this fault, all replicas have names.
     LosesNamed,
-    /// The cluster is founded by an order while one of its first members is away.
+    /// The cluster is bootstrapped with a bootstrap marker while one of its initial members is down.
     FoundedShort,
     /// A peer reconnects during a forward, settles the outgoing HTLC and withholds its revocation.
     HostilePeer,
 }
 
 impl FaultKind {
-    /// All there are.
+    /// All fault kinds.
     pub const ALL: [Self; 45] = [
         Self::Kill,
         Self::KillLeader,
@@ -147,7 +148,8 @@ impl FaultKind {
         Self::HostilePeer,
     ];
 
-    /// Came later than the others, and is drawn beside them, so that seeds without it stay what they were.
+    /// Returns whether the kind is drawn from a separate random stream. New kinds are, so that existing seeds without
+    /// them produce the same runs.
     pub(super) const fn is_late(self) -> bool {
         matches!(
             self,

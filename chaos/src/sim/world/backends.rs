@@ -1,10 +1,10 @@
-//! What LND nodes wait for: chain backends that stand still, blocks by the thousand to catch up with, databases that are busy.
+//! Faults that make LND nodes wait: stalled chain backends, thousands of blocks to catch up with, and busy databases.
 
 use super::World;
-use super::lnd_faults::LndEnd;
+use super::lnd_faults::LndFaultStep;
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
-use crate::sim::lnd::{LndHost, Running};
+use crate::sim::lnd::{LndHost, RunningLnd};
 use crate::sim::time::SimTime;
 use mux_proto::lndsim::v1::{HtlcEntry, SetChainViewRequest, SetFlagsRequest, StopChainBackendRequest};
 use mux_raft::types::BlockHeight;
@@ -12,38 +12,38 @@ use rand::Rng as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Blocks that are found while a node hears of none, at most. In the times that a simulation has it would be none or one; the
-/// cluster counts on six (`UNSEEN_BLOCKS_MIN` in `mux_raft::machine`).
+/// The maximum number of blocks mined while a node's backend is stalled. Realistically, a run is too short for more
+/// than one, but the cluster allows for six (`UNSEEN_BLOCKS_MIN` in `mux_raft::machine`).
 const UNSEEN_MAX: u32 = 5;
 
-/// A payer that has asked for the height pays within this time.
+/// The longest time between a payer's height query and its payment.
 const PAYS_WITHIN: Duration = Duration::from_secs(1);
 
-/// After this long everything that waited for a list of channels has gone on.
+/// The time within which everything that waited for a channel list has continued.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(5);
 
-/// Who waits.
+/// The LND nodes that have a stalled chain backend or do not list their channels.
 #[derive(Debug, Default)]
-pub(super) struct Backends {
-    /// Nodes whose chain backends stand still, and the chain's height when they stopped.
+pub(super) struct BackendFaults {
+    /// The nodes with a stalled chain backend, each with the chain height at which it stalled.
     stopped: BTreeMap<usize, BlockHeight>,
-    /// Nodes that do not list their channels, or did not until then.
+    /// The nodes that stopped listing their channels, each with the time at which it resumed, if it has.
     unlisted: BTreeMap<usize, Option<SimTime>>,
 }
 
-impl Backends {
-    /// How many blocks may be found at this height.
+impl BackendFaults {
+    /// Returns the number of blocks that may still be mined at this height.
     pub(super) fn room(&self, height: BlockHeight) -> u32 {
         let first = self.stopped.values().min();
         first.map_or(u32::MAX, |since| (since + UNSEEN_MAX).saturating_sub(height))
     }
 
-    /// Whether all nodes hear of blocks.
+    /// Returns whether all nodes receive blocks.
     pub(super) fn all_work(&self) -> bool {
         self.stopped.is_empty()
     }
 
-    /// Whether it can be that an HTLC waits for the node to list its channels.
+    /// Returns whether an HTLC may be waiting for the node to list its channels.
     pub(super) fn may_wait_for_list(&self, at: usize, now: SimTime) -> bool {
         self.unlisted
             .get(&at)
@@ -52,7 +52,7 @@ impl Backends {
 }
 
 impl World {
-    /// This node's backend stands still, or that of all: several LND nodes may have one.
+    /// Stalls the chain backend of this node, or of all nodes, because several nodes may share a backend.
     pub(super) fn stop_backend(&mut self, at: usize) -> bool {
         let all = self.faults.rng().random_bool(0.5);
         let amid_block = self.faults.rng().random_bool(0.3);
@@ -63,13 +63,14 @@ impl World {
             self.backends.stopped.insert(*at, self.chain.height());
             let request = StopChainBackendRequest { stop: true, amid_block };
             self.lnds[*at].command(Command::StopChainBackend(request));
-            self.faults.lnd_ends_in(self.now, time, LndEnd::Backend(*at));
+            self.faults.lnd_ends_in(self.now, time, LndFaultStep::Backend(*at));
         }
         self.coverage.met_times(Condition::BackendStopped, u64::from(!nodes.is_empty()));
         !nodes.is_empty()
     }
 
-    /// The node's backend goes on. One that is down would remember that it does not.
+    /// Resumes the node's backend. Returns false if the node is down, because it would restart with the backend still
+    /// stalled.
     pub(super) fn backend_goes_on(&mut self, at: usize) -> bool {
         let runs = self.lnds[at].running().is_some();
         if runs {
@@ -79,8 +80,8 @@ impl World {
         runs
     }
 
-    /// The node offers again what it holds, and does not say for a while what of it is there.
-    pub(super) fn let_lists_wait(&mut self, at: usize, node: &Running) -> bool {
+    /// Makes the node replay its held HTLCs while it temporarily does not list its channels.
+    pub(super) fn let_lists_wait(&mut self, at: usize, node: &RunningLnd) -> bool {
         if self.backends.unlisted.get(&at).is_some_and(Option::is_none) {
             return false;
         }
@@ -91,20 +92,21 @@ impl World {
         self.restart_twice(at, node.state().held_htlcs > 0)
     }
 
-    /// It lists no channels for a while, unless that is so already.
+    /// Stops the node from listing its channels for a while, unless it is already stopped.
     pub(super) fn silence_lists(&mut self, at: usize) {
         if self.backends.unlisted.get(&at).is_some_and(Option::is_none) {
             return;
         }
         self.backends.unlisted.insert(at, None);
         self.lnds[at].command(lists_wait(true));
-        // A replica that has no answer after 5 s knows that it knows nothing.
+        // A replica gives up on the channel list after 5 s, so cover both shorter and longer stalls.
         let is_long = self.faults.rng().random_bool(0.4);
         let time = self.faults.time(if is_long { 6_000..=12_000 } else { 500..=6_000 });
-        self.faults.lnd_ends_in(self.now, time, LndEnd::Lists(at));
+        self.faults.lnd_ends_in(self.now, time, LndFaultStep::Lists(at));
     }
 
-    /// It does again. One that is down would remember that it does not.
+    /// Lets the node list its channels again. Returns false if the node is down, because it would restart with the
+    /// fault still active.
     pub(super) fn lists_go_on(&mut self, at: usize) -> bool {
         let runs = self.lnds[at].running().is_some();
         if runs {
@@ -114,10 +116,10 @@ impl World {
         runs
     }
 
-    /// Thousands of blocks are found at once, as on test networks, and each node hears of them at its own pace. Only while
-    /// nothing is under way, all of which would expire.
+    /// Mines thousands of blocks at once, as happens on test networks. Each node catches up at its own pace. Does
+    /// nothing while HTLCs are in flight, because they would all expire.
     pub(super) fn leap(&mut self) -> bool {
-        let idle = |node: Running| node.ledger().htlcs.iter().all(is_over);
+        let idle = |node: RunningLnd| node.ledger().htlcs.iter().all(is_over);
         let all_idle = self.lnds.iter().all(|lnd| lnd.running().is_some_and(idle));
         if !all_idle || !self.backends.all_work() || self.any_on_chain() {
             return false;
@@ -131,7 +133,7 @@ impl World {
         let blocks = self.faults.rng().random_range(1_000..=5_000);
         self.trace.event(self.now, crate::sim::trace::WORLD, format_args!("{blocks} blocks at once"));
         let nodes: Vec<_> = self.lnds.iter().map(LndHost::node).collect();
-        nodes.into_iter().for_each(|node| self.ways.is_deaf(node, self.now + PAYS_WITHIN));
+        nodes.into_iter().for_each(|node| self.ways.mark_unavailable_until(node, self.now + PAYS_WITHIN));
         self.find_blocks(blocks);
         self.coverage.met(Condition::CaughtUp);
         true
@@ -152,9 +154,9 @@ mod tests {
 
     #[test]
     fn few_blocks_are_found_while_anybody_hears_of_none() {
-        assert_eq!(Backends::default().room(800_000), u32::MAX);
+        assert_eq!(BackendFaults::default().room(800_000), u32::MAX);
         let stopped = BTreeMap::from([(0, 800_002), (1, 800_000)]);
-        let backends = Backends { stopped, ..Backends::default() };
+        let backends = BackendFaults { stopped, ..BackendFaults::default() };
         assert_eq!([800_000, 800_004, 800_005, 800_009].map(|height| backends.room(height)), [5, 1, 0, 0]);
     }
 }

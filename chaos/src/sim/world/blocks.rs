@@ -1,11 +1,11 @@
-//! When blocks are found, and lost.
+//! Block production and chain reorganizations.
 
 use super::World;
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::LndHost;
 use crate::sim::random;
-use crate::sim::swarm::Swarm;
+use crate::sim::swarm::RunConfig;
 use crate::sim::time::SimTime;
 use crate::sim::trace;
 use mux_proto::lndsim::v1::{HtlcEntry, SetHeightRequest};
@@ -15,45 +15,45 @@ use rand::rngs::StdRng;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// A set that was decided this long ago and is not settled everywhere: blocks are rare until it is. Nobody promises
-/// anything if two dozen of them come between a decision and its answer.
+/// While an HTLC set that was decided this long ago is not fully settled, blocks are mined slowly. The cluster
+/// guarantees nothing if two dozen blocks arrive between a decision and its settlement.
 pub(super) const DECIDED_LONG_AGO: Duration = Duration::from_secs(4);
 const THEN_A_BLOCK_EVERY: Duration = Duration::from_secs(12);
 
-/// Between the blocks of a storm. A node that was not heard of for 3 s decides nothing, so what the cluster believes of its
-/// height is behind by fewer blocks than it keeps in hand before LND fails what is held.
+/// The block interval during a burst. Nothing is decided for a node that has been silent for 3 s, so the cluster's view
+/// of its height lags by less than the safety margin before LND's auto-fail height.
 pub(super) const STORM_EVERY: Duration = Duration::from_millis(400);
 
-/// An entry that is in a log for so long and was not applied by anybody: it may be a decision, taken by what was known when it
-/// was made. None of it is seen, and it counts: its blocks have begun.
+/// An entry that stays unapplied in a Raft log for this long is treated as a possible decision. It would be based on
+/// the height known when it was proposed, so its safety margin is already being used up.
 const MAYBE_DECIDED: Duration = Duration::from_secs(1);
 
-/// So many blocks before the first expiry the chain jumps at most, and goes on fast: the cluster gives up what is undecided
-/// when there are a few less, and LND fails what is held when 19 are left.
+/// The chain jumps to at most this many blocks before the earliest expiry and continues in a burst. The cluster fails
+/// undecided HTLCs a few blocks later, and LND auto-fails held HTLCs when 19 blocks are left.
 const LAST: u32 = 34;
 
-/// Blocks that a reorganisation replaces.
+/// The number of blocks that a reorganization replaces.
 const REPLACED: RangeInclusive<u32> = 1..=6;
 
-/// When blocks are found.
+/// The schedule for mining blocks.
 #[derive(Debug)]
-pub(super) struct Blocks {
+pub(super) struct BlockSchedule {
     rng: StdRng,
     mean: Duration,
     next: SimTime,
     last: SimTime,
-    /// Still to come, fast.
+    /// The number of blocks left in the current burst.
     fast: u32,
-    /// Blocks come only from [`World::find_blocks`].
+    /// Whether scheduled mining is off, so that blocks come only from [`World::find_blocks`].
     pub(super) is_stopped: bool,
-    /// An LND node is to fail the first HTLC that can be failed.
+    /// Whether an LND node should auto-fail the first eligible HTLC.
     pub(super) fails_one: bool,
-    /// An entry that nobody had applied at this moment.
+    /// An entry that no replica has applied, and the time at which it was first seen.
     unapplied: Option<(LogIndex, SimTime)>,
 }
 
-impl Blocks {
-    pub(super) fn new(swarm: &Swarm) -> Self {
+impl BlockSchedule {
+    pub(super) fn new(swarm: &RunConfig) -> Self {
         let mut rng = random::stream(swarm.seed, "blocks");
         let mean = Duration::from_millis(swarm.lnds.block_ms);
         let next = SimTime::ZERO + random::interval(&mut rng, mean);
@@ -69,12 +69,12 @@ impl Blocks {
         }
     }
 
-    /// So many more come fast.
+    /// Adds blocks to the current burst.
     pub(super) fn storm(&mut self, blocks: u32) {
         self.fast += blocks;
     }
 
-    /// None comes fast any more, and nothing is waited for.
+    /// Ends the burst and cancels a pending auto-fail.
     pub(super) fn calm(&mut self) {
         self.fast = 0;
         self.fails_one = false;
@@ -82,7 +82,7 @@ impl Blocks {
 }
 
 impl World {
-    /// Blocks that are due.
+    /// Mines a block if one is due.
     pub(super) fn find_blocks_in_time(&mut self) {
         let now = self.now;
         if self.blocks.is_stopped || (now < self.blocks.next && self.blocks.fast == 0) {
@@ -103,13 +103,13 @@ impl World {
         }
         blocks.last = now;
         self.find_blocks(1);
-        // What may be decided must not be failed.
+        // An HTLC that may already be decided must not be failed.
         if !decided {
             self.fail_one_when_asked();
         }
     }
 
-    /// Whether something may be decided that nobody has applied yet, because there is no majority.
+    /// Returns whether the Raft log may contain a decision that is unapplied for lack of a quorum.
     fn may_have_decided(&mut self) -> bool {
         let (now, applied) = (self.now, self.watch.entries());
         let waits = self.blocks.unapplied.filter(|(index, _)| *index > applied);
@@ -120,13 +120,13 @@ impl World {
         self.blocks.unapplied.is_some_and(|(_, since)| now.since(since) > MAYBE_DECIDED)
     }
 
-    /// Whether something may be decided that nobody has applied yet, because nobody leads.
+    /// Returns whether the Raft log may contain a decision that is unapplied for lack of a leader.
     fn waits_for_a_leader(&self) -> bool {
         let applied = self.watch.entries();
         self.leader().is_none() && self.hosts.iter().any(|host| host.disk().last_log_index() > applied)
     }
 
-    /// Every node sees them that runs; the others when they are back.
+    /// Mines blocks. Running nodes see them at once, and the others when they restart.
     pub(super) fn find_blocks(&mut self, blocks: u32) {
         self.chain.grow(blocks.min(self.backends.room(self.chain.height())));
         self.show_height();
@@ -140,8 +140,8 @@ impl World {
         }
     }
 
-    /// The chain goes on from an earlier block: with as many others at once, as when a miner shows a branch of its own; or they
-    /// come by and by, as when an LND node goes to a backend that is behind.
+    /// Reorganizes the chain. The replacement blocks arrive at once, as when a miner publishes a competing branch, or
+    /// gradually, as when an LND node switches to a lagging backend.
     pub(super) fn reorganise(&mut self) -> bool {
         if !self.backends.all_work() {
             return false;
@@ -165,7 +165,7 @@ impl World {
         true
     }
 
-    /// Undecided HTLCs come near their end, unless something is decided and not settled.
+    /// Mines blocks until undecided HTLCs are close to expiry, unless a decided HTLC is not settled yet.
     pub(super) fn hurry_to_the_end(&mut self) -> bool {
         let undecided = |htlc: &HtlcEntry| htlc.offers > 0 && htlc.answers.is_empty();
         let nodes = self.lnds.iter().filter_map(LndHost::running);

@@ -1,53 +1,58 @@
-//! A decision as the state tells it that took it, and what it must not leave undecided.
+//! Checks each settle decision against the state that made it, and detects HTLC sets that stay undecided for too long.
 
 use mux_raft::machine::State;
 use mux_raft::machine::model::{Event, EventKind, Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::types::{LogIndex, Msat};
 
-/// The entry that decided what an event tells of, unless the set is final, and archived, by now.
+/// Returns the index of the entry that made this event's decision, or `None` if the HTLC set is already final and
+/// archived.
 pub(super) fn entry_of(state: &State, event: &Event) -> Option<LogIndex> {
     parts(state, event)?.first().map(|part| part.decided_at_index).filter(|index| *index > 0)
 }
 
-/// What must not be of the set whose decision this event tells of.
+/// Returns the violations in the decision that this event reports.
 pub(super) fn look_at(state: &State, event: &Event) -> Vec<String> {
     [amount(state, event), verdicts(state, event), deadline(state, event)].into_iter().flatten().collect()
 }
 
-/// The decided set's parts that the state knows.
+/// Returns the parts of the decided HTLC set that are still in the state.
 fn parts<'a>(state: &'a State, event: &Event) -> Option<Vec<&'a Htlc>> {
     let EventKind::Settling { .. } = &event.kind else { return None };
     let set = state.invoice(&event.hash)?.set.as_ref()?;
     Some(set.parts.iter().filter_map(|key| state.htlc(key)).collect())
 }
 
-/// A set is decided that is worth less than was asked for, or more than twice that (BOLT 4, "Requirements" of the final
-/// node), or less than its payer announced.
+/// Checks that the decided amount is at least the invoice amount and the payer's announced total, and at most twice the
+/// invoice amount (BOLT 4, requirements for the final node).
 fn amount(state: &State, event: &Event) -> Option<String> {
     let EventKind::Settling { amount_msat, .. } = &event.kind else { return None };
     let invoice = state.invoice(&event.hash)?;
     let (asked, announced) =
         (invoice.terms.amount_msat, invoice.set.as_ref().map(|set| set.total_msat).unwrap_or_default());
     (!fits(*amount_msat, asked, announced)).then(|| {
-        format!("{amount_msat} settle {}, for which {asked} were asked, {announced} announced", event.hash)
+        format!("invoice {} was settled with {amount_msat}, but asks for {asked} and the payer announced {announced}", event.hash)
     })
 }
 
-/// Whether this much settles an invoice that asks for so much (0: for any amount), of which the payer announced so much.
+/// Returns whether `amount` may settle an invoice for `asked` (0 means any amount) when the payer announced the total
+/// `announced`.
 fn fits(amount: Msat, asked: Msat, announced: Msat) -> bool {
     let enough = amount.0 > 0 && amount >= asked.max(announced);
     enough && (asked.0 == 0 || amount.0 <= asked.0.saturating_mul(2))
 }
 
-/// One set has one verdict.
+/// Checks that every part of a decided HTLC set is to be settled.
 fn verdicts(state: &State, event: &Event) -> Option<String> {
     let differs = |part: &&Htlc| part.verdict != Some(Verdict::Settle);
     let other = parts(state, event)?.into_iter().find(differs)?;
-    Some(format!("{} of the decided set of {} has the verdict {:?}", other.key, event.hash, other.verdict))
+    Some(format!(
+        "HTLC {} in the settling set of invoice {} has the decision {:?}",
+        other.key, event.hash, other.verdict
+    ))
 }
 
-/// A part is so near to its expiry that LND fails it by itself (`invoices`, the interceptor's auto-fail), by the height that
-/// the state knew. Later entries may have brought another height.
+/// Checks that no part had reached LND's auto-fail height, according to the height in the state. The check is skipped
+/// if later entries were applied, because they may have changed the height.
 fn deadline(state: &State, event: &Event) -> Option<String> {
     if entry_of(state, event)? != state.applied().index {
         return None;
@@ -57,13 +62,16 @@ fn deadline(state: &State, event: &Event) -> Option<String> {
         let fails_at = part.incoming_expiry.saturating_sub(LND_INTERCEPT_DELTA);
         let late = height >= fails_at;
         late.then(|| {
-            format!("{} was decided at height {height}: LND fails {} at {fails_at}", event.hash, part.key)
+            format!(
+                "invoice {} was decided at height {height}, but LND fails HTLC {} at height {fails_at}",
+                event.hash, part.key
+            )
         })
     })
 }
 
-/// A set that waits although LND fails a part of it by itself at the height that the state knows, and believes: it was to be
-/// failed before (docs/promises.md).
+/// Finds an undecided HTLC set with a part that has reached LND's auto-fail height, according to a height that the
+/// state trusts. The cluster must fail such a set earlier (docs/promises.md).
 pub(super) fn overdue(state: &State) -> Option<String> {
     state.undecided_sets().find_map(|invoice| {
         let parts = invoice.set.iter().flat_map(|set| &set.parts).filter_map(|key| state.htlc(key));
@@ -74,7 +82,7 @@ pub(super) fn overdue(state: &State) -> Option<String> {
             let late = height >= fails_at;
             late.then(|| {
                 let hash = invoice.hash;
-                format!("the set of {hash} waits at height {height}: LND fails {} at {fails_at}", part.key)
+                format!("invoice {hash} is still undecided at height {height}, but LND fails HTLC {} at height {fails_at}", part.key)
             })
         })
     })

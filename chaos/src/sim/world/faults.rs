@@ -1,10 +1,10 @@
 use super::World;
-use super::lnd_faults::LndEnd;
-use super::replica_host::{ReplicaHost, Seen};
-use super::stale::StaleTail;
+use super::lnd_faults::LndFaultStep;
+use super::replica_host::{ReplicaHost, RunningReplica};
+use super::stale_replicas::StaleTail;
 use crate::sim::coverage::Condition;
-use crate::sim::disk::{Latency, Mood};
-use crate::sim::host::{Ending, HostId};
+use crate::sim::disk::{DiskHealth, Latency};
+use crate::sim::host::{CrashKind, HostId};
 use crate::sim::random;
 use crate::sim::swarm::FaultKind;
 use crate::sim::time::SimTime;
@@ -16,42 +16,42 @@ use rand::seq::SliceRandom as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A replica stops soon after its disk has failed, or not at all.
+/// The time after the end of a disk fault within which a replica may still stop because of it.
 const NOTICED_WITHIN: Duration = Duration::from_secs(1);
 
-/// What is wrong at the moment, and until when.
+/// The active faults and their scheduled ends.
 #[derive(Debug)]
 pub(super) struct Faults {
     pub(super) rng: StdRng,
-    /// In the order in which they end.
-    ends: BTreeMap<(SimTime, u64), End>,
+    /// The actions that end faults, ordered by time.
+    ends: BTreeMap<(SimTime, u64), FaultEnd>,
     count: u64,
     counts: BTreeMap<FaultKind, u64>,
-    /// Disks that fail, or failed until a moment, for which their processes may stop.
+    /// The hosts with a disk fault that justifies a stop, each with the time at which the fault ended, if it has.
     blamed: BTreeMap<HostId, (Condition, Option<SimTime>)>,
-    /// Leaders on smaller sides, as long as nobody else was seen to lead.
-    cut_off: Vec<CutOff>,
+    /// The leaders in a minority partition for which no successor has been seen yet.
+    cut_off: Vec<IsolatedLeader>,
 }
 
-/// A leader that hears nothing of a majority.
+/// A leader that is cut off from the majority.
 #[derive(Debug)]
-struct CutOff {
+struct IsolatedLeader {
     at: usize,
-    /// In which it leads.
+    /// The leader's term.
     term: u64,
-    /// What does not pass.
+    /// The blocked network directions.
     links: Vec<(HostId, HostId)>,
 }
 
-/// What ends a fault.
+/// An action that ends a fault.
 #[derive(Clone, Debug)]
-enum End {
+enum FaultEnd {
     Start(usize),
     Release(Vec<(HostId, HostId)>),
     Resume(usize),
     Conditions(HostId, HostId),
     Disk(usize),
-    Lnd(LndEnd),
+    Lnd(LndFaultStep),
 }
 
 impl Faults {
@@ -66,51 +66,52 @@ impl Faults {
         }
     }
 
-    /// What happened, by kind.
+    /// Returns the number of injected faults by kind.
     pub(super) fn counts(&self) -> BTreeMap<FaultKind, u64> {
         self.counts.clone()
     }
 
-    /// Whether a replica may stop because of its disk: it is that bad, or was just now, and the reason is an error of the
-    /// disk's.
+    /// Returns the coverage condition if a disk fault justifies a replica's stop: the fault is active or has just
+    /// ended, and `reason` contains a disk error.
     pub(super) fn blame_disk(&self, now: SimTime, host: HostId, reason: &str) -> Option<Condition> {
         let (condition, until) = self.blamed.get(&host)?;
-        let named = Mood::ALL.into_iter().filter_map(Mood::error).any(|error| reason.contains(error));
+        let named =
+            DiskHealth::ALL.into_iter().filter_map(DiskHealth::error).any(|error| reason.contains(error));
         (named && until.is_none_or(|until| now.since(until) <= NOTICED_WITHIN)).then_some(*condition)
     }
 
-    /// A process that has ended is started again in a while.
+    /// Schedules a replica's restart after a random delay.
     pub(super) fn starts_again(&mut self, now: SimTime, at: usize) {
         let after = self.time(200..=3_000);
-        self.ends_in(now, after, End::Start(at));
+        self.ends_in(now, after, FaultEnd::Start(at));
     }
 
-    /// The same, after this time.
+    /// Schedules a replica's start after this delay.
     pub(super) fn starts_in(&mut self, now: SimTime, after: Duration, at: usize) {
-        self.ends_in(now, after, End::Start(at));
+        self.ends_in(now, after, FaultEnd::Start(at));
     }
 
-    /// An LND node's fault ends in a while.
-    pub(super) fn lnd_ends_in(&mut self, now: SimTime, time: Duration, end: LndEnd) {
-        self.ends_in(now, time, End::Lnd(end));
+    /// Schedules the next step or the end of an LND fault.
+    pub(super) fn lnd_ends_in(&mut self, now: SimTime, time: Duration, end: LndFaultStep) {
+        self.ends_in(now, time, FaultEnd::Lnd(end));
     }
 
-    /// One direction between two hosts is as it was in a while.
+    /// Schedules the restoration of the default conditions for one network direction.
     pub(super) fn conditions_end_in(&mut self, now: SimTime, time: Duration, (from, to): (HostId, HostId)) {
-        self.ends_in(now, time, End::Conditions(from, to));
+        self.ends_in(now, time, FaultEnd::Conditions(from, to));
     }
 
-    /// Where chance comes from.
+    /// Returns the random stream for faults.
     pub(super) fn rng(&mut self) -> &mut StdRng {
         &mut self.rng
     }
 
-    fn ends_in(&mut self, now: SimTime, time: Duration, end: End) {
+    fn ends_in(&mut self, now: SimTime, time: Duration, end: FaultEnd) {
         self.count += 1;
         self.ends.insert((now + time, self.count), end);
     }
 
-    fn due(&mut self, now: SimTime) -> Vec<End> {
+    fn due(&mut self, now: SimTime) -> Vec<FaultEnd> {
         let later = self.ends.split_off(&(now + Duration::from_millis(1), 0));
         std::mem::replace(&mut self.ends, later).into_values().collect()
     }
@@ -121,7 +122,7 @@ impl Faults {
 }
 
 impl World {
-    /// Begins what is due and ends what is over.
+    /// Starts and ends the faults that are due.
     pub(super) fn begin_and_end_faults(&mut self) {
         for end in self.faults.due(self.now) {
             self.end_fault(&end);
@@ -137,7 +138,7 @@ impl World {
         }
     }
 
-    /// Ends everything at once, and begins nothing more.
+    /// Ends all faults immediately and schedules no new ones.
     pub(super) fn undo_all(&mut self) {
         self.schedule.stop();
         self.points.disarm();
@@ -154,24 +155,24 @@ impl World {
             self.network.release(from, to);
             self.network.set_conditions(from, to, None);
         }
-        self.mend_lnds();
+        self.restore_lnds();
         for at in 0..self.hosts.len() {
-            self.end_fault(&End::Disk(at));
-            self.end_fault(&End::Resume(at));
-            self.end_fault(&End::Start(at));
+            self.end_fault(&FaultEnd::Disk(at));
+            self.end_fault(&FaultEnd::Resume(at));
+            self.end_fault(&FaultEnd::Start(at));
         }
     }
 
-    /// False: it cannot happen now.
+    /// Starts a fault. Returns false if its preconditions are not met.
     fn begin(&mut self, kind: FaultKind) -> bool {
         match kind {
-            FaultKind::Kill => self.end_one(None, Ending::Killed, Condition::Killed),
+            FaultKind::Kill => self.end_one(None, CrashKind::Killed, Condition::Killed),
             FaultKind::KillLeader => self.kill_leader(),
-            FaultKind::PowerCut => self.end_one(None, Ending::PowerCut, Condition::PowerCut),
+            FaultKind::PowerCut => self.end_one(None, CrashKind::PowerCut, Condition::PowerCut),
             FaultKind::PowerCutAll => {
                 let up: Vec<usize> = (0..self.hosts.len()).filter(|at| self.hosts[*at].is_up()).collect();
                 up.iter().for_each(|at| {
-                    self.end_one(Some(*at), Ending::PowerCut, Condition::PowerCut);
+                    self.end_one(Some(*at), CrashKind::PowerCut, Condition::PowerCut);
                 });
                 !up.is_empty()
             }
@@ -188,9 +189,9 @@ impl World {
             FaultKind::SlowLink => self.slow_link(),
             FaultKind::ClockJump => self.jump_clock(),
             FaultKind::SlowDisk => self.slow_disk(),
-            FaultKind::FullDisk => self.spoil_disk(Mood::Full, Condition::DiskFull),
+            FaultKind::FullDisk => self.spoil_disk(DiskHealth::Full, Condition::DiskFull),
             FaultKind::Wipe | FaultKind::LosesNamed => self.wipe_one(),
-            // It was so when the run began.
+            // This fault is set up at the start of the run.
             FaultKind::FoundedShort => false,
             FaultKind::Upgrade => self.upgrade_one(),
             FaultKind::Leaves => self.let_one_leave(),
@@ -199,19 +200,19 @@ impl World {
             FaultKind::LaggingOwner => self.let_owner_lag(),
             FaultKind::CrashAtPoint => self.points.arm(self.now, &mut self.faults.rng),
             FaultKind::CrashInInstall => self.fall_behind_and_crash(),
-            FaultKind::FailingDisk => self.spoil_disk(Mood::Fails, Condition::DiskFailed),
+            FaultKind::FailingDisk => self.spoil_disk(DiskHealth::Fails, Condition::DiskFailed),
             kind => self.begin_lnd_fault(kind),
         }
     }
 
-    fn end_fault(&mut self, end: &End) {
+    fn end_fault(&mut self, end: &FaultEnd) {
         match end {
-            End::Start(at) => {
+            FaultEnd::Start(at) => {
                 if !self.hosts[*at].is_up() {
                     self.start(*at);
                 }
             }
-            End::Release(links) => {
+            FaultEnd::Release(links) => {
                 self.trace.event(
                     self.now,
                     trace::WORLD,
@@ -222,17 +223,17 @@ impl World {
                 }
                 self.faults.cut_off.retain(|cut_off| cut_off.links != *links);
             }
-            End::Resume(at) => {
+            FaultEnd::Resume(at) => {
                 if self.hosts[*at].is_paused() {
                     self.trace.event(self.now, self.hosts[*at].column(), format_args!("goes on"));
                     self.hosts[*at].pause(false);
                 }
             }
-            End::Conditions(from, to) => self.network.set_conditions(*from, *to, None),
-            End::Lnd(end) => self.end_lnd_fault(end),
-            End::Disk(at) => {
+            FaultEnd::Conditions(from, to) => self.network.set_conditions(*from, *to, None),
+            FaultEnd::Lnd(end) => self.end_lnd_fault(end),
+            FaultEnd::Disk(at) => {
                 let disk = self.hosts[*at].disk().clone();
-                disk.set_mood(Mood::Works);
+                disk.set_health(DiskHealth::Works);
                 disk.set_latency(self.swarm.disk.clone());
                 if let Some((_, until)) = self.faults.blamed.get_mut(&self.hosts[*at].host_id()) {
                     until.get_or_insert(self.now);
@@ -245,7 +246,7 @@ impl World {
         self.hosts.iter().position(|host| host.is_up() && host.leads())
     }
 
-    /// One that runs, drawn.
+    /// Picks a random running replica.
     pub(super) fn any(&mut self) -> Option<usize> {
         let running = |at: &usize| self.hosts[*at].is_up() && !self.hosts[*at].is_paused();
         let up: Vec<usize> = (0..self.hosts.len()).filter(running).collect();
@@ -254,10 +255,10 @@ impl World {
 
     pub(super) fn kill_leader(&mut self) -> bool {
         let leader = self.leader();
-        leader.is_some() && self.end_one(leader, Ending::Killed, Condition::LeaderKilled)
+        leader.is_some() && self.end_one(leader, CrashKind::Killed, Condition::LeaderKilled)
     }
 
-    fn end_one(&mut self, which: Option<usize>, how: Ending, condition: Condition) -> bool {
+    fn end_one(&mut self, which: Option<usize>, how: CrashKind, condition: Condition) -> bool {
         let Some(at) = which.or_else(|| self.any()) else { return false };
         if self.hosts[at].leads() && self.book.under_way() > 0 {
             self.coverage.met(Condition::DiedWithProposals);
@@ -265,20 +266,20 @@ impl World {
         self.coverage.met(condition);
         self.end_process(at, how);
         let down = self.faults.time(20..=6_000);
-        self.faults.ends_in(self.now, down, End::Start(at));
+        self.faults.ends_in(self.now, down, FaultEnd::Start(at));
         true
     }
 
-    /// A follower is down for so long that it needs a snapshot, and dies again while it takes it.
+    /// Keeps a follower down until it needs a snapshot, and crashes it again during the installation.
     fn fall_behind_and_crash(&mut self) -> bool {
         let Some(at) = self.any().filter(|at| !self.hosts[*at].leads()) else { return false };
         if !self.points.arm_install(self.now, &mut self.faults.rng, at) {
             return false;
         }
         self.coverage.met(Condition::Killed);
-        self.end_process(at, Ending::Killed);
+        self.end_process(at, CrashKind::Killed);
         let down = self.faults.time(3_000..=12_000);
-        self.faults.ends_in(self.now, down, End::Start(at));
+        self.faults.ends_in(self.now, down, FaultEnd::Start(at));
         true
     }
 
@@ -288,7 +289,7 @@ impl World {
             self.network.hold(*from, *to);
         }
         let time = self.faults.time(300..=15_000);
-        self.faults.ends_in(self.now, time, End::Release(links));
+        self.faults.ends_in(self.now, time, FaultEnd::Release(links));
         true
     }
 
@@ -303,7 +304,7 @@ impl World {
         if let Some(leader) = self.leader() {
             let is_of = |side: &[HostId]| side.contains(&self.hosts[leader].host_id());
             let side = if is_of(some) { some } else { others };
-            // Of equal halves neither can elect another.
+            // With equal halves, neither side can elect a new leader.
             if side.len() * 2 < hosts.len() {
                 self.cuts_off(leader, across.clone());
             }
@@ -315,7 +316,7 @@ impl World {
         let mut hosts = self.host_ids();
         hosts.shuffle(&mut self.faults.rng);
         self.coverage.met(Condition::OneWay);
-        // Between two, or from one to all.
+        // Block traffic from one replica to either one other replica or all of them.
         let links = if self.faults.rng.random_bool(0.5) {
             vec![(hosts[0], hosts[1])]
         } else {
@@ -333,20 +334,22 @@ impl World {
         self.hold(links, "the leader is cut off")
     }
 
-    /// A leader is on the smaller side from now on, until this passes again.
+    /// Records that a leader is in the minority until these directions are unblocked.
     fn cuts_off(&mut self, at: usize, links: Vec<(HostId, HostId)>) {
         if let Some(term) = self.hosts[at].replica().map(|seen| seen.status.borrow().term) {
-            self.faults.cut_off.push(CutOff { at, term, links });
+            self.faults.cut_off.push(IsolatedLeader { at, term, links });
         }
     }
 
-    /// Whether the others have elected another by now.
+    /// Records coverage when the majority has replaced an isolated leader.
     fn look_at_cut_off_leaders(&mut self) {
         if self.faults.cut_off.is_empty() {
             return;
         }
-        let later = |at: usize, host: &ReplicaHost, cut_off: &CutOff| {
-            let leads = |seen: &Seen| seen.status.borrow().leads && seen.status.borrow().term > cut_off.term;
+        let later = |at: usize, host: &ReplicaHost, cut_off: &IsolatedLeader| {
+            let leads = |seen: &RunningReplica| {
+                seen.status.borrow().leads && seen.status.borrow().term > cut_off.term
+            };
             at != cut_off.at && host.replica().is_some_and(leads)
         };
         let (hosts, coverage) = (&self.hosts, &self.coverage);
@@ -365,18 +368,18 @@ impl World {
         self.trace.event(self.now, self.hosts[at].column(), format_args!("stands still for {time:?}"));
         self.coverage.met_times(condition, u64::from(time > self.swarm.timing().election_max));
         self.hosts[at].pause(true);
-        self.faults.ends_in(self.now, time, End::Resume(at));
+        self.faults.ends_in(self.now, time, FaultEnd::Resume(at));
         true
     }
 
-    /// Two different hosts, in an order that is drawn.
+    /// Picks two different replica hosts in random order.
     fn two(&mut self) -> (HostId, HostId) {
         let mut hosts = self.host_ids();
         hosts.shuffle(&mut self.faults.rng);
         (hosts[0], hosts[1])
     }
 
-    /// One follower and the leader: nobody else notices.
+    /// Breaks the connections between the leader and one follower only.
     fn lose_leader(&mut self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let followers: Vec<usize> = (0..self.hosts.len()).filter(|at| *at != leader).collect();
@@ -413,13 +416,13 @@ impl World {
         self.network.set_conditions(one, other, Some(slow));
         self.coverage.met(Condition::SlowLink);
         let time = self.faults.time(500..=10_000);
-        self.faults.ends_in(self.now, time, End::Conditions(one, other));
+        self.faults.ends_in(self.now, time, FaultEnd::Conditions(one, other));
         true
     }
 
     fn jump_clock(&mut self) -> bool {
-        // A cluster that has never known the time begins only with clocks of which most agree.
-        let knows_time = |seen: &Seen| seen.replica.state().read(|state| state.time_ms() > 0);
+        // A new cluster initializes its log time only if a majority of the clocks agree.
+        let knows_time = |seen: &RunningReplica| seen.replica.state().read(|state| state.time_ms() > 0);
         if !self.ahead().is_some_and(knows_time) {
             return false;
         }
@@ -428,8 +431,8 @@ impl World {
         let offset = self.faults.rng.random_range(-far..=far);
         self.trace.event(self.now, self.hosts[at].column(), format_args!("wall clock off by {offset} ms"));
         self.hosts[at].set_wall_offset_ms(offset);
-        // Who leads with a wrong clock hands over.
-        self.succession.shake(self.now);
+        // A leader with a wrong clock transfers leadership.
+        self.succession.record_disturbance(self.now);
         self.coverage.met(Condition::ClockJumped);
         true
     }
@@ -441,17 +444,17 @@ impl World {
         self.trace.event(self.now, self.hosts[at].column(), format_args!("slow disk: {least} ms"));
         self.hosts[at].disk().set_latency(latency);
         let time = self.faults.time(500..=8_000);
-        self.faults.ends_in(self.now, time, End::Disk(at));
+        self.faults.ends_in(self.now, time, FaultEnd::Disk(at));
         true
     }
 
-    fn spoil_disk(&mut self, mood: Mood, condition: Condition) -> bool {
+    fn spoil_disk(&mut self, mood: DiskHealth, condition: Condition) -> bool {
         let Some(at) = self.any() else { return false };
         self.trace.event(self.now, self.hosts[at].column(), format_args!("disk: {mood:?}"));
         self.faults.blamed.insert(self.hosts[at].host_id(), (condition, None));
-        self.hosts[at].disk().set_mood(mood);
+        self.hosts[at].disk().set_health(mood);
         let time = self.faults.time(100..=5_000);
-        self.faults.ends_in(self.now, time, End::Disk(at));
+        self.faults.ends_in(self.now, time, FaultEnd::Disk(at));
         true
     }
 }

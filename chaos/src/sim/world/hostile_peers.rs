@@ -5,7 +5,7 @@
 //! reports a second outgoing HTLC as a violation.
 
 use super::World;
-use super::lnd_faults::{ASK_AGAIN, LndEnd};
+use super::lnd_faults::{ASK_AGAIN, LndFaultStep};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::FORWARD_CHANNEL;
@@ -20,8 +20,8 @@ impl World {
     pub(super) fn hold_forwards(&mut self, at: usize) -> bool {
         self.set_downstream(at, Behaviour::Hold);
         let (held, withheld) = (self.faults.time(1_000..=4_000), self.faults.time(1_000..=12_000));
-        self.faults.lnd_ends_in(self.now, held, LndEnd::ReplayForward(at));
-        self.faults.lnd_ends_in(self.now, held + withheld, LndEnd::ReleaseForwards(at));
+        self.faults.lnd_ends_in(self.now, held, LndFaultStep::ReplayForward(at));
+        self.faults.lnd_ends_in(self.now, held + withheld, LndFaultStep::ReleaseForwards(at));
         true
     }
 
@@ -51,7 +51,7 @@ impl World {
     /// Makes the peer cooperate again. LND persists its peers' behaviour, so this waits until the node runs.
     pub(super) fn release_forwards(&mut self, at: usize) {
         if self.lnds[at].running().is_none() {
-            return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndEnd::ReleaseForwards(at));
+            return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::ReleaseForwards(at));
         }
         self.set_downstream(at, Behaviour::Settle);
         self.limit(at, Stage::Final);

@@ -1,30 +1,30 @@
-//! What can be seen of links.
+//! Tracks the owners and phases of links.
 
 use super::World;
-use super::replica_host::{ReplicaHost, Seen};
+use super::replica_host::{ReplicaHost, RunningReplica};
 use crate::sim::coverage::Condition;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd::link::LinkPhase;
 use std::collections::BTreeMap;
 
-/// Who had which node's link, as far as it was seen.
+/// The last observed owner of each node's link.
 #[derive(Debug, Default)]
-pub(super) struct Owners(BTreeMap<NodePubkey, ReplicaId>);
+pub(super) struct LinkOwners(BTreeMap<NodePubkey, ReplicaId>);
 
 impl World {
-    /// Which replica has this node's link, as far as it was seen.
+    /// Returns the index of the last observed owner of this node's link.
     pub(super) fn owner_of(&self, node: NodePubkey) -> Option<usize> {
         let owner = self.owners.0.get(&node)?;
         self.hosts.iter().position(|host| host.id() == *owner)
     }
 
-    /// The replica that has applied most.
-    pub(super) fn ahead(&self) -> Option<&Seen> {
+    /// Returns the replica with the highest applied index.
+    pub(super) fn ahead(&self) -> Option<&RunningReplica> {
         most_advanced(&self.hosts)
     }
 
-    /// Looks at who has the links, and how they are.
+    /// Updates the link owners, and records coverage for moved and degraded links.
     pub(super) fn look_at_links(&mut self) {
         for host in &self.hosts {
             let Some(seen) = host.replica() else { continue };
@@ -52,7 +52,7 @@ impl World {
     }
 }
 
-fn most_advanced(hosts: &[ReplicaHost]) -> Option<&Seen> {
+fn most_advanced(hosts: &[ReplicaHost]) -> Option<&RunningReplica> {
     let running = hosts.iter().filter_map(ReplicaHost::replica);
     running.max_by_key(|seen| seen.replica.state().read(|state| state.applied().index))
 }

@@ -1,12 +1,12 @@
-//! What happens to LND nodes, and to the ways between them and replicas.
+//! Faults of LND nodes and of their connections to the replicas.
 
 use super::World;
 use super::blocks::DECIDED_LONG_AGO;
 use crate::ledger::LndView;
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
-use crate::sim::host::{Ending, HostClock};
-use crate::sim::lnd::{FORWARD_CHANNEL, Running};
+use crate::sim::host::{CrashKind, HostClock};
+use crate::sim::lnd::{FORWARD_CHANNEL, RunningLnd};
 use crate::sim::swarm::FaultKind;
 use mux_proto::lndsim::v1::{
     ChannelEntry, ChannelRef, CutStreamsRequest, DropFinalEventsRequest, FailHtlcRequest, ForceCloseRequest,
@@ -18,67 +18,70 @@ use rand::Rng as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What an LND node that is down cannot be told is tried again after this.
+/// The delay before retrying a command for an LND node that is down.
 pub(super) const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// In this time both ends of a connection over which nothing passes know it (`grpc.server-ping-time` and `-timeout`).
+/// The time within which both ends detect a stalled connection (LND's `grpc.server-ping-time` and
+/// `grpc.server-ping-timeout`).
 const NOTICES_STALL: Duration = Duration::from_secs(15);
 
-/// Times that the peers of a storm flap.
+/// The number of times that peers reconnect in a reconnect storm.
 const FLAPS: usize = 3;
 
-/// Of an HTLC: one block before LND fails it anyway (19 before its expiry), and eight after the cluster's last chance to decide
-/// (28 before it), more than a storm of blocks makes before a replica has heard of them.
+/// The number of blocks before expiry at which the simulation makes LND fail an HTLC. This is one block before LND's
+/// own auto-fail (19) and eight after the cluster's last chance to decide (28), which is more than a burst mines before
+/// a replica sees the blocks.
 const LAST_BLOCKS: u32 = 20;
 
-/// What ends a fault of an LND node.
+/// A scheduled step that continues or ends a fault of the LND node with this index.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum LndEnd {
-    /// Its process starts.
+pub(super) enum LndFaultStep {
+    /// Starts the node's process.
     Start(usize),
-    /// A hostile peer makes it replay a forward.
+    /// A hostile peer makes the node replay a forward.
     ReplayForward(usize),
-    /// That peer cooperates again.
+    /// The hostile peer cooperates again.
     ReleaseForwards(usize),
-    /// It goes on.
+    /// Resumes the paused node.
     Resume(usize),
-    /// What it was told is lost, and from now on it keeps everything.
+    /// The node loses the responses that it has not committed, and then works normally.
     Forget(usize),
-    /// Its stream breaks, and none is taken for this many milliseconds.
+    /// Breaks the interceptor stream and rejects new ones for this many milliseconds.
     Cut(usize, u64),
-    /// It tells again how HTLCs end.
+    /// The node sends final HTLC events again.
     Tell(usize),
-    /// The peers of its channels sign again.
+    /// The node's peers sign again.
     Sign(usize),
-    /// Its chain backend goes on.
+    /// Resumes the node's chain backend.
     Backend(usize),
-    /// It lists its channels again.
+    /// The node lists its channels again.
     Lists(usize),
-    /// It is stopped and started once more: what it held the last time is over by now, and may be offered again.
+    /// Restarts the node a second time, so that it may replay HTLCs that were resolved since the first restart.
     Again(usize),
 }
 
-/// When LND nodes told nobody how HTLCs end, by their wall clocks.
+/// The intervals in which LND nodes dropped final HTLC events, by their wall clocks.
 #[derive(Debug, Default)]
-pub(super) struct Silences(Vec<Silence>);
+pub(super) struct EventOutages(Vec<EventOutage>);
 
 #[derive(Debug)]
-struct Silence {
-    /// Which node.
+struct EventOutage {
+    /// The index of the node.
     at: usize,
     from_ms: u64,
-    /// None: still.
+    /// The end of the interval, or `None` if the node is still dropping events.
     until_ms: Option<u64>,
 }
 
-impl Silences {
-    /// Whether an event of this moment was told nobody.
+impl EventOutages {
+    /// Returns whether this node dropped events at this time.
     fn covers(&self, at: usize, unix_ms: u64) -> bool {
-        let within = |one: &Silence| one.from_ms < unix_ms && one.until_ms.is_none_or(|end| unix_ms < end);
+        let within =
+            |one: &EventOutage| one.from_ms < unix_ms && one.until_ms.is_none_or(|end| unix_ms < end);
         self.0.iter().any(|one| one.at == at && within(one))
     }
 
-    /// Of what LND nodes hold at the end, HTLCs that the cluster had answered, whose end nobody was told.
+    /// Counts the HTLCs that the cluster responded to and whose final event was dropped.
     pub(super) fn unheard(&self, lnds: &[LndView]) -> u64 {
         let ours = |htlc: &&HtlcEntry| !htlc.answers.is_empty() && htlc.forwarded_chan_id == 0;
         let of = |(at, lnd): (usize, &LndView)| {
@@ -90,7 +93,7 @@ impl Silences {
 }
 
 impl World {
-    /// False: it cannot happen now.
+    /// Starts a fault at a random LND node. Returns false if its preconditions are not met.
     pub(super) fn begin_lnd_fault(&mut self, kind: FaultKind) -> bool {
         let at = self.faults.rng.random_range(0..self.lnds.len());
         let Some(node) = self.lnds[at].running().filter(|_| !self.lnds[at].is_paused()) else { return false };
@@ -126,7 +129,7 @@ impl World {
                 let time = self.faults.time(100..=8_000);
                 self.coverage.met_times(Condition::LndStoodStill, holds);
                 self.lnds[at].pause(true);
-                self.faults.lnd_ends_in(self.now, time, LndEnd::Resume(at));
+                self.faults.lnd_ends_in(self.now, time, LndFaultStep::Resume(at));
                 true
             }
             FaultKind::HostilePeer => self.hold_forwards(at),
@@ -147,59 +150,59 @@ impl World {
         }
     }
 
-    /// Kills the leader if that was asked for, as soon as a set is decided.
+    /// Kills the leader as soon as an HTLC set is decided, if that fault is armed.
     pub(super) fn strike_when_decided(&mut self) {
         if self.settlements.strike && self.settlements.undone().next().is_some() {
             self.settlements.strike = !self.kill_leader();
         }
     }
 
-    pub(super) fn end_lnd_fault(&mut self, end: &LndEnd) {
+    pub(super) fn end_lnd_fault(&mut self, end: &LndFaultStep) {
         match *end {
-            LndEnd::Start(at) => {
+            LndFaultStep::Start(at) => {
                 if !self.lnds[at].is_up() {
                     self.start_lnd(at);
                 }
             }
-            LndEnd::ReplayForward(at) => self.replay_forward(at),
-            LndEnd::ReleaseForwards(at) => self.release_forwards(at),
-            LndEnd::Resume(at) => {
+            LndFaultStep::ReplayForward(at) => self.replay_forward(at),
+            LndFaultStep::ReleaseForwards(at) => self.release_forwards(at),
+            LndFaultStep::Resume(at) => {
                 if self.lnds[at].is_paused() {
                     self.trace.event(self.now, self.lnds[at].column(), format_args!("goes on"));
                     self.lnds[at].pause(false);
                 }
             }
-            LndEnd::Cut(at, ms) => {
+            LndFaultStep::Cut(at, ms) => {
                 self.look_at_lagging_owner(at);
                 self.break_stream(at, ms);
             }
-            LndEnd::Sign(at) => {
+            LndFaultStep::Sign(at) => {
                 if self.lnds[at].running().is_none() {
-                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndEnd::Sign(at));
+                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Sign(at));
                 }
                 self.stranding.end();
                 self.limit(at, Stage::Final);
             }
-            LndEnd::Backend(at) => {
+            LndFaultStep::Backend(at) => {
                 if !self.backend_goes_on(at) {
-                    self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndEnd::Backend(at));
+                    self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Backend(at));
                 }
             }
-            LndEnd::Lists(at) => {
+            LndFaultStep::Lists(at) => {
                 if !self.lists_go_on(at) {
-                    self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndEnd::Lists(at));
+                    self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Lists(at));
                 }
             }
-            LndEnd::Again(at) => {
+            LndFaultStep::Again(at) => {
                 if self.swarm.has(FaultKind::ListsWait) {
                     self.silence_lists(at);
                 }
                 self.restart(at);
             }
-            LndEnd::Tell(at) => {
+            LndFaultStep::Tell(at) => {
                 if self.lnds[at].running().is_none() {
-                    // Its database would remember that it is silent.
-                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndEnd::Tell(at));
+                    // Retry later, because the node would restart with the fault still active.
+                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Tell(at));
                 }
                 self.trace.event(self.now, self.lnds[at].column(), format_args!("tells how HTLCs end"));
                 self.lnds[at].command(Command::DropFinalEvents(DropFinalEventsRequest { drop: false }));
@@ -208,10 +211,10 @@ impl World {
                     silence.until_ms.get_or_insert(now_ms);
                 }
             }
-            LndEnd::Forget(at) => {
+            LndFaultStep::Forget(at) => {
                 let Some(node) = self.lnds[at].running() else {
-                    // Its database would remember the limit, when it comes back.
-                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndEnd::Forget(at));
+                    // Retry later, because the node would restart with the stage limit still set.
+                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Forget(at));
                 };
                 let closed = self.faults.rng.random_bool(0.4) && self.force_close(at, &node);
                 if !closed {
@@ -222,14 +225,14 @@ impl World {
         }
     }
 
-    /// All of them work from now on.
-    pub(super) fn mend_lnds(&mut self) {
+    /// Ends the faults of all LND nodes.
+    pub(super) fn restore_lnds(&mut self) {
         for at in 0..self.lnds.len() {
-            self.end_lnd_fault(&LndEnd::Resume(at));
+            self.end_lnd_fault(&LndFaultStep::Resume(at));
             if self.lnds[at].is_up() {
                 self.limit(at, Stage::Final);
             }
-            self.end_lnd_fault(&LndEnd::Start(at));
+            self.end_lnd_fault(&LndFaultStep::Start(at));
             if self.swarm.has(FaultKind::HostilePeer) {
                 self.release_forwards(at);
             }
@@ -244,18 +247,19 @@ impl World {
     }
 
     fn kill_lnd(&mut self, at: usize) -> bool {
-        let how = if self.faults.rng.random_bool(0.7) { Ending::Killed } else { Ending::PowerCut };
+        let how = if self.faults.rng.random_bool(0.7) { CrashKind::Killed } else { CrashKind::PowerCut };
         self.lnds[at].end(how);
         let down = self.faults.time(50..=5_000);
-        self.faults.lnd_ends_in(self.now, down, LndEnd::Start(at));
+        self.faults.lnd_ends_in(self.now, down, LndFaultStep::Start(at));
         true
     }
 
-    /// Once more if it holds something, when that may be over: LND offers some of it again all the same.
+    /// Restarts the node. If it holds HTLCs, restarts it again when they may be resolved, because LND replays some
+    /// resolved HTLCs.
     pub(super) fn restart_twice(&mut self, at: usize, holds: bool) -> bool {
         if holds {
             let time = self.faults.time(3_000..=20_000);
-            self.faults.lnd_ends_in(self.now, time, LndEnd::Again(at));
+            self.faults.lnd_ends_in(self.now, time, LndFaultStep::Again(at));
         }
         self.restart(at)
     }
@@ -280,21 +284,22 @@ impl World {
         };
         let deaf =
             if mode == Mode::Stall { NOTICES_STALL } else { Duration::from_millis(request.hold_slot_ms) };
-        self.ways.is_deaf(self.lnds[at].node(), self.now + deaf);
+        self.ways.mark_unavailable_until(self.lnds[at].node(), self.now + deaf);
         self.lnds[at].command(Command::CutStreams(request));
         true
     }
 
-    /// The interceptor's stream breaks, and none can be opened for a while, in which HTLCs pile up.
+    /// Breaks the interceptor stream and rejects new ones for a while, so that HTLCs accumulate.
     pub(super) fn break_stream(&mut self, at: usize, hold_slot_ms: u64) {
-        self.ways.is_deaf(self.lnds[at].node(), self.now + Duration::from_millis(hold_slot_ms));
+        self.ways
+            .mark_unavailable_until(self.lnds[at].node(), self.now + Duration::from_millis(hold_slot_ms));
         let request =
             CutStreamsRequest { mode: Mode::Reset.into(), hold_slot_ms, ..CutStreamsRequest::default() };
         self.lnds[at].command(Command::CutStreams(request));
     }
 
-    /// Every HTLC that is held is offered again and again.
-    pub(super) fn storm(&self, at: usize, node: &Running) -> bool {
+    /// Makes all peers reconnect several times, so that every held HTLC is replayed repeatedly.
+    pub(super) fn storm(&self, at: usize, node: &RunningLnd) -> bool {
         for _ in 0..FLAPS {
             for channel in node.state().channels.iter().filter(|channel| is_open(channel) && channel.active) {
                 self.lnds[at].command(Command::PeerFlap(ChannelRef { chan_id: channel.chan_id }));
@@ -303,29 +308,28 @@ impl World {
         true
     }
 
-    /// Answers get no further than the node's memory, or the peer's without a signature; then a restart forgets
-    /// them, or the channel is closed without them.
+    /// Stops responses in the node's memory, or unsigned at the peer. A restart or a force-close then discards them.
     fn lose_answers(&mut self, at: usize) -> bool {
         let limit = if self.faults.rng.random_bool(0.5) { Stage::Mailbox } else { Stage::Sent };
         self.limit(at, limit);
         let time = self.faults.time(300..=5_000);
-        self.faults.lnd_ends_in(self.now, time, LndEnd::Forget(at));
+        self.faults.lnd_ends_in(self.now, time, LndFaultStep::Forget(at));
         true
     }
 
-    /// HTLCs end, and nobody is told: LND does not tell again of what happened while nobody listened, or when it crashed
-    /// before it could.
+    /// Drops final HTLC events for a while. LND does not resend events that occurred without a subscriber or just
+    /// before a crash.
     fn drop_finals(&mut self, at: usize) -> bool {
-        let silent = |one: &Silence| one.at == at && one.until_ms.is_none();
+        let silent = |one: &EventOutage| one.at == at && one.until_ms.is_none();
         if self.silences.0.iter().any(silent) {
             return false;
         }
         self.lnds[at].command(Command::DropFinalEvents(DropFinalEventsRequest { drop: true }));
-        // The command is carried out in the next step.
+        // The command takes effect in the next step.
         let from_ms = HostClock::wall_at(self.now + self.swarm.tick());
-        self.silences.0.push(Silence { at, from_ms, until_ms: None });
+        self.silences.0.push(EventOutage { at, from_ms, until_ms: None });
         let time = self.faults.time(1_000..=10_000);
-        self.faults.lnd_ends_in(self.now, time, LndEnd::Tell(at));
+        self.faults.lnd_ends_in(self.now, time, LndFaultStep::Tell(at));
         true
     }
 
@@ -334,14 +338,14 @@ impl World {
         self.lnds[at].command(Command::SetStageLimit(request));
     }
 
-    /// One channel goes to chain with everything that is on it; another takes its place.
-    fn force_close(&mut self, at: usize, node: &Running) -> bool {
+    /// Force-closes one channel with its HTLCs, and opens a replacement.
+    fn force_close(&mut self, at: usize, node: &RunningLnd) -> bool {
         let (channels, late) = (node.state().channels, self.channels_with_late_dust(node));
         let usable = |one: &&ChannelEntry| {
             is_open(one) && one.chan_id != FORWARD_CHANNEL && !late.contains(&one.chan_id)
         };
         let incoming: Vec<_> = channels.iter().filter(usable).collect();
-        // One with HTLCs rather than without.
+        // Prefer a channel with pending HTLCs.
         let busy = incoming.iter().find(|one| one.pending_htlcs > 0);
         let Some(channel) = busy.or_else(|| incoming.first()) else { return false };
         self.coverage.met_times(Condition::ClosedWithHtlcs, u64::from(channel.pending_htlcs > 0));
@@ -356,9 +360,9 @@ impl World {
         true
     }
 
-    /// Channels with dust that was decided long ago, and that faults have kept from being settled since: on chain it is lost,
-    /// and nobody can promise anything of that.
-    fn channels_with_late_dust(&self, node: &Running) -> BTreeSet<u64> {
+    /// Returns the channels with dust HTLCs that were decided long ago but that faults have kept from settling. A
+    /// force-close would lose them, which the cluster cannot prevent.
+    fn channels_with_late_dust(&self, node: &RunningLnd) -> BTreeSet<u64> {
         let is_late = |htlc: &&HtlcEntry| {
             let hash = PaymentHash::try_from(htlc.payment_hash.as_ref()).ok();
             let decided = hash.and_then(|hash| self.settlements.decided_at(&hash));
@@ -368,7 +372,8 @@ impl World {
         node.ledger().htlcs.iter().filter(is_late).map(|htlc| htlc.chan_id).collect()
     }
 
-    /// A held HTLC whose last block this is: LND looks after itself, and the cluster has decided nothing and does not any more.
+    /// Makes LND fail an undecided held HTLC in its last block before the auto-fail height. The cluster can no longer
+    /// decide such an HTLC.
     fn fail_one(&mut self, at: usize) -> bool {
         let Some(node) = self.lnds[at].running().filter(|_| !self.lnds[at].is_paused()) else { return false };
         let held: Vec<_> = node
@@ -376,7 +381,7 @@ impl World {
             .htlcs
             .into_iter()
             .filter(|htlc| htlc.stage() == Stage::Locked && htlc.offers > 0 && htlc.answers.is_empty())
-            // With fewer left LND does it without being asked.
+            // With fewer blocks left, LND fails the HTLC by itself.
             .filter(|htlc| htlc.incoming_expiry == self.chain.height() + LAST_BLOCKS)
             .filter(|htlc| !self.settlements.is_decided(htlc.payment_hash.as_ref()))
             .collect();
@@ -392,22 +397,22 @@ impl World {
         true
     }
 
-    /// Blocks come until there is one that can be failed, at whichever node: which HTLC is the first to come so far, nobody
-    /// knows.
+    /// Mines blocks until some node has an HTLC that can be failed. Which HTLC gets there first is not known in
+    /// advance.
     fn hurry_to_fail_one(&mut self) -> bool {
         let hurries = self.hurry_to_the_end();
         self.blocks.fails_one |= hurries;
         hurries
     }
 
-    /// The first that can be failed is, if that was asked for.
+    /// Fails the first eligible HTLC, if that fault is armed.
     pub(super) fn fail_one_when_asked(&mut self) {
         if self.blocks.fails_one {
             self.blocks.fails_one = !(0..self.lnds.len()).any(|at| self.fail_one(at));
         }
     }
 
-    /// A replica and this node, in one direction or both; nobody else.
+    /// Blocks traffic between this node and one replica, in one or both directions.
     fn cut_off(&mut self, at: usize) -> bool {
         let owner = self.owner_of(self.lnds[at].node());
         let rng = &mut self.faults.rng;

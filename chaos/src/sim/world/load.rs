@@ -1,10 +1,10 @@
-use super::outcome::Proposals;
-use super::reads::Acknowledged;
+use super::outcome::ProposalCounts;
+use super::reads::AcknowledgedIndices;
 use super::replica_host::ReplicaHost;
 use crate::sim::coverage::{Condition, Coverage};
 use crate::sim::net::Port;
 use crate::sim::random;
-use crate::sim::swarm::Load;
+use crate::sim::swarm::LoadConfig;
 use crate::sim::time::SimTime;
 use mux_raft::archive::Archive;
 use mux_raft::consensus::{Committed, Consensus as _, ProposeError};
@@ -20,18 +20,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After an attempt that failed.
+/// The delay before retrying a failed proposal.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Invoices are hoarded until then, and all expire together a while later.
+/// The end of the initial phase that adds unpaid invoices in bulk. They all expire together at `HOARD_EXPIRES_S`.
 const HOARDED_UNTIL: SimTime = SimTime::from_ms(15_000);
 const HOARD_EXPIRES_S: u64 = 20;
 
-/// What applications asked for, and what they were told. It outlives all processes. Clones share it.
+/// The record of the background load's proposals and their results. It outlives all processes. Clones share the same
+/// record.
 #[derive(Clone, Debug)]
-pub(super) struct Book {
+pub(super) struct ProposalRecord {
     seed: u64,
-    load: Load,
+    load: LoadConfig,
     inner: Arc<Mutex<Inner>>,
 }
 
@@ -41,59 +42,61 @@ struct Inner {
     clients: u64,
     invoices: u64,
     under_way: u64,
-    proposals: Proposals,
-    /// Invoices that were acknowledged.
-    added: BTreeMap<PaymentHash, Added>,
-    /// Which command an index was acknowledged for.
+    proposals: ProposalCounts,
+    /// The invoices whose creation was acknowledged.
+    added: BTreeMap<PaymentHash, AddedInvoice>,
+    /// The term and request ID acknowledged at each Raft log index.
     by_index: BTreeMap<u64, (u64, RequestId)>,
-    /// How far what was acknowledged reaches.
-    reaches: Acknowledged,
+    /// The highest acknowledged index over time.
+    reaches: AcknowledgedIndices,
     problems: Vec<String>,
 }
 
-/// What is known of an invoice. Nobody pays it.
+/// An acknowledged invoice of the background load. Such invoices are never paid.
 #[derive(Clone, Copy, Debug)]
-struct Added {
+struct AddedInvoice {
     number: u64,
     expires_at_ms: LogTimeMs,
-    /// That was acknowledged, too.
+    /// Whether a cancellation was acknowledged.
     is_canceled: bool,
 }
 
-impl Added {
-    /// What is wrong with what a replica has.
+impl AddedInvoice {
+    /// Describes how a replica's copy of the invoice contradicts the acknowledgements, if it does.
     fn contradiction(&self, found: Option<&Invoice>) -> Option<String> {
         let number = found.map(|invoice| invoice.add_index);
         if number != Some(self.number) {
-            return Some(format!("was acknowledged as number {} and is {number:?}", self.number));
+            return Some(format!("was acknowledged with add index {} but has {number:?}", self.number));
         }
         let state = found.map(|invoice| invoice.state).filter(|state| *state != InvoiceState::Canceled);
-        state.filter(|_| self.is_canceled).map(|state| format!("was cancelled and is {state:?}"))
+        state
+            .filter(|_| self.is_canceled)
+            .map(|state| format!("was acknowledged as cancelled but is {state:?}"))
     }
 }
 
-/// Counts as under way for as long as it lives.
-struct UnderWay(Book);
+/// A guard that counts a proposal as in flight until it is dropped.
+struct InFlightGuard(ProposalRecord);
 
-impl UnderWay {
-    fn begin(book: &Book) -> Self {
+impl InFlightGuard {
+    fn begin(book: &ProposalRecord) -> Self {
         book.inner.lock().under_way += 1;
         Self(book.clone())
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.inner.lock().under_way -= 1;
     }
 }
 
-impl Book {
-    pub(super) fn new(seed: u64, load: Load) -> Self {
+impl ProposalRecord {
+    pub(super) fn new(seed: u64, load: LoadConfig) -> Self {
         Self { seed, load, inner: Arc::default() }
     }
 
-    /// No new commands from now on; what is under way is brought to an end.
+    /// Stops new proposals. Those in flight run to completion.
     pub(super) fn stop(&self) {
         self.inner.lock().stopped = true;
     }
@@ -102,11 +105,11 @@ impl Book {
         self.inner.lock().under_way
     }
 
-    pub(super) fn proposals(&self) -> Proposals {
+    pub(super) fn proposals(&self) -> ProposalCounts {
         self.inner.lock().proposals
     }
 
-    /// Applications begin to use a replica.
+    /// Starts the load clients in a replica's process.
     pub(super) fn begin(&self, replica: &Arc<Replica>, port: &Port, coverage: &Coverage) {
         for _ in 0..self.load.clients {
             let number = {
@@ -114,7 +117,7 @@ impl Book {
                 inner.clients += 1;
                 inner.clients
             };
-            let client = Client {
+            let client = LoadClient {
                 book: self.clone(),
                 replica: Arc::clone(replica),
                 port: port.clone(),
@@ -135,22 +138,22 @@ impl Book {
         self.inner.lock().stopped
     }
 
-    /// Something is not as it must be.
+    /// Records a violation.
     pub(super) fn wrong(&self, text: String) {
         self.inner.lock().problems.push(text);
     }
 
-    /// What was not as it must be since this was asked last.
+    /// Returns the violations since the previous call.
     pub(super) fn take_problems(&self) -> Vec<String> {
         std::mem::take(&mut self.inner.lock().problems)
     }
 
-    /// How far a read must see that began at this time.
+    /// Returns the highest index that a read starting at this time must see.
     pub(super) fn reaches_before(&self, began: SimTime) -> LogIndex {
         self.inner.lock().reaches.before(began)
     }
 
-    /// A command was acknowledged.
+    /// Records an acknowledged command.
     fn acknowledged(&self, at: SimTime, id: RequestId, committed: &Committed) {
         let mut inner = self.inner.lock();
         inner.proposals.acknowledged += 1;
@@ -164,7 +167,7 @@ impl Book {
         }
     }
 
-    /// Whether there are to be more before anything else happens.
+    /// Returns whether the initial bulk phase needs more invoices.
     fn hoards(&self) -> bool {
         let inner = self.inner.lock();
         !inner.stopped && inner.added.len() < self.load.hoard
@@ -176,7 +179,7 @@ impl Book {
         }
     }
 
-    /// What has expired must not stay open. All replicas are of one mind.
+    /// Checks that no expired invoice is still open. The replicas have converged, so checking one is enough.
     pub(super) fn all_ended(&self, hosts: &[ReplicaHost]) -> Result<(), String> {
         let Some(seen) = hosts.iter().find_map(ReplicaHost::replica) else { return Ok(()) };
         let (cell, inner) = (seen.replica.cell(), self.inner.lock());
@@ -188,12 +191,12 @@ impl Book {
             let mut late = expired.filter(|(hash, _)| open(hash) == Some(InvoiceState::Open));
             late.next().map_or(Ok(()), |(hash, added)| {
                 let ago_ms = time_ms - added.expires_at_ms;
-                Err(format!("invoice {hash} expired {ago_ms} ms ago and is open"))
+                Err(format!("invoice {hash} expired {ago_ms} ms ago but is still open"))
             })
         })
     }
 
-    /// What was acknowledged must be there, on every replica.
+    /// Checks that every replica has every acknowledged invoice and cancellation.
     pub(super) fn check(&self, hosts: &[ReplicaHost]) -> Vec<String> {
         let inner = self.inner.lock();
         let mut problems = Vec::new();
@@ -215,22 +218,22 @@ impl Book {
     }
 }
 
-/// Wherever it is.
+/// Looks an invoice up in the state and then in the archive.
 fn find(state: &State, archive: &dyn Archive, hash: &PaymentHash) -> Option<Invoice> {
     let archived = || Some(archive.invoice(state.archive_tip(), hash).ok()??.invoice);
     state.invoice(hash).cloned().or_else(archived)
 }
 
-/// An application.
-pub(super) struct Client {
-    pub(super) book: Book,
+/// A client that generates background load inside a replica's process.
+pub(super) struct LoadClient {
+    pub(super) book: ProposalRecord,
     pub(super) replica: Arc<Replica>,
     pub(super) port: Port,
     pub(super) coverage: Coverage,
     rng: StdRng,
 }
 
-impl Client {
+impl LoadClient {
     async fn run(mut self) {
         while self.port.now() < HOARDED_UNTIL && self.book.hoards() {
             if self.add(HOARD_EXPIRES_S).await.is_none() {
@@ -247,7 +250,7 @@ impl Client {
                 self.read().await;
                 continue;
             }
-            // Some expire while the run lasts.
+            // Some invoices expire during the run.
             let lives_s = if self.rng.random_bool(0.3) { self.rng.random_range(2..20) } else { 1_000_000 };
             let hash = self.add(self.port.now().as_ms() / 1000 + lives_s).await;
             if let Some(hash) = hash
@@ -262,7 +265,8 @@ impl Client {
         }
     }
 
-    /// Adds an invoice that expires so many seconds after the beginning. None: nobody knows whether.
+    /// Adds an invoice that expires `expires_s` seconds after the start of the run. Returns `None` unless the invoice
+    /// was acknowledged.
     async fn add(&mut self, expires_s: u64) -> Option<PaymentHash> {
         let number = self.book.next_invoice();
         let mut hash = [0; 32];
@@ -286,40 +290,40 @@ impl Client {
         let committed = self.commit(Command::AddInvoice(Box::new(invoice))).await?;
         match committed.reply {
             Reply::InvoiceAdded { add_index: number } => {
-                let added = Added { number, expires_at_ms, is_canceled: false };
+                let added = AddedInvoice { number, expires_at_ms, is_canceled: false };
                 self.book.inner.lock().added.insert(hash, added);
                 Some(hash)
             }
             Reply::Rejected(Rejection::InvoiceExists(_)) => {
-                self.book.wrong(format!("invoice {hash} was added once, and the answer is that it exists"));
+                self.book
+                    .wrong(format!("invoice {hash} was added only once, but was rejected as a duplicate"));
                 None
             }
             _ => None,
         }
     }
 
-    /// Whoever proposed something reads it where it was proposed.
+    /// Checks read-your-writes: the replica that acknowledged an entry must have applied it.
     fn check_applied(&self, committed: &Committed) {
         let applied = self.replica.state().read(|state| state.applied().index);
         let index = committed.at.index;
         if applied < index {
             let id = self.replica.status().borrow().id;
             let text =
-                format!("replica {id} acknowledged entry {index} and has applied only up to {applied}");
+                format!("replica {id} acknowledged entry {index} but has applied only up to {applied}");
             self.book.wrong(text);
         }
     }
 
-    /// Proposes a command until it is known to be in the log, or for certain not to be, as an application does that
-    /// has its own id for it.
+    /// Proposes a command with a fixed request ID, and retries until it is known to be committed or known not to be.
     async fn commit(&mut self, command: Command) -> Option<Committed> {
         let id = RequestId(self.rng.random());
-        let _under_way = UnderWay::begin(&self.book);
+        let _under_way = InFlightGuard::begin(&self.book);
         let mut doubtful = false;
         loop {
             let result = self.replica.propose(command.clone(), Some(id)).await;
             if self.port.is_cut() {
-                // The process has died: whatever this was, nobody heard it.
+                // The process has crashed, so no client saw this result.
                 return None;
             }
             match result {

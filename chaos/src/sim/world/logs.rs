@@ -1,72 +1,75 @@
-//! Raft's promises about logs and votes, held against what is durable on the disks: replicas say what is committed and who
-//! leads, the disks say whether they may.
+//! Checks Raft's safety properties against the durable disk contents. Replicas report what is committed and which of
+//! them is the leader, and the disks show whether those reports are justified.
 //!
-//! * Two logs that have an entry of the same index and term have the same entry there, and the same before it.
-//! * What is committed is durable at a quorum of those who vote when it is first heard of, is the same for all, is replaced by
-//!   no later term, and is deleted only when a snapshot has it.
-//! * Who leads has everything that was committed in earlier terms, and its vote and those of a quorum are durable.
-//! * A durable vote does not go back, and comes before entries of its term.
+//! * If two logs have an entry with the same index and term, they agree on that entry and on all earlier ones.
+//! * A committed entry is durable on a quorum of voters when it is first reported, is the same on all replicas, is
+//!   never replaced in a later term, and is deleted only once a snapshot covers it.
+//! * A leader has every entry committed in earlier terms, and its own vote and those of a quorum are durable.
+//! * A durable vote never regresses, and it is durable before any entry of its term.
 //!
-//! `disk`: one log, by what was synced. `replay`: the log read again, from its first entry on.
+//! `disk` models the synced part of one log. `replay` applies the log again from its first entry.
 
 mod disk;
 mod replay;
 
-use crate::sim::disk::LogNews;
+use crate::sim::disk::LogEvent;
 use crate::sim::time::SimTime;
 use bytes::Bytes;
 use disk::LogView;
 use mux_raft::machine::LogPosition;
-use mux_raft::store::{Change, Inspected, InspectedMark};
+use mux_raft::store::{Change, InspectedEntry, InspectedMark};
 use mux_raft::types::{LogIndex, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-/// One set of voters, or the old and the new one.
+/// One set of voters, or the old and new sets during joint consensus.
 type Voters = Vec<BTreeSet<ReplicaId>>;
 
-/// What is durable where, and what must stay so.
+/// The durable contents of all Raft logs, and the checks on them.
 #[derive(Debug, Default)]
-pub(super) struct Logs {
+pub(super) struct LogChecker {
     disks: Vec<LogView>,
-    /// Of replicas that had been heard when they lost them.
+    /// The last contents of wiped disks, whose acknowledgements may still have counted.
     lost: Vec<LogView>,
-    /// Every entry that was ever durable anywhere, and the term of the one before it where that was known.
+    /// Every entry that was ever durable on any disk, with the term of its predecessor if known.
     entries: BTreeMap<(LogIndex, u64), (Bytes, Option<u64>)>,
-    /// When each of them was durable first.
+    /// The time at which each entry first became durable.
     since: BTreeMap<(LogIndex, u64), SimTime>,
     now: SimTime,
-    /// Those of them that say who votes.
+    /// The voters of each membership entry.
     voters: BTreeMap<(LogIndex, u64), Voters>,
-    /// By index, without holes.
-    committed: Vec<Committed>,
-    /// What disks say, and is to be held against all of them.
+    /// The committed entries, by index and without gaps.
+    committed: Vec<CommittedEntry>,
+    /// The reported commit positions that have not been checked against the disks yet.
     heard: Vec<(ReplicaId, LogPosition)>,
     problems: Vec<String>,
 }
 
-/// What is known of an entry that is committed.
+/// The facts known about a committed entry.
 #[derive(Clone, Copy, Debug)]
-struct Committed {
-    /// Its term. None: nobody has it any more but in snapshots.
+struct CommittedEntry {
+    /// The entry's term, or `None` if the entry survives only in snapshots.
     term: Option<u64>,
-    /// Nobody has voted in a later term than this when it was first heard to be committed: leaders of later terms have it, and
-    /// one of an earlier term than the leader that committed it may have had another there (the Raft paper, figure 8).
+    /// The highest term of any durable vote when the entry was first reported as committed. Leaders of later terms must
+    /// have the entry. A leader of a term before the committing one may have had a different entry at this index (Raft
+    /// paper, figure 8).
     known_in: u64,
 }
 
-/// What a change says.
+/// A decoded change to a Raft log.
 #[derive(Debug)]
-enum Noted {
-    Entry(Inspected, Bytes),
+enum DecodedChange {
+    Entry(InspectedEntry, Bytes),
     Deleted(LogIndex),
     Mark(InspectedMark),
 }
 
-impl Noted {
+impl DecodedChange {
     fn read(change: Change) -> Result<Self, String> {
         let noted = match change {
-            Change::Put(record) => Inspected::read(&record).map(|entry| Self::Entry(entry, record.bytes)),
+            Change::Put(record) => {
+                InspectedEntry::read(&record).map(|entry| Self::Entry(entry, record.bytes))
+            }
             Change::Delete { index, .. } => Ok(Self::Deleted(index)),
             Change::Mark(mark, bytes) => InspectedMark::read(mark, &bytes).map(Self::Mark),
         };
@@ -74,7 +77,7 @@ impl Noted {
     }
 }
 
-/// Whether these are a majority of each set.
+/// Returns whether `has` holds for a majority of each voter set.
 fn is_quorum<'a>(
     mut sets: impl Iterator<Item = &'a BTreeSet<ReplicaId>>,
     has: impl Fn(ReplicaId) -> bool,
@@ -86,28 +89,28 @@ fn words(at: LogPosition) -> String {
     format!("entry {} of term {}", at.index, at.term)
 }
 
-impl Logs {
+impl LogChecker {
     pub(super) fn new(replicas: usize) -> Self {
         Self { disks: vec![LogView::default(); replicas], ..Self::default() }
     }
 
-    /// What was wrong since this was asked last.
+    /// Returns the violations since the previous call.
     pub(super) fn take_problems(&mut self) -> Vec<String> {
         std::mem::take(&mut self.problems)
     }
 
-    /// The term that a disk knows: nobody who reads it may be in an earlier one.
+    /// Returns the durable term on a disk. A replica that starts from this disk must not be in an earlier term.
     pub(super) fn term_of(&self, at: usize) -> u64 {
         self.disks.get(at).map_or(0, |disk| disk.vote.term)
     }
 
-    /// Whether a replica has a log with which it may vote.
+    /// Returns whether a replica's log allows it to vote.
     pub(super) fn may_vote(&self, at: usize) -> bool {
         self.disks.get(at).is_some_and(LogView::may_vote)
     }
 
-    /// What became of a replica's disk.
-    pub(super) fn look_at(&mut self, now: SimTime, at: usize, id: ReplicaId, news: Vec<LogNews>) {
+    /// Applies and checks the new events of a replica's disk.
+    pub(super) fn look_at(&mut self, now: SimTime, at: usize, id: ReplicaId, news: Vec<LogEvent>) {
         self.now = now;
         let Some(mut disk) = self.disks.get_mut(at).map(std::mem::take) else { return };
         if disk.id == 0 {
@@ -115,42 +118,43 @@ impl Logs {
         }
         for news in news {
             match news {
-                LogNews::SyncTook(_) => {}
-                LogNews::Wiped => self.lost.push(std::mem::replace(&mut disk, LogView::of(id))),
-                LogNews::Synced(changes) => {
+                LogEvent::SyncTook(_) => {}
+                LogEvent::Wiped => self.lost.push(std::mem::replace(&mut disk, LogView::of(id))),
+                LogEvent::Synced(changes) => {
                     for change in changes {
-                        let noted = Noted::read(change).and_then(|noted| self.note(&mut disk, noted));
+                        let noted = DecodedChange::read(change).and_then(|noted| self.note(&mut disk, noted));
                         if let Err(problem) = noted {
-                            self.problems.push(format!("the log of replica {id}: {problem}"));
+                            self.problems.push(format!("the Raft log of replica {id}: {problem}"));
                         }
                     }
                 }
             }
         }
-        // One that came back from an empty disk goes on under the id that it was given.
+        // A replica that rejoined with an empty disk continues under its new ID.
         disk.id = id;
         self.disks[at] = disk;
     }
 
-    fn note(&mut self, disk: &mut LogView, noted: Noted) -> Result<(), String> {
+    fn note(&mut self, disk: &mut LogView, noted: DecodedChange) -> Result<(), String> {
         match noted {
-            Noted::Entry(entry, bytes) => self.put(disk, entry, bytes),
-            Noted::Deleted(index) => match disk.delete(index) {
-                Some(term) if self.committed_at(index) == Some(term) => {
-                    Err(format!("{} is committed, and is deleted", words(LogPosition { term, index })))
-                }
+            DecodedChange::Entry(entry, bytes) => self.put(disk, entry, bytes),
+            DecodedChange::Deleted(index) => match disk.delete(index) {
+                Some(term) if self.committed_at(index) == Some(term) => Err(format!(
+                    "{} was deleted although it is committed",
+                    words(LogPosition { term, index })
+                )),
                 _ => Ok(()),
             },
-            Noted::Mark(InspectedMark::Vote(vote)) => disk.vote(vote),
-            Noted::Mark(InspectedMark::Committed(at)) => {
+            DecodedChange::Mark(InspectedMark::Vote(vote)) => disk.vote(vote),
+            DecodedChange::Mark(InspectedMark::Committed(at)) => {
                 self.heard.extend(at.map(|at| (disk.id, at)));
                 Ok(())
             }
-            Noted::Mark(InspectedMark::Purged(at)) => {
+            DecodedChange::Mark(InspectedMark::Purged(at)) => {
                 self.heard.extend(at.map(|at| (disk.id, at)));
                 at.map_or(Ok(()), |at| disk.purge(at))
             }
-            Noted::Mark(InspectedMark::Probation(until)) => {
+            DecodedChange::Mark(InspectedMark::Probation(until)) => {
                 disk.learns = until.is_some();
                 Ok(())
             }
@@ -160,26 +164,26 @@ impl Logs {
     fn put(
         &mut self,
         disk: &mut LogView,
-        Inspected { at, voters }: Inspected,
+        InspectedEntry { at, voters }: InspectedEntry,
         bytes: Bytes,
     ) -> Result<(), String> {
         let before = disk.put(at)?;
-        if let Some(Committed { term: Some(committed), known_in }) = self.committed_in(at.index)
+        if let Some(CommittedEntry { term: Some(committed), known_in }) = self.committed_in(at.index)
             && committed < at.term
             && known_in < at.term
         {
-            return Err(format!("{} stands where one of term {committed} is committed", words(at)));
+            return Err(format!("{} replaced a committed entry of term {committed}", words(at)));
         }
         self.voters.extend(voters.map(|voters| ((at.index, at.term), voters)));
         self.since.entry((at.index, at.term)).or_insert(self.now);
         let (first, term_before) =
             self.entries.entry((at.index, at.term)).or_insert_with(|| (bytes.clone(), before));
         if *first != bytes {
-            return Err(format!("{} is not what others have there", words(at)));
+            return Err(format!("{} differs from its copy in another log", words(at)));
         }
         match (*term_before, before) {
             (Some(theirs), Some(here)) if theirs != here => {
-                Err(format!("before {} stands one of term {here}, elsewhere of {theirs}", words(at)))
+                Err(format!("{} follows term {here} here, but term {theirs} in another log", words(at)))
             }
             (None, Some(here)) => {
                 *term_before = Some(here);
@@ -189,13 +193,13 @@ impl Logs {
         }
     }
 
-    /// When the first of these entries was durable somewhere, as far as it is committed.
+    /// Returns the earliest time at which a committed entry in this range became durable on any disk.
     pub(super) fn first_durable(&self, entries: RangeInclusive<LogIndex>) -> Option<SimTime> {
         let times = self.since.range((*entries.start(), 0)..=(*entries.end(), u64::MAX));
         times.filter(|(at, _)| self.is_committed(**at)).map(|(_, time)| *time).min()
     }
 
-    fn committed_in(&self, index: LogIndex) -> Option<Committed> {
+    fn committed_in(&self, index: LogIndex) -> Option<CommittedEntry> {
         self.committed.get(usize::try_from(index).ok()?).copied()
     }
 
@@ -207,14 +211,14 @@ impl Logs {
         self.committed_at(index) == Some(term)
     }
 
-    /// A replica has applied an entry, with all before it.
+    /// Records that a replica has applied all entries up to this one.
     pub(super) fn applied(&mut self, id: ReplicaId, at: LogPosition) {
         if at.index > 0 {
             self.heard.push((id, at));
         }
     }
 
-    /// Holds what was heard to be committed against the disks, once all of them have been looked at.
+    /// Checks the reported commits against the disks. Call this after the events of all disks have been applied.
     pub(super) fn look_at_committed(&mut self) {
         let mut heard = std::mem::take(&mut self.heard);
         heard.sort_by_key(|(_, at)| at.index);
@@ -233,22 +237,27 @@ impl Logs {
                 break;
             }
             let term = self.term_at_a_quorum(next).map_err(|have| {
-                format!("replica {id} says that {} is committed, and {next} is durable at {have}", words(at))
+                format!(
+                    "replica {id} reports {} as committed, but entry {next} is durable only on {have}",
+                    words(at)
+                )
             })?;
-            // With the entry that was named, if none but snapshots have it.
+            // If only snapshots have the entry, take its term from the report.
             let term = term.or_else(|| (next == at.index).then_some(at.term));
             let known_in = self.all_disks().map(|disk| disk.vote.term).max().unwrap_or(u64::MAX);
-            self.committed.push(Committed { term, known_in });
+            self.committed.push(CommittedEntry { term, known_in });
         }
         match self.committed_at(at.index) {
-            Some(term) if term != at.term => {
-                Err(format!("replica {id} says that {} is committed, others one of term {term}", words(at)))
-            }
+            Some(term) if term != at.term => Err(format!(
+                "replica {id} reports {} as committed, but others committed one of term {term}",
+                words(at)
+            )),
             _ => Ok(()),
         }
     }
 
-    /// Which entry a quorum has of an index. None: some of them in a snapshot, where it cannot be told.
+    /// Returns the term of the entry that a quorum has at this index, or `None` if some of them have it only in a
+    /// snapshot.
     fn term_at_a_quorum(&self, index: LogIndex) -> Result<Option<u64>, String> {
         let terms: BTreeSet<u64> = self.all_disks().filter_map(|disk| disk.term_at(index)).collect();
         let durable = |has: &dyn Fn(&LogView, u64) -> bool| {
@@ -265,11 +274,11 @@ impl Logs {
         }
         let has = |disk: &LogView| disk.term_at(index).map(|term| format!("{} (term {term})", disk.id));
         let have: Vec<String> = self.all_disks().filter_map(has).collect();
-        Err(format!("[{}] alone", have.join(", ")))
+        Err(format!("[{}]", have.join(", ")))
     }
 
-    /// Whether an entry is durable at a quorum of one of the memberships that may have been in force when it was committed:
-    /// the last one up to it, or a later one that a leader had in its log already.
+    /// Returns whether an entry is durable on a quorum of any membership that may have applied when it was committed:
+    /// the last one up to the entry, or a later one that was already in the leader's log.
     fn is_durable(&self, (index, term): (LogIndex, u64), has: impl Fn(&LogView) -> bool) -> bool {
         let has = |id| self.all_disks().any(|disk| disk.id == id && has(disk));
         let own = self.voters.get(&(index, term));
@@ -279,7 +288,7 @@ impl Logs {
         if own.into_iter().chain(later).any(|voters| is_quorum(voters.iter(), has)) {
             return true;
         }
-        // Once it is committed that two sets have to agree, the leader may have gone on to the second alone.
+        // Once a joint configuration is committed, the leader may already have moved on to the new voter set alone.
         own.is_none() && earlier().is_some_and(|voters| is_quorum(voters.last().into_iter(), has))
     }
 
@@ -287,10 +296,10 @@ impl Logs {
         self.disks.iter().chain(&self.lost)
     }
 
-    /// A replica is seen to lead in a term for the first time.
+    /// Checks a replica that is seen as the leader of a term for the first time.
     pub(super) fn leads(&mut self, at: usize, term: u64) {
         let Some(disk) = self.disks.get(at) else { return };
-        // Seen late: what is committed by now may be its successors' work.
+        // If a later term exists, the entries committed by now may come from later leaders.
         if self.all_disks().any(|other| other.vote.term > term) {
             return;
         }
@@ -299,7 +308,7 @@ impl Logs {
             let known = disk.vote.term;
             return self
                 .problems
-                .push(format!("replica {id} leads in term {term}, its disk knows of {known}"));
+                .push(format!("replica {id} is leader in term {term}, but its durable term is {known}"));
         }
         let committed = self.committed.iter().zip(0..).filter(|(entry, _)| entry.known_in < term);
         let committed = committed.filter_map(|(entry, index)| Some((index, entry.term?)));
@@ -310,14 +319,15 @@ impl Logs {
         if let Some(missing) = missing {
             let missing = words(missing);
             self.problems
-                .push(format!("replica {id} leads in term {term} without {missing}, which is committed"));
+                .push(format!("replica {id} is leader in term {term} but lacks the committed {missing}"));
         }
         if !elected {
-            self.problems.push(format!("replica {id} leads in term {term} by votes that are not durable"));
+            self.problems
+                .push(format!("replica {id} is leader in term {term} without a quorum of durable votes"));
         }
     }
 
-    /// Who elected the owner of this log: by the last membership in it before its own term.
+    /// Returns the voters that elected this log's replica: the last membership in its log before `term`.
     fn electors(&self, disk: &LogView, term: u64) -> Option<&Voters> {
         let in_it = |(index, of): (LogIndex, u64)| {
             disk.term_at(index) == Some(of) || (disk.has_purged(index) && self.is_committed((index, of)))

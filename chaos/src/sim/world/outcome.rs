@@ -6,66 +6,66 @@ use crate::sim::swarm::FaultKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a run reports.
+/// The result of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// What it followed from.
+    /// The run's seed.
     pub seed: u64,
-    /// Over everything that happened. The same for the same seed, time and program.
+    /// The hash of the trace. It is identical for the same seed, duration and binary.
     pub trace_hash: String,
-    /// How much that was.
+    /// The number of trace events.
     pub events: u64,
-    /// How long it was in the world.
+    /// The simulated duration of the run, in milliseconds.
     pub simulated_ms: u64,
-    /// From the last fault until all had converged.
+    /// The time from the last fault until all replicas converged, in milliseconds.
     pub healed_in_ms: Option<u64>,
-    /// Terms that had a leader.
+    /// The number of terms that had a leader.
     pub terms: u64,
-    /// The last entry that was applied.
+    /// The index of the last applied entry.
     pub entries: u64,
-    /// What applications asked for.
-    pub proposals: Proposals,
-    /// What payers did.
+    /// The outcomes of the background load's proposals.
+    pub proposals: ProposalCounts,
+    /// The outcomes of payments.
     pub payments: PaymentCounts,
-    /// Whether those who could pay were paid.
+    /// The results of the availability check.
     pub ways: ways::Counts,
-    /// What passed between hosts.
+    /// The network traffic counters.
     pub traffic: Traffic,
-    /// Faults, by kind.
+    /// The number of injected faults by kind.
     pub faults: BTreeMap<FaultKind, u64>,
-    /// How often a replica died at each named point.
+    /// The number of replica crashes at each fault point.
     pub points: BTreeMap<String, u64>,
-    /// What happened that must happen.
+    /// The coverage conditions that were reached.
     pub coverage: Counts,
-    /// What must not happen and did.
+    /// A description of each violation.
     pub violations: Vec<String>,
 }
 
-/// How payments ended. `settled + failed + partial + undecided = begun`.
+/// Payment counts by outcome. `settled + failed + partial + undecided = begun`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PaymentCounts {
-    /// All.
+    /// Payments that were started.
     pub begun: u64,
-    /// Settled.
+    /// Payments that settled.
     pub settled: u64,
-    /// Failed, as they should have or not.
+    /// Payments that failed, whether expected or not.
     pub failed: u64,
-    /// Of `failed`: those that were right. No money was lost, only a sale.
+    /// The valid payments among `failed`. They lost a sale but no funds.
     pub failed_unintended: u64,
-    /// LND lost a part of a decided set: some parts settled, others failed.
+    /// Payments with both settled and failed parts, because LND lost part of a decided HTLC set.
     pub partial: u64,
-    /// Without an end when all was over.
+    /// Payments that were still unresolved at the end of the run.
     pub undecided: u64,
     /// HTLCs sent.
     pub htlcs: u64,
-    /// Forwards that passed.
+    /// Forwards that succeeded.
     pub forwards: u64,
-    /// All forwards; they are not among `begun`.
+    /// Forwards that were started. They are not included in `begun`.
     pub forwards_begun: u64,
-    /// Calls that are checked for an order.
+    /// Calls that were checked for linearizability.
     pub calls: u64,
-    /// Events that all subscribers saw.
+    /// Events that all subscribers received.
     pub events: u64,
 }
 
@@ -87,7 +87,7 @@ impl PaymentCounts {
         }
     }
 
-    /// Adds those of another run.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         self.begun += other.begun;
         self.settled += other.settled;
@@ -103,16 +103,16 @@ impl PaymentCounts {
     }
 }
 
-/// What became of the commands that applications proposed.
+/// Counts of the background load's proposals by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposals {
-    /// Acknowledged.
+pub struct ProposalCounts {
+    /// Proposals that were acknowledged.
     pub acknowledged: u64,
-    /// Certainly not in the log.
+    /// Proposals that certainly did not reach the Raft log.
     pub unavailable: u64,
-    /// Nobody knew; most were proposed again.
+    /// Attempts with an unknown outcome. Most of them were retried.
     pub unknown: u64,
-    /// Died with their process.
+    /// Proposals that were abandoned because their replica stopped.
     pub abandoned: u64,
 }
 
@@ -120,12 +120,12 @@ pub struct Proposals {
 mod tests {
     use super::*;
     use crate::ledger::{Expectation, FailureSource, PartFailure, PaymentEnd, PaymentOrder};
-    use crate::sim::swarm::Swarm;
+    use crate::sim::swarm::RunConfig;
     use mux_raft::types::PaymentHash;
 
     #[test]
     fn every_payment_is_in_exactly_one_of_the_counts() {
-        let payments = Payments::new(1, Swarm::draw(1).payments);
+        let payments = Payments::new(1, RunConfig::draw(1).payments);
         let begin = |expect, foreign| {
             let hash = PaymentHash([1; 32]);
             let label = String::new();

@@ -1,16 +1,17 @@
-use super::load::Client;
+use super::load::LoadClient;
 use crate::sim::coverage::Condition;
 use crate::sim::time::SimTime;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::types::LogIndex;
 use std::collections::BTreeMap;
 
-/// How far the log was known to reach by what applications were told, and when.
+/// The highest Raft log index acknowledged to any client, over time.
 #[derive(Debug, Default)]
-pub(super) struct Acknowledged(BTreeMap<SimTime, LogIndex>);
+pub(super) struct AcknowledgedIndices(BTreeMap<SimTime, LogIndex>);
 
-impl Acknowledged {
-    /// At this time somebody was told of this entry. Hosts take turns, so that times may come out of order.
+impl AcknowledgedIndices {
+    /// Records that this index was acknowledged at this time. Hosts run sequentially within a tick, so times may arrive
+    /// out of order.
     pub(super) fn add(&mut self, at: SimTime, index: LogIndex) {
         let reached = self.before(at + std::time::Duration::from_millis(1));
         if index > reached {
@@ -19,14 +20,14 @@ impl Acknowledged {
         }
     }
 
-    /// The last entry that somebody was told of before this time.
+    /// Returns the highest index acknowledged before this time.
     pub(super) fn before(&self, time: SimTime) -> LogIndex {
         self.0.range(..time).next_back().map_or(0, |(_, index)| *index)
     }
 }
 
-impl Client {
-    /// A linearizable read sees whatever anybody was told before it began.
+impl LoadClient {
+    /// Makes a linearizable read and checks that it sees everything acknowledged before it started.
     pub(super) async fn read(&mut self) {
         let began = self.port.now();
         let Ok(index) = self.replica.read_barrier().await else { return };
@@ -45,8 +46,8 @@ impl Client {
         let acknowledged = self.book.reaches_before(began);
         if index.min(applied) < acknowledged {
             self.book.wrong(format!(
-                "a read at replica {id} that began at {began} saw entries up to {}, and {acknowledged} had been \
-                 acknowledged before",
+                "stale read at replica {id}: it started at {began} and saw entries up to {}, but entry {acknowledged} was \
+                 acknowledged earlier",
                 index.min(applied)
             ));
         }
@@ -60,7 +61,7 @@ mod tests {
     #[test]
     fn what_was_acknowledged_before_a_time_is_known_whatever_the_order_in_which_it_was_told() {
         let at = SimTime::from_ms;
-        let mut known = Acknowledged::default();
+        let mut known = AcknowledgedIndices::default();
         assert_eq!(known.before(at(100)), 0);
         for (ms, index) in [(10, 5), (20, 9), (15, 7), (18, 6), (30, 8), (5, 20)] {
             known.add(at(ms), index);
@@ -68,7 +69,7 @@ mod tests {
         for (ms, index) in [(5, 0), (6, 20), (10, 20), (11, 20), (40, 20)] {
             assert_eq!(known.before(at(ms)), index, "before {ms}");
         }
-        let mut known = Acknowledged::default();
+        let mut known = AcknowledgedIndices::default();
         for (ms, index) in [(20, 9), (10, 5), (15, 7)] {
             known.add(at(ms), index);
         }

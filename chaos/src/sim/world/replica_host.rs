@@ -1,26 +1,26 @@
-use super::fronts::Fronts;
-use super::load::Book;
-use super::points::Died;
+use super::fault_points::PointCrash;
+use super::front_nodes::FrontNodeSetup;
+use super::load::ProposalRecord;
 use crate::sim::coverage::Coverage;
-use crate::sim::disk::{Remains, SimDisk};
-use crate::sim::host::{Ending, Host, HostClock, HostId};
+use crate::sim::disk::{SimDisk, UnsyncedWrites};
+use crate::sim::host::{CrashKind, Host, HostClock, HostId};
 use crate::sim::lnd::SimLnds;
 use crate::sim::net::{Network, Port, RaftNet, SimOutside};
 use crate::sim::payments::RECEIVER;
 use crate::sim::random;
-use crate::sim::swarm::{FaultKind, Swarm};
+use crate::sim::swarm::{FaultKind, RunConfig};
 use crate::sim::time::SimTime;
 use crate::sim::trace::Column;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::replica::{
-    Founding, FoundingOrder, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths, Wiring,
+    BootstrapMarker, BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths, Wiring,
 };
 use mux_raft::types::{LogIndex, ReplicaId, StoreId};
 use muxd::NodeWiring;
 use muxd::link::Links;
 use muxd::lnd::Acquaintances;
 use muxd::server::{Node, Readiness};
-use muxd::webhook::{self, Allowed, NoNetwork, Rules, Sender};
+use muxd::webhook::{self, Allowed, DeliveryPolicy, NoNetwork, Sender};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,28 +31,28 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// How long a replica that leaves may take to give away what it has.
+/// The time limit for a replica to transfer its links and leadership during a graceful shutdown.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 
-/// Between two attempts to deliver to a webhook.
+/// The maximum delay between webhook delivery attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// What all replicas are configured with.
+/// The configuration that all replicas share.
 #[derive(Clone, Debug)]
-pub(super) struct Cluster {
-    /// The founders.
+pub(super) struct ClusterSetup {
+    /// The initial members and their addresses.
     members: BTreeMap<ReplicaId, String>,
-    /// Who runs where at the moment.
+    /// The current replica ID on each host.
     running: Arc<Mutex<BTreeMap<HostId, ReplicaId>>>,
     dir: PathBuf,
     snapshot: SnapshotConfig,
     timing: Timing,
-    founding: Founding,
-    fronts: Arc<Fronts>,
+    founding: BootstrapPolicy,
+    fronts: Arc<FrontNodeSetup>,
 }
 
-impl Cluster {
-    pub(super) fn new(ids: &[ReplicaId], dir: &Path, swarm: &Swarm, fronts: Arc<Fronts>) -> Self {
+impl ClusterSetup {
+    pub(super) fn new(ids: &[ReplicaId], dir: &Path, swarm: &RunConfig, fronts: Arc<FrontNodeSetup>) -> Self {
         let members = ids.iter().map(|id| (*id, address_of(*id))).collect();
         let snapshot = SnapshotConfig {
             logs_since_last: swarm.snapshot_every,
@@ -70,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// Whom a replica is told of that joins: those that there are.
+    /// Returns the current members other than `id`, to configure a joining replica.
     fn others(&self, id: ReplicaId) -> BTreeMap<ReplicaId, String> {
         let running = self.running.lock();
         running.values().filter(|other| **other != id).map(|id| (*id, address_of(*id))).collect()
@@ -90,7 +90,7 @@ impl Cluster {
             cluster_id: self.fronts.config.api.cluster_id,
             id,
             data_dir: self.data_dir(id),
-            // Nothing is bound: the network is given.
+            // This address is never bound, because the simulated network is injected.
             listen: std::net::SocketAddr::from(([192, 0, 2, 1], 1)),
             initial_members,
             founding: self.founding.clone(),
@@ -108,18 +108,22 @@ impl Cluster {
     }
 }
 
-/// An order counts for a day, longer than any run takes.
-fn founding_of(swarm: &Swarm) -> Founding {
+/// Returns the bootstrap setting. A bootstrap marker is valid for a day, which is longer than any run.
+fn founding_of(swarm: &RunConfig) -> BootstrapPolicy {
     let valid_until_ms = HostClock::wall_at(SimTime::ZERO + Duration::from_secs(24 * 3_600));
-    let order = FoundingOrder { id: [7; 16], valid_until_ms };
-    if swarm.has(FaultKind::FoundedShort) { Founding::Ordered(order) } else { Founding::default() }
+    let order = BootstrapMarker { id: [7; 16], valid_until_ms };
+    if swarm.has(FaultKind::FoundedShort) {
+        BootstrapPolicy::Ordered(order)
+    } else {
+        BootstrapPolicy::default()
+    }
 }
 
 fn address_of(id: ReplicaId) -> String {
     format!("replica-{id}:7401")
 }
 
-/// Of its client API.
+/// Returns the address of a replica's client API.
 pub(super) fn api_of(id: ReplicaId) -> String {
     format!("replica-{id}:api")
 }
@@ -131,42 +135,42 @@ fn host_of(id: ReplicaId) -> HostId {
 /// A replica's host, with the disk that outlives its processes.
 pub(super) struct ReplicaHost {
     id: ReplicaId,
-    /// Whose place it has: the id of its configuration.
+    /// The replica ID in the configuration, which differs from `id` after a rejoin.
     seat: ReplicaId,
-    /// Its configuration says its name, by which it comes back from an empty disk.
+    /// Whether the configuration has a replica name, which lets the replica rejoin with an empty disk.
     named: bool,
     host: Host,
     network: Network,
     disk: SimDisk,
-    /// Noted on it.
+    /// The verified front nodes, which are stored on the disk.
     met: Acquaintances,
-    /// The stores that it had under its id and lost.
+    /// The stores that the replica has lost.
     lost: Vec<StoreId>,
-    cluster: Cluster,
-    /// Whom its configuration names.
+    cluster: ClusterSetup,
+    /// The members listed in the replica's configuration.
     initial_members: BTreeMap<ReplicaId, String>,
     wall_offset_ms: i64,
-    /// The highest feature level that its version knows, at first and now.
+    /// The highest feature level that the replica's version supports, initially and now.
     levels: (u16, u16),
-    /// What became of the process's replica.
-    life: Arc<Mutex<Life>>,
-    seen: Option<Seen>,
-    /// It died at a named point, and is to be buried.
-    died: Option<Died>,
+    /// The lifecycle state of the replica in the current process.
+    life: Arc<Mutex<Lifecycle>>,
+    seen: Option<RunningReplica>,
+    /// A crash at a fault point that has not been cleaned up yet.
+    died: Option<PointCrash>,
 }
 
 #[derive(Default)]
-enum Life {
+enum Lifecycle {
     #[default]
     Starting,
     Running(Arc<Replica>, Links, Arc<Notify>),
-    /// It has given away what it had, and is to be ended.
+    /// The replica has finished its handover, and its process can be ended.
     Left,
     Stopped(String),
 }
 
-/// A running replica as the driver looks at it.
-pub(super) struct Seen {
+/// The driver's handles to a running replica.
+pub(super) struct RunningReplica {
     pub(super) replica: Arc<Replica>,
     pub(super) links: Links,
     pub(super) status: watch::Receiver<RaftStatus>,
@@ -181,7 +185,7 @@ impl fmt::Debug for ReplicaHost {
 }
 
 impl ReplicaHost {
-    pub(super) fn new(id: ReplicaId, cluster: &Cluster, network: &Network, swarm: &Swarm) -> Self {
+    pub(super) fn new(id: ReplicaId, cluster: &ClusterSetup, network: &Network, swarm: &RunConfig) -> Self {
         let host = host_of(id);
         network.name(&address_of(id), host);
         network.name(&api_of(id), host);
@@ -210,7 +214,7 @@ impl ReplicaHost {
         self.id
     }
 
-    /// Whether it comes back by itself when it has lost its disk.
+    /// Returns whether the replica rejoins automatically after losing its disk.
     pub(super) const fn is_named(&self) -> bool {
         self.named
     }
@@ -231,36 +235,36 @@ impl ReplicaHost {
         self.host.is_up()
     }
 
-    /// Its end of the network, while it is up.
+    /// Returns the process's network port, or `None` if the process is down.
     pub(super) fn port(&self) -> Option<Port> {
         self.host.port().cloned()
     }
 
-    /// Where the others reach it.
+    /// Returns the replica's Raft address.
     pub(super) fn address(&self) -> String {
         address_of(self.id)
     }
 
-    /// The highest feature level that its version knows.
+    /// Returns the highest feature level that the replica's version supports.
     pub(super) fn feature_level_max(&self) -> u16 {
         self.levels.1
     }
 
-    /// Whether its version is not the one that it began with.
+    /// Returns whether the replica was upgraded during the run.
     pub(super) fn was_upgraded(&self) -> bool {
         self.levels.0 < self.levels.1
     }
 
-    /// From its next start on it knows this.
+    /// Sets the highest supported feature level, effective from the next start.
     pub(super) fn set_feature_level_max(&mut self, level: u16) {
         self.levels.1 = level;
     }
 
-    /// Everything that it wrote is gone. It is down.
+    /// Erases all of the replica's data. The process must be down.
     pub(super) fn wipe(&mut self) {
         self.lost.extend(self.disk.wipe());
         self.met = Acquaintances::default();
-        // There may be none yet.
+        // The directory may not exist yet.
         let _ = std::fs::remove_dir_all(self.cluster.data_dir(self.seat));
     }
 
@@ -268,7 +272,7 @@ impl ReplicaHost {
         &self.lost
     }
 
-    /// From its next start on, with an empty disk, it is another replica.
+    /// Wipes the disk and configures a new replica ID for the next start.
     pub(super) fn become_another(&mut self, id: ReplicaId) {
         self.wipe();
         self.lost.clear();
@@ -283,24 +287,24 @@ impl ReplicaHost {
         self.cluster.running.lock().insert(self.host.id(), id);
     }
 
-    /// The id that the cluster gave to one that came back, which is in its directory.
+    /// Reads the ID that the cluster assigned to a rejoining replica from its data directory.
     fn given_id(&self) -> Option<ReplicaId> {
         let given = std::fs::read_to_string(self.cluster.data_dir(self.seat).join("replica-id"));
         given.ok()?.trim().parse().ok().filter(|_| self.named)
     }
 
-    /// Runs something in its process, from the next step on.
+    /// Spawns a task in the replica's process, to run from the next step on.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(self.host.spawn(task));
     }
 
-    /// It has died at a named point: its disk and its port know already.
-    pub(super) fn died(&mut self, died: Died) {
+    /// Records a crash at a fault point. The disk and the port have already been cut off.
+    pub(super) fn died(&mut self, died: PointCrash) {
         self.died = Some(died);
     }
 
-    /// See [`ReplicaHost::died`], once.
-    pub(super) fn take_died(&mut self) -> Option<Died> {
+    /// Takes the crash recorded by [`ReplicaHost::died`].
+    pub(super) fn take_died(&mut self) -> Option<PointCrash> {
         self.died.take()
     }
 
@@ -312,12 +316,12 @@ impl ReplicaHost {
         if paused { self.host.pause() } else { self.host.resume() }
     }
 
-    /// How far its wall clock is ahead.
+    /// Returns how far the wall clock is ahead, in milliseconds.
     pub(super) const fn wall_offset_ms(&self) -> i64 {
         self.wall_offset_ms
     }
 
-    /// Sets the wall clock wrong by this much, from now on and after a restart.
+    /// Sets the wall clock's offset from the correct time. The offset survives restarts.
     pub(super) fn set_wall_offset_ms(&mut self, offset_ms: i64) {
         self.wall_offset_ms = offset_ms;
         if let Some(clock) = self.host.clock() {
@@ -325,20 +329,20 @@ impl ReplicaHost {
         }
     }
 
-    /// Starts a process with what the disk holds.
-    pub(super) fn start(&mut self, now: SimTime, book: &Book, coverage: &Coverage) {
+    /// Starts a process from the disk's contents.
+    pub(super) fn start(&mut self, now: SimTime, book: &ProposalRecord, coverage: &Coverage) {
         if let Some(id) = self.given_id() {
             self.is_now(id);
         }
         self.life = Arc::default();
         let life = Arc::clone(&self.life);
-        let start = Start {
+        let start = ReplicaProcess {
             id: self.id,
             config: self.cluster.config((self.seat, self.named), self.initial_members.clone()),
             running: Arc::clone(&self.cluster.running),
             feature_level_max: self.feature_level_max(),
             fronts: Arc::clone(&self.cluster.fronts),
-            // Of the machine: whoever runs there, clients find it there.
+            // The API address belongs to the host and does not change with the replica ID.
             api: api_of(ReplicaId::try_from(self.host.id().0).unwrap_or(self.id)),
             disk: self.disk.clone(),
             met: self.met.clone(),
@@ -348,9 +352,9 @@ impl ReplicaHost {
         self.host.start(now, self.wall_offset_ms, |port, clock| start.run(port, clock, life));
     }
 
-    /// Ends the process.
-    pub(super) fn end(&mut self, how: Ending) -> Remains {
-        // First of all the disk: what is dropped now writes nothing any more.
+    /// Crashes the replica's process.
+    pub(super) fn end(&mut self, how: CrashKind) -> UnsyncedWrites {
+        // Cut off the disk first, so that dropped tasks cannot write.
         let remains = self.disk.process_ended(how);
         self.host.crash(how);
         self.seen = None;
@@ -362,29 +366,29 @@ impl ReplicaHost {
         self.host.step(now, until);
     }
 
-    /// Why the replica cannot go on, once.
+    /// Takes the reason why the replica stopped itself, if it did.
     pub(super) fn take_stopped(&mut self) -> Option<String> {
         if !self.host.is_up() {
             return None;
         }
         let mut life = self.life.lock();
         match &*life {
-            Life::Stopped(_) => match std::mem::take(&mut *life) {
-                Life::Stopped(reason) => Some(reason),
-                Life::Starting | Life::Running(..) | Life::Left => None,
+            Lifecycle::Stopped(_) => match std::mem::take(&mut *life) {
+                Lifecycle::Stopped(reason) => Some(reason),
+                Lifecycle::Starting | Lifecycle::Running(..) | Lifecycle::Left => None,
             },
-            Life::Starting | Life::Running(..) | Life::Left => None,
+            Lifecycle::Starting | Lifecycle::Running(..) | Lifecycle::Left => None,
         }
     }
 
-    /// The running replica.
-    pub(super) fn seen(&mut self) -> Option<&mut Seen> {
+    /// Returns the running replica, and fetches its handles on first use.
+    pub(super) fn seen(&mut self) -> Option<&mut RunningReplica> {
         if self.seen.is_none()
-            && let Life::Running(replica, links, leave) = &*self.life.lock()
+            && let Lifecycle::Running(replica, links, leave) = &*self.life.lock()
         {
             let (replica, links, leave) = (Arc::clone(replica), links.clone(), Arc::clone(leave));
             let (status, applied) = (replica.status(), replica.cell().watch());
-            self.seen = Some(Seen { replica, links, status, applied, leave });
+            self.seen = Some(RunningReplica { replica, links, status, applied, leave });
             if let Some(seen) = &mut self.seen {
                 seen.status.mark_changed();
                 seen.applied.mark_changed();
@@ -393,45 +397,45 @@ impl ReplicaHost {
         self.seen.as_mut()
     }
 
-    /// It is to give away what it has, and to end.
+    /// Starts a graceful shutdown.
     pub(super) fn leave(&self) {
         if let Some(seen) = &self.seen {
             seen.leave.notify_one();
         }
     }
 
-    /// It has done so, as far as it could, and is to be ended.
+    /// Returns whether the handover has finished or timed out, so that the process can be ended.
     pub(super) fn has_left(&self) -> bool {
-        matches!(*self.life.lock(), Life::Left)
+        matches!(*self.life.lock(), Lifecycle::Left)
     }
 
-    /// The running replica, if it was looked at already.
-    pub(super) fn replica(&self) -> Option<&Seen> {
+    /// Returns the running replica, if its handles have already been fetched.
+    pub(super) fn replica(&self) -> Option<&RunningReplica> {
         self.seen.as_ref()
     }
 
-    /// Whether it leads, as far as it knows.
+    /// Returns whether the replica considers itself the leader.
     pub(super) fn leads(&self) -> bool {
         self.seen.as_ref().is_some_and(|seen| seen.status.borrow().leads)
     }
 }
 
-/// What a process does.
-struct Start {
+/// Everything needed to run one process of a replica.
+struct ReplicaProcess {
     id: ReplicaId,
     config: ReplicaConfig,
     running: Arc<Mutex<BTreeMap<HostId, ReplicaId>>>,
     feature_level_max: u16,
-    fronts: Arc<Fronts>,
+    fronts: Arc<FrontNodeSetup>,
     api: String,
     disk: SimDisk,
     met: Acquaintances,
-    book: Book,
+    book: ProposalRecord,
     coverage: Coverage,
 }
 
-impl Start {
-    async fn run(self, port: Port, clock: HostClock, life: Arc<Mutex<Life>>) {
+impl ReplicaProcess {
+    async fn run(self, port: Port, clock: HostClock, life: Arc<Mutex<Lifecycle>>) {
         let (id, seat) = (self.id, self.config.id);
         let wiring = Wiring {
             net: Some(Arc::new(RaftNet::new(port.clone()))),
@@ -445,7 +449,7 @@ impl Start {
         let replica = match Replica::start_with(self.config, wiring).await {
             Ok(replica) => replica,
             Err(error) => {
-                *life.lock() = Life::Stopped(format!("it does not start: {error}"));
+                *life.lock() = Lifecycle::Stopped(format!("cannot start the replica: {error}"));
                 return;
             }
         };
@@ -457,7 +461,7 @@ impl Start {
         let webhooks = match webhooks(&port) {
             Ok(webhooks) => webhooks,
             Err(error) => {
-                *life.lock() = Life::Stopped(format!("it can send nothing: {error}"));
+                *life.lock() = Lifecycle::Stopped(format!("cannot set up webhooks: {error}"));
                 return;
             }
         };
@@ -474,13 +478,13 @@ impl Start {
         let node = match Box::pin(node).await {
             Ok(node) => node,
             Err(error) => {
-                *life.lock() = Life::Stopped(format!("its node does not start: {error}"));
+                *life.lock() = Lifecycle::Stopped(format!("cannot start the links and API: {error}"));
                 return;
             }
         };
         port.listen(&self.api, node.routes(), Arc::new(|_, _| ()));
         let leave = Arc::new(Notify::new());
-        *life.lock() = Life::Running(Arc::clone(&replica), node.links(), Arc::clone(&leave));
+        *life.lock() = Lifecycle::Running(Arc::clone(&replica), node.links(), Arc::clone(&leave));
         self.book.begin(&replica, &port, &self.coverage);
         let leaves = async {
             leave.notified().await;
@@ -488,22 +492,22 @@ impl Start {
         };
         let end = tokio::select! {
             biased;
-            reason = replica.stopped() => Life::Stopped(reason),
-            _ = leaves => Life::Left,
+            reason = replica.stopped() => Lifecycle::Stopped(reason),
+            _ = leaves => Lifecycle::Left,
         };
         drop(node);
         *life.lock() = end;
     }
 }
 
-/// Webhooks to the simulated application alone.
+/// Sets up webhooks that may reach only the simulated receiver.
 ///
 /// # Errors
-/// None that a seed can draw.
+/// Does not fail for any seed.
 fn webhooks(port: &Port) -> Result<webhook::Setup, String> {
     let receiver = RECEIVER.ip().to_string().parse().map_err(|error: NoNetwork| error.to_string())?;
     let sender = Sender::new(Allowed(vec![receiver]), None, Arc::new(SimOutside(port.clone())))?;
-    // Whoever was away is told soon after the faults.
-    let rules = Rules { longest_pause: PAUSE_MAX, ..Rules::default() };
+    // Limit the backoff, so that pending deliveries complete soon after the faults end.
+    let rules = DeliveryPolicy { longest_pause: PAUSE_MAX, ..DeliveryPolicy::default() };
     Ok(webhook::Setup { sender: Arc::new(sender), rules })
 }

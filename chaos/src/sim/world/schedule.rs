@@ -1,39 +1,39 @@
 use crate::sim::random;
-use crate::sim::swarm::{FaultKind, Swarm};
+use crate::sim::swarm::{FaultKind, RunConfig};
 use crate::sim::time::SimTime;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
-/// Nothing happens before: a cluster that has never had a leader is not interesting for long.
+/// The fault-free period at the start of a run, which lets the cluster elect its first leader.
 const QUIET_AT_FIRST: Duration = Duration::from_millis(1_500);
 
-/// When which fault begins.
+/// The next start time of each enabled fault.
 #[derive(Debug)]
 pub(super) struct Schedule {
     rng: StdRng,
-    next: Vec<Next>,
+    next: Vec<ScheduledFault>,
 }
 
 #[derive(Debug)]
-struct Next {
+struct ScheduledFault {
     kind: FaultKind,
     mean: Duration,
     at: SimTime,
 }
 
 impl Schedule {
-    pub(super) fn new(swarm: &Swarm) -> Self {
+    pub(super) fn new(swarm: &RunConfig) -> Self {
         let mut rng = random::stream(swarm.seed, "schedule");
         let next = swarm.faults.iter().map(|(kind, mean_ms)| {
             let mean = Duration::from_millis(*mean_ms);
             let first = SimTime::ZERO + QUIET_AT_FIRST + random::interval(&mut rng, mean);
-            Next { kind: *kind, mean, at: first }
+            ScheduledFault { kind: *kind, mean, at: first }
         });
         let next = next.collect();
         Self { rng, next }
     }
 
-    /// What begins now.
+    /// Returns the faults that are due, and schedules their next occurrences.
     pub(super) fn due(&mut self, now: SimTime) -> Vec<FaultKind> {
         let mut due = Vec::new();
         for next in self.next.iter_mut().filter(|next| next.at <= now) {
@@ -43,7 +43,7 @@ impl Schedule {
         due
     }
 
-    /// Nothing more.
+    /// Cancels all future faults.
     pub(super) fn stop(&mut self) {
         self.next.clear();
     }

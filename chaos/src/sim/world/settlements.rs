@@ -1,9 +1,9 @@
-//! What must hold of money at every moment, as far as the world can see it: in the replicas' applied states, and in what
-//! payers get.
+//! Invariants on funds, checked after every tick against the replicas' applied states and the outcomes that payers
+//! receive.
 
-use super::own::is_own;
-use super::patience::Patience;
-use super::promises::{Gates, Links, look_at_gates};
+use super::direct_payments::is_own;
+use super::link_guarantees::{LinkFindings, Links, look_at_gates};
+use super::set_timeouts::SetTimeouts;
 use super::{World, decisions};
 use crate::ledger::{LndView, PaymentEnd, PaymentRecord};
 use crate::sim::coverage::{Condition, Coverage};
@@ -16,93 +16,94 @@ use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-/// What is proposed is applied in this time, or never: its session is over then.
+/// The time in milliseconds within which a proposed HTLC is applied, if ever. After that, its session has expired.
 const PROPOSED_WITHIN_MS: u64 = 3_000;
 
-/// What was seen.
+/// The HTLC sets and decisions observed so far.
 #[derive(Debug, Default)]
 pub(super) struct Settlements {
-    /// The last event that any replica had applied.
+    /// The sequence number of the last event that any replica has applied.
     sequence: u64,
-    /// The last entry that any replica had applied.
+    /// The index of the last entry that any replica has applied.
     applied: LogIndex,
-    /// By invoice: the HTLCs of the set under way.
-    sets: BTreeMap<PaymentHash, Set>,
-    /// Decided, and applied somewhere.
-    decided: BTreeMap<PaymentHash, Decided>,
-    /// Of these, those that are not final.
+    /// The undecided HTLC set of each invoice.
+    sets: BTreeMap<PaymentHash, HtlcSet>,
+    /// The settle decisions that at least one replica has applied.
+    decided: BTreeMap<PaymentHash, Decision>,
+    /// The decided invoices that are not final yet.
     open: BTreeSet<PaymentHash>,
-    /// Those whose preimage was sent to an LND node.
+    /// The invoices whose preimage was sent to an LND node.
     told: BTreeSet<PaymentHash>,
-    /// Canceled or expired.
+    /// The invoices that were cancelled or have expired.
     over: BTreeSet<PaymentHash>,
-    /// The next decision is the leader's end.
+    /// Whether to kill the leader at the next decision.
     pub(super) strike: bool,
-    /// Outcomes that were seen, by node.
+    /// The number of HTLC outcomes already checked, by node.
     outcomes: Vec<usize>,
-    /// By replica.
+    /// The links at the previous check, by replica.
     pub(super) links: Vec<Links>,
-    patience: Patience,
+    patience: SetTimeouts,
 }
 
-/// When a decision was first applied, the event that tells of it, and the entry that made it, or those of which one did.
+/// A settle decision: when it was first applied, its event's sequence number, and the range of entries that contains
+/// it.
 #[derive(Clone, Debug)]
-struct Decided {
+struct Decision {
     at: SimTime,
     sequence: u64,
     entries: RangeInclusive<LogIndex>,
 }
 
 #[derive(Debug, Default)]
-struct Set {
+struct HtlcSet {
     keys: BTreeSet<CircuitKey>,
     last: Option<CircuitKey>,
     accepted: bool,
 }
 
-impl Set {
+impl HtlcSet {
     fn nodes(&self) -> usize {
         self.keys.iter().map(|key| key.node).collect::<BTreeSet<NodePubkey>>().len()
     }
 }
 
 impl Settlements {
-    /// Decided sets of which not everything is final, with the moment of the decision.
+    /// Returns the decision time of each decided HTLC set that is not final yet.
     pub(super) fn undone(&self) -> impl Iterator<Item = SimTime> + '_ {
         self.open.iter().filter_map(|hash| self.decided_at(hash))
     }
 
-    /// Whether a set is decided, and LND nodes have not been told yet.
+    /// Returns whether any decided HTLC set's preimage has not been sent to an LND node yet.
     pub(super) fn is_untold(&self) -> bool {
         self.open.iter().any(|hash| !self.told.contains(hash))
     }
 
-    /// When the decision for this hash was first applied.
+    /// Returns when the decision for this hash was first applied.
     pub(super) fn decided_at(&self, hash: &PaymentHash) -> Option<SimTime> {
         self.decided.get(hash).map(|decided| decided.at)
     }
 
-    /// Entries of which one is the decision for this hash.
+    /// Returns the range of entries that contains the decision for this hash.
     pub(super) fn decided_by(&self, hash: &PaymentHash) -> Option<RangeInclusive<LogIndex>> {
         self.decided.get(hash).map(|decided| decided.entries.clone())
     }
 
-    /// A preimage was sent by a replica that has applied events up to this one. None: it is right to.
+    /// Records that a replica sent a preimage after applying events up to `applied`. Returns the violation, if any.
     pub(super) fn tells(&mut self, hash: PaymentHash, applied: u64) -> Option<&'static str> {
         self.told.insert(hash);
         match self.decided.get(&hash) {
-            None => Some("which nobody had decided"),
-            Some(decided) if decided.sequence > applied => Some("and had not applied the decision"),
+            None => Some("without a settle decision"),
+            Some(decided) if decided.sequence > applied => Some("before it applied the decision"),
             Some(_) => None,
         }
     }
 
-    /// Whether anybody has applied a decision for this hash.
+    /// Returns whether any replica has applied a decision for this hash.
     pub(super) fn is_decided(&self, hash: &[u8]) -> bool {
         PaymentHash::try_from(hash).is_ok_and(|hash| self.decided.contains_key(&hash))
     }
 
-    /// `entries`: of which one led to this event.
+    /// Records and checks an event. `entries` is the range that contains the entry that caused it.
     fn see(
         &mut self,
         now: SimTime,
@@ -122,7 +123,8 @@ impl Settlements {
                 let set = self.sets.remove(&event.hash).unwrap_or_default();
                 met.extend(condition_of(reason, set.accepted));
                 if self.decided.contains_key(&event.hash) && self.open.contains(&event.hash) {
-                    wrong = Some(format!("the decided set of {} was failed", event.hash));
+                    wrong =
+                        Some(format!("the HTLC set of {} was failed after its settle decision", event.hash));
                 }
             }
             EventKind::Settling { .. } => {
@@ -130,25 +132,28 @@ impl Settlements {
                 if set.nodes() > 1 {
                     met.push(Condition::SetOverNodes);
                 }
-                let decided = Decided { at: now, sequence: event.sequence, entries };
+                let decided = Decision { at: now, sequence: event.sequence, entries };
                 if self.decided.insert(event.hash, decided).is_some() {
-                    wrong = Some(format!("two sets of invoice {} were decided", event.hash));
+                    wrong = Some(format!("two HTLC sets of invoice {} were decided", event.hash));
                 }
                 if self.over.contains(&event.hash) {
-                    wrong = Some(format!("a set of {} was decided after its end", event.hash));
+                    wrong =
+                        Some(format!("invoice {} was decided after its cancellation or expiry", event.hash));
                 }
                 self.open.insert(event.hash);
             }
             EventKind::Settled { .. } | EventKind::Partial { .. } => {
                 met.extend(matches!(event.kind, EventKind::Partial { .. }).then_some(Condition::Partial));
                 if !self.open.remove(&event.hash) {
-                    wrong = Some(format!("{} is {:?} without a decision", event.hash, event.kind));
+                    wrong =
+                        Some(format!("invoice {} became {:?} without a decision", event.hash, event.kind));
                 }
             }
             EventKind::Canceled | EventKind::Expired | EventKind::Voided => {
                 self.over.insert(event.hash);
                 if self.decided.contains_key(&event.hash) {
-                    wrong = Some(format!("{} is {:?} after its decision", event.hash, event.kind));
+                    wrong =
+                        Some(format!("invoice {} became {:?} after its decision", event.hash, event.kind));
                 }
             }
             EventKind::Added | EventKind::HtlcFinal { .. } => {}
@@ -156,7 +161,7 @@ impl Settlements {
         (met, wrong)
     }
 
-    /// What can be told only at the end.
+    /// Records the coverage conditions that can be determined only at the end of a run.
     pub(super) fn look_back(&self, payments: &[PaymentRecord], lnds: &[LndView], coverage: &Coverage) {
         for htlc in lnds.iter().flat_map(|lnd| &lnd.htlcs) {
             for condition in conditions_of(htlc) {
@@ -208,7 +213,7 @@ fn conditions_of(htlc: &HtlcEntry) -> Vec<Condition> {
     if settles().count() > 1 {
         met.push(Condition::SettledAgain);
     }
-    // Whoever has an answer takes none, so one that was taken before was lost.
+    // LND accepts only one response per HTLC, so a second accepted response means that it lost the first.
     let lost = |action: &str| {
         let taken = |answer: &&ClientAnswer| answer.error.is_empty() && !answer.on_chain;
         htlc.answers.iter().filter(taken).filter(|answer| answer.action == action).count() > 1
@@ -236,11 +241,11 @@ fn conditions_of(htlc: &HtlcEntry) -> Vec<Condition> {
 }
 
 impl World {
-    /// Looks at what was applied and at what payers got.
+    /// Checks the newly applied events and the outcomes that payers received.
     pub(super) fn look_at_settlements(&mut self) {
         let (mut wrong, mut complete, mut joined) = (Vec::new(), Vec::new(), Vec::new());
         self.settlements.links.resize_with(self.hosts.len(), Links::default);
-        self.forget_links_of_the_dead();
+        self.clear_links_of_down_replicas();
         for (at, host) in self.hosts.iter_mut().enumerate() {
             let column = host.column();
             let Some(seen) = host.seen() else { continue };
@@ -249,7 +254,7 @@ impl World {
             let Settlements { links, patience, .. } = &mut self.settlements;
             let links = &mut links[at];
             let known_up_to = links.applied();
-            let (applied, news, Gates { wrong: unheld, met }, decided) = cell.read(|state| {
+            let (applied, news, LinkFindings { wrong: unheld, met }, decided) = cell.read(|state| {
                 let news: Vec<Event> = if state.event_sequence() <= known {
                     Vec::new()
                 } else {
@@ -297,7 +302,7 @@ impl World {
         }
     }
 
-    /// What payers got since this was asked last; gives what must not be.
+    /// Checks the HTLC outcomes since the previous call, and returns the violations.
     fn look_at_outcomes(&mut self) -> Vec<String> {
         let mut wrong = Vec::new();
         self.settlements.outcomes.resize(self.lnds.len(), 0);
@@ -317,25 +322,29 @@ impl World {
                     .htlc(told.chan_id, told.htlc_id)
                     .is_none_or(|htlc| htlc.forwarded_chan_id == 0 && !is_own(&htlc));
                 if settled && ours && !self.settlements.decided.contains_key(&hash) {
-                    wrong.push(format!("{}: {hash} was revealed before its decision", lnd.alias()));
+                    wrong.push(format!(
+                        "{}: the preimage of {hash} was revealed before its decision",
+                        lnd.alias()
+                    ));
                 }
             }
         }
         wrong
     }
 
-    /// An HTLC counts as a part of a set: LND must have it. `time_ms`: log time then.
+    /// Checks that an HTLC that joined a set at log time `time_ms` was still pending at LND.
     fn look_at_joined(&self, (hash, time_ms, key): (PaymentHash, LogTimeMs, CircuitKey)) -> Option<String> {
         let lnd = self.lnds.iter().find(|lnd| lnd.node() == key.node)?;
         let htlc = lnd.running()?.htlc(key.chan_id, key.htlc_id).filter(|htlc| htlc.ghost_offers > 0)?;
         let ended_ms = htlc.r#final?.unix_ms;
-        // What was proposed while it was there may be applied later: when the next leader commits what the last one has left.
+        // An HTLC that was proposed while pending may be applied later, when a new leader commits its predecessor's
+        // entries.
         let ago_ms = HostClock::wall_at(self.now).min(time_ms).saturating_sub(ended_ms);
         (ago_ms > PROPOSED_WITHIN_MS)
-            .then(|| format!("{key} counts for {hash}, and had ended {ago_ms} ms before"))
+            .then(|| format!("HTLC {key} joined the set of {hash} {ago_ms} ms after it was resolved"))
     }
 
-    /// The HTLC that completed a set.
+    /// Records coverage if the HTLC that completed a set was a replay.
     fn look_at_last(&self, key: CircuitKey) {
         let Some(lnd) = self.lnds.iter().find(|lnd| lnd.node() == key.node) else { return };
         let htlc = lnd.running().and_then(|node| node.htlc(key.chan_id, key.htlc_id));

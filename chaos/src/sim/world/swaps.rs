@@ -15,7 +15,7 @@ mod tactics;
 use super::{LOOK, World};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
-use crate::sim::host::Ending;
+use crate::sim::host::CrashKind;
 use crate::sim::lnd::LndHost;
 use crate::sim::{random, trace};
 use mux_proto::lndsim::v1::{Power, RestartRequest, SetChainViewRequest};
@@ -54,7 +54,7 @@ struct Swap {
     parts: Vec<Part>,
 }
 
-/// Something that happens at a given height.
+/// An action scheduled for a block height.
 enum Step {
     /// The service settles this swap.
     Settle(usize),
@@ -96,7 +96,7 @@ impl World {
     }
 
     fn play_swaps(&mut self, rng: &mut StdRng) -> Result<(), String> {
-        self.set_margin(*[1, 6, 6, 30, 144].choose(rng).expect("not empty"))?;
+        self.set_margin(*[1, 6, 6, 30, 144].choose(rng).expect("the list is not empty"))?;
         self.wait_until_ready()?;
         let start = self.chain.height();
         let (mut script, mut swaps) = (Script::default(), Vec::new());
@@ -145,7 +145,7 @@ impl World {
             Step::KillLeader => drop(self.kill_leader()),
             Step::RestartCluster => {
                 let running: Vec<_> = (0..self.hosts.len()).filter(|at| self.hosts[*at].is_up()).collect();
-                running.iter().for_each(|at| self.end_process(*at, Ending::Killed));
+                running.iter().for_each(|at| self.end_process(*at, CrashKind::Killed));
                 running.iter().for_each(|at| self.start(*at));
             }
             Step::Lnd(at, command) => {
@@ -162,7 +162,7 @@ impl World {
         let mut is_whole = true;
         for part in &swap.parts {
             let htlc = self.lnds[part.lnd].running().and_then(|node| node.htlc(part.chan_id, part.htlc_id));
-            let htlc = htlc.ok_or_else(|| format!("LND does not know {part:?}"))?;
+            let htlc = htlc.ok_or_else(|| format!("LND has no record of the HTLC {part:?}"))?;
             if !htlc.node_paid && !htlc.dust && !htlc.outbid {
                 return Err(format!("a hold invoice was settled in time, and its payer got {part:?} back"));
             }

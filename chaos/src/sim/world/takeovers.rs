@@ -1,9 +1,9 @@
-//! That the stream of a front node whose owner's process dies is taken at once, and that nobody gives up one that is well: while
-//! nobody has it, the node refuses all HTLCs.
+//! Checks that a front node's stream is taken over immediately when its owner crashes, and that a healthy stream is
+//! never dropped. A node rejects all HTLCs while its stream has no client.
 
 use super::World;
+use super::availability::works;
 use super::replica_host::ReplicaHost;
-use super::ways::works;
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostId;
 use crate::sim::time::SimTime;
@@ -12,51 +12,52 @@ use muxd::link::LinkPhase;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// For so long all must have been well, so that a standby is connected and waits.
+/// How long the cluster must have been healthy for a standby replica to be connected and waiting.
 const CALM: Duration = Duration::from_secs(4);
 
-/// A stream that is to be another replica's is without an owner for less than this.
+/// The time limit for a stream to be without a client during a planned move.
 const MOVED_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long the tries of a standby may take, beside what the network needs.
+/// The time limit for a standby replica's attempts, excluding network delay.
 const TAKEN_WITHIN: Duration = Duration::from_millis(100);
 
-/// Messages one after the other: the end of the process, a try that comes too early, the one that does not.
+/// The number of sequential messages in a takeover: the crash notification, one attempt that is too early, and one that
+/// succeeds.
 const MESSAGES: u32 = 7;
 
-/// Where messages take longer, nothing can be told from how long it takes.
+/// The longest network delay at which the takeover time is still checked.
 const DELAY_MAX: Duration = Duration::from_millis(40);
 
-/// Streams whose owners have died.
+/// The state of the stream takeover checks.
 #[derive(Debug, Default)]
-pub(super) struct TakeOvers {
+pub(super) struct TakeoverChecker {
     calm_since: SimTime,
-    orphans: Vec<Orphan>,
-    /// Streams that nothing disturbs, by LND node.
-    kept: BTreeMap<usize, Kept>,
+    orphans: Vec<OrphanedStream>,
+    /// The streams that no fault affects, by LND node.
+    kept: BTreeMap<usize, StableStream>,
 }
 
-/// A stream that has no reason to end.
+/// A stream that has no reason to close.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
-    /// Somebody has had it since then, and nothing has gone wrong.
+struct StableStream {
+    /// The time since which the stream has had a client without any fault.
     since: SimTime,
-    /// When somebody was last seen to have it.
+    /// The last time at which the stream was seen with a client.
     held_at: SimTime,
 }
 
 #[derive(Debug)]
-struct Orphan {
-    /// Whose stream it is, and how many the node had given out when its owner died.
+struct OrphanedStream {
+    /// The index of the LND node. `streams` is the number of streams that it had accepted when the owner crashed.
     lnd: usize,
     streams: u64,
-    /// Who died, and when.
+    /// The host of the owner, which crashed at `since`.
     owner: HostId,
     since: SimTime,
 }
 
 impl World {
-    /// The process of this replica is about to be killed.
+    /// Records the streams of a replica that is about to be killed.
     pub(super) fn orphans_streams(&mut self, at: usize) {
         let calm = self.now.since(self.takeovers.calm_since) > CALM;
         let host = &self.hosts[at];
@@ -68,21 +69,21 @@ impl World {
             let Some(streams) = self.lnds[lnd].running().map(|node| node.state().streams_accepted) else {
                 continue;
             };
-            self.takeovers.orphans.push(Orphan { lnd, streams, owner, since });
+            self.takeovers.orphans.push(OrphanedStream { lnd, streams, owner, since });
         }
     }
 
-    /// Several replicas die at once: nobody may be left who could take streams within the time.
+    /// Cancels the takeover checks when several replicas go down at once, because no standby may be left.
     pub(super) fn expects_no_takeovers(&mut self) {
         self.takeovers.orphans.clear();
     }
 
-    /// The process of a replica ends, and its streams with it. It may be up again by the next look.
+    /// Resets the check for dropped streams when a replica exits, because it may be up again by the next check.
     pub(super) fn expects_streams_to_move(&mut self) {
         self.takeovers.kept.clear();
     }
 
-    /// Looks whether somebody has them by now.
+    /// Checks whether the streams of crashed owners were taken over in time.
     pub(super) fn look_at_takeovers(&mut self) {
         let network = &self.swarm.network;
         let delay = Duration::from_millis(*network.delay_ms.end());
@@ -102,7 +103,7 @@ impl World {
         for orphan in std::mem::take(&mut self.takeovers.orphans) {
             let lnd = &self.lnds[orphan.lnd];
             let taken = if self.swarm.lnds.proxies {
-                // LND's own stream stays where it is.
+                // With a proxy, LND's own stream does not change.
                 self.is_served(lnd.node())
             } else {
                 lnd.running().is_some_and(|node| node.state().streams_accepted > orphan.streams)
@@ -110,8 +111,11 @@ impl World {
             if taken {
                 self.coverage.met(Condition::TakenAtOnce);
             } else if self.now.since(orphan.since) > within {
-                let text =
-                    format!("nobody has the stream of {}, whose owner died at {}", lnd.alias(), orphan.since);
+                let text = format!(
+                    "no replica took over the stream of {} after its owner crashed at {}",
+                    lnd.alias(),
+                    orphan.since
+                );
                 self.watch.violated(self.now, text);
             } else {
                 self.takeovers.orphans.push(orphan);
@@ -119,15 +123,15 @@ impl World {
         }
     }
 
-    /// Whether a proxy serves a replica that lives.
+    /// Returns whether the node's proxy is serving a running replica.
     fn is_served(&self, node: NodePubkey) -> bool {
         let links = self.hosts.iter().filter_map(ReplicaHost::replica).flat_map(|seen| seen.links.status());
         let mut of_node = links.filter(|link| link.node == node);
         of_node.any(|link| matches!(link.phase, LinkPhase::Up | LinkPhase::Joining))
     }
 
-    /// While all are well, and no message is so late that its sender seems gone, somebody has each stream. A chain backend that
-    /// stands still is no reason to give one up.
+    /// Checks that every stream keeps a client while the cluster is healthy and no delay can make a replica appear
+    /// down. A stalled chain backend is no reason to drop a stream.
     fn look_at_kept(&mut self, moved_within: Duration) {
         if self.leader().is_none() || !self.nobody_seems_gone() {
             self.takeovers.kept.clear();
@@ -136,7 +140,8 @@ impl World {
         let now = self.now;
         for (at, lnd) in self.lnds.iter().enumerate() {
             if lnd.running().is_some_and(|node| node.state().interceptor_connected) {
-                self.takeovers.kept.entry(at).or_insert(Kept { since: now, held_at: now }).held_at = now;
+                self.takeovers.kept.entry(at).or_insert(StableStream { since: now, held_at: now }).held_at =
+                    now;
                 continue;
             }
             let Some(kept) = self.takeovers.kept.get(&at).copied() else { continue };
@@ -146,7 +151,7 @@ impl World {
             self.takeovers.kept.remove(&at);
             if kept.held_at.since(kept.since) > CALM {
                 let text = format!(
-                    "the stream of {} was given up at {} while all was well",
+                    "the stream of {} was dropped at {} in a healthy cluster",
                     lnd.alias(),
                     kept.held_at
                 );
@@ -155,7 +160,8 @@ impl World {
         }
     }
 
-    /// Whether all replicas but this one run and hear each other and the LND nodes, all of which work.
+    /// Returns whether all LND nodes work, and all replicas except `dead` are healthy and can reach each other and the
+    /// nodes.
     pub(super) fn all_are_well(&self, dead: Option<HostId>) -> bool {
         let others: Vec<&ReplicaHost> =
             self.hosts.iter().filter(|host| Some(host.host_id()) != dead).collect();

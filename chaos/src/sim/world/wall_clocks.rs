@@ -1,46 +1,47 @@
-//! Log time by the true time: no clock that is wrong alone moves it.
+//! Checks log time against the true time. A minority of wrong clocks must not move log time.
 
 use crate::sim::host::HostClock;
 use crate::sim::time::SimTime;
 use mux_raft::types::LogTimeMs;
 
-/// Clocks within this of each other agree, so the one that is followed may be ahead of the others of its majority by so much.
+/// The largest difference at which clocks agree, in milliseconds. The clock that log time follows may be this far ahead
+/// of the rest of its majority.
 const AGREE_MS: i64 = 10_000;
-/// Log time follows a clock that is near to it by so much of the time that passes: one part in so many.
+/// Log time slews toward a nearby clock by at most 1/`SLEW` of the elapsed time.
 const SLEW: u64 = 20;
-/// What messages and ticks take.
+/// The allowance for message delays and ticks, in milliseconds.
 const LATE_MS: i64 = 1_000;
 
-/// How wrong wall clocks have been.
+/// The largest offsets that the replicas' wall clocks have had.
 #[derive(Debug)]
 pub(super) struct WallClocks {
-    /// By replica: how far its clock was ahead at most, milliseconds.
+    /// The furthest that each replica's clock has been ahead, in milliseconds.
     ahead_ms: Vec<i64>,
-    /// The fewest voters that there were.
+    /// The smallest number of voters so far.
     voters: usize,
 }
 
 impl WallClocks {
-    /// All are right.
+    /// Creates the record with all clocks correct.
     pub(super) fn new(replicas: usize) -> Self {
         Self { ahead_ms: vec![0; replicas], voters: replicas }
     }
 
-    /// A clock is ahead by this much at the moment.
+    /// Records a clock's current offset.
     pub(super) fn shows(&mut self, at: usize, ahead_ms: i64) {
         if let Some(most) = self.ahead_ms.get_mut(at) {
             *most = ahead_ms.max(*most);
         }
     }
 
-    /// There are so many voters at the moment.
+    /// Records the current number of voters.
     pub(super) fn votes(&mut self, voters: usize) {
         if voters > 0 {
             self.voters = voters.min(self.voters);
         }
     }
 
-    /// What is wrong with a log time.
+    /// Returns a violation if log time is further ahead than the clocks justify.
     pub(super) fn judge(&self, now: SimTime, time_ms: LogTimeMs) -> Option<String> {
         let most = self.majority_ahead_ms();
         let followed = i64::try_from(now.as_ms() / SLEW).unwrap_or(i64::MAX);
@@ -49,12 +50,12 @@ impl WallClocks {
         (time_ms > latest).then(|| {
             let ahead = time_ms.saturating_sub(HostClock::wall_at(now));
             format!(
-                "log time is {ahead} ms ahead, and no majority of the clocks ever was by more than {most} ms"
+                "log time is {ahead} ms ahead, but no majority of the clocks was ever ahead by more than {most} ms"
             )
         })
     }
 
-    /// By how much a majority was ahead, at once or one after the other.
+    /// Returns the largest offset that a majority of the clocks has reached, not necessarily at the same time.
     fn majority_ahead_ms(&self) -> i64 {
         let mut sorted = self.ahead_ms.clone();
         sorted.sort_unstable_by(|one, other| other.cmp(one));
@@ -74,7 +75,7 @@ mod tests {
         let mut clocks = WallClocks::new(3);
         clocks.shows(0, 3_600_000);
         clocks.shows(1, -3_600_000);
-        // 10 s that clocks may differ by, 1 s for messages, a twentieth of 20 s.
+        // The bound is 10 s of clock disagreement, 1 s for messages, and a twentieth of 20 s of slew.
         assert_eq!(clocks.judge(now, log_time(12_000)), None);
         let told = clocks.judge(now, log_time(12_001)).unwrap();
         assert!(told.starts_with("log time is 12001 ms ahead"), "{told}");

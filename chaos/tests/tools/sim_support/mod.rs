@@ -1,14 +1,14 @@
-//! What a replica and simulated LNDs need to live in one thread: a network without sockets, a disk in memory, a clock
-//! that follows tokio's.
+//! Support for running a replica and simulated LND nodes in one thread: a network without sockets, an in-memory disk,
+//! and a clock that follows tokio's.
 
-#![allow(dead_code, unreachable_pub, missing_docs)] // each test binary uses a part of it
+#![allow(dead_code, unreachable_pub, missing_docs)] // each test binary uses only part of this module
 
 use async_trait::async_trait;
 use mux_chaos::lndsim::ConnId;
 use mux_raft::{
     clock::Clock,
     network::{ChannelError, Lane, Net, PeerChannel},
-    store::{Change, Engine, EngineError, Identity, Loaded, Mark, OpenEngine, Record},
+    store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents},
     types::ReplicaId,
 };
 use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
@@ -27,14 +27,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{ConnectError, Status, body::Body, service::Routes};
 use tower::Service as _;
 
-/// Simulated time in which anything happens that happens at all.
+/// The time limit for any wait, in simulated time.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// One way, of the first message of a call.
+/// The one-way latency of a call's first message.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// Runs this on one thread, without sockets, in time that passes only when nothing else can happen. Fails if the
-/// runtime had to start a thread.
+/// Runs a future on one thread, with a clock that advances only when all tasks are idle. Panics if the runtime started
+/// a thread.
 pub fn simulate<T>(body: impl Future<Output = T>) -> T {
     let threads = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&threads);
@@ -60,23 +60,23 @@ pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Fails the test rather than to wait for ever.
+/// Awaits a future, and fails the test if it times out.
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
     timeout(PATIENCE, what).await.expect("it takes too long")
 }
 
-/// Who listens at which address. Clones share it.
+/// An in-memory network that maps addresses to services. Clones share the same network.
 #[derive(Clone, Debug, Default)]
-pub struct Wires {
+pub struct MemoryNetwork {
     listening: Arc<Mutex<BTreeMap<String, Routes>>>,
-    /// By the name of their files.
+    /// The macaroons, by file name.
     macaroons: Arc<Mutex<BTreeMap<PathBuf, Vec<u8>>>>,
     connections: Arc<AtomicU64>,
-    /// How late the answers to these calls are.
+    /// The response delay for each gRPC path.
     late: Arc<Mutex<BTreeMap<&'static str, Duration>>>,
 }
 
-impl Wires {
+impl MemoryNetwork {
     pub fn listen(&self, address: &str, routes: Routes) {
         self.listening.lock().insert(address.to_owned(), routes);
     }
@@ -85,12 +85,12 @@ impl Wires {
         self.macaroons.lock().insert(file.into(), macaroon.to_vec());
     }
 
-    /// Answers to this call, by its path, come so late from now on.
+    /// Delays all further responses for this gRPC path.
     pub fn delay(&self, call: &'static str, by: Duration) {
         self.late.lock().insert(call, by);
     }
 
-    /// A connection of its own.
+    /// Opens a new connection.
     pub fn channel(&self, address: &str) -> PeerChannel {
         let connection = ConnId(self.connections.fetch_add(1, Ordering::Relaxed));
         let (listening, address) = (Arc::clone(&self.listening), address.to_owned());
@@ -102,7 +102,7 @@ impl Wires {
             async move {
                 sleep(LATENCY).await;
                 let routes = listening.lock().get(&address).cloned();
-                let refused = || ChannelError::new(ConnectError("nobody listens".into()));
+                let refused = || ChannelError::new(ConnectError("no listener at this address".into()));
                 let answer = routes.ok_or_else(refused)?.call(request).await.map_err(ChannelError::new);
                 if let Some(late) = late {
                     sleep(late).await;
@@ -113,11 +113,10 @@ impl Wires {
     }
 }
 
-/// To LNDs.
 #[async_trait]
-impl LndNet for Wires {
+impl LndNet for MemoryNetwork {
     fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener> {
-        Arc::new(Wire { address: endpoint.address.clone(), wires: self.clone() })
+        Arc::new(MemoryListener { address: endpoint.address.clone(), wires: self.clone() })
     }
 
     async fn macaroon(&self, file: &Path) -> io::Result<Vec<u8>> {
@@ -125,29 +124,29 @@ impl LndNet for Wires {
     }
 }
 
-struct Wire {
+struct MemoryListener {
     address: String,
-    wires: Wires,
+    wires: MemoryNetwork,
 }
 
 #[async_trait]
-impl LndListener for Wire {
+impl LndListener for MemoryListener {
     async fn connect(&self) -> Result<PeerChannel, LndError> {
         Ok(self.wires.channel(&self.address))
     }
 }
 
-/// To other replicas, of which there are none.
+/// The Raft network of a single-replica cluster, which has no peers.
 #[derive(Debug)]
-pub struct Alone;
+pub struct NoPeers;
 
-impl Net for Alone {
+impl Net for NoPeers {
     fn channel(&self, target: ReplicaId, _: &str, _: Lane) -> Result<PeerChannel, Status> {
         Err(Status::unavailable(format!("there is no replica {target}")))
     }
 }
 
-/// Follows tokio's time.
+/// A clock that follows tokio's time.
 #[derive(Clone, Copy)]
 pub struct TokioClock(Instant);
 
@@ -167,7 +166,7 @@ impl Clock for TokioClock {
     }
 }
 
-/// A log's disk. Clones share it.
+/// In-memory storage for a Raft log. Clones share the same content.
 #[derive(Clone, Default)]
 pub struct MemoryLog(Arc<Mutex<Content>>);
 
@@ -178,11 +177,11 @@ struct Content {
 }
 
 impl OpenEngine for MemoryLog {
-    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, Loaded), EngineError> {
+    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let content = self.0.lock();
         let records = content.records.values().cloned().collect();
         let marks = content.marks.iter().map(|(mark, bytes)| (*mark, bytes.clone())).collect();
-        Ok((Box::new(self.clone()), Loaded { store_id: [1; 16], records, marks }))
+        Ok((Box::new(self.clone()), StoreContents { store_id: [1; 16], records, marks }))
     }
 }
 

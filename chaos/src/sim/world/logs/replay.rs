@@ -1,23 +1,24 @@
-//! The log as it was written, from its first entry on, applied once more by nobody who took part: no snapshot, no archive of
-//! a replica and no restart comes in between.
+//! Applies the Raft log from its first entry to a new state machine, independently of any replica's snapshots, archive
+//! and restarts.
 
 mod numbers;
 
-use super::{Logs, words};
+use super::{LogChecker, words};
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::machine::{LogPosition, State};
-use mux_raft::store::Inspected;
-use numbers::Numbers;
+use mux_raft::store::InspectedEntry;
+use numbers::SequenceNumbers;
 
-impl Logs {
-    /// The state after this entry, by itself and all before it; what it says of its own numbers was checked on the way.
+impl LogChecker {
+    /// Returns the state after applying all entries up to this one, and checks the sequence numbers along the way.
     pub(in crate::sim::world) fn replay(&self, upto: LogPosition) -> Result<State, String> {
         let (mut state, archive, mut numbers) =
-            (State::default(), MemoryArchive::default(), Numbers::default());
+            (State::default(), MemoryArchive::default(), SequenceNumbers::default());
         for at in self.leading_to(upto)? {
-            let wrong = |why: &dyn std::fmt::Display| format!("{}, replayed: {why}", words(at));
-            let (bytes, _) = self.entries.get(&(at.index, at.term)).ok_or_else(|| wrong(&"is nowhere"))?;
-            let command = Inspected::command(bytes).map_err(|error| wrong(&error))?;
+            let wrong = |why: &dyn std::fmt::Display| format!("cannot replay {}: {why}", words(at));
+            let (bytes, _) =
+                self.entries.get(&(at.index, at.term)).ok_or_else(|| wrong(&"the entry is in no log"))?;
+            let command = InspectedEntry::command(bytes).map_err(|error| wrong(&error))?;
             let applied = state.apply(at, command.as_deref(), &archive).map_err(|error| wrong(&error))?;
             archive.append(applied.archived).map_err(|error| wrong(&error))?;
             for event in &applied.changes {
@@ -27,7 +28,7 @@ impl Logs {
         Ok(state)
     }
 
-    /// The first entry and all after it up to this one: each names the term of the one before.
+    /// Returns the positions from the first entry up to this one, by following each entry's predecessor term.
     fn leading_to(&self, upto: LogPosition) -> Result<Vec<LogPosition>, String> {
         let (mut line, mut next) = (Vec::new(), Some(upto));
         while let Some(at) = next {
@@ -38,9 +39,7 @@ impl Logs {
         }
         line.reverse();
         match line.first() {
-            Some(first) if first.index > 0 => {
-                Err(format!("what stood before {} is not known", words(*first)))
-            }
+            Some(first) if first.index > 0 => Err(format!("the predecessor of {} is unknown", words(*first))),
             _ => Ok(line),
         }
     }
@@ -67,6 +66,6 @@ mod tests {
     fn a_log_of_which_the_beginning_is_missing_is_not_read() {
         let mut logs = durable_commands([((1, 0), 1, Command::Tick), ((1, 1), 2, Command::Tick)]);
         logs.entries.get_mut(&(1, 1)).unwrap().1 = None;
-        assert_eq!(logs.replay(at(1, 1)), Err("what stood before entry 1 of term 1 is not known".into()));
+        assert_eq!(logs.replay(at(1, 1)), Err("the predecessor of entry 1 of term 1 is unknown".into()));
     }
 }

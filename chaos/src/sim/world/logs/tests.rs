@@ -8,31 +8,34 @@ pub(super) fn at(term: u64, index: LogIndex) -> LogPosition {
     LogPosition { term, index }
 }
 
-fn entry_with(term: u64, index: LogIndex, content: &'static str) -> Noted {
-    Noted::Entry(Inspected { at: at(term, index), voters: None }, Bytes::from_static(content.as_bytes()))
+fn entry_with(term: u64, index: LogIndex, content: &'static str) -> DecodedChange {
+    DecodedChange::Entry(
+        InspectedEntry { at: at(term, index), voters: None },
+        Bytes::from_static(content.as_bytes()),
+    )
 }
 
-fn entry(term: u64, index: LogIndex) -> Noted {
+fn entry(term: u64, index: LogIndex) -> DecodedChange {
     entry_with(term, index, "as proposed")
 }
 
-fn members(term: u64, index: LogIndex, sets: &[&[ReplicaId]]) -> Noted {
+fn members(term: u64, index: LogIndex, sets: &[&[ReplicaId]]) -> DecodedChange {
     let voters = Some(sets.iter().map(|set| set.iter().copied().collect()).collect());
-    Noted::Entry(Inspected { at: at(term, index), voters }, Bytes::from_static(b"members"))
+    DecodedChange::Entry(InspectedEntry { at: at(term, index), voters }, Bytes::from_static(b"members"))
 }
 
-fn vote(term: u64, candidate: ReplicaId, leads: bool) -> Noted {
-    Noted::Mark(InspectedMark::Vote(InspectedVote { term, candidate, leads }))
+fn vote(term: u64, candidate: ReplicaId, leads: bool) -> DecodedChange {
+    DecodedChange::Mark(InspectedMark::Vote(InspectedVote { term, candidate, leads }))
 }
 
-fn purged(term: u64, index: LogIndex) -> Noted {
-    Noted::Mark(InspectedMark::Purged(Some(at(term, index))))
+fn purged(term: u64, index: LogIndex) -> DecodedChange {
+    DecodedChange::Mark(InspectedMark::Purged(Some(at(term, index))))
 }
 
 #[test]
 fn who_has_no_log_or_has_not_caught_up_may_not_vote() {
-    let learns = |until| Noted::Mark(InspectedMark::Probation(until));
-    let mut logs = Logs::new(3);
+    let learns = |until| DecodedChange::Mark(InspectedMark::Probation(until));
+    let mut logs = LogChecker::new(3);
     for id in [1, 2] {
         logs.durable(id, [vote(1, 1, true), entry(1, 0)]);
     }
@@ -44,15 +47,18 @@ fn who_has_no_log_or_has_not_caught_up_may_not_vote() {
     assert_eq!(logs.take_problems(), NOTHING);
 }
 
-/// Three with these entries, by term and index, each a command at a log time; replaced where a later one stands at the same
-/// index.
-pub(super) fn durable_commands(entries: impl IntoIterator<Item = ((u64, LogIndex), u64, Command)>) -> Logs {
-    let mut logs = Logs::new(3);
+/// Creates three logs with these entries, each given as (term, index), log time and command. A later entry replaces an
+/// earlier one at the same index.
+pub(super) fn durable_commands(
+    entries: impl IntoIterator<Item = ((u64, LogIndex), u64, Command)>,
+) -> LogChecker {
+    let mut logs = LogChecker::new(3);
     for ((term, index), time_ms, command) in entries {
         let envelope = Envelope { format: command.level(), time_ms, request_id: None, command };
         let bytes = written(at(term, index), Some(envelope)).unwrap().bytes;
         for id in 1..=3 {
-            let entry = Noted::Entry(Inspected { at: at(term, index), voters: None }, bytes.clone());
+            let entry =
+                DecodedChange::Entry(InspectedEntry { at: at(term, index), voters: None }, bytes.clone());
             logs.durable(id, [vote(term, 1, true), entry]);
         }
     }
@@ -60,9 +66,9 @@ pub(super) fn durable_commands(entries: impl IntoIterator<Item = ((u64, LogIndex
     logs
 }
 
-impl Logs {
-    /// Durable at a replica, which is called one more than the place where it is.
-    fn durable(&mut self, id: ReplicaId, noted: impl IntoIterator<Item = Noted>) {
+impl LogChecker {
+    /// Makes changes durable at a replica, whose ID is its index plus one.
+    fn durable(&mut self, id: ReplicaId, noted: impl IntoIterator<Item = DecodedChange>) {
         let place = usize::try_from(id).unwrap() - 1;
         let mut disk = std::mem::take(&mut self.disks[place]);
         disk.id = id;
@@ -81,9 +87,10 @@ impl Logs {
     }
 }
 
-/// Three that vote, the first of which leads in term 1, and one that may come later. Entries 1 and 2 are committed.
-fn cluster() -> Logs {
-    let mut logs = Logs::new(4);
+/// Creates three voters and a fourth replica that may join later. Replica 1 is the leader in term 1, and entries 1 and
+/// 2 are committed.
+fn cluster() -> LogChecker {
+    let mut logs = LogChecker::new(4);
     for id in 1..=3 {
         logs.durable(id, [members(0, 0, &[&[1, 2, 3]]), vote(1, 1, true), entry(1, 1)]);
     }
@@ -101,14 +108,14 @@ fn what_is_committed_is_durable_at_a_quorum_of_those_who_vote() {
     logs.durable(4, [entry(1, 3)]);
     logs.durable(1, [entry(1, 3)]);
     let told = logs.hears(1, 1, 3);
-    let expected = "replica 1 says that entry 3 of term 1 is committed, and 3 is durable at [1 (term 1), 4 (term 1)] alone";
+    let expected = "replica 1 reports entry 3 of term 1 as committed, but entry 3 is durable only on [1 (term 1), 4 (term 1)]";
     assert_eq!(told, [expected], "one that only learns does not count");
     logs.durable(2, [entry(1, 2), entry(1, 3)]);
     assert_eq!(logs.hears(1, 1, 3), NOTHING);
-    // What others committed is another.
+    // The other replicas committed a different entry at this index.
     assert_eq!(
         logs.hears(2, 2, 3),
-        ["replica 2 says that entry 3 of term 2 is committed, others one of term 1"]
+        ["replica 2 reports entry 3 of term 2 as committed, but others committed one of term 1"]
     );
 }
 
@@ -154,7 +161,7 @@ fn what_a_lost_disk_had_counts_and_what_its_successor_lacks_is_no_fault() {
     let mut logs = cluster();
     logs.durable(1, [entry(1, 3)]);
     logs.durable(3, [entry(1, 3)]);
-    logs.look_at(SimTime::ZERO, 2, 5, vec![LogNews::Wiped]);
+    logs.look_at(SimTime::ZERO, 2, 5, vec![LogEvent::Wiped]);
     assert_eq!(logs.hears(1, 1, 3), NOTHING);
     assert_eq!(logs.term_of(2), 0);
     assert!(logs.lost.iter().any(|disk| disk.id == 3) && logs.disks[2].id == 5);
@@ -164,23 +171,23 @@ fn what_a_lost_disk_had_counts_and_what_its_successor_lacks_is_no_fault() {
 fn logs_that_agree_on_an_entry_agree_on_it_and_on_what_is_before_it() {
     let mut logs = cluster();
     logs.durable(2, [entry_with(1, 2, "as nobody proposed")]);
-    assert_eq!(logs.take_problems(), ["entry 2 of term 1 is not what others have there"]);
+    assert_eq!(logs.take_problems(), ["entry 2 of term 1 differs from its copy in another log"]);
     let mut logs = cluster();
     [1, 2].into_iter().for_each(|id| logs.durable(id, [vote(2, id, true)]));
     logs.durable(1, [entry(1, 3), entry(2, 4)]);
     logs.durable(2, [entry(1, 2), entry(2, 3), entry(2, 4)]);
-    assert_eq!(logs.take_problems(), ["before entry 4 of term 2 stands one of term 2, elsewhere of 1"]);
+    assert_eq!(logs.take_problems(), ["entry 4 of term 2 follows term 2 here, but term 1 in another log"]);
 }
 
 #[test]
 fn a_log_has_no_holes_goes_forward_and_keeps_what_is_committed() {
-    let problem = |noted: Vec<Noted>| {
+    let problem = |noted: Vec<DecodedChange>| {
         let mut logs = cluster();
         logs.durable(1, noted);
         logs.take_problems()
     };
     let entry_4 = "entry 4 of term 1 ";
-    assert_eq!(problem(vec![entry(1, 4)]), [format!("{entry_4}stands after nothing")]);
+    assert_eq!(problem(vec![entry(1, 4)]), [format!("{entry_4}has no predecessor")]);
     assert_eq!(problem(vec![purged(1, 2), entry(1, 3)]), NOTHING);
     assert_eq!(problem(vec![purged(1, 2), entry(1, 2)]).len(), 1, "written after it was purged");
     assert_eq!(problem(vec![purged(1, 2), purged(1, 1)]).len(), 1, "purged backwards");
@@ -192,44 +199,55 @@ fn a_log_has_no_holes_goes_forward_and_keeps_what_is_committed() {
     );
     let not_cut = vec![entry(1, 3), entry(1, 4), vote(2, 1, true), entry(2, 3)];
     assert_eq!(problem(not_cut).len(), 1, "the end of the old tail is still there");
-    let cut =
-        vec![entry(1, 3), entry(1, 4), vote(2, 1, true), Noted::Deleted(4), Noted::Deleted(3), entry(2, 3)];
+    let cut = vec![
+        entry(1, 3),
+        entry(1, 4),
+        vote(2, 1, true),
+        DecodedChange::Deleted(4),
+        DecodedChange::Deleted(3),
+        entry(2, 3),
+    ];
     assert_eq!(problem(cut), NOTHING);
-    assert_eq!(problem(vec![Noted::Deleted(2)]), ["entry 2 of term 1 is committed, and is deleted"]);
-    assert_eq!(problem(vec![purged(1, 2), Noted::Deleted(2), Noted::Deleted(1)]), NOTHING);
-    let replaced = problem(vec![vote(2, 1, true), Noted::Deleted(2), Noted::Deleted(1), entry(2, 1)]);
+    assert_eq!(
+        problem(vec![DecodedChange::Deleted(2)]),
+        ["entry 2 of term 1 was deleted although it is committed"]
+    );
+    assert_eq!(problem(vec![purged(1, 2), DecodedChange::Deleted(2), DecodedChange::Deleted(1)]), NOTHING);
+    let replaced =
+        problem(vec![vote(2, 1, true), DecodedChange::Deleted(2), DecodedChange::Deleted(1), entry(2, 1)]);
     assert_eq!(
         replaced.last().map(String::as_str),
-        Some("entry 1 of term 2 stands where one of term 1 is committed")
+        Some("entry 1 of term 2 replaced a committed entry of term 1")
     );
 }
 
 #[test]
 fn a_leader_of_a_term_before_the_commit_may_have_had_another_entry_there() {
     let mut logs = cluster();
-    // 1 leads in term 2, alone, and 3 in term 3: it commits what is left of term 1 with an entry of its own.
+    // Replica 1 is an isolated leader in term 2. Replica 3 is the leader in term 3, and commits the rest of term 1 with
+    // an entry of its own.
     logs.durable(3, [entry(1, 3)]);
     logs.durable(1, [vote(2, 1, true), vote(3, 3, true)]);
     [2, 3].into_iter().for_each(|id| logs.durable(id, [vote(3, 3, true)]));
     logs.durable(2, [entry(1, 2), entry(1, 3), entry(3, 4)]);
     logs.durable(3, [entry(3, 4)]);
     assert_eq!(logs.hears(3, 3, 4), NOTHING);
-    // What 1 wrote as the leader of term 2 becomes durable late.
+    // The entry that replica 1 wrote as the leader of term 2 becomes durable late.
     logs.durable(1, [entry(2, 3)]);
     assert_eq!(logs.take_problems(), NOTHING);
-    // In a later term everybody who leads has what is committed.
-    let later = [Noted::Deleted(3), vote(4, 1, true), entry(4, 3)];
+    // Any leader of a later term must have the committed entry.
+    let later = [DecodedChange::Deleted(3), vote(4, 1, true), entry(4, 3)];
     logs.durable(1, later);
-    assert_eq!(logs.take_problems(), ["entry 3 of term 4 stands where one of term 1 is committed"]);
+    assert_eq!(logs.take_problems(), ["entry 3 of term 4 replaced a committed entry of term 1"]);
 }
 
 #[test]
 fn a_mark_that_calls_another_entry_committed_is_noticed() {
     let mut logs = cluster();
-    logs.durable(2, [Noted::Mark(InspectedMark::Committed(Some(at(1, 2))))]);
+    logs.durable(2, [DecodedChange::Mark(InspectedMark::Committed(Some(at(1, 2))))]);
     logs.look_at_committed();
     assert_eq!(logs.take_problems(), NOTHING);
-    logs.durable(2, [Noted::Mark(InspectedMark::Committed(Some(at(1, 3))))]);
+    logs.durable(2, [DecodedChange::Mark(InspectedMark::Committed(Some(at(1, 3))))]);
     logs.look_at_committed();
     assert_eq!(logs.take_problems().len(), 1, "nobody has it");
     logs.durable(2, [purged(0, 2)]);
@@ -246,11 +264,11 @@ fn who_leads_has_what_was_committed_before() {
         logs.take_problems()
     };
     assert_eq!(elect(3, [2, 3]), NOTHING);
-    let lacks = "replica 2 leads in term 2 without entry 2 of term 1, which is committed";
+    let lacks = "replica 2 is leader in term 2 but lacks the committed entry 2 of term 1";
     assert_eq!(elect(2, [2, 3]), [lacks]);
-    assert_eq!(elect(3, [3, 3]), ["replica 3 leads in term 2 by votes that are not durable"]);
-    assert_eq!(elect(3, [1, 2]), ["replica 3 leads in term 2, its disk knows of 1"]);
-    // Seen late: somebody votes in a later term already.
+    assert_eq!(elect(3, [3, 3]), ["replica 3 is leader in term 2 without a quorum of durable votes"]);
+    assert_eq!(elect(3, [1, 2]), ["replica 3 is leader in term 2, but its durable term is 1"]);
+    // The leader is observed late, after another replica has voted in a later term.
     let mut logs = cluster();
     logs.durable(2, [vote(2, 2, true)]);
     logs.durable(1, [vote(3, 1, false)]);
@@ -260,8 +278,8 @@ fn who_leads_has_what_was_committed_before() {
 
 #[test]
 fn votes_do_not_go_back() {
-    let follows = |first: Noted, second: Noted| {
-        let mut logs = Logs::new(1);
+    let follows = |first: DecodedChange, second: DecodedChange| {
+        let mut logs = LogChecker::new(1);
         logs.durable(1, [first, second]);
         logs.take_problems().is_empty()
     };

@@ -21,7 +21,7 @@ fn partial() -> EventKind {
     EventKind::Partial { received_msat: Msat(400) }
 }
 
-/// What is wrong with these events of one invoice.
+/// Returns the violations in this sequence of events for one invoice.
 fn wrong(kinds: &[EventKind]) -> Vec<String> {
     let mut settlements = Settlements::default();
     let see = |(kind, sequence): (&EventKind, u64)| {
@@ -41,14 +41,14 @@ fn an_invoice_is_decided_once_and_settled_after_that_and_never_failed() {
         assert_eq!(wrong(&good), Vec::<String>::new(), "{good:?}");
     }
     for (bad, text) in [
-        (vec![settling(), settling()], "two sets of invoice"),
-        (vec![settling(), settled(), settling()], "two sets of invoice"),
-        (vec![EventKind::Canceled, settling()], "was decided after its end"),
-        (vec![EventKind::Expired, settling()], "was decided after its end"),
-        (vec![settling(), failed()], "the decided set of"),
-        (vec![settling(), EventKind::Canceled], "is Canceled after its decision"),
-        (vec![settling(), settled(), EventKind::Expired], "is Expired after its decision"),
-        (vec![settling(), settled(), EventKind::Voided], "is Voided after its decision"),
+        (vec![settling(), settling()], "two HTLC sets of invoice"),
+        (vec![settling(), settled(), settling()], "two HTLC sets of invoice"),
+        (vec![EventKind::Canceled, settling()], "was decided after its cancellation or expiry"),
+        (vec![EventKind::Expired, settling()], "was decided after its cancellation or expiry"),
+        (vec![settling(), failed()], "was failed after its settle decision"),
+        (vec![settling(), EventKind::Canceled], "became Canceled after its decision"),
+        (vec![settling(), settled(), EventKind::Expired], "became Expired after its decision"),
+        (vec![settling(), settled(), EventKind::Voided], "became Voided after its decision"),
         (vec![settled()], "without a decision"),
         (vec![partial()], "without a decision"),
         (vec![settling(), settled(), settled()], "without a decision"),
@@ -61,11 +61,11 @@ fn an_invoice_is_decided_once_and_settled_after_that_and_never_failed() {
 #[test]
 fn a_preimage_is_sent_by_those_who_have_applied_its_decision() {
     let mut settlements = Settlements::default();
-    assert!(settlements.tells(HASH, 9).is_some_and(|wrong| wrong.contains("nobody had decided")));
+    assert!(settlements.tells(HASH, 9).is_some_and(|wrong| wrong.contains("without a settle decision")));
     let event =
         Event { sequence: 5, time_ms: 0, hash: HASH, state: InvoiceState::Settling, kind: settling() };
     settlements.see(SimTime::from_ms(8), 40..=42, &event);
-    assert!(settlements.tells(HASH, 4).is_some_and(|wrong| wrong.contains("had not applied")));
+    assert!(settlements.tells(HASH, 4).is_some_and(|wrong| wrong.contains("before it applied")));
     assert_eq!(settlements.tells(HASH, 5), None);
     assert_eq!(settlements.decided_at(&HASH), Some(SimTime::from_ms(8)));
     assert_eq!(settlements.decided_by(&HASH), Some(40..=42));

@@ -119,10 +119,15 @@ impl World {
         rng: &mut StdRng,
     ) -> Result<Part, String> {
         use Tactic::{Bork, Disconnect, ForceClose, HideFromReplay, Honest, Stall};
-        let tactic =
-            *[Honest, ForceClose, Disconnect, Stall, Bork, HideFromReplay].choose(rng).expect("not empty");
-        let hint = invoice.hints.choose(rng).ok_or("an invoice without route hints")?;
-        let lnd = self.lnds.iter().position(|lnd| lnd.node() == hint.front).ok_or("an unknown front node")?;
+        let tactic = *[Honest, ForceClose, Disconnect, Stall, Bork, HideFromReplay]
+            .choose(rng)
+            .expect("the list is not empty");
+        let hint = invoice.hints.choose(rng).ok_or("the invoice has no route hints")?;
+        let lnd = self
+            .lnds
+            .iter()
+            .position(|lnd| lnd.node() == hint.front)
+            .ok_or("the route hint names an unknown front node")?;
         loop {
             let chan_id = rng.random_range(1 << 50..1 << 58);
             let htlc = AddHtlcRequest { chan_id, ..self.htlc_for(invoice, hint, amount_msat)? };

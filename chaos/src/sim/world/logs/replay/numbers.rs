@@ -3,17 +3,18 @@ use mux_raft::machine::State;
 use mux_raft::machine::archive::ArchiveLookup as _;
 use mux_raft::machine::model::{Event, EventKind};
 
-/// The last number of each kind. They are what applications page and subscribe by: whoever has seen one has seen all below it.
+/// The last sequence number of each kind. Applications page and subscribe by these numbers, so they must have no gaps.
 #[derive(Debug, Default)]
-pub(super) struct Numbers {
+pub(super) struct SequenceNumbers {
     event: u64,
     add: u64,
     decision: u64,
     settle: u64,
 }
 
-impl Numbers {
-    /// Events are numbered without a gap, and invoices in the order in which they were added, decided and settled.
+impl SequenceNumbers {
+    /// Checks that events are numbered without gaps, and that invoices are numbered in the order in which they were
+    /// added, decided and settled.
     pub(super) fn look(
         &mut self,
         state: &State,
@@ -43,7 +44,7 @@ fn next(last: &mut u64, what: &str, number: u64, event: &Event) -> Result<(), St
     if number == before.saturating_add(1) {
         return Ok(());
     }
-    Err(format!("{what} {number} comes after {before}: {event:?}"))
+    Err(format!("{what} {number} is out of sequence after {before}: {event:?}"))
 }
 
 #[cfg(test)]
@@ -80,13 +81,13 @@ mod tests {
         let (mut state, archive) = (State::default(), MemoryArchive::default());
         let events: Vec<Event> = (1..=3).flat_map(|number| add(&mut state, number).changes).collect();
         let look = |which: &[usize]| {
-            let mut numbers = Numbers::default();
+            let mut numbers = SequenceNumbers::default();
             which.iter().try_for_each(|at| numbers.look(&state, &archive, &events[*at]))
         };
         assert_eq!(look(&[0, 1, 2]), Ok(()));
-        assert!(look(&[0, 2]).unwrap_err().starts_with("event 3 comes after 1"));
-        let mut numbers = Numbers { event: 1, ..Numbers::default() };
+        assert!(look(&[0, 2]).unwrap_err().starts_with("event 3 is out of sequence after 1"));
+        let mut numbers = SequenceNumbers { event: 1, ..SequenceNumbers::default() };
         let told = numbers.look(&state, &archive, &events[1]).unwrap_err();
-        assert!(told.starts_with("add_index 2 comes after 0"), "{told}");
+        assert!(told.starts_with("add_index 2 is out of sequence after 0"), "{told}");
     }
 }

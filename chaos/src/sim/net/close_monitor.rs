@@ -1,0 +1,102 @@
+use super::interceptor_monitor::{INTERCEPTOR, SIT, messages};
+use super::packet::{ConnectionId, Content, End, Packet, StreamId};
+use crate::sim::host::HostId;
+use mux_proto::lnrpc::CloseChannelRequest;
+use mux_proto::mux::proxy::v1::{SitRequest, sit_request};
+use prost::Message as _;
+use std::collections::BTreeSet;
+
+/// The gRPC path of LND's `CloseChannel`.
+const CLOSE: &str = "/lnrpc.Lightning/CloseChannel";
+
+/// Observes network traffic for force-closes requested by replicas that never owned the link.
+#[derive(Debug, Default)]
+pub(super) struct ForceCloseMonitor {
+    /// The (replica, LND node) pairs in which the replica has ever requested the node's interceptor stream.
+    owners: BTreeSet<(HostId, HostId)>,
+    /// The streams to proxies, on which a replica announces that it is the link owner.
+    seats: BTreeSet<(ConnectionId, StreamId)>,
+    /// The `CloseChannel` calls whose request message has not been sent yet.
+    calls: BTreeSet<(ConnectionId, StreamId)>,
+    by_strangers: Vec<(HostId, HostId)>,
+}
+
+impl ForceCloseMonitor {
+    /// Inspects a packet that one host sends to another.
+    pub(super) fn see(&mut self, (from, to): (HostId, HostId), packet: &Packet) {
+        let call = (packet.connection, packet.stream.original());
+        match &packet.content {
+            // Ignore responses, and calls that a proxy relays to its own node.
+            _ if packet.to == End::Client || from == to => {}
+            Content::Request(head) if head.uri.path() == INTERCEPTOR => {
+                self.owners.insert((from, to));
+            }
+            Content::Request(head) if head.uri.path() == SIT => {
+                self.seats.insert(call);
+            }
+            Content::Data(bytes) if self.seats.contains(&call) => {
+                let claims = |bytes| match SitRequest::decode(bytes).ok().and_then(|request| request.word) {
+                    Some(sit_request::Word::Claim(at)) => at > 0,
+                    _ => false,
+                };
+                if messages(bytes).any(claims) {
+                    self.owners.insert((from, to));
+                }
+            }
+            Content::Request(head) if head.uri.path() == CLOSE => {
+                self.calls.insert(call);
+            }
+            Content::Data(bytes) if self.calls.remove(&call) => {
+                // A call without `force` only probes the permission.
+                let closes = |bytes| CloseChannelRequest::decode(bytes).is_ok_and(|request| request.force);
+                if messages(bytes).any(closes) && !self.owners.contains(&(from, to)) {
+                    self.by_strangers.push((from, to));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the (replica, LND node) pairs since the previous call in which a replica force-closed a channel without
+    /// ever having requested the node's stream.
+    pub(super) fn take_by_strangers(&mut self) -> Vec<(HostId, HostId)> {
+        std::mem::take(&mut self.by_strangers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::{BufMut as _, Bytes, BytesMut};
+
+    fn packet(connection: u64, content: Content) -> Packet {
+        Packet { connection: ConnectionId(connection), to: End::Server, stream: StreamId(1), content }
+    }
+
+    fn calls(path: &str) -> Content {
+        let (head, ()) = http::Request::post(path).body(()).unwrap().into_parts();
+        Content::Request(Box::new(head))
+    }
+
+    fn says(force: bool) -> Content {
+        let message = CloseChannelRequest { force, ..CloseChannelRequest::default() }.encode_to_vec();
+        let mut frame = BytesMut::new();
+        frame.put_u8(0);
+        frame.put_u32(u32::try_from(message.len()).unwrap());
+        frame.extend_from_slice(&message);
+        Content::Data(Bytes::from(frame))
+    }
+
+    #[test]
+    fn who_closes_a_channel_of_a_node_whose_stream_he_never_had_is_told() {
+        let (owner, other, lnd) = (HostId(1), HostId(2), HostId(7));
+        let mut closes = ForceCloseMonitor::default();
+        closes.see((owner, lnd), &packet(1, calls(INTERCEPTOR)));
+        for (by, connection, force) in [(owner, 1, true), (other, 2, false), (other, 2, true)] {
+            closes.see((by, lnd), &packet(connection, calls(CLOSE)));
+            closes.see((by, lnd), &packet(connection, says(force)));
+        }
+        assert_eq!(closes.take_by_strangers(), [(other, lnd)]);
+        assert_eq!(closes.take_by_strangers(), [], "told once");
+    }
+}

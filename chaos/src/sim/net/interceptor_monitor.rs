@@ -1,0 +1,387 @@
+use super::packet::{ConnectionId, Content, End, Packet, StreamId};
+use crate::sim::host::HostId;
+use crate::sim::lnd::FORWARD_CHANNEL;
+use crate::sim::time::SimTime;
+use mux_proto::mux::proxy::v1::{SitRequest, SitResponse, sit_request, sit_response};
+use mux_proto::routerrpc::{
+    ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, ResolveHoldForwardAction,
+};
+use mux_raft::types::PaymentHash;
+use prost::Message;
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The gRPC path of LND's HTLC interceptor stream.
+pub(super) const INTERCEPTOR: &str = "/routerrpc.Router/HtlcInterceptor";
+/// The gRPC path of the proxy's interceptor stream.
+pub(super) const SIT: &str = "/mux.proxy.v1.SeatService/Sit";
+/// The length of the gRPC message prefix (a flag and the message length), in bytes.
+const PREFIX: usize = 5;
+
+/// The longest time that a replica may hold a forwarded HTLC while it has the stream and can reach the node.
+const KEPT_MAX: Duration = Duration::from_secs(2);
+
+/// The longer limit for forwarded HTLCs on a new stream. The replica cannot distinguish replays from new HTLCs until
+/// the node has listed its channels.
+const KEPT_AT_FIRST_MAX: Duration = Duration::from_secs(8);
+
+/// The time for which a stream counts as new.
+const AT_FIRST: Duration = Duration::from_secs(3);
+
+/// Observes the interceptor streams and records how replicas resolve HTLCs.
+#[derive(Debug, Default)]
+pub(super) struct InterceptorMonitor {
+    /// For each stream: the host that opened it, when, and whether it goes to a proxy.
+    streams: BTreeMap<(ConnectionId, StreamId), (HostId, SimTime, bool)>,
+    /// The unanswered forwarded HTLCs that replicas have received, by connection.
+    kept: BTreeMap<(ConnectionId, HtlcId), HeldForward>,
+    /// The arrival time of each HTLC that a replica has not answered yet.
+    heard: BTreeMap<(ConnectionId, HtlcId), SimTime>,
+    offers: Vec<SentHtlc>,
+    resumes: Vec<HostId>,
+    fails: Vec<SentFail>,
+    settles: Vec<SentSettle>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct HeldForward {
+    /// The time for which the replica has been able to answer.
+    waited: Duration,
+    longest: Duration,
+}
+
+/// An HTLC's channel ID and HTLC ID.
+type HtlcId = (u64, u64);
+
+/// An intercepted HTLC that an LND node sent to a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) struct SentHtlc {
+    /// The LND node's host.
+    pub(in crate::sim) by: HostId,
+    pub(in crate::sim) to: HostId,
+    pub(in crate::sim) htlc: HtlcId,
+}
+
+/// A fail response that a replica sent for an HTLC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) struct SentFail {
+    pub(in crate::sim) by: HostId,
+    /// The LND node's host.
+    pub(in crate::sim) at: HostId,
+    pub(in crate::sim) htlc: HtlcId,
+    /// The time at which the stream was opened.
+    pub(in crate::sim) opened: SimTime,
+    /// The time since the HTLC arrived on this stream, or `None` if it did not arrive on this stream.
+    pub(in crate::sim) waited: Option<Duration>,
+}
+
+/// A settle response that a replica sent, which reveals the preimage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) struct SentSettle {
+    pub(in crate::sim) by: HostId,
+    /// The hash of the preimage that was sent.
+    pub(in crate::sim) hash: PaymentHash,
+}
+
+impl InterceptorMonitor {
+    /// Inspects a packet that one host sends to another.
+    pub(super) fn see(&mut self, (from, to): (HostId, HostId), at: SimTime, packet: &Packet) {
+        // Ignore traffic between a node and its sidecars.
+        if from == to {
+            return;
+        }
+        let call = (packet.connection, packet.stream.original());
+        if packet.to == End::Client {
+            if let Some((.., shared)) = self.streams.get(&call) {
+                let offers = offers(&packet.content, *shared);
+                self.offers.extend(offers.map(|offer| SentHtlc { by: from, to, htlc: htlc_of(&offer) }));
+            }
+            return;
+        }
+        match &packet.content {
+            Content::Request(head) if [INTERCEPTOR, SIT].contains(&head.uri.path()) => {
+                // A connection has at most one interceptor stream at a time.
+                self.streams.retain(|(connection, _), _| *connection != packet.connection);
+                self.streams.insert(call, (from, at, head.uri.path() == SIT));
+                self.forget(packet.connection);
+            }
+            Content::Data(bytes) => {
+                let Some((by, opened, shared)) = self.streams.get(&call).copied() else { return };
+                for answer in messages(bytes).filter_map(|bytes| answer(bytes, shared)) {
+                    let key = answer.incoming_circuit_key.unwrap_or_default();
+                    let htlc = (key.chan_id, key.htlc_id);
+                    self.kept.remove(&(packet.connection, htlc));
+                    let heard = self.heard.remove(&(packet.connection, htlc));
+                    match answer.action() {
+                        ResolveHoldForwardAction::Fail => {
+                            let waited = heard.map(|heard| at.since(heard));
+                            self.fails.push(SentFail { by, at: to, htlc, opened, waited });
+                        }
+                        ResolveHoldForwardAction::Resume => self.resumes.push(by),
+                        ResolveHoldForwardAction::Settle => {
+                            let hash = PaymentHash(Sha256::digest(&answer.preimage).into());
+                            self.settles.push(SentSettle { by, hash });
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            Content::Finished | Content::Reset(_) => self.end(call),
+            _ => {}
+        }
+    }
+
+    /// Inspects a packet that arrives at a host.
+    pub(super) fn hear(&mut self, at: SimTime, packet: &Packet) {
+        let call = (packet.connection, packet.stream.original());
+        let known = self.streams.get(&call).copied().filter(|_| packet.to == End::Client);
+        let Some((_, opened, shared)) = known else { return };
+        match &packet.content {
+            Content::Data(_) => {
+                for offer in offers(&packet.content, shared) {
+                    let htlc = (packet.connection, htlc_of(&offer));
+                    self.heard.insert(htlc, at);
+                    if passes(&offer) {
+                        let longest = if at.since(opened) < AT_FIRST { KEPT_AT_FIRST_MAX } else { KEPT_MAX };
+                        self.kept.entry(htlc).or_insert(HeldForward { waited: Duration::ZERO, longest });
+                    }
+                }
+            }
+            Content::Trailers(_) | Content::Finished | Content::Reset(_) => self.end(call),
+            _ => {}
+        }
+    }
+
+    /// Forgets a closed stream. LND will replay its HTLCs on the next stream.
+    fn end(&mut self, call: (ConnectionId, StreamId)) {
+        if self.streams.remove(&call).is_some() {
+            self.forget(call.0);
+        }
+    }
+
+    fn forget(&mut self, connection: ConnectionId) {
+        self.kept.retain(|(other, _), _| *other != connection);
+        self.heard.retain(|(other, _), _| *other != connection);
+    }
+
+    /// Advances time and returns the forwarded HTLCs that were held too long, each only once. `is_heard` returns
+    /// whether both ends of a connection are running and can reach each other, or `None` if the client has lost the
+    /// connection.
+    pub(super) fn wait(
+        &mut self,
+        passed: Duration,
+        is_heard: impl Fn(ConnectionId) -> Option<bool>,
+    ) -> Vec<HtlcId> {
+        let mut too_long = Vec::new();
+        self.kept.retain(|(connection, htlc), kept| {
+            let Some(runs) = is_heard(*connection) else { return false };
+            kept.waited += if runs { passed } else { Duration::ZERO };
+            let is_late = kept.waited > kept.longest;
+            if is_late {
+                too_long.push(*htlc);
+            }
+            !is_late
+        });
+        too_long
+    }
+
+    /// Returns the settle responses since the previous call.
+    pub(super) fn take_settles(&mut self) -> Vec<SentSettle> {
+        std::mem::take(&mut self.settles)
+    }
+
+    /// Returns the hosts that resumed an HTLC since the previous call.
+    pub(super) fn take_resumes(&mut self) -> Vec<HostId> {
+        std::mem::take(&mut self.resumes)
+    }
+
+    /// Returns the intercepted HTLCs since the previous call.
+    pub(super) fn take_offers(&mut self) -> Vec<SentHtlc> {
+        std::mem::take(&mut self.offers)
+    }
+
+    /// Returns the fail responses since the previous call.
+    pub(super) fn take_fails(&mut self) -> Vec<SentFail> {
+        std::mem::take(&mut self.fails)
+    }
+}
+
+fn offers(content: &Content, shared: bool) -> impl Iterator<Item = ForwardHtlcInterceptRequest> {
+    let frame: &[u8] = if let Content::Data(bytes) = content { bytes } else { &[] };
+    messages(frame).filter_map(move |bytes| {
+        if !shared {
+            return ForwardHtlcInterceptRequest::decode(bytes).ok();
+        }
+        match SitResponse::decode(bytes).ok()?.word? {
+            sit_response::Word::Offer(offer) => Some(offer),
+            sit_response::Word::IsServed(_) => None,
+        }
+    })
+}
+
+fn answer(bytes: &[u8], shared: bool) -> Option<ForwardHtlcInterceptResponse> {
+    if !shared {
+        return ForwardHtlcInterceptResponse::decode(bytes).ok();
+    }
+    match SitRequest::decode(bytes).ok()?.word? {
+        sit_request::Word::Answer(answer) => Some(answer),
+        sit_request::Word::Claim(_) => None,
+    }
+}
+
+fn htlc_of(offer: &ForwardHtlcInterceptRequest) -> HtlcId {
+    let key = offer.incoming_circuit_key.unwrap_or_default();
+    (key.chan_id, key.htlc_id)
+}
+
+/// Returns whether the HTLC is a forward that needs a response. LND needs none for an on-chain HTLC.
+fn passes(offer: &ForwardHtlcInterceptRequest) -> bool {
+    let off_chain = u32::try_from(offer.auto_fail_height)
+        .is_ok_and(|height| height > 0 && height < offer.incoming_expiry);
+    offer.outgoing_requested_chan_id == FORWARD_CHANNEL && off_chain
+}
+
+/// Splits a frame into its gRPC messages. A frame contains only whole messages.
+pub(super) fn messages(mut frame: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (prefix, rest) = frame.split_at_checked(PREFIX)?;
+        let length = u32::from_be_bytes(*prefix.last_chunk()?);
+        let (message, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+        frame = rest;
+        Some(message)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::{BufMut as _, Bytes, BytesMut};
+    use mux_proto::routerrpc::CircuitKey;
+
+    fn packet(connection: u64, to: End, content: Content) -> Packet {
+        Packet { connection: ConnectionId(connection), to, stream: StreamId(1), content }
+    }
+
+    fn opens(path: &str) -> Content {
+        let (head, ()) = http::Request::post(path).body(()).unwrap().into_parts();
+        Content::Request(Box::new(head))
+    }
+
+    /// Encodes gRPC messages into one HTTP/2 frame.
+    fn framed<M: Message>(sent: impl IntoIterator<Item = M>) -> Content {
+        let mut frame = BytesMut::new();
+        for message in sent {
+            frame.put_u8(0);
+            frame.put_u32(u32::try_from(message.encoded_len()).unwrap());
+            frame.extend_from_slice(&message.encode_to_vec());
+        }
+        Content::Data(Bytes::from(frame))
+    }
+
+    fn answer(action: ResolveHoldForwardAction, htlc_id: u64) -> ForwardHtlcInterceptResponse {
+        ForwardHtlcInterceptResponse {
+            action: action.into(),
+            preimage: vec![7; 32].into(),
+            incoming_circuit_key: Some(CircuitKey { chan_id: 4, htlc_id }),
+            ..ForwardHtlcInterceptResponse::default()
+        }
+    }
+
+    fn says(actions: &[ResolveHoldForwardAction]) -> Content {
+        framed(actions.iter().map(|action| answer(*action, 5)))
+    }
+
+    #[test]
+    fn what_is_failed_and_settled_is_told_with_the_stream_on_which_it_was() {
+        use ResolveHoldForwardAction::{Fail, Resume, Settle};
+        let (replica, lnd, at) = (HostId(2), HostId(7), SimTime::from_ms);
+        let mut answers = InterceptorMonitor::default();
+        answers.see((replica, lnd), at(10), &packet(1, End::Server, opens(INTERCEPTOR)));
+        answers.see((HostId(3), lnd), at(11), &packet(2, End::Server, opens("/lnrpc.Lightning/GetInfo")));
+        answers.see((replica, lnd), at(12), &packet(1, End::Server, says(&[Settle, Resume])));
+        answers.see((HostId(3), lnd), at(13), &packet(2, End::Server, says(&[Fail])));
+        answers.see((HostId(9), replica), at(14), &packet(1, End::Client, says(&[Fail])));
+        assert_eq!(answers.take_fails(), []);
+        let hash = PaymentHash(Sha256::digest([7; 32]).into());
+        assert_eq!(answers.take_settles(), [SentSettle { by: replica, hash }]);
+        assert_eq!(answers.take_settles(), [], "told once");
+        assert_eq!(answers.take_resumes(), [replica]);
+        assert_eq!(answers.take_resumes(), [], "told once");
+        answers.see((replica, lnd), at(20), &packet(1, End::Server, says(&[Resume, Fail, Settle, Fail])));
+        let expected = SentFail { by: replica, at: lnd, htlc: (4, 5), opened: at(10), waited: None };
+        assert_eq!(answers.take_fails(), [expected, expected]);
+        assert_eq!(answers.take_fails(), [], "told once");
+        answers.see((replica, lnd), at(30), &packet(1, End::Server, opens(INTERCEPTOR)));
+        answers.see((replica, lnd), at(31), &packet(1, End::Server, says(&[Fail])));
+        assert_eq!(answers.take_fails(), [SentFail { opened: at(30), ..expected }]);
+    }
+
+    fn offered(chan_ids: &[u64]) -> Content {
+        framed((0..).zip(chan_ids).map(|(htlc_id, chan_id)| ForwardHtlcInterceptRequest {
+            incoming_circuit_key: Some(CircuitKey { chan_id: 4, htlc_id }),
+            outgoing_requested_chan_id: *chan_id,
+            auto_fail_height: 90,
+            incoming_expiry: if htlc_id == 2 { 90 } else { 100 },
+            ..ForwardHtlcInterceptRequest::default()
+        }))
+    }
+
+    #[test]
+    fn what_is_failed_is_told_with_the_time_since_it_was_heard_of() {
+        let (replica, lnd, at) = (HostId(2), HostId(7), SimTime::from_ms);
+        let mut answers = InterceptorMonitor::default();
+        answers.see((replica, lnd), at(10), &packet(1, End::Server, opens(INTERCEPTOR)));
+        let offer = packet(1, End::Client, offered(&[8]));
+        answers.see((lnd, replica), at(20), &offer);
+        assert_eq!(answers.take_offers(), [SentHtlc { by: lnd, to: replica, htlc: (4, 0) }]);
+        answers.hear(at(25), &offer);
+        let fails = || packet(1, End::Server, framed([answer(ResolveHoldForwardAction::Fail, 0)]));
+        answers.see((replica, lnd), at(95), &fails());
+        answers.see((replica, lnd), at(96), &fails());
+        let waited: Vec<_> = answers.take_fails().iter().map(|sent| sent.waited).collect();
+        assert_eq!(waited, [Some(Duration::from_millis(70)), None], "answered once");
+        answers.hear(at(100), &offer);
+        answers.see((replica, lnd), at(110), &packet(1, End::Server, opens(INTERCEPTOR)));
+        answers.see((replica, lnd), at(120), &fails());
+        assert_eq!(answers.take_fails()[0].waited, None, "offered on an earlier stream");
+    }
+
+    #[test]
+    fn what_a_replica_that_runs_does_not_let_pass_is_told() {
+        let (replica, lnd) = (HostId(2), HostId(7));
+        let almost = KEPT_MAX - Duration::from_millis(1);
+        let opened_before = |age| {
+            let mut answers = InterceptorMonitor::default();
+            answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, opens(INTERCEPTOR)));
+            // The second HTLC is for the virtual node, and the third is on chain.
+            let offers = offered(&[FORWARD_CHANNEL, 8, FORWARD_CHANNEL]);
+            answers.hear(SimTime::ZERO + age, &packet(1, End::Client, offers));
+            answers
+        };
+        let mut answers = opened_before(Duration::ZERO);
+        assert_eq!(answers.wait(KEPT_AT_FIRST_MAX, |_| Some(true)), [], "it may be an old one");
+        assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), [(4, 0)]);
+        let begin = || {
+            let mut answers = opened_before(AT_FIRST);
+            assert_eq!(answers.wait(almost, |_| Some(true)), []);
+            answers
+        };
+        let mut answers = begin();
+        assert_eq!(answers.wait(KEPT_MAX, |_| Some(false)), [], "it stands still");
+        assert_eq!(answers.wait(Duration::from_millis(2), |_| Some(true)), [(4, 0)]);
+        assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), [], "told once");
+
+        let mut answers = begin();
+        assert_eq!(answers.wait(Duration::ZERO, |_| None), [], "the connection is gone");
+        assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), []);
+
+        let lets_pass = |htlc_id| framed([answer(ResolveHoldForwardAction::Resume, htlc_id)]);
+        let mut answers = begin();
+        answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, lets_pass(5)));
+        assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), [(4, 0)], "it let another one pass");
+        answers = begin();
+        answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, lets_pass(0)));
+        assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), []);
+    }
+}

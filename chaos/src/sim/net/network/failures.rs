@@ -1,0 +1,118 @@
+//! The effects of a breaking connection on calls in flight.
+//!
+//! TCP prevents loss, duplication and reordering within a connection. However, a caller that loses its connection does
+//! not know which calls were handled. A response may have been lost ([`Conditions::lose`]), or a request may still be
+//! in flight and arrive after a retry or a later request on the next connection ([`Conditions::stray`]).
+
+use super::Inner;
+use crate::sim::host::HostId;
+use crate::sim::net::conditions::Conditions;
+use crate::sim::net::packet::{ConnectionId, Content, End, Packet};
+use crate::sim::random;
+use crate::sim::time::SimTime;
+use rand::rngs::StdRng;
+use std::time::Duration;
+
+/// The randomly chosen result of sending a packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PacketFate {
+    /// The packet arrives normally.
+    Arrives,
+    /// The packet is lost and its connection breaks.
+    Lost,
+    /// The caller loses the connection, and the packet arrives with this additional delay.
+    Strays(Duration),
+}
+
+impl PacketFate {
+    pub(super) fn draw(conditions: &Conditions, rng: &mut StdRng, packet: &Packet) -> Self {
+        // Duplicated requests and their responses are never lost or delayed, because no caller waits for them.
+        if packet.stream != packet.stream.original() {
+            return Self::Arrives;
+        }
+        match (packet.to, &packet.content) {
+            (End::Client, Content::Data(_)) if random::chance(rng, conditions.lose) => Self::Lost,
+            // Delay a stream message, or the end of a unary request, without which the request is not handled.
+            (End::Server, Content::Data(_) | Content::Finished) if random::chance(rng, conditions.stray) => {
+                Self::Strays(random::time_in(rng, &conditions.stray_ms))
+            }
+            _ => Self::Arrives,
+        }
+    }
+}
+
+/// A request that is still in flight after its caller lost the connection.
+#[derive(Debug)]
+pub(super) struct StrayRequest {
+    connection: ConnectionId,
+    /// The calling host and the called host.
+    between: (HostId, HostId),
+    /// Connections with a higher ID were opened after the request was sent.
+    last_connection: u64,
+    arrives: SimTime,
+    /// Whether a later request has already arrived.
+    overtaken: bool,
+}
+
+impl Inner {
+    /// Drops a response that was due at `arrives` and breaks the connection at both ends.
+    pub(super) fn lose_answer(&mut self, id: ConnectionId, at: SimTime, arrives: SimTime) {
+        let waits = self.connections.get(&id).filter(|connection| connection.is_open(End::Client));
+        let Some([client, server]) = waits.map(|connection| connection.hosts) else { return };
+        self.traffic.answers_lost += 1;
+        self.traffic.lost += 1;
+        self.trace.event(at, server.0, format_args!("an answer to {client:?} is lost, with its connection"));
+        self.lose(id, End::Client, arrives, "connection reset: an answer is lost");
+        self.tell_lost(id, End::Server, at, "connection reset: an answer is lost");
+    }
+
+    /// Delays a request by `longer` and breaks the connection at the caller's end.
+    pub(super) fn stray(
+        &mut self,
+        between: (HostId, HostId),
+        packet: Packet,
+        at: SimTime,
+        (arrives, longer): (SimTime, Duration),
+    ) {
+        let (from, to) = between;
+        let (connection, late) = (packet.connection, arrives + longer);
+        self.trace.event(at, from.0, format_args!("a request to {to:?} strays, for {longer:?}"));
+        self.strays.push(StrayRequest {
+            connection,
+            between,
+            last_connection: self.sequence,
+            arrives: late,
+            overtaken: false,
+        });
+        self.put(to, late, packet);
+        // The server's keep-alive detects the loss later.
+        self.lose(connection, End::Client, arrives, "connection reset: a request strays");
+    }
+
+    /// Inspects an arriving packet and counts the stray requests that were overtaken.
+    pub(super) fn look_for_overtaken(&mut self, at: SimTime, packet: &Packet) {
+        if self.strays.is_empty() || packet.to != End::Server {
+            return;
+        }
+        let Some(connection) = self.connections.get(&packet.connection) else { return };
+        let between: (HostId, HostId) = connection.hosts.into();
+        let asks = matches!(packet.content, Content::Data(_) | Content::Finished);
+        let mut overtaken = 0;
+        self.strays.retain_mut(|stray| {
+            if stray.connection == packet.connection && stray.arrives == at {
+                overtaken += u64::from(stray.overtaken);
+                return false;
+            }
+            stray.overtaken |=
+                asks && stray.between == between && packet.connection.0 > stray.last_connection;
+            true
+        });
+        self.traffic.overtaken += overtaken;
+    }
+
+    /// Forgets the stray requests that were dropped because their destination was down.
+    pub(super) fn forget_strays(&mut self) {
+        let now = self.now;
+        self.strays.retain(|stray| stray.arrives >= now);
+    }
+}

@@ -1,0 +1,105 @@
+use super::{InFlightGuard, Payments};
+use crate::cluster::ReplicaClient;
+use crate::ledger::PaymentEnd;
+use crate::payer::{FrontPeer, Patience, Payer, PaymentPlan};
+use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The time limit for settling a payment through each LND node after the faults have ended.
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// The delay before retrying with a new invoice.
+const TRY_AGAIN: Duration = Duration::from_millis(150);
+
+const AMOUNT_MSAT: u64 = 90_000;
+
+/// The number of additional payments by the payers from the fault phase.
+const PAY_AGAIN: usize = 6;
+
+/// The retry policy for rejected HTLCs.
+const PATIENCE: Patience = Patience {
+    attempts_per_part: 12,
+    backoff: Duration::from_millis(200),
+    backoff_max: Duration::from_secs(1),
+    retry_for: Duration::from_secs(20),
+    give_up_after: WITHIN,
+};
+
+/// Pays one invoice from each replica through this node, retrying until each is settled. The work counts as in flight
+/// from this call on, before the future is polled.
+pub(super) fn pay(
+    payments: Payments,
+    replicas: Vec<ReplicaClient>,
+    peer: Arc<dyn FrontPeer>,
+    mut rng: StdRng,
+) -> impl Future<Output = ()> {
+    let under_way = InFlightGuard::begin(&payments);
+    async move {
+        let node = peer.node();
+        let payer = Payer::new(vec![peer], Arc::clone(&payments.shared.ledger), PATIENCE, rng.random());
+        let mut last = String::from("no invoice was created yet");
+        let settled = async {
+            for replica in &replicas {
+                while let Err(why) = try_to_pay(&payer, replica).await {
+                    last = why;
+                    tokio::time::sleep(TRY_AGAIN).await;
+                }
+            }
+        };
+        match tokio::time::timeout(WITHIN, settled).await {
+            Ok(()) => drop(payments.shared.fresh.fetch_add(1, Ordering::Relaxed)),
+            Err(_) => {
+                let node = node.short();
+                let text = format!(
+                    "payments through {node} did not settle within {WITHIN:?} after convergence: {last}"
+                );
+                payments.shared.problems.lock().push(text);
+            }
+        }
+        drop(under_way);
+    }
+}
+
+/// Makes further payments with the payers from the fault phase, which remember earlier failures. The availability check
+/// evaluates these together with all other payments.
+pub(super) fn pay_again(
+    payments: Payments,
+    replica: ReplicaClient,
+    payer: Payer,
+) -> impl Future<Output = ()> {
+    let under_way = InFlightGuard::begin(&payments);
+    async move {
+        for _ in 0..PAY_AGAIN {
+            // A failure to create the invoice is not a failed payment, and [`pay`] checks for it.
+            let _ = try_to_pay(&payer, &replica).await;
+        }
+        drop(under_way);
+    }
+}
+
+/// Creates an invoice and pays it. The error explains why it did not settle.
+async fn try_to_pay(payer: &Payer, replica: &ReplicaClient) -> Result<(), String> {
+    let request = AddInvoiceRequest {
+        amount_msat: AMOUNT_MSAT,
+        what: Some(What::Description("fresh".into())),
+        ..AddInvoiceRequest::default()
+    };
+    let made = replica.add_invoice(request).await.map_err(|error| error.to_string())?;
+    let plan = PaymentPlan::new("fresh", made.payment_request, 1);
+    let payment = payer.pay(&plan).await.map_err(|error| error.to_string())?;
+    let ends = payer.ledger().payment(payment).ends;
+    if ends == [PaymentEnd::Settled] { Ok(()) } else { Err(format!("{ends:?}")) }
+}
+
+impl Payments {
+    /// Returns the number of LND nodes through which payments settled after [`super::PaymentsHost::pay_afresh`].
+    #[must_use]
+    pub fn paid_afresh(&self) -> usize {
+        self.shared.fresh.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,266 @@
+use super::kind::PaymentKind;
+use super::{InFlightGuard, Payments};
+use crate::check::invoice::{Action, Outcome};
+use crate::ledger::check::HOLD_LABEL;
+use crate::ledger::{Expectation, PaymentEnd};
+use crate::nemesis::clients::{Clients, Deed};
+use crate::payer::{Deviation, Payer, PaymentPlan};
+use crate::sim::lnd;
+use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState, add_invoice_request::What};
+use mux_raft::types::PaymentHash;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+const AMOUNT_MSAT: Range<u64> = 20_000..2_000_000;
+
+/// The probability that an invoice has no amount, for the payment kinds that allow this.
+const OPEN: f64 = 0.1;
+
+/// How long an application keeps trying to create an invoice.
+const TRY_FOR: Duration = Duration::from_secs(15);
+const TRY_AGAIN: Duration = Duration::from_millis(150);
+
+/// The expiry of an invoice that is meant to expire, in seconds.
+const SHORT_S: u64 = 2;
+
+/// The number of lookups of an invoice with a recorded history, and the base interval between them.
+const LOOKS: usize = 6;
+const LOOK_EVERY: Duration = Duration::from_millis(900);
+
+/// The time limit for log time to pass an invoice's expiry.
+const EXPIRES_WITHIN: Duration = Duration::from_secs(30);
+
+/// Runs simulated payments. Clones share all state.
+#[derive(Clone)]
+pub(super) struct PaymentRunner {
+    payments: Payments,
+    clients: Clients,
+    payer: Payer,
+}
+
+impl PaymentRunner {
+    pub(super) fn new(payments: Payments, clients: Clients, payer: Payer) -> Self {
+        Self { payments, clients, payer }
+    }
+
+    pub(super) fn pause(&self) -> Duration {
+        Duration::from_millis(self.payments.shared.plan.pause_ms)
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.clients.is_over()
+    }
+
+    pub(super) fn under_way(&self) -> usize {
+        self.payments.under_way()
+    }
+
+    /// Starts one payment in a new task.
+    pub(super) fn begin(&self, rng: &mut StdRng) {
+        let kind = PaymentKind::draw(&self.payments.shared.plan.mix, rng);
+        let (this, rng) = (self.clone(), StdRng::from_rng(rng));
+        let under_way = InFlightGuard::begin(&self.payments);
+        tokio::spawn(async move {
+            Box::pin(this.play(kind, rng)).await;
+            drop(under_way);
+        });
+    }
+
+    async fn play(&self, kind: PaymentKind, mut rng: StdRng) {
+        let rng = &mut rng;
+        if kind == PaymentKind::Forward {
+            let peer = rng.random_range(0..self.payer.peers().len());
+            self.payer.pay_foreign(peer, lnd::FORWARD_CHANNEL, rng.random_range(AMOUNT_MSAT)).await;
+            return;
+        }
+        let amount = rng.random_range(AMOUNT_MSAT);
+        let expiry_secs = if kind == PaymentKind::Expired { SHORT_S } else { 0 };
+        let stateless = matches!(kind, PaymentKind::Stateless(_));
+        // For an invoice without an amount, the payer chooses the amount.
+        let open = matches!(kind, PaymentKind::Pay(_) | PaymentKind::Stateless(_)) && rng.random_bool(OPEN);
+        // The payment hash or preimage, if the application chooses it.
+        let (payment_hash, preimage) = match kind {
+            PaymentKind::Held(_) => (self.clients.new_hold(rng).0.to_vec().into(), Default::default()),
+            PaymentKind::Given(_) => (Default::default(), rng.random::<[u8; 32]>().to_vec().into()),
+            _ => Default::default(),
+        };
+        let request = AddInvoiceRequest {
+            amount_msat: if open { 0 } else { amount },
+            what: Some(What::Description("simulated".into())),
+            expiry_secs,
+            stateless,
+            idempotency_key: if stateless { String::new() } else { hex::encode(rng.random::<[u8; 16]>()) },
+            payment_hash,
+            preimage,
+            ..AddInvoiceRequest::default()
+        };
+        let Some((invoice, hash)) = self.add(request, kind.has_history(), rng).await else { return };
+        let watching = kind.has_history().then(|| {
+            let (clients, rng) = (self.clients.clone(), StdRng::from_rng(rng));
+            tokio::spawn(look(clients, hash, rng))
+        });
+        let dealing = matches!(kind, PaymentKind::Held(_)).then(|| {
+            let (clients, rng) = (self.clients.clone(), StdRng::from_rng(rng));
+            AbortOnDropHandle::new(tokio::spawn(deal_with_held(clients, hash, rng)))
+        });
+        self.pay_as(kind, (&invoice, hash), (amount, open), rng).await;
+        drop(dealing);
+        if let Some(watching) = watching {
+            // The panic hook reports a panic in the lookup task.
+            let _ = watching.await;
+        }
+    }
+
+    async fn pay_as(
+        &self,
+        kind: PaymentKind,
+        (invoice, hash): (&AddInvoiceResponse, PaymentHash),
+        (amount, open): (u64, bool),
+        rng: &mut StdRng,
+    ) {
+        let plan = |label: &str, parts| PaymentPlan::new(label, invoice.payment_request.clone(), parts);
+        let soon = Duration::from_millis(rng.random_range(0..1_500));
+        match kind {
+            PaymentKind::Pay(parts) => {
+                let label = if open { "any amount" } else { "stored" };
+                self.pay(&plan(label, parts).of(amount).slowly(soon / 8)).await;
+            }
+            PaymentKind::TwoPhase(parts) => {
+                self.pay(&plan("two-phase", parts).expecting(Expectation::Any)).await
+            }
+            PaymentKind::Stateless(parts) => self.pay(&plan("stateless", parts).of(amount).stateless()).await,
+            PaymentKind::Overpaid => {
+                let more = amount + rng.random_range(1..amount);
+                self.pay(&plan("overpaid", 1 + usize::from(more.is_multiple_of(2))).of(more)).await;
+            }
+            PaymentKind::Twice => {
+                // Each payer sends one part, because parts from two payers could combine into one HTLC set.
+                let either = |label| plan(label, 1).expecting(Expectation::Any);
+                let (one, other) = (either("first of two"), either("second of two"));
+                tokio::join!(self.pay(&one), async {
+                    tokio::time::sleep(soon / 8).await;
+                    self.pay(&other).await;
+                });
+            }
+            PaymentKind::Again => {
+                let Ok(first) = self.payer.pay(&plan("paid once", 1)).await else { return };
+                let paid = self.payer.ledger().payment(first).ends == [PaymentEnd::Settled];
+                let mut again = plan("paid again", 1).deviating(Deviation::AlreadyPaid);
+                // If the first payment did not settle, the second one may.
+                again.expect = (!paid).then_some(Expectation::Any);
+                self.pay(&again).await;
+            }
+            PaymentKind::Probe(deviation) => {
+                let parts = if deviation == Deviation::Incomplete { 3 } else { 1 };
+                let mut bad = plan("probe", parts).deviating(deviation);
+                if deviation == Deviation::Incomplete {
+                    // A block deadline or an LND node may fail the HTLCs before the MPP timeout does.
+                    bad.expect = Some(Expectation::Fail);
+                }
+                if deviation == Deviation::TooSoon && self.payments.shared.plan.blocks_jump {
+                    bad.expect = Some(Expectation::Any);
+                }
+                if deviation == Deviation::Canceled && !self.clients.insist(hash, Deed::Cancel, rng).await {
+                    bad.expect = Some(Expectation::Any);
+                }
+                self.pay(&bad).await;
+            }
+            PaymentKind::Expired => {
+                let certain = self.passes(invoice.expires_at_ms, rng).await;
+                let mut late = plan("expired", 1).deviating(Deviation::Expired);
+                late.expect = (!certain).then_some(Expectation::Any);
+                self.pay(&late).await;
+            }
+            PaymentKind::Canceled => {
+                let slow = plan("cancelled in flight", 3).slowly(soon / 2).expecting(Expectation::Any);
+                let mut other = StdRng::from_rng(rng);
+                tokio::join!(self.pay(&slow), async {
+                    tokio::time::sleep(soon).await;
+                    self.clients.insist(hash, Deed::Cancel, &mut other).await;
+                });
+            }
+            PaymentKind::Held(parts) => self.pay(&plan(HOLD_LABEL, parts).expecting(Expectation::Any)).await,
+            PaymentKind::Given(parts) => self.pay(&plan("given", parts)).await,
+            PaymentKind::Forward => {}
+        }
+    }
+
+    async fn pay(&self, plan: &PaymentPlan) {
+        // The invoice may have no usable route hint, in which case nothing is paid.
+        let _ = self.payer.pay(plan).await;
+    }
+
+    /// Creates an invoice, retrying at random replicas with the same idempotency key.
+    async fn add(
+        &self,
+        request: AddInvoiceRequest,
+        has_history: bool,
+        rng: &mut StdRng,
+    ) -> Option<(AddInvoiceResponse, PaymentHash)> {
+        let since = self.clients.history.moment();
+        let deadline = Instant::now() + TRY_FOR;
+        let made = loop {
+            match self.clients.roster.any(rng).add_invoice(request.clone()).await {
+                Ok(made) => break made,
+                Err(_) if Instant::now() >= deadline => return None,
+                Err(_) => tokio::time::sleep(TRY_AGAIN).await,
+            }
+        };
+        let hash = PaymentHash::try_from(made.hash.as_ref()).ok()?;
+        if has_history {
+            self.clients.history.answered(hash, Action::Add, since, Outcome::Done);
+            self.clients.known.lock().insert(hash);
+            if rng.random_bool(0.3)
+                && let Ok(again) = self.clients.roster.any(rng).add_invoice(request).await
+                && again.hash != made.hash
+            {
+                let text = format!(
+                    "invoice {hash}: a retry with the same idempotency key returned a different invoice"
+                );
+                self.payments.shared.problems.lock().push(text);
+            }
+        }
+        Some((made, hash))
+    }
+
+    /// Waits until the cluster's log time has passed `log_time_ms`. Returns false if that could not be confirmed in
+    /// time.
+    async fn passes(&self, log_time_ms: u64, rng: &mut StdRng) -> bool {
+        let deadline = Instant::now() + EXPIRES_WITHIN;
+        while Instant::now() < deadline {
+            if let Ok(status) = self.clients.roster.any(rng).status().await
+                && status.log_time_ms > log_time_ms
+            {
+                return true;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        false
+    }
+}
+
+/// Acts as a hold invoice's application: settles or cancels the invoice whenever it is accepted.
+async fn deal_with_held(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY.mul_f64(rng.random_range(0.1..1.0))).await;
+        let client = clients.roster.any(&mut rng);
+        if let Ok(Some(InvoiceState::Accepted)) = clients.look(&client, hash).await {
+            let deed = if rng.random_bool(0.2) { Deed::Cancel } else { Deed::Settle };
+            clients.insist(hash, deed, &mut rng).await;
+        }
+    }
+}
+
+/// Looks an invoice up repeatedly at random replicas.
+async fn look(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
+    for _ in 0..LOOKS {
+        let client = clients.roster.any(&mut rng);
+        // A failed lookup adds nothing to the history.
+        let _ = clients.look(&client, hash).await;
+        tokio::time::sleep(LOOK_EVERY.mul_f64(rng.random_range(0.2..2.0))).await;
+    }
+}

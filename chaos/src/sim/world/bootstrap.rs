@@ -1,0 +1,40 @@
+//! Bootstraps the cluster with a bootstrap marker while one initial member is down. That member must later join the
+//! existing cluster instead of bootstrapping a second one, which the checks on applied entries would detect.
+
+use super::World;
+use crate::sim::coverage::Condition;
+use crate::sim::random;
+use crate::sim::swarm::FaultKind;
+use crate::sim::time::SimTime;
+use rand::Rng as _;
+
+/// The delay of the late member, in milliseconds. The others wait three seconds for members that start at about the
+/// same time.
+const AWAY_MS: std::ops::RangeInclusive<u64> = 200..=15_000;
+
+/// The initial member that starts late, if any.
+#[derive(Debug, Default)]
+pub(super) struct LateMember(Option<usize>);
+
+impl World {
+    /// Starts the initial members. In runs with a bootstrap marker, one of them starts late.
+    pub(super) fn start_first_members(&mut self) {
+        if self.swarm.has(FaultKind::FoundedShort) {
+            let mut rng = random::stream(self.swarm.seed, "founding");
+            let at = rng.random_range(0..self.hosts.len());
+            self.latecomer = LateMember(Some(at));
+            self.faults.starts_in(SimTime::ZERO, random::time_in(&mut rng, &AWAY_MS), at);
+        }
+        for at in (0..self.hosts.len()).filter(|at| self.latecomer.0 != Some(*at)).collect::<Vec<_>>() {
+            self.start(at);
+        }
+    }
+
+    /// Records coverage if the starting replica is the late member and the others have already elected a leader.
+    pub(super) fn look_at_latecomer(&mut self, at: usize) {
+        if self.latecomer.0 == Some(at) {
+            self.latecomer = LateMember::default();
+            self.coverage.met_times(Condition::FoundedShort, u64::from(self.leader().is_some()));
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Crashes at fault points: named places in the replica's code ([`mux_raft::fault`], [`muxd::fault`]).
+
+use super::World;
+use super::replica_host::ReplicaHost;
+use crate::sim::coverage::{Condition, Requirement};
+use crate::sim::disk::UnsyncedWrites;
+use crate::sim::host::CrashKind;
+use crate::sim::time::SimTime;
+use mux_raft::fault;
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::panic::resume_unwind;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The fault points that only an archive on a real disk reaches.
+const OF_A_DISK: [&str; 3] = ["archive.write", "archive.written", "archive.delete"];
+/// The fault points that every busy replica reaches regularly. The others are rarer because they need a snapshot or
+/// more.
+const COMMON: [&str; 12] = [
+    "answer.given",
+    "answer.worded",
+    "apply.answered",
+    "apply.applied",
+    "apply.begin",
+    "log.synced",
+    "log.told",
+    "log.write",
+    "log.written",
+    "offer.screened",
+    "proposal.ended",
+    "vote.saved",
+];
+/// The fault points in the installation of a snapshot.
+const INSTALLING: [&str; 6] =
+    ["fetch.appended", "fetch.complete", "install.part", "install.received", "install.kept", "install.done"];
+/// The fault points that are reached for every entry.
+const AT_EVERY_ENTRY: [&str; 7] =
+    ["apply.begin", "apply.applied", "apply.answered", "log.write", "log.written", "log.synced", "log.told"];
+/// An armed point is disarmed if it is not reached within `PATIENCE`. Another point may replace it after `NOT_BEFORE`.
+const PATIENCE: Duration = Duration::from_secs(20);
+const NOT_BEFORE: Duration = Duration::from_secs(2);
+
+/// The currently armed fault point and the crash counts.
+#[derive(Debug, Default)]
+pub(super) struct FaultPoints {
+    armed: Option<ArmedPoint>,
+    /// The number of replica crashes at each point.
+    counts: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Debug)]
+struct ArmedPoint {
+    name: &'static str,
+    how: CrashKind,
+    /// The host that crashes, or `None` for the first host that reaches the point.
+    at: Option<usize>,
+    /// The number of hits to skip before crashing.
+    passes: u32,
+    since: SimTime,
+}
+
+/// A crash at a fault point. Its effects on the disk have already been applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PointCrash {
+    pub(super) name: &'static str,
+    pub(super) how: CrashKind,
+    pub(super) remains: UnsyncedWrites,
+}
+
+/// Returns every fault point that a simulated replica can reach.
+fn reachable() -> impl Iterator<Item = &'static str> {
+    let all = fault::POINTS.iter().chain(&muxd::fault::POINTS).map(|(name, _)| *name);
+    all.filter(|name| !OF_A_DISK.contains(name))
+}
+
+/// Returns the fault points that must be reached at this requirement level.
+pub(crate) fn needed(need: Requirement) -> impl Iterator<Item = &'static str> {
+    reachable().filter(move |name| match need {
+        Requirement::Required => COMMON.contains(name),
+        Requirement::InMany => !COMMON.contains(name),
+    })
+}
+
+impl FaultPoints {
+    /// Arms a random fault point, which crashes the next replica that reaches it.
+    pub(super) fn arm(&mut self, now: SimTime, rng: &mut StdRng) -> bool {
+        let names: Vec<&str> = reachable().collect();
+        self.arm_one(now, rng, &names, None)
+    }
+
+    /// Arms a fault point that crashes this host if it installs a snapshot.
+    pub(super) fn arm_install(&mut self, now: SimTime, rng: &mut StdRng, at: usize) -> bool {
+        self.arm_one(now, rng, &INSTALLING, Some(at))
+    }
+
+    fn arm_one(&mut self, now: SimTime, rng: &mut StdRng, names: &[&'static str], at: Option<usize>) -> bool {
+        // Allow replacing an armed point after a while, because it may never be reached.
+        let waits = |armed: &ArmedPoint| armed.at.is_some() || now.since(armed.since) < NOT_BEFORE;
+        if self.armed.as_ref().is_some_and(waits) {
+            return false;
+        }
+        let how = if rng.random_bool(0.5) { CrashKind::PowerCut } else { CrashKind::Killed };
+        let name = names[rng.random_range(0..names.len())];
+        let passes = if AT_EVERY_ENTRY.contains(&name) { rng.random_range(0..30) } else { 0 };
+        self.armed = Some(ArmedPoint { name, how, at, passes, since: now });
+        true
+    }
+
+    pub(super) fn disarm(&mut self) {
+        self.armed = None;
+    }
+
+    pub(super) fn counts(&self) -> BTreeMap<String, u64> {
+        self.counts.clone()
+    }
+
+    /// Runs a host from `now` to `until`, and crashes it if it reaches the armed point.
+    pub(super) fn step(&mut self, at: usize, host: &mut ReplicaHost, now: SimTime, until: SimTime) {
+        self.armed = self.armed.take().filter(|armed| now.since(armed.since) < PATIENCE);
+        let armed = self.armed.as_mut().filter(|armed| armed.at.is_none_or(|only| only == at));
+        let (Some(armed), true) = (armed, host.is_up()) else { return host.step(now, until) };
+        let died: Rc<RefCell<Option<PointCrash>>> = Rc::default();
+        let passes = Rc::new(Cell::new(armed.passes));
+        let (disk, port) = (host.disk().clone(), host.port());
+        let hook = {
+            let (died, passes, armed) = (Rc::clone(&died), Rc::clone(&passes), armed.clone());
+            move |name: &'static str| {
+                // After the crash, any task that still runs is stopped at its next fault point.
+                if died.borrow().is_some() {
+                    resume_unwind(Box::new("dead"));
+                }
+                if name != armed.name {
+                    return;
+                }
+                if passes.get() > 0 {
+                    return passes.set(passes.get() - 1);
+                }
+                let remains = disk.process_ended(armed.how);
+                port.iter().for_each(crate::sim::net::Port::cut);
+                *died.borrow_mut() = Some(PointCrash { name, how: armed.how, remains });
+                // `resume_unwind` skips the panic hook, so this is not reported as a panic.
+                resume_unwind(Box::new("dead"));
+            }
+        };
+        fault::on_this_thread(Some(Rc::new(hook)));
+        host.step(now, until);
+        fault::on_this_thread(None);
+        armed.passes = passes.get();
+        if let Some(died) = died.take() {
+            host.died(died);
+            self.armed = None;
+        }
+    }
+}
+
+impl World {
+    /// Cleans up the processes that crashed at a fault point in this tick.
+    pub(super) fn end_crashed_processes(&mut self) {
+        for at in 0..self.hosts.len() {
+            let Some(PointCrash { name, how, remains }) = self.hosts[at].take_died() else { continue };
+            self.trace.event(
+                self.now,
+                self.hosts[at].column(),
+                format_args!(
+                    "dies at {name}; of {} unsynced batches {} are lost",
+                    remains.unsynced, remains.lost
+                ),
+            );
+            self.coverage.met(Condition::CrashedAtPoint);
+            self.coverage.met_times(Condition::DiedInInstall, u64::from(INSTALLING.contains(&name)));
+            self.note_remains(remains);
+            *self.points.counts.entry(name.to_owned()).or_default() += 1;
+            self.end_process(at, how);
+            self.faults.starts_again(self.now, at);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::swarm::RunConfig;
+    use mux_raft::consensus::Consensus as _;
+    use mux_raft::replica::Replica;
+    use std::sync::Arc;
+    use tempfile::TempDir;
+
+    /// Long enough to elect a leader and for it to apply the entries that the fault point skips.
+    const SOON: Duration = Duration::from_secs(30);
+
+    #[test]
+    fn what_a_replica_applied_in_the_tick_in_which_it_dies_is_seen() {
+        let dir = TempDir::new().unwrap();
+        let swarm = RunConfig { faults: Vec::new(), ..RunConfig::draw(1) };
+        let mut world = World::new(swarm, dir.path(), 0);
+        (0..world.hosts.len()).for_each(|at| world.start(at));
+        (0..world.lnds.len()).for_each(|at| world.start_lnd(at));
+        let deadline = world.now + SOON;
+        let mut dying: Option<(usize, Arc<Replica>)> = None;
+        while world.points.counts.is_empty() {
+            assert!(world.now < deadline && world.watch.is_fine(), "nobody died: {world:?}");
+            if dying.is_none()
+                && let Some(leader) = world.leader()
+                && let Some(seen) = world.hosts[leader].replica()
+            {
+                dying = Some((leader, Arc::clone(&seen.replica)));
+                // The leader applies an entry one round trip before the followers.
+                world.points.arm_one(world.now, &mut world.faults.rng, &["apply.answered"], Some(leader));
+            }
+            world.tick();
+        }
+        let (at, replica) = dying.unwrap();
+        assert!(!world.hosts[at].is_up(), "it is buried");
+        let applied = replica.state().read(|state| state.applied().index);
+        assert_eq!(world.watch.entries(), applied, "what it applied last was not looked at");
+    }
+}

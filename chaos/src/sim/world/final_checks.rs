@@ -1,0 +1,380 @@
+//! The final checks of a run: everything in flight must resolve, and the records of payers, LND nodes and replicas must
+//! agree.
+
+use super::direct_payments::is_own;
+use super::replica_host::ReplicaHost;
+use super::{HEALED_WITHIN, LOOK, World};
+use crate::ledger::{ClusterView, HtlcView, LndView, PartEnd, PartRecord, PaymentRecord, check};
+use crate::sim::coverage::Condition;
+use crate::sim::host::HostClock;
+use crate::sim::lnd::LndHost;
+use crate::sim::payments::ReplicaViews;
+use crate::sim::trace;
+use mux_proto::lndsim::v1::{HtlcEntry, channel_entry::Status};
+use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::State;
+use mux_raft::machine::level::CLIENTS;
+use mux_raft::machine::model::InvoiceState;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The time limit for all payments to resolve after the faults have ended. It covers payer retries, HTLC set timeouts
+/// and on-chain resolution.
+const REST_WITHIN: Duration = Duration::from_secs(240);
+
+/// The batch size and intervals for mining while channels are closing or HTLCs are not final. While a decided HTLC set
+/// is not final, blocks come one at a time, so that a single batch cannot both confirm a close and expire its HTLC.
+/// Mining must continue, because a channel whose peer stops signing is closed only when an expiry is near.
+const BLOCKS: u32 = 12;
+const BLOCKS_EVERY: Duration = Duration::from_secs(2);
+const A_BLOCK_EVERY: Duration = Duration::from_millis(500);
+
+/// The time limit for reading the invoices from all replicas.
+const BOOKS_WITHIN: Duration = Duration::from_secs(60);
+
+/// The time limit for subscribers to receive all events.
+const EVENTS_WITHIN: Duration = Duration::from_secs(60);
+
+impl World {
+    pub(super) fn run_final_checks(&mut self) {
+        let (deadline, mut mined) = (self.now + REST_WITHIN, self.now);
+        loop {
+            self.go_on(LOOK);
+            if !self.watch.is_fine() {
+                return;
+            }
+            let Err(missing) = self.rests() else { break };
+            if self.now > deadline {
+                let held = self.lnds.iter().flat_map(held_at).collect::<Vec<_>>();
+                let text = format!(
+                    "the cluster is not idle {REST_WITHIN:?} after convergence: {missing}; pending HTLCs: {held:?}"
+                );
+                return self.watch.violated(self.now, text);
+            }
+            let undone = self.settlements.undone().next().is_some();
+            let (blocks, every) = if undone { (1, A_BLOCK_EVERY) } else { (BLOCKS, BLOCKS_EVERY) };
+            let wait = undone
+                || self.any_on_chain()
+                || self.only_forgotten_are_left()
+                || self.only_lost_holds_are_left();
+            if wait && self.now.since(mined) >= every {
+                mined = self.now;
+                self.find_blocks(blocks);
+            }
+        }
+        self.trace.event(self.now, trace::WORLD, format_args!("is at rest"));
+        let (paid, nodes) = (self.payments.paid_afresh(), self.lnds.len());
+        if paid < nodes {
+            let why = self.payments.problems();
+            let text =
+                format!("payments settled through only {paid} of {nodes} nodes after convergence: {why:?}");
+            return self.watch.violated(self.now, text);
+        }
+        let Some(newest) = self.compare_books() else { return };
+        self.look_at_the_last_events(newest);
+        self.look_at_a_replay();
+        for problem in self.payments.check(newest) {
+            self.watch.violated(self.now, problem);
+        }
+    }
+
+    /// Waits until the subscribers and the webhook receiver have received every event up to `newest`, or until the time
+    /// limit.
+    fn look_at_the_last_events(&mut self, newest: u64) {
+        let deadline = self.now + EVENTS_WITHIN;
+        while self.now < deadline && self.watch.is_fine() {
+            if self.payments.events_seen() >= newest && self.payments.told(newest) {
+                break;
+            }
+            self.go_on(LOOK);
+        }
+        self.coverage.met_times(Condition::ToldAgain, self.payments.told_again());
+    }
+
+    /// Advances the simulation without starting new faults.
+    pub(super) fn go_on(&mut self, time: Duration) {
+        let until = self.now + time;
+        while self.now < until && self.watch.is_fine() {
+            self.begin_and_end_faults();
+            self.tick();
+        }
+    }
+
+    fn rests(&self) -> Result<(), String> {
+        let payments = self.payments.under_way();
+        if payments > 0 {
+            return Err(format!("{payments} payments are in flight"));
+        }
+        for lnd in &self.lnds {
+            let alias = lnd.alias();
+            let node = lnd.running().ok_or_else(|| format!("{alias} is not running"))?;
+            let answered = node.state().mailbox_packets;
+            // The node's own count of held HTLCs can include resolved ones, because an undecided on-chain HTLC gets no
+            // response.
+            let held = node.ledger().htlcs.iter().filter(|htlc| htlc.outcome.is_none()).count();
+            if held > 0 || answered > 0 {
+                return Err(format!("{alias} has {held} unresolved HTLCs and {answered} queued responses"));
+            }
+        }
+        if self.any_on_chain() {
+            return Err("a channel is still being resolved on chain".into());
+        }
+        self.watch.converged(&self.hosts)?;
+        if !self.payments.has_webhook() && self.may_have_webhooks() {
+            return Err("the webhook is not registered yet".into());
+        }
+        let newest = self.hosts.iter().filter_map(|host| host.replica()).map(|seen| {
+            seen.replica.state().read(|state| {
+                let under_way =
+                    |state: InvoiceState| matches!(state, InvoiceState::Accepted | InvoiceState::Settling);
+                let busy = state.invoices_after(0).find(|invoice| under_way(invoice.state));
+                // LND may have resolved all parts of an incomplete HTLC set without the cluster knowing yet.
+                let busy = busy.or_else(|| state.undecided_sets().next());
+                (
+                    state.event_sequence(),
+                    busy.map(|invoice| format!("invoice {} is {:?}", invoice.hash, invoice.state)),
+                )
+            })
+        });
+        for (sequence, busy) in newest {
+            if let Some(busy) = busy {
+                return Err(busy);
+            }
+            let seen = self.payments.events_seen();
+            // Allow for a few events in flight, because unpaid invoices keep expiring.
+            if seen + EVENTS_BEHIND_MAX < sequence {
+                return Err(format!("subscribers have received only {seen} of {sequence} events"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether all replicas are at a feature level that supports webhooks.
+    fn may_have_webhooks(&self) -> bool {
+        let mut replicas = self.hosts.iter().filter_map(ReplicaHost::replica);
+        replicas.all(|seen| seen.replica.state().read(State::feature_level) >= CLIENTS)
+    }
+
+    /// Returns whether there are unresolved HTLCs and only new blocks can resolve them.
+    fn only_forgotten_are_left(&self) -> bool {
+        let nodes = self.lnds.iter().filter_map(LndHost::running);
+        let open = nodes.flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.outcome.is_none());
+        let open: Vec<HtlcEntry> = open.collect();
+        let forgotten = open.iter().any(|htlc| htlc.never_offered_again);
+        self.coverage.met_times(Condition::NeverOffered, u64::from(forgotten));
+        forgotten && blocks_alone_end(&open)
+    }
+
+    /// A hold invoice that lost all its parts stays ACCEPTED until its block deadline.
+    fn only_lost_holds_are_left(&self) -> bool {
+        let has_hold = |state: &State| state.accepted_sets().any(|invoice| state.is_committed(&invoice.hash));
+        self.payments.under_way() == 0 && self.ahead().is_some_and(|seen| seen.replica.state().read(has_hold))
+    }
+
+    /// Returns whether any closed channel is not fully resolved yet.
+    pub(super) fn any_on_chain(&self) -> bool {
+        let waits = |status| matches!(status, Status::Closing | Status::ForceClosed);
+        self.lnds
+            .iter()
+            .filter_map(LndHost::running)
+            .any(|lnd| lnd.state().channels.iter().any(|channel| waits(channel.status())))
+    }
+
+    /// Compares the records of payers, LND nodes and replicas. Returns the newest event's sequence number, or `None` if
+    /// the comparison could not be made.
+    fn compare_books(&mut self) -> Option<u64> {
+        self.payers.ask_for_books();
+        let deadline = self.now + BOOKS_WITHIN;
+        let books = loop {
+            self.go_on(LOOK);
+            if !self.watch.is_fine() {
+                return None;
+            }
+            if let Some(books) = self.payments.take_books() {
+                break books;
+            }
+            if self.now > deadline {
+                self.watch.violated(
+                    self.now,
+                    format!("could not read the invoices from all replicas within {BOOKS_WITHIN:?}"),
+                );
+                return None;
+            }
+        };
+        self.trace.event(self.now, trace::WORLD, format_args!("has the books"));
+        self.converge_again()?;
+        self.compare_states();
+        self.replay_everything();
+        let newest = self.hosts.iter().filter_map(ReplicaHost::replica);
+        let newest = newest.map(|seen| seen.replica.state().read(State::event_sequence)).max();
+        let mut view = self.view(books);
+        let mut payments = self.payments.ledger().snapshot();
+        self.settlements.look_back(&payments, &view.lnds, &self.coverage);
+        self.check_availability(&payments, &view.lnds);
+        self.coverage.met_times(Condition::FinalUnheard, self.silences.unheard(&view.lnds));
+        let decided = |hash: &[u8]| self.settlements.is_decided(hash);
+        let claimed = leave_out_claimed(&mut view, &mut payments, decided);
+        self.coverage.met_times(Condition::FailedAndClaimed, claimed);
+        let mut told = BTreeSet::new();
+        for violation in check::check(&payments, &view) {
+            self.tell_of(&violation.evidence, (&payments, &view), &mut told);
+            self.watch.violated(self.now, format!("{}: {}", violation.rule, violation.evidence));
+        }
+        newest
+    }
+
+    /// Waits for convergence again, because the Raft log keeps growing while the invoices are read.
+    fn converge_again(&mut self) -> Option<()> {
+        let deadline = self.now + HEALED_WITHIN;
+        loop {
+            let Err(why) = self.watch.converged(&self.hosts) else { return Some(()) };
+            if self.now >= deadline {
+                let text = format!(
+                    "the cluster did not converge within {HEALED_WITHIN:?} of the final invoice reads: {why}"
+                );
+                self.watch.violated(self.now, text);
+            }
+            if !self.watch.is_fine() {
+                return None;
+            }
+            // Check every tick, because on a slow network the applied indices are equal only briefly.
+            self.go_on(self.swarm.tick());
+        }
+    }
+
+    /// Writes everything known about the invoice in a violation to the trace, for debugging.
+    fn tell_of(
+        &self,
+        evidence: &str,
+        (payments, view): (&[PaymentRecord], &ClusterView),
+        told: &mut BTreeSet<usize>,
+    ) {
+        for (number, payment) in payments.iter().enumerate() {
+            let hash = payment.order.hash;
+            if !evidence.contains(&hash.to_string()) || !told.insert(number) {
+                continue;
+            }
+            self.trace.event(self.now, trace::WORLD, format_args!("payment {number}: {payment:?}"));
+            let of_it = |htlc: &&HtlcEntry| htlc.payment_hash.as_ref() == hash.0;
+            for (lnd, htlc) in view.lnds.iter().flat_map(|lnd| lnd.htlcs.iter().map(move |htlc| (lnd, htlc)))
+            {
+                if of_it(&htlc) {
+                    // Omit the HTLC's outcome, which contains the preimage.
+                    let HtlcEntry { chan_id, htlc_id, added_unix_ms, offers, answers, r#final: end, .. } =
+                        htlc;
+                    let stage = htlc.stage();
+                    self.trace.event(
+                        self.now,
+                        trace::WORLD,
+                        format_args!(
+                            "{} {chan_id}/{htlc_id} of {added_unix_ms}: {stage:?}, offered {offers} times, {answers:?}, {end:?}",
+                            lnd.alias
+                        ),
+                    );
+                }
+            }
+            for replica in &view.replicas {
+                let known = replica.invoices.get(&hash);
+                self.trace.event(self.now, trace::WORLD, format_args!("{}: {known:?}", replica.name));
+            }
+        }
+    }
+
+    fn view(&self, mut replicas: ReplicaViews) -> ClusterView {
+        for (books, host) in replicas.iter_mut().zip(&self.hosts) {
+            let Some(seen) = host.replica() else { continue };
+            let state = seen.replica.state();
+            let (index, hash) = state.read(|state| (state.applied().index, state.chain_hash()));
+            books.state_hashes = BTreeMap::from([(index, hash.to_vec())]);
+            for (hash, invoice) in &mut books.invoices {
+                if let Some(at) = self.settlements.decided_at(hash) {
+                    invoice.seen_decided_ms = HostClock::wall_at(at);
+                    let entries = self.settlements.decided_by(hash);
+                    let proposed = entries.and_then(|entries| self.watch.first_durable(entries));
+                    invoice.proposed_ms = HostClock::wall_at(proposed.unwrap_or(at));
+                }
+            }
+        }
+        let lnds = self.lnds.iter().filter_map(|lnd| {
+            let mut ledger = lnd.running()?.ledger();
+            ledger.htlcs.retain(|htlc| !is_own(htlc));
+            let (alias, node) = (lnd.alias().to_owned(), lnd.node());
+            Some(LndView { alias, node, htlcs: ledger.htlcs, complaints: ledger.complaints })
+        });
+        ClusterView { replicas, lnds: lnds.collect() }
+    }
+}
+
+/// Returns whether each HTLC belongs to a payment with a part that LND will never replay, which keeps the other parts
+/// waiting.
+fn blocks_alone_end(open: &[HtlcEntry]) -> bool {
+    let forgotten = open.iter().filter(|htlc| htlc.never_offered_again);
+    let payments: BTreeSet<&[u8]> = forgotten.map(|htlc| htlc.payment_hash.as_ref()).collect();
+    open.iter().all(|htlc| payments.contains(htlc.payment_hash.as_ref()))
+}
+
+/// Describes a node's unresolved HTLCs for a violation message.
+fn held_at(lnd: &LndHost) -> Vec<String> {
+    let held = |htlc: HtlcEntry| {
+        let (stage, seen) = (
+            htlc.stage(),
+            (htlc.offers, htlc.answers.len(), htlc.outcome.is_some(), htlc.never_offered_again),
+        );
+        format!(
+            "{} {}/{} of {}: {stage:?}, offers, answers, outcome, forgotten {seen:?}",
+            lnd.alias(),
+            htlc.chan_id,
+            htlc.htlc_id,
+            hex::encode(&htlc.payment_hash)
+        )
+    };
+    let htlcs = lnd.running().map(|node| node.ledger().htlcs).unwrap_or_default();
+    htlcs.into_iter().filter(|htlc| htlc.r#final.is_none()).map(held).collect()
+}
+
+/// Excludes the HTLCs that LND claimed on chain without a settle decision, and returns their number.
+///
+/// An LND node that learns a preimage claims every on-chain HTLC with that hash, including those that the cluster
+/// failed or has not answered (such as a second payment whose FAIL never reached the peer). The cluster cannot prevent
+/// this and does not report these funds. Such HTLCs are removed from the node's and the payer's records, as are
+/// payments with no other settled part.
+///
+/// An HTLC is kept if nothing was decided for its hash, because there was no preimage to learn. It is also kept if the
+/// decision includes it, even if LND learned the preimage from another part first.
+fn leave_out_claimed(
+    view: &mut ClusterView,
+    payments: &mut Vec<PaymentRecord>,
+    decided: impl Fn(&[u8]) -> bool,
+) -> u64 {
+    let named = |part: &&HtlcView| part.verdict == "settle";
+    let sets = view.replicas.iter().flat_map(|replica| replica.invoices.values());
+    let parts = sets.flat_map(|invoice| invoice.htlcs.iter().filter(named));
+    let named: BTreeSet<_> = parts.map(|part| (part.front.clone(), part.chan_id, part.htlc_id)).collect();
+    let mut claimed = BTreeSet::new();
+    for lnd in &mut view.lnds {
+        lnd.htlcs.retain(|htlc| {
+            let on_chain = htlc.r#final.is_some_and(|end| end.settled && !end.offchain);
+            let not_settled = htlc.answers.iter().all(|answer| answer.action != "SETTLE")
+                && !named.contains(&(lnd.node.0.to_vec(), htlc.chan_id, htlc.htlc_id));
+            let claims = on_chain && not_settled && decided(&htlc.payment_hash);
+            if claims {
+                claimed.insert((lnd.node, htlc.chan_id, htlc.htlc_id));
+            }
+            !claims
+        });
+    }
+    payments.retain_mut(|payment| {
+        let sent = payment.parts.len();
+        let is_claimed = |part: &PartRecord| claimed.contains(&(part.front, part.chan_id, part.htlc_id));
+        payment.parts.retain(|part| !is_claimed(part));
+        let is_settled = |part: &PartRecord| matches!(part.end, Some(PartEnd::Settled { .. }));
+        payment.parts.len() == sent || payment.parts.iter().any(is_settled)
+    });
+    u64::try_from(claimed.len()).unwrap_or(u64::MAX)
+}
+
+/// The number of events by which subscribers may lag in [`World::rests`].
+const EVENTS_BEHIND_MAX: u64 = 3;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,145 @@
+//! The front nodes' hosts, and their configuration on the replicas.
+
+use super::link_balance::BALANCE_AFTER;
+use super::stalling_peers::MARGIN;
+use crate::lndsim::Config as LndConfig;
+use crate::sim::host::HostId;
+use crate::sim::lnd::{Chain, LndHost};
+use crate::sim::net::{Conditions, Network};
+use crate::sim::random;
+use crate::sim::swarm::{FaultKind, RunConfig};
+use muxd::config::Config;
+use muxd::keys::{ClusterKeys, ClusterSeed};
+use muxd::server::NodeConfig;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The chain height at the start of a run.
+const HEIGHT: u32 = 800_000;
+
+/// The aliases of the LND nodes.
+const ALIASES: [&str; 3] = ["alice", "bob", "carol"];
+
+/// The front node configuration and the cluster keys that all replicas share.
+#[derive(Clone, Debug)]
+pub(super) struct FrontNodeSetup {
+    pub(super) config: NodeConfig,
+    pub(super) keys: Arc<ClusterKeys>,
+    /// The macaroons, by file name.
+    pub(super) macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>,
+}
+
+/// Returns the aliases of this run's LND nodes.
+pub(super) fn aliases(swarm: &RunConfig) -> impl Iterator<Item = &'static str> {
+    ALIASES.into_iter().take(swarm.lnds.nodes)
+}
+
+/// Creates the LND nodes, not yet started, with host IDs from `first` on.
+pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &Chain, network: &Network) -> Vec<LndHost> {
+    let nodes = aliases(swarm).zip(first..).map(|(alias, host)| {
+        let config = LndConfig {
+            seed: swarm.seed,
+            height: chain.height(),
+            channels: swarm.lnds.channels,
+            ..LndConfig::new(alias)
+        };
+        // Connections to sidecars have a constant delay, so LND's messages stay in order across connections.
+        let least = *swarm.network.delay_ms.start();
+        let near = Conditions { delay_ms: least..=least, slow: 0.0, ..of_lnds(swarm) };
+        network.set_conditions(HostId(host), HostId(host), Some(near));
+        LndHost::new(HostId(host), config, &swarm.lnds, chain.clone(), network)
+    });
+    nodes.collect()
+}
+
+/// Creates the initial chain.
+pub(super) fn chain() -> Chain {
+    Chain::at(HEIGHT)
+}
+
+/// Returns the network conditions between a client and a replica: one plain, ordered TCP connection.
+pub(super) fn of_clients(swarm: &RunConfig) -> Conditions {
+    Conditions { duplicate: 0.0, in_order: true, ..swarm.network.clone() }
+}
+
+/// Returns the network conditions between an LND node and a replica. They are those of a client, except that only
+/// explicit faults break connections.
+pub(super) fn of_lnds(swarm: &RunConfig) -> Conditions {
+    Conditions { lose: 0.0, stray: 0.0, ..of_clients(swarm) }
+}
+
+impl FrontNodeSetup {
+    /// Builds the configuration for these nodes.
+    ///
+    /// # Panics
+    /// Panics if the generated configuration is invalid, which no seed causes.
+    pub(super) fn new(swarm: &RunConfig, nodes: &[LndHost]) -> Self {
+        let seed = ClusterSeed::from_bytes(random::seed_of(swarm.seed, "cluster seed"));
+        let keys = Arc::new(ClusterKeys::derive(&seed));
+        let mut text = configuration(nodes);
+        if swarm.has(FaultKind::LndStrands) {
+            // Writing to a string cannot fail.
+            let _ = write!(text, "\n[links]\nrescue = true\nrescue_margin_blocks = {MARGIN}\n");
+        }
+        let config: Config = toml::from_str(&text).expect("the generated configuration should parse");
+        let macaroons =
+            nodes.iter().map(|lnd| (PathBuf::from(macaroon(lnd.alias())), lnd.macaroon().to_vec())).collect();
+        let mut config = NodeConfig::of(&config, &keys);
+        config.links.assign.balance_after = BALANCE_AFTER;
+        Self { config, keys, macaroons: Arc::new(macaroons) }
+    }
+}
+
+fn macaroon(alias: &str) -> String {
+    format!("{alias}.macaroon")
+}
+
+/// Generates the `muxd.toml` text. Its files and listen addresses are placeholders, because the simulation injects all
+/// I/O.
+fn configuration(nodes: &[LndHost]) -> String {
+    let mut text = r#"
+        [cluster]
+        name = "simulated"
+        network = "regtest"
+        seed_file = "nowhere"
+        replica_id = 1
+        initial_members = { 1 = "replica-1:7401" }
+        [raft]
+        listen = "192.0.2.1:1"
+        tls_ca = "nowhere"
+        tls_cert = "nowhere"
+        tls_key = "nowhere"
+        data_dir = "nowhere"
+        [api]
+        listen = "192.0.2.1:2"
+        tls_cert = "nowhere"
+        tls_key = "nowhere"
+        auth = "none"
+        "#
+    .to_owned();
+    for lnd in nodes {
+        let endpoints: Vec<String> = lnd
+            .endpoints()
+            .iter()
+            .map(|address| format!("{{ address = {address:?}, tls_cert = \"nowhere\" }}"))
+            .collect();
+        // Writing to a string cannot fail.
+        let _ = write!(
+            text,
+            r#"
+            [[front_nodes]]
+            pubkey = "{}"
+            alias = "{}"
+            macaroon = "{}"
+            endpoints = [{}]
+            "#,
+            lnd.node(),
+            lnd.alias(),
+            macaroon(lnd.alias()),
+            endpoints.join(", ")
+        );
+    }
+    text
+}

@@ -1,0 +1,158 @@
+//! Graceful shutdown of replicas, as in a rolling restart. A replica first transfers its links and its leadership. The
+//! links must move one at a time, because a payer that is rejected by a node whose stream is moving immediately tries
+//! the next node.
+
+use super::World;
+use super::replica_host::ReplicaHost;
+use crate::sim::coverage::Condition;
+use crate::sim::host::CrashKind;
+use crate::sim::time::SimTime;
+use mux_raft::consensus::Consensus as _;
+use mux_raft::types::{NodePubkey, ReplicaId};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The minimum interval between two link transfers under one leader. The leader measures it from when it sees the first
+/// transfer, which another replica may see slightly earlier.
+const PAUSE: Duration = Duration::from_millis(220);
+
+/// Transfers within this time after a leader change are ignored. They may come from the previous leader's last entries,
+/// which are committed then.
+const BEGINS: Duration = Duration::from_secs(1);
+
+/// The replica that is shutting down, if any.
+#[derive(Debug, Default)]
+pub(super) struct GracefulShutdown(Option<StoppingReplica>);
+
+#[derive(Debug)]
+struct StoppingReplica {
+    at: usize,
+    id: ReplicaId,
+    /// The front nodes whose links the replica still owns.
+    links: BTreeSet<NodePubkey>,
+    /// The time of the last link transfer, and the leader at that time.
+    given: Option<(SimTime, Leader)>,
+    /// The current leader, and the time at which it was first seen.
+    under: (Leader, SimTime),
+}
+
+/// The leader's ID and term, if there is a leader.
+pub(super) type Leader = Option<(ReplicaId, u64)>;
+
+impl StoppingReplica {
+    /// Records the remaining links. Returns true if one established leader moved several links without a pause.
+    fn keeps(&mut self, now: SimTime, links: BTreeSet<NodePubkey>, leader: Leader) -> bool {
+        let given = self.links.difference(&links).count();
+        self.links = links;
+        if self.under.0 != leader {
+            self.under = (leader, now);
+        }
+        let leader = leader.filter(|_| now.since(self.under.1) >= BEGINS);
+        if given == 0 {
+            return false;
+        }
+        let before = self.given.replace((now, leader));
+        let soon = before.is_some_and(|(at, who)| who == leader && now.since(at) < PAUSE);
+        leader.is_some() && (given > 1 || soon)
+    }
+}
+
+impl World {
+    /// Starts the graceful shutdown of the replica with the most links.
+    pub(super) fn let_one_leave(&mut self) -> bool {
+        if self.leaving.0.is_some() || self.leader().is_none() || self.replacing.finished().is_err() {
+            return false;
+        }
+        let runs = |at: &usize| self.hosts[*at].replica().is_some() && !self.hosts[*at].is_paused();
+        let links = |at: usize| self.links_of(self.hosts[at].id());
+        let Some(at) = (0..self.hosts.len()).filter(runs).max_by_key(|at| links(*at).len()) else {
+            return false;
+        };
+        let (id, links) = (self.hosts[at].id(), links(at));
+        self.trace.event(
+            self.now,
+            self.hosts[at].column(),
+            format_args!("leaves, with {} links", links.len()),
+        );
+        self.coverage.met_times(Condition::LeftWithLinks, u64::from(links.len() > 1));
+        self.hosts[at].leave();
+        self.leaving.0 = Some(StoppingReplica { at, id, links, given: None, under: (None, self.now) });
+        true
+    }
+
+    /// Checks the link transfers of the replica that is shutting down, and ends its process when they are done.
+    pub(super) fn go_on_leaving(&mut self) {
+        let Some(mut leaver) = self.leaving.0.take() else { return };
+        // The shutdown may also transfer leadership.
+        self.succession.record_disturbance(self.now);
+        let host = &self.hosts[leaver.at];
+        if !host.is_up() || host.id() != leaver.id {
+            return;
+        }
+        let (links, leader) = (self.links_of(leaver.id), self.leading());
+        // A replica that appears unreachable legitimately loses all its links at once.
+        if leaver.keeps(self.now, links, leader) && self.nobody_seems_gone() {
+            let text = format!("replica {} lost several links at once during graceful shutdown", leaver.id);
+            self.watch.violated(self.now, text);
+        }
+        if self.hosts[leaver.at].has_left() {
+            self.coverage.met(Condition::Left);
+            self.end_process(leaver.at, CrashKind::Killed);
+            return self.faults.starts_again(self.now, leaver.at);
+        }
+        self.leaving.0 = Some(leaver);
+    }
+
+    /// Kills the replica that is shutting down, without waiting for its transfers.
+    pub(super) fn end_leaving(&mut self) {
+        if let Some(leaver) = self.leaving.0.take().filter(|leaver| self.hosts[leaver.at].is_up()) {
+            self.end_process(leaver.at, CrashKind::Killed);
+        }
+    }
+
+    /// Returns the front nodes whose links this replica owns.
+    fn links_of(&self, id: ReplicaId) -> BTreeSet<NodePubkey> {
+        let Some(ahead) = self.ahead() else { return BTreeSet::new() };
+        ahead.replica.state().read(|state| {
+            let own = state.front_nodes().filter(|front| front.assigned == Some(id));
+            own.map(|front| front.node).collect()
+        })
+    }
+
+    /// Returns the current leader's ID and term.
+    pub(super) fn leading(&self) -> Leader {
+        let leader: &ReplicaHost = &self.hosts[self.leader()?];
+        Some((leader.id(), leader.replica()?.status.borrow().term))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_that_go_without_a_pause_are_noticed() {
+        let links = |numbers: &[u8]| numbers.iter().map(|number| NodePubkey([*number; 33])).collect();
+        let leaver = |under| StoppingReplica { at: 0, id: 1, links: links(&[1, 2, 3]), given: None, under };
+        let (one, other) = (Some((2, 7)), Some((2, 8)));
+        let pause = u64::try_from(PAUSE.as_millis()).unwrap();
+        for (left, next, wrong) in [
+            ((100, &[2, 3][..], one), (100 + pause, &[3][..], one), false),
+            ((100, &[2, 3][..], one), (99 + pause, &[3][..], one), true),
+            ((100, &[2, 3][..], one), (99 + pause, &[2, 3][..], one), false),
+            ((100, &[1, 2, 3][..], one), (200, &[3][..], one), true),
+            // A new leader does not know about the previous transfer, and transfers without a leader are not checked.
+            ((100, &[2, 3][..], one), (110, &[3][..], other), false),
+            ((100, &[2, 3][..], None), (110, &[3][..], None), false),
+        ] {
+            for (since, wrong) in [(0, wrong), (1_000, false)] {
+                let mut leaver = leaver((one, SimTime::from_ms(since)));
+                let mut keeps = |(ms, numbers, leader)| {
+                    leaver.keeps(SimTime::from_ms(1_000 + ms), links(numbers), leader)
+                };
+                assert!(!keeps(left), "{left:?}");
+                assert_eq!(keeps(next), wrong, "{left:?} {next:?}, who leads since {since}");
+            }
+        }
+    }
+}

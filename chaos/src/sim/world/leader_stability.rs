@@ -1,0 +1,69 @@
+//! Checks that a healthy leader is not replaced. A broken connection must not be mistaken for a crashed process.
+
+use super::World;
+use crate::sim::host::HostId;
+use crate::sim::swarm::QUICK_SYNC_MS;
+use crate::sim::time::SimTime;
+use std::time::Duration;
+
+/// How long the cluster must have been healthy before an election is a violation. Earlier faults can still cause one.
+const CALM: Duration = Duration::from_secs(4);
+
+/// The last observed leader, and the time since which the cluster has been healthy.
+#[derive(Debug, Default)]
+pub(super) struct LeaderStability {
+    /// The leader's host and term.
+    leader: Option<(HostId, u64)>,
+    calm_since: SimTime,
+}
+
+impl LeaderStability {
+    /// Records an event that may legitimately cause an election.
+    pub(super) fn record_disturbance(&mut self, now: SimTime) {
+        self.calm_since = now;
+    }
+}
+
+impl World {
+    /// Checks for an unjustified leader change. `majority` lists the healthy replicas that can reach each other.
+    pub(super) fn look_at_succession(&mut self, majority: &[HostId]) {
+        // Skip runs in which random delays can cause elections.
+        let network = &self.swarm.network;
+        let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
+        if by_chance || *self.swarm.disk.sync_ms.end() > QUICK_SYNC_MS {
+            return;
+        }
+        let leading = self.leader().map(|at| &self.hosts[at]);
+        let leading = leading.and_then(|host| Some((host.host_id(), host.replica()?.status.borrow().term)));
+        let before = self.succession.leader;
+        // A leader with a wrong clock transfers leadership, even if the clock was wrong before its election.
+        let is_right = |leader: HostId| {
+            self.hosts.iter().any(|host| host.host_id() == leader && host.wall_offset_ms() == 0)
+        };
+        let is_well = before.is_some_and(|(leader, _)| majority.contains(&leader) && is_right(leader))
+            && self.all_hear(majority);
+        if !is_well {
+            self.succession.record_disturbance(self.now);
+        }
+        let (Some((leader, term)), Some((now_leads, new_term))) = (before, leading) else {
+            self.succession.leader = leading.or(before);
+            return;
+        };
+        if new_term > term && self.now.since(self.succession.calm_since) > CALM {
+            let text = format!(
+                "{now_leads:?} became leader in term {new_term} although {leader:?}, the leader of term {term}, was healthy"
+            );
+            self.watch.violated(self.now, text);
+        }
+        if new_term > term {
+            self.succession.record_disturbance(self.now);
+        }
+        self.succession.leader = leading;
+    }
+
+    /// Returns whether `majority` contains all replicas. A disconnected replica may start an election when it
+    /// reconnects.
+    fn all_hear(&self, majority: &[HostId]) -> bool {
+        majority.len() == self.hosts.len()
+    }
+}

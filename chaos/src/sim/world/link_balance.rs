@@ -1,0 +1,100 @@
+//! Checks that links stay evenly spread over the replicas, so that losing one replica affects few links.
+
+use super::World;
+use super::graceful_shutdown::Leader;
+use crate::sim::time::SimTime;
+use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::State;
+use mux_raft::types::{NodePubkey, ReplicaId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The simulation's `AssignConfig::balance_after`. A run is hardly longer than the default of two minutes.
+pub(super) const BALANCE_AFTER: Duration = Duration::from_secs(5);
+
+/// The time limit for the next link move while the cluster is healthy and unbalanced. A link moves at most once in 10
+/// s, and a newly started replica gets none until it has reported which LND nodes it can reach.
+const EVENED_WITHIN: Duration = Duration::from_secs(18);
+
+/// The message delay above which a replica may be considered down and lose its links: `AssignConfig::gone_after` minus
+/// the normal delay.
+const SEEMS_GONE_AFTER: Duration = Duration::from_millis(450);
+
+/// The owner of each link, or `None` if it is unassigned.
+type LinkAssignment = BTreeMap<NodePubkey, Option<ReplicaId>>;
+
+/// The current imbalance, if any: its start time, the leader and term, and the link assignment.
+#[derive(Debug, Default)]
+pub(super) struct LinkImbalance(Option<(SimTime, (ReplicaId, u64), LinkAssignment)>);
+
+impl LinkImbalance {
+    /// Updates the imbalance and returns its start time if it has lasted too long. `leader` is `None` unless the leader
+    /// is able to rebalance.
+    fn look(
+        &mut self,
+        now: SimTime,
+        leader: Leader,
+        replicas: &[ReplicaId],
+        owners: LinkAssignment,
+    ) -> Option<SimTime> {
+        let before = self.0.take();
+        let leader = leader.filter(|_| is_uneven(replicas, &owners))?;
+        let same = before.filter(|(_, who, which)| *who == leader && *which == owners);
+        let since = same.map_or(now, |(since, ..)| since);
+        self.0 = Some((since, leader, owners));
+        (now.since(since) > EVENED_WITHIN).then_some(since)
+    }
+}
+
+/// Returns whether one replica has at least two more links than another.
+fn is_uneven(replicas: &[ReplicaId], owners: &LinkAssignment) -> bool {
+    let links = |id: &ReplicaId| owners.values().filter(|owner| **owner == Some(*id)).count();
+    let counts = || replicas.iter().map(links);
+    counts().max().unwrap_or(0) > counts().min().unwrap_or(0) + 1
+}
+
+impl World {
+    /// Checks the number of links per replica.
+    pub(super) fn look_at_spread(&mut self) {
+        let leader = self.leading().filter(|_| self.nobody_seems_gone());
+        let owners = |state: &State| state.front_nodes().map(|front| (front.node, front.assigned)).collect();
+        let owners = self.ahead().map(|ahead| ahead.replica.state().read(owners)).unwrap_or_default();
+        let replicas: Vec<ReplicaId> = self.hosts.iter().map(super::ReplicaHost::id).collect();
+        if let Some(since) = self.spread.look(self.now, leader, &replicas, owners) {
+            let text =
+                format!("links have been unbalanced by two or more since {since} in a healthy cluster");
+            self.watch.violated(self.now, text);
+        }
+    }
+
+    /// Returns whether the cluster is healthy and no random delay can make a replica appear down.
+    pub(super) fn nobody_seems_gone(&self) -> bool {
+        !self.network.can_take(SEEMS_GONE_AFTER) && self.all_are_well(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owners(of: [ReplicaId; 3]) -> LinkAssignment {
+        (1..).zip(of).map(|(number, id)| (NodePubkey([number; 33]), Some(id))).collect()
+    }
+
+    #[test]
+    fn links_that_stay_uneven_under_one_leader_are_noticed() {
+        let at = |seconds: u64| SimTime::from_ms(seconds * 1_000);
+        let (one, other) = (Some((2, 7)), Some((3, 8)));
+        let mut spread = LinkImbalance::default();
+        let mut look = |seconds, leader, of| spread.look(at(seconds), leader, &[1, 2, 3], owners(of));
+        assert_eq!(look(10, one, [1, 1, 2]), None);
+        assert_eq!(look(28, one, [1, 1, 2]), None);
+        assert_eq!(look(29, one, [1, 1, 2]), Some(at(10)));
+        assert_eq!(look(30, other, [1, 1, 2]), None, "he has just begun");
+        assert_eq!(look(50, other, [1, 3, 3]), None, "one was moved, and another must be");
+        assert_eq!(look(60, None, [1, 3, 3]), None);
+        assert_eq!(look(70, other, [1, 3, 3]), None, "something was wrong meanwhile");
+        assert_eq!(look(71, other, [1, 2, 3]), None);
+        assert_eq!(look(99, other, [1, 2, 3]), None, "they are even");
+    }
+}

@@ -1,0 +1,282 @@
+//! Checks the guarantees of links from the outside:
+//!
+//! * An HTLC set is decided only while the links of all its HTLCs are up.
+//! * A replica fails an HTLC only after it has applied everything that was acknowledged before it opened the stream.
+//! * A valid HTLC is failed only after the Raft log has recorded that decision.
+
+use super::World;
+use super::ghost_htlcs::is_over;
+use super::replica_host::ReplicaHost;
+use crate::sim::coverage::Condition;
+use crate::sim::net::SentFail;
+use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::State;
+use mux_raft::machine::level::COMMITMENTS;
+use mux_raft::machine::model::{Event, EventKind, FailReason, FrontNode, SESSION_FRESH_MS, Verdict};
+use mux_raft::replica::Replica;
+use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, SessionId};
+use std::time::Duration;
+
+/// The minimum delay before failing an HTLC because of a temporary cluster problem. LND payers retry immediately.
+const TROUBLE_TOLD_AFTER: Duration = Duration::from_secs(5);
+
+/// The links in a replica's state at the previous check.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Links {
+    applied: LogIndex,
+    term: u64,
+    links: Vec<Link>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Link {
+    node: NodePubkey,
+    /// The ID of the latest session. Session IDs only increase.
+    last_session: SessionId,
+    session: Option<Session>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Session {
+    confirmed_term: u64,
+    heard_at_ms: LogTimeMs,
+}
+
+impl Link {
+    fn of(front: &FrontNode) -> Self {
+        let session = front.session.as_ref().map(|session| Session {
+            confirmed_term: session.confirmed_term,
+            heard_at_ms: session.heard_at_ms,
+        });
+        Self { node: front.node, last_session: front.last_session, session }
+    }
+}
+
+impl Links {
+    /// Returns the applied index at which the links were recorded.
+    pub(super) const fn applied(&self) -> LogIndex {
+        self.applied
+    }
+
+    /// Updates the recorded links from a state.
+    fn look(&mut self, state: &State) {
+        let applied = state.applied();
+        if applied.index == self.applied {
+            return;
+        }
+        (self.applied, self.term) = (applied.index, applied.term);
+        self.links.clear();
+        self.links.extend(state.all_front_nodes().map(Link::of));
+    }
+
+    /// Returns why a node's link did not permit a decision at this log time. It reports only problems present both
+    /// before and after the decision. Session IDs and log time only increase, so such a problem existed throughout.
+    fn wrong(&self, after: &Self, node: NodePubkey, time_ms: LogTimeMs) -> Option<&'static str> {
+        let link = self.links.iter().find(|link| link.node == node)?;
+        if self.applied == 0 || !after.links.contains(link) {
+            return None;
+        }
+        match link.session {
+            None => Some("down"),
+            Some(session) if time_ms.saturating_sub(session.heard_at_ms) > SESSION_FRESH_MS => {
+                Some("stale (no recent report)")
+            }
+            Some(session) if self.term == after.term && session.confirmed_term != after.term => {
+                Some("not confirmed in the leader's term")
+            }
+            Some(_) => None,
+        }
+    }
+
+    fn is_down(&self, node: NodePubkey) -> bool {
+        self.links.iter().any(|link| link.node == node && link.session.is_none())
+    }
+}
+
+/// The violations and coverage conditions found by checking the settlement preconditions.
+#[derive(Debug, Default)]
+pub(super) struct LinkFindings {
+    pub(super) wrong: Vec<String>,
+    pub(super) met: Vec<Condition>,
+}
+
+/// Checks the links of HTLC sets that were completed or decided, and updates `links` to this state.
+pub(super) fn look_at_gates(links: &mut Links, state: &State, news: &[Event]) -> LinkFindings {
+    let mut gates = LinkFindings::default();
+    let concerns =
+        |event: &Event| matches!(event.kind, EventKind::Accepted { .. } | EventKind::Settling { .. });
+    if !news.iter().any(concerns) {
+        links.look(state);
+        return gates;
+    }
+    let before = links.clone();
+    links.look(state);
+    let decided = |hash: &PaymentHash| {
+        let settles = |event: &Event| event.hash == *hash && matches!(event.kind, EventKind::Settling { .. });
+        news.iter().any(settles)
+    };
+    for event in news.iter().filter(|event| concerns(event)) {
+        let set = state.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref());
+        let parts = || set.iter().flat_map(|set| &set.parts);
+        if matches!(event.kind, EventKind::Accepted { .. }) {
+            let waits = !decided(&event.hash) && parts().any(|key: &CircuitKey| links.is_down(key.node));
+            gates.met.extend(waits.then_some(Condition::WaitedForLink));
+            continue;
+        }
+        // A hold invoice is decided regardless of its links. Its preimage is stored in plain form, whereas a preimage
+        // given at creation is sealed.
+        let preimage = state.invoice(&event.hash).and_then(|invoice| invoice.preimage.as_ref());
+        if state.feature_level() >= COMMITMENTS
+            && preimage.is_some_and(|one| one.payment_hash() == event.hash)
+        {
+            continue;
+        }
+        let wrong = parts().find_map(|key| Some((key, before.wrong(links, key.node, event.time_ms)?)));
+        if let Some((key, what)) = wrong {
+            let (hash, node) = (event.hash, key.node.short());
+            gates.wrong.push(format!("invoice {hash} was decided while the link of {node} was {what}"));
+        }
+    }
+    gates
+}
+
+impl World {
+    /// Checks that every replica that sent a preimage has applied the settle decision.
+    pub(super) fn look_at_settles(&mut self) {
+        for sent in self.network.take_settles() {
+            let by = self.hosts.iter_mut().find(|host| host.host_id() == sent.by);
+            let (id, applied) = match by.and_then(|host| Some((host.id(), host.seen()?))) {
+                Some((id, seen)) => (id.to_string(), seen.replica.state().read(State::event_sequence)),
+                // The state of a replica that just crashed is unknown, so only require that some replica applied the
+                // decision.
+                None => ("(crashed)".into(), u64::MAX),
+            };
+            if let Some(wrong) = self.settlements.tells(sent.hash, applied) {
+                let text = format!("replica {id} settled HTLCs of {} {wrong}", sent.hash);
+                self.watch.violated(self.now, text);
+            }
+        }
+    }
+
+    /// Checks the HTLCs that replicas failed. A replica must first apply everything that was acknowledged before it
+    /// opened the stream, or it could miss a decision for the HTLC.
+    pub(super) fn look_at_fails(&mut self) {
+        for sent in self.network.take_fails() {
+            let buried = self.ghost_failed_too_early(&sent);
+            let by = self.hosts.iter().find(|host| host.host_id() == sent.by);
+            // Skip a replica that has just crashed.
+            let Some((id, seen)) = by.and_then(|host| Some((host.id(), host.replica()?))) else { continue };
+            let applied = seen.replica.state().read(|state| state.applied().index);
+            let known = self.book.reaches_before(sent.opened);
+            if applied < known {
+                let opened = sent.opened;
+                let text = format!(
+                    "replica {id} failed an HTLC with applied index {applied}, but entry {known} was acknowledged before \
+                     it opened the stream at {opened}"
+                );
+                self.watch.violated(self.now, text);
+            }
+            let wrong = self.failed_without_verdict(&sent, &seen.replica);
+            for text in wrong.into_iter().chain(buried) {
+                self.watch.violated(self.now, format!("replica {id} {text}"));
+            }
+        }
+    }
+
+    /// Returns a violation if a replica failed an HTLC without a fail decision in its state, or too early for a
+    /// temporary failure. An HTLC that is absent from the state counts only if it is unresolved and from a valid
+    /// payment, because invalid onions are rejected without state and final HTLCs may be forgotten.
+    fn failed_without_verdict(&self, sent: &SentFail, replica: &Replica) -> Option<String> {
+        let lnd = self.lnd_at(sent.at)?;
+        let (chan_id, htlc_id) = sent.htlc;
+        let key = CircuitKey { node: lnd.node(), chan_id, htlc_id };
+        let verdict = replica.state().read(|state| state.htlc(&key).map(|htlc| htlc.verdict));
+        // LND replays some resolved HTLCs, and a response to those has no effect.
+        let entry = || lnd.running()?.htlc(chan_id, htlc_id).filter(|entry| !is_over(entry));
+        if let (Some(Some(Verdict::Fail(FailReason::Temporary { cause }))), Some(waited)) =
+            (verdict, sent.waited)
+            && waited < TROUBLE_TOLD_AFTER
+            && entry().is_some()
+        {
+            let waited_ms = waited.as_millis();
+            return Some(format!(
+                "failed HTLC {key} for {cause:?} after only {waited_ms} ms, which lets the payer retry too quickly"
+            ));
+        }
+        let wrong = match verdict {
+            Some(Some(Verdict::Fail(_))) => false,
+            Some(_) => true,
+            None => entry().is_some_and(|entry| self.payments.ledger().expects_settle(&entry.payment_hash)),
+        };
+        wrong.then(|| format!("failed HTLC {key} although the decision in its state is {verdict:?}"))
+    }
+
+    /// Checks that forwarded HTLCs are resumed, with or without a leader.
+    pub(super) fn look_at_resumes(&mut self) {
+        for (chan_id, htlc_id) in self.network.take_kept() {
+            // A replayed HTLC may already be resolved. The replica checks with LND first and does not resume it in that
+            // case.
+            let nodes = self.lnds.iter().enumerate();
+            let found =
+                nodes.filter_map(|(at, lnd)| Some((at, lnd.running()?.htlc(chan_id, htlc_id)?))).next();
+            let waits = |at| self.backends.may_wait_for_list(at, self.now);
+            // LND does not list a closing channel, and cannot forward from it.
+            let found = found.filter(|(_, entry)| entry.closing_unix_ms == 0);
+            if found.is_none_or(|(at, entry)| entry.offers > 1 || entry.r#final.is_some() || waits(at)) {
+                continue;
+            }
+            let text = format!("a forwarded HTLC was not resumed in time: chan {chan_id} htlc {htlc_id}");
+            self.watch.violated(self.now, text);
+        }
+        let passed = self.network.take_resumes().len();
+        if passed > 0 && self.leader().is_none() {
+            self.coverage.met(Condition::ForwardedWithoutLeader);
+        }
+    }
+
+    /// Clears the recorded links of replicas that are down.
+    pub(super) fn clear_links_of_down_replicas(&mut self) {
+        let up = self.hosts.iter().map(ReplicaHost::is_up);
+        for (links, up) in self.settlements.links.iter_mut().zip(up) {
+            if !up {
+                *links = Links::default();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodePubkey = NodePubkey([2; 33]);
+    const OTHER: NodePubkey = NodePubkey([3; 33]);
+
+    fn links(term: u64, last_session: SessionId, session: Option<(u64, LogTimeMs)>) -> Links {
+        let session = session.map(|(confirmed_term, heard_at_ms)| Session { confirmed_term, heard_at_ms });
+        Links { applied: 9, term, links: vec![Link { node: NODE, last_session, session }] }
+    }
+
+    #[test]
+    fn a_link_that_was_not_live_before_and_after_a_decision_was_not_live_at_it() {
+        let live = Some((4, 10_000));
+        for (before, after, time_ms, wrong) in [
+            (links(4, 7, live), links(4, 7, live), 13_000, false),
+            (links(4, 7, live), links(4, 7, live), 13_001, true),
+            (links(4, 7, None), links(4, 7, None), 13_000, true),
+            // The link was up in between, or may have been.
+            (links(4, 7, None), links(4, 8, None), 13_000, false),
+            (links(4, 7, None), links(4, 8, live), 13_000, false),
+            (links(4, 7, live), links(4, 7, None), 13_000, false),
+            // The session is confirmed only in an earlier term, both before and after the decision.
+            (links(5, 7, live), links(5, 7, live), 11_000, true),
+            (links(4, 7, live), links(5, 7, live), 11_000, false),
+        ] {
+            let found = before.wrong(&after, NODE, time_ms);
+            assert_eq!(found.is_some(), wrong, "{before:?} {after:?} at {time_ms}: {found:?}");
+            assert_eq!(before.wrong(&after, OTHER, time_ms), None, "nothing is known of it");
+        }
+        let unknown = Links { applied: 0, ..links(4, 7, None) };
+        assert_eq!(unknown.wrong(&links(4, 7, None), NODE, 13_000), None, "a process that has just begun");
+    }
+}

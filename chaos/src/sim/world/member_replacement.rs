@@ -1,0 +1,403 @@
+//! Membership changes under load. A replica that loses its disk must be rejected under its old ID; it then joins under
+//! a new ID, and the old one is removed. Healthy replicas are also removed one by one, and rejoin with empty disks and
+//! new IDs.
+
+use super::World;
+use super::replica_host::ReplicaHost;
+use crate::sim::coverage::Condition;
+use crate::sim::host::CrashKind;
+use crate::sim::time::SimTime;
+use mux_raft::consensus::Consensus as _;
+use mux_raft::members::{MemberChange, MemberError, RefusalKind};
+use mux_raft::types::{ReplicaId, StoreId};
+use parking_lot::Mutex;
+use rand::Rng as _;
+use rand::seq::SliceRandom as _;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The delay before the simulated operator retries a rejected membership change.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Part of the stop reason of a replica that detects that it lost its disk.
+const REFUSED: &str = "must join under a new id";
+/// Part of the stop reason when the loss is detected after the replica has written to its new disk.
+const REFUSED_LATE: &str = "its disk lost what was written";
+/// Part of the stop reason when the Raft log has recorded the replica's previous store. The store's ID follows this
+/// text.
+const REFUSED_BOUND: &str = "is already used by another store (";
+
+/// How long a removed replica keeps running, in milliseconds. It must detect its removal without disrupting the
+/// cluster.
+const LINGERS_MS: std::ops::RangeInclusive<u64> = 0..=5_000;
+
+/// The queue of member replacements, of which the first is active. Only one disk is lost at a time, because otherwise
+/// committed entries could be lost.
+#[derive(Debug, Default)]
+pub(super) struct ReplacementQueue {
+    /// Whether the fault phase is over.
+    pub(super) is_calm: bool,
+    queue: VecDeque<Replacement>,
+    /// The number of IDs assigned in addition to those of the initial members.
+    given: u64,
+    /// The replicas that lost their disks and were accepted as new under their old IDs.
+    taken_back: BTreeSet<ReplicaId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Replacement {
+    pub(super) at: usize,
+    pub(super) old: ReplicaId,
+    new: ReplicaId,
+    step: ReplacementStep,
+    next_try: SimTime,
+    /// Whether the Raft log had recorded the lost store, so that no other store can use its replica ID.
+    enrolled: bool,
+    /// Whether the replica was removed before it rejoins.
+    was_removed: bool,
+    /// The time at which a rejoining replica loses its disk again, unless it is a voter by then.
+    pub(super) again_at: Option<SimTime>,
+    /// The result slot of the pending membership change. It stays empty if the replica that handles the change crashes.
+    asked: Option<ResultSlot>,
+}
+
+impl Replacement {
+    fn begin(
+        at: usize,
+        (old, new): (ReplicaId, ReplicaId),
+        step: ReplacementStep,
+        next_try: SimTime,
+    ) -> Self {
+        let (enrolled, was_removed) = (false, false);
+        Self { at, old, new, step, next_try, enrolled, was_removed, again_at: None, asked: None }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReplacementStep {
+    /// The replica starts with its old ID and an empty disk, and should be rejected.
+    BeRefused,
+    /// The replica starts with its name and an empty disk; see `rejoin`.
+    ComeBack,
+    /// The replica's removal is requested while it is running.
+    Leave,
+    /// The replica has been removed but is still running.
+    Linger,
+    Add,
+    Promote,
+    Remove,
+}
+
+type ResultSlot = Arc<Mutex<Option<Result<(), String>>>>;
+
+/// Returns whether `reason` is a justified stop after a disk loss. `at_once`: the replica has just started with an
+/// empty disk. `was_taken_back`: it did so earlier and was accepted as new. `lost`: its previous stores.
+fn tells_of_lost_disk(reason: &str, at_once: bool, was_taken_back: bool, lost: &[StoreId]) -> bool {
+    if let Some((_, bound)) = reason.split_once(REFUSED_BOUND) {
+        let had = lost.iter().any(|store| bound.starts_with(&format!("{};", store.short())));
+        return had && (at_once || was_taken_back);
+    }
+    at_once && reason.contains(REFUSED) || was_taken_back && reason.contains(REFUSED_LATE)
+}
+
+impl ReplacementQueue {
+    /// Returns the active replacement if it is this replica rejoining by name.
+    pub(super) fn returns(&mut self, at: usize) -> Option<&mut Replacement> {
+        self.queue.front_mut().filter(|now| now.at == at && now.step == ReplacementStep::ComeBack)
+    }
+
+    /// Stops further disk losses.
+    pub(super) fn calm(&mut self) {
+        self.is_calm = true;
+        self.queue.iter_mut().for_each(|now| now.again_at = None);
+    }
+
+    /// Returns an error that describes the active replacement, if there is one.
+    pub(super) fn finished(&self) -> Result<(), String> {
+        match self.queue.front() {
+            None => Ok(()),
+            Some(now) => Err(format!(
+                "replica {} is still being replaced by replica {} (step {:?})",
+                now.old, now.new, now.step
+            )),
+        }
+    }
+}
+
+impl World {
+    /// Wipes a random replica's disk and starts its replacement.
+    pub(super) fn wipe_one(&mut self) -> bool {
+        // A replica that has not received the log yet cannot make up for one that loses it.
+        if !self.replacing.queue.is_empty() || self.leader().is_none() || !self.watch.all_may_vote() {
+            return false;
+        }
+        let Some(at) = self.any() else { return false };
+        let named = self.hosts[at].is_named();
+        if named && !self.may_return(at) {
+            return false;
+        }
+        let (old, new) = (self.hosts[at].id(), self.next_id());
+        let running = self.hosts.iter().filter_map(ReplicaHost::replica);
+        let enrolled =
+            running.filter(|seen| seen.replica.state().read(|state| state.store_of(old).is_some())).count()
+                > 0;
+        self.lose_disk(at);
+        let (step, next_try) =
+            (if named { ReplacementStep::ComeBack } else { ReplacementStep::BeRefused }, self.now);
+        let begun = Replacement::begin(at, (old, new), step, next_try);
+        self.replacing.queue.push_back(Replacement { enrolled, ..begun });
+        true
+    }
+
+    /// Kills a replica and schedules its restart with an empty disk.
+    pub(super) fn lose_disk(&mut self, at: usize) {
+        self.end_process(at, CrashKind::Killed);
+        self.trace.event(self.now, self.hosts[at].column(), format_args!("loses its disk"));
+        self.hosts[at].wipe();
+        self.watch.wiped(at);
+        if self.hosts[at].is_named() {
+            self.network.silence(self.hosts[at].host_id(), self.hosts[at].id());
+        }
+        self.faults.starts_again(self.now, at);
+    }
+
+    /// Removes running replicas, possibly including the leader, and lets them rejoin. It removes all but three, and at
+    /// least one.
+    pub(super) fn shrink(&mut self) -> bool {
+        let all = self.hosts.len();
+        let is_whole = (0..all).all(|at| self.hosts[at].is_up() && !self.hosts[at].is_paused());
+        if !self.replacing.queue.is_empty() || self.leader().is_none() || !is_whole {
+            return false;
+        }
+        let mut leaving: Vec<usize> = (0..all).collect();
+        leaving.shuffle(self.faults.rng());
+        leaving.truncate(all.saturating_sub(3).max(1));
+        for at in leaving {
+            let (old, new, next_try) = (self.hosts[at].id(), self.next_id(), self.now);
+            let step = ReplacementStep::Leave;
+            self.trace.event(self.now, self.hosts[at].column(), format_args!("is to be removed"));
+            let begun = Replacement::begin(at, (old, new), step, next_try);
+            self.replacing.queue.push_back(Replacement { was_removed: true, ..begun });
+        }
+        true
+    }
+
+    /// Returns an unused replica ID.
+    fn next_id(&mut self) -> ReplicaId {
+        self.replacing.given += 1;
+        u64::try_from(self.hosts.len()).unwrap_or(u64::MAX) + self.replacing.given
+    }
+
+    /// Returns whether a replica's stop is justified by the loss of its disk.
+    pub(super) fn is_refused(&self, at: usize, reason: &str) -> bool {
+        let now = self.replacing.queue.front();
+        let at_once = now.is_some_and(|now| now.at == at && now.step == ReplacementStep::BeRefused);
+        // The replica may have been accepted as new while the peers that remember it were unreachable and the entry
+        // that binds it to its lost store was uncommitted.
+        let was_taken_back = self.replacing.taken_back.contains(&self.hosts[at].id());
+        tells_of_lost_disk(reason, at_once, was_taken_back, self.hosts[at].lost())
+    }
+
+    /// Makes a rejected replica, whose process has exited, join under a new ID.
+    pub(super) fn take_new_id(&mut self, at: usize) {
+        let old = self.hosts[at].id();
+        self.replacing.taken_back.remove(&old);
+        let is_known = self
+            .replacing
+            .queue
+            .front()
+            .is_some_and(|now| now.at == at && now.step == ReplacementStep::BeRefused);
+        if !is_known {
+            let (new, step, next_try) = (self.next_id(), ReplacementStep::BeRefused, self.now);
+            self.replacing.queue.push_front(Replacement::begin(at, (old, new), step, next_try));
+        }
+        let Some(now) = self.replacing.queue.front_mut() else { return };
+        (now.step, now.next_try) = (ReplacementStep::Add, self.now);
+        let new = now.new;
+        self.coverage.met(Condition::WipedRefused);
+        self.begin_as(at, new);
+    }
+
+    fn begin_as(&mut self, at: usize, new: ReplicaId) {
+        self.trace.event(self.now, self.hosts[at].column(), format_args!("is to join as replica {new}"));
+        self.hosts[at].become_another(new);
+        self.faults.starts_again(self.now, at);
+    }
+
+    /// Advances the active replacement by one step, as an operator would.
+    pub(super) fn go_on_replacing(&mut self) {
+        let Some(mut now) = self.replacing.queue.pop_front() else { return };
+        let done = match now.step {
+            ReplacementStep::BeRefused => self.was_taken_back(&now),
+            ReplacementStep::ComeBack => self.has_come_back(&mut now),
+            ReplacementStep::Linger => self.end_if_removed(&mut now),
+            ReplacementStep::Leave
+            | ReplacementStep::Add
+            | ReplacementStep::Promote
+            | ReplacementStep::Remove => self.change_members(&mut now),
+        };
+        let others_leave = self.replacing.queue.iter().any(|other| other.step == ReplacementStep::Leave);
+        if now.step == ReplacementStep::Add && now.asked.is_none() && others_leave {
+            // Remove all the selected replicas before any of them rejoins.
+            self.replacing.queue.push_back(now);
+        } else if !done {
+            self.replacing.queue.push_front(now);
+        }
+    }
+
+    /// Returns whether the replica with the empty disk participates under its old ID. Until the Raft log records its
+    /// store (before feature level 2, or just after a cluster or member starts), a replica that no peer remembers is
+    /// accepted as new. This is safe because it votes only after it has caught up with the leader.
+    fn was_taken_back(&mut self, now: &Replacement) -> bool {
+        let Some(seen) = self.hosts[now.at].replica() else { return false };
+        let index = seen.replica.state().read(|state| state.applied().index);
+        if index > 0 {
+            self.replacing.taken_back.insert(now.old);
+        }
+        if index > 0 && now.enrolled {
+            let old = now.old;
+            let text = format!("replica {old} applied entry {index} under its old ID after losing its disk");
+            self.watch.violated(self.now, text);
+        }
+        index > 0
+    }
+
+    /// Kills a removed replica once its delay has passed, and restarts it under a new ID.
+    fn end_if_removed(&mut self, now: &mut Replacement) -> bool {
+        if self.now < now.next_try {
+            return false;
+        }
+        let (at, new) = (now.at, now.new);
+        self.coverage.met_times(Condition::RemovedAlive, u64::from(self.hosts[at].is_up()));
+        if self.hosts[at].is_up() {
+            self.end_process(at, CrashKind::Killed);
+        }
+        self.watch.wiped(at);
+        (now.step, now.next_try) = (ReplacementStep::Add, self.now);
+        self.begin_as(at, new);
+        false
+    }
+
+    fn change_members(&mut self, now: &mut Replacement) -> bool {
+        let answer = now.asked.as_ref().map(|asked| (asked.lock().take(), Arc::strong_count(asked)));
+        match answer {
+            // The request is still pending.
+            Some((None, owners)) if owners > 1 => return false,
+            Some((Some(Ok(())), _)) => {
+                now.asked = None;
+                let id = now.new;
+                self.trace.event(
+                    self.now,
+                    self.hosts[now.at].column(),
+                    format_args!("{id}: {:?} is done", now.step),
+                );
+                now.step = match now.step {
+                    ReplacementStep::Leave | ReplacementStep::Linger => {
+                        now.next_try = self.now + self.faults.time(LINGERS_MS);
+                        ReplacementStep::Linger
+                    }
+                    ReplacementStep::BeRefused | ReplacementStep::ComeBack | ReplacementStep::Add => {
+                        ReplacementStep::Promote
+                    }
+                    ReplacementStep::Promote if now.was_removed => {
+                        self.coverage.met(Condition::Regrown);
+                        return true;
+                    }
+                    ReplacementStep::Promote => ReplacementStep::Remove,
+                    ReplacementStep::Remove => {
+                        self.coverage.met(Condition::Replaced);
+                        return true;
+                    }
+                };
+            }
+            // The request was rejected, or the replica that handled it has crashed.
+            Some((Some(Err(_)) | None, _)) => {
+                now.asked = None;
+                now.next_try = self.now + ASK_AGAIN;
+            }
+            None => {}
+        }
+        if now.asked.is_none() && now.step != ReplacementStep::Linger && self.now >= now.next_try {
+            self.ask(now);
+        }
+        false
+    }
+
+    /// Sends the membership change to a running replica. It prefers one that knows a leader, because any other would
+    /// wait until its timeout.
+    fn ask(&mut self, now: &mut Replacement) {
+        let change = match now.step {
+            ReplacementStep::BeRefused | ReplacementStep::ComeBack | ReplacementStep::Linger => return,
+            ReplacementStep::Leave => MemberChange::Remove { id: now.old, force: true },
+            ReplacementStep::Add => {
+                let address = self.hosts[now.at].address();
+                MemberChange::AddLearner { id: now.new, address }
+            }
+            ReplacementStep::Promote => MemberChange::Promote { id: now.new },
+            ReplacementStep::Remove => MemberChange::Remove { id: now.old, force: true },
+        };
+        let running: Vec<usize> = (0..self.hosts.len())
+            .filter(|at| *at != now.at && self.hosts[*at].replica().is_some() && !self.hosts[*at].is_paused())
+            .collect();
+        if running.is_empty() {
+            return;
+        }
+        let informed =
+            |at: &usize| self.hosts[*at].replica().is_some_and(|seen| seen.status.borrow().leader.is_some());
+        let (knowing, others): (Vec<usize>, Vec<usize>) = running.into_iter().partition(informed);
+        let running = if knowing.is_empty() { others } else { knowing };
+        let host = &self.hosts[running[self.faults.rng().random_range(0..running.len())]];
+        let Some(replica) = host.replica().map(|seen| Arc::clone(&seen.replica)) else { return };
+        let answer = ResultSlot::default();
+        let told = Arc::clone(&answer);
+        host.spawn(async move {
+            let removal = matches!(change, MemberChange::Remove { .. });
+            *told.lock() = Some(match replica.change_members(change).await {
+                Ok(_) => Ok(()),
+                // An earlier call removed the replica, but its response was lost.
+                Err(MemberError::Refused(no)) if removal && no.kind == RefusalKind::NotFound => Ok(()),
+                Err(error) => Err(error.to_string()),
+            });
+        });
+        now.asked = Some(answer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_replica_that_lost_its_disk_may_stop_because_of_it() {
+        let empty = "the store is empty, but others have replicated to replica 1 before; a replica that lost its disk must \
+                     join under a new id";
+        let forgot = "replica 1 had confirmed entry 9 of term 2: the data directory is an older copy, or its disk lost \
+                      what was written; replica 1 must not take part with it";
+        let bound = "replica id 1 is already used by another store (02e3d487; this one is 9ea1ded5): stop one of the two; a \
+                     replica that lost its disk must join under a new id";
+        let full = "writing: no space left on device";
+        let [other, same] = ["77777777", "9ea1ded5"].map(|store| bound.replace("02e3d487", store));
+        let lost = [[9; 4], [2, 0xe3, 0xd4, 0x87]].map(|begin| {
+            let mut store = [0; 16];
+            store[..4].copy_from_slice(&begin);
+            StoreId(store)
+        });
+        for (reason, at_once, was_taken_back, rightly) in [
+            (empty, true, false, true),
+            (bound, true, false, true),
+            (forgot, false, true, true),
+            (bound, false, true, true),
+            // The error names a store that the replica never had, or its current store.
+            (&other, true, false, false),
+            (&other, false, true, false),
+            (&same, true, false, false),
+            (&same, false, true, false),
+            (empty, false, true, false),
+            (forgot, true, false, false),
+            (full, true, true, false),
+        ] {
+            assert_eq!(tells_of_lost_disk(reason, at_once, was_taken_back, &lost), rightly, "{reason}");
+        }
+        assert!([empty, forgot, bound].iter().all(|reason| !tells_of_lost_disk(reason, false, false, &lost)));
+    }
+}

@@ -1,0 +1,48 @@
+//! A rolling upgrade under load. Replicas that support only the previous feature level are restarted one by one with
+//! the current version.
+
+use super::World;
+use crate::sim::coverage::Condition;
+use crate::sim::host::CrashKind;
+use mux_raft::machine::command::COMMAND_FORMAT;
+use rand::Rng as _;
+
+impl World {
+    /// Upgrades a random replica that has the old version.
+    pub(super) fn upgrade_one(&mut self) -> bool {
+        let old: Vec<usize> = (0..self.hosts.len()).filter(|at| self.is_old(*at)).collect();
+        if old.is_empty() {
+            return false;
+        }
+        let at = old[self.faults.rng().random_range(0..old.len())];
+        if old.len() < self.hosts.len() && self.leader().is_some() {
+            self.coverage.met(Condition::VersionsMixed);
+        }
+        self.upgrade(at);
+        true
+    }
+
+    /// Upgrades all remaining replicas.
+    pub(super) fn upgrade_all(&mut self) {
+        let old: Vec<usize> = (0..self.hosts.len()).filter(|at| self.is_old(*at)).collect();
+        for at in &old {
+            self.upgrade(*at);
+        }
+        if old.len() > 1 {
+            self.expects_no_takeovers();
+        }
+    }
+
+    fn is_old(&self, at: usize) -> bool {
+        self.hosts[at].feature_level_max() < COMMAND_FORMAT
+    }
+
+    fn upgrade(&mut self, at: usize) {
+        if self.hosts[at].is_up() {
+            self.end_process(at, CrashKind::Killed);
+        }
+        self.trace.event(self.now, self.hosts[at].column(), format_args!("gets the new version"));
+        self.hosts[at].set_feature_level_max(COMMAND_FORMAT);
+        self.faults.starts_again(self.now, at);
+    }
+}

@@ -1,0 +1,130 @@
+//! Peers that receive preimages but stop signing. The cluster must force-close the channel in time, so that LND claims
+//! the funds on chain.
+//!
+//! Blocks are mined until the force-close is due, as fast as is safe for the unaffected HTLCs.
+
+use super::World;
+use super::blocks::STORM_EVERY;
+use super::lnd_faults::LndFaultStep;
+use super::replica_host::ReplicaHost;
+use crate::lndsim::core::Command;
+use crate::sim::coverage::Condition;
+use crate::sim::lnd::{LndHost, RunningLnd};
+use mux_proto::lndsim::v1::{ChannelEntry, HtlcEntry, OpenChannelRequest, Stage, channel_entry::Status};
+use rand::Rng as _;
+use std::collections::BTreeSet;
+
+/// The chain jumps to this many blocks before the earliest expiry, which is still too early for the cluster to fail any
+/// HTLC.
+const SAFE: u32 = 45;
+/// After the jump, blocks are mined one at a time until this many are left. LND itself acts when 16 are left, and the
+/// cluster must act [`MARGIN`] blocks earlier.
+const LEFT: u32 = 27;
+/// `links.rescue_margin_blocks` in runs with this fault.
+pub(super) const MARGIN: u32 = 12;
+
+/// The state of the fault in which a node's peers stop signing.
+#[derive(Debug, Default)]
+pub(super) struct StallingPeers {
+    at: Option<usize>,
+    /// The channels with settled HTLCs that do not become final.
+    channels: BTreeSet<u64>,
+    /// The channels already known to be closed, including those that the simulation closed.
+    closed: BTreeSet<u64>,
+}
+
+impl StallingPeers {
+    /// Records that the simulation itself closes a channel.
+    pub(super) fn closes(&mut self, chan_id: u64) {
+        self.closed.insert(chan_id);
+    }
+
+    /// Ends the fault.
+    pub(super) fn end(&mut self) {
+        self.at = None;
+        self.channels.clear();
+    }
+}
+
+impl World {
+    /// Makes the peers of this node stop signing.
+    pub(super) fn strand(&mut self, at: usize) -> bool {
+        if self.stranding.at.is_some() {
+            return false;
+        }
+        self.stranding.at = Some(at);
+        let limit = if self.faults.rng().random_bool(0.5) { Stage::Sent } else { Stage::Signed };
+        self.limit(at, limit);
+        let time = self.faults.time(10_000..=25_000);
+        self.faults.lnd_ends_in(self.now, time, LndFaultStep::Sign(at));
+        true
+    }
+
+    /// Mines blocks toward the height at which the cluster must force-close.
+    pub(super) fn go_on_stranding(&mut self) {
+        let Some(at) = self.stranding.at.filter(|_| self.now.is_multiple_of(STORM_EVERY)) else { return };
+        let Some(node) = self.lnds[at].running() else { return };
+        // Do not mine while a node is down, because its HTLCs could expire before it restarts.
+        if self.lnds.iter().any(|lnd| !lnd.is_up()) {
+            return;
+        }
+        let stranded: Vec<HtlcEntry> = open(&node).filter(is_stranded).collect();
+        self.stranding.channels.extend(stranded.iter().map(|htlc| htlc.chan_id));
+        self.look_for_rescued(at, &node);
+        // End the fault if a dust HTLC is affected. It would be lost on chain, which the cluster cannot prevent.
+        if stranded.iter().any(|htlc| htlc.dust) {
+            self.stranding.end();
+            return self.limit(at, Stage::Final);
+        }
+        if stranded.is_empty() {
+            return;
+        }
+        let expiries =
+            self.lnds.iter().filter_map(LndHost::running).flat_map(|node| open(&node).collect::<Vec<_>>());
+        let Some(first) = expiries.map(|htlc| htlc.incoming_expiry).min() else { return };
+        match first.saturating_sub(self.chain.height()) {
+            left if left > SAFE => self.find_blocks(left - SAFE),
+            left if left > LEFT => self.find_blocks(1),
+            _ => {}
+        }
+    }
+
+    /// Checks that only a current or former link owner force-closes a node's channels.
+    pub(super) fn look_at_closes(&mut self) {
+        for (by, lnd) in self.network.take_closes_by_strangers() {
+            let replica = self.hosts.iter().find(|host| host.host_id() == by).map(ReplicaHost::id);
+            let (Some(id), Some(lnd)) = (replica, self.lnd_at(lnd)) else { continue };
+            let alias = lnd.alias();
+            let text = format!("replica {id} force-closed a channel of {alias} without ever owning its link");
+            self.watch.violated(self.now, text);
+        }
+    }
+
+    /// Detects the channels that the cluster has force-closed, and opens replacements.
+    fn look_for_rescued(&mut self, at: usize, node: &RunningLnd) {
+        let gone = |channel: &&ChannelEntry| {
+            channel.status() != Status::Open && self.stranding.channels.contains(&channel.chan_id)
+        };
+        let gone: Vec<u64> =
+            node.state().channels.iter().filter(gone).map(|channel| channel.chan_id).collect();
+        for chan_id in gone {
+            self.stranding.channels.remove(&chan_id);
+            if self.stranding.closed.insert(chan_id) {
+                self.trace.event(self.now, self.lnds[at].column(), format_args!("closes {chan_id}: rescued"));
+                self.coverage.met(Condition::Rescued);
+                self.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
+            }
+        }
+    }
+}
+
+fn open(node: &RunningLnd) -> impl Iterator<Item = HtlcEntry> + use<> {
+    node.ledger().htlcs.into_iter().filter(|htlc| htlc.r#final.is_none() && htlc.stage() != Stage::Vanished)
+}
+
+/// Returns whether the payer has the preimage, or is about to get it, while the settlement is not irrevocably
+/// committed.
+fn is_stranded(htlc: &HtlcEntry) -> bool {
+    matches!(htlc.stage(), Stage::Sent | Stage::Signed)
+        && htlc.answers.iter().any(|answer| answer.action == "SETTLE" && answer.error.is_empty())
+}

@@ -1,0 +1,152 @@
+//! Checks that the state depends only on the Raft log. At the same applied index, the complete state must be equal on
+//! all replicas, on a replica that restarts from its snapshot and log, and in a replay of the whole log from its first
+//! entry, which no replica does once it has a snapshot.
+//!
+//! The hash that is compared after each entry ([`State::chain_hash`]) covers only commands and their effects, not the
+//! whole state.
+
+use super::replica_host::RunningReplica;
+use super::{HEALED_WITHIN, LOOK, World};
+use crate::sim::host::CrashKind;
+use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::State;
+use mux_raft::types::{LogIndex, ReplicaId};
+use rand::Rng as _;
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
+
+impl World {
+    /// Compares the states of all replicas with the same applied index.
+    pub(super) fn compare_states(&mut self) {
+        let states = self.hosts.iter().filter_map(|host| Some((host.id(), state_of(host.replica()?))));
+        for text in differing(states) {
+            self.watch.violated(self.now, text);
+        }
+    }
+
+    /// Replays the whole Raft log and compares the result with a replica's state at the same index.
+    pub(super) fn replay_everything(&mut self) {
+        let first = self.hosts.iter().find_map(|host| Some((host.id(), host.replica()?)));
+        let Some((id, seen)) = first else { return };
+        let (upto, theirs) = seen.replica.state().read(|state| (state.applied(), led_to(state)));
+        let replayed = self.watch.replay(upto).map(|state| led_to(&state));
+        if let Some(problem) = unlike(replayed, (id, theirs)) {
+            self.watch
+                .violated(self.now, format!("{problem} (up to entry {} of term {})", upto.index, upto.term));
+        }
+    }
+
+    /// Restarts a random replica and compares states as soon as another replica has the same applied index.
+    pub(super) fn look_at_a_replay(&mut self) {
+        if !self.watch.is_fine() {
+            return;
+        }
+        let at = self.faults.rng.random_range(0..self.hosts.len());
+        let before = self.applied_by(at).unwrap_or(0);
+        self.end_process(at, CrashKind::Killed);
+        self.start(at);
+        let deadline = self.now + HEALED_WITHIN;
+        while self.watch.is_fine() {
+            self.go_on(LOOK);
+            let now = self.applied_by(at).filter(|index| *index >= before);
+            let with = |index| {
+                (0..self.hosts.len()).any(|other| other != at && self.applied_by(other) == Some(index))
+            };
+            if now.is_some_and(with) {
+                return self.compare_states();
+            }
+            if self.now >= deadline {
+                let (id, now) = (self.hosts[at].id(), now.unwrap_or(0));
+                let text = format!(
+                    "replica {id} restarted at entry {before} and did not catch up within {HEALED_WITHIN:?}: it is at entry {now}"
+                );
+                return self.watch.violated(self.now, text);
+            }
+        }
+    }
+
+    pub(super) fn applied_by(&self, at: usize) -> Option<LogIndex> {
+        let seen = self.hosts.get(at)?.replica()?;
+        Some(seen.replica.state().read(|state| state.applied().index))
+    }
+}
+
+/// An applied index and the hash of the complete state at that index.
+type StateDigest = (LogIndex, [u8; 32]);
+
+fn state_of(seen: &RunningReplica) -> StateDigest {
+    seen.replica.state().read(led_to)
+}
+
+fn led_to(state: &State) -> StateDigest {
+    (state.applied().index, Sha256::digest(state.encode_snapshot()).into())
+}
+
+/// Returns a violation if the replay failed or its result differs from a replica's state.
+fn unlike(replayed: Result<StateDigest, String>, (id, theirs): (ReplicaId, StateDigest)) -> Option<String> {
+    match replayed {
+        Ok(replayed) if replayed == theirs => None,
+        Ok(_) => Some(format!("replaying the whole Raft log gives a different state than on replica {id}")),
+        Err(problem) => Some(problem),
+    }
+}
+
+/// Returns a violation for each replica whose state differs from another's at the same applied index.
+fn differing(states: impl Iterator<Item = (ReplicaId, StateDigest)>) -> Vec<String> {
+    let mut first = BTreeMap::new();
+    let mut differ = Vec::new();
+    for (id, (index, hash)) in states {
+        let (theirs, who) = *first.entry(index).or_insert((hash, id));
+        if theirs != hash {
+            differ.push(format!("the states of replicas {who} and {id} differ after entry {index}"));
+        }
+    }
+    differ
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_raft::archive::MemoryArchive;
+    use mux_raft::machine::command::COMMAND_FORMAT;
+    use mux_raft::machine::{Command, Envelope, LogPosition, RequestId};
+
+    /// Returns the state hash after `entries` entries, which vary only in one request ID and the time of the last
+    /// entry.
+    fn after(entries: LogIndex, request: u8, last_ms: u64) -> StateDigest {
+        let mut state = State::default();
+        for index in 1..=entries {
+            let request_id = (index == 2).then_some(RequestId([request; 16]));
+            let time_ms = if index == entries { last_ms } else { 1_000 };
+            let envelope = Envelope { format: COMMAND_FORMAT, time_ms, request_id, command: Command::Tick };
+            state.apply(LogPosition { term: 1, index }, Some(&envelope), &MemoryArchive::default()).unwrap();
+        }
+        led_to(&state)
+    }
+
+    #[test]
+    fn a_replica_that_has_another_state_than_the_log_makes_is_noticed() {
+        let of = |replayed: StateDigest| unlike(Ok(replayed), (2, after(5, 1, 5_000)));
+        assert_eq!(of(after(5, 1, 5_000)), None);
+        let text = "replaying the whole Raft log gives a different state than on replica 2";
+        for other in [after(4, 1, 5_000), after(5, 2, 5_000), after(5, 1, 5_001)] {
+            assert_eq!(of(other).as_deref(), Some(text));
+        }
+        let cannot = unlike(Err("entry 3 is missing".into()), (2, after(5, 1, 5_000)));
+        assert_eq!(cannot.as_deref(), Some("entry 3 is missing"));
+    }
+
+    #[test]
+    fn states_that_differ_after_the_same_entry_are_noticed() {
+        let told = |states: &[(ReplicaId, StateDigest)]| differing(states.iter().copied());
+        let same = [(1, after(5, 1, 5_000)), (2, after(4, 1, 5_000)), (3, after(5, 1, 5_000))];
+        assert_eq!(told(&same), Vec::<String>::new());
+        let differ = "the states of replicas 1 and 3 differ after entry 5";
+        assert_eq!(told(&[same[0], same[1], (3, after(5, 1, 5_001))]), [differ], "another time");
+        assert_eq!(
+            told(&[same[0], same[1], (3, after(5, 2, 5_000))]),
+            [differ],
+            "another request is remembered"
+        );
+    }
+}
