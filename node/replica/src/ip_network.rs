@@ -12,7 +12,9 @@ pub struct Network(IpNet);
 
 /// The error for a string that is not a valid [`Network`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no network: write as in \"10.0.0.0/8\", \"fd00::/8\" or \"192.168.1.5\"")]
+#[error(
+    "{0:?} is not an IP address or range: expected a value such as \"10.0.0.0/8\", \"fd00::/8\" or \"192.168.1.5\""
+)]
 pub struct NoNetwork(String);
 
 impl Network {

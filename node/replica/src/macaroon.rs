@@ -1,14 +1,17 @@
-//! Macaroons as LND bakes and judges them, so that its clients, `lncli` among them, read, print and constrain ours.
+//! LND-compatible macaroons, which LND's clients, including `lncli`, can read, print and constrain.
 //!
-//! A macaroon says what it permits ([`Permission`]) and under which conditions (caveats), and is signed with a root key. Root
-//! keys have numbers and follow from the cluster's seed: no replica stores one, and a macaroon of any replica opens all of them.
-//! To revoke is to note a root key's number in the log ([`RootKeys`]).
+//! A macaroon lists its permissions ([`Permission`]) and conditions (caveats), and is signed with a root key. Root keys
+//! are derived from the cluster seed and a numeric ID, so no replica stores them and every replica accepts the same
+//! macaroons. A revocation records the root key's ID in the Raft log ([`RootKeys`]).
 //!
-//! * `format`: the bytes, and the chain of signatures. `identifier`: what is in the part that LND's library calls so.
-//! * [`methods`]: what each call needs. `caveat`: the conditions.
-//! * [`Bakery`]: makes macaroons and judges them; knows nothing of connections.
-//! * [`Admission`]: the layer before all services. [`calls`]: LND's calls that are about macaroons.
-//! * `revocations`: keeps a replica that is behind from accepting a revoked macaroon.
+//! * `format`: the binary encoding and the signature chain.
+//! * `identifier`: the encoding of the permissions and the root key ID.
+//! * `caveat`: the checks of the caveats.
+//! * [`methods`]: the permissions that each RPC requires.
+//! * [`Bakery`]: bakes and verifies macaroons.
+//! * [`Admission`]: the authorization layer in front of all services.
+//! * [`calls`]: LND's macaroon RPCs.
+//! * `revocations`: keeps a lagging replica from accepting a revoked macaroon.
 
 mod admin_token;
 mod admission;

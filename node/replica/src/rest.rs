@@ -1,27 +1,26 @@
-//! LND's REST interface, in front of gRPC services of the same process.
+//! An LND-compatible REST gateway for the gRPC services in the same process.
 //!
-//! It answers as LND's gateway does (grpc-gateway v2 with LND's options): LND's paths, proto3 JSON with original field names,
-//! streams as lines of `{"result": …}`, errors as `{"code": …, "message": …, "details": []}`. What differs, on purpose: a stream
-//! shows its headers after a second even if nothing has happened, the body is read only when the caller was let in, and there are
-//! limits (below).
+//! The gateway responds like LND's (grpc-gateway v2 with LND's options): LND's paths, proto3 JSON with the original
+//! field names, streams as lines of `{"result": …}`, and errors as `{"code": …, "message": …, "details": []}`. There
+//! are three deliberate differences: a stream sends its headers after one second even without a message, the body is
+//! read only after the call is authorized, and requests are limited. A URL may have 16 KiB and 100 parameters. A body
+//! may have 1 MiB and 128 nesting levels, and must arrive within 30 seconds.
 //!
-//! **Where it listens.** LND has a port for it, because its gateway is a client of its gRPC port. Here both are the same services
-//! in the same process, so the API's port takes both: one address for applications, one certificate, one limit of connections,
-//! and nothing to configure. TLS and HTTP tell them apart: gRPC is HTTP/2 with its own content type, everything else is REST, over
-//! HTTP/1.1 ([`connection`]) or HTTP/2.
+//! LND needs a separate REST port because its gateway is a client of its gRPC port. Here the API port serves both
+//! protocols, so there is one address, one certificate and one connection limit. An HTTP/2 request with gRPC's content
+//! type is gRPC. Every other request is REST, over HTTP/1.1 ([`connection`]) or HTTP/2.
 //!
-//! * `table`, `asked`: which request is which call; `elsewhere`: those of single LND nodes. `call`: makes it. `refusal`: errors.
-//!   `lines`: streams. `leftover`: what is still sent when the answer is ready.
-//! * `json`, `read`: messages; `fields`, `url`: requests that are in the URL.
-//! * `websocket`, `cors`: for browsers. `openapi`: the description, at [`OPENAPI`].
-//!
-//! Limits: a URL has 16 KiB and 100 parameters, a body 1 MiB, 128 levels and 30 seconds to arrive.
+//! * `table`, `unserved`, `request`: map an HTTP request to an RPC.
+//! * `url`, `fields`, `read`: parse the request message from the URL or the JSON body.
+//! * `call`: calls the gRPC service.
+//! * `json`, `lines`, `refusal`: write responses, streams and errors.
+//! * `leftover`: drains an unread request body.
+//! * `websocket`, `cors`: support browsers.
+//! * `openapi`: generates the document that is served at [`OPENAPI`].
 
-mod asked;
 mod call;
 pub mod connection;
 mod cors;
-mod elsewhere;
 mod fields;
 mod json;
 mod leftover;
@@ -29,15 +28,16 @@ mod lines;
 mod openapi;
 mod read;
 mod refusal;
+mod request;
 mod table;
 #[cfg(test)]
 mod tests;
+mod unserved;
 mod url;
 mod websocket;
 
 pub use cors::Origins;
 
-use asked::Asked;
 use axum::Router;
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HeaderMap, HeaderName};
@@ -48,6 +48,7 @@ use http::uri::PathAndQuery;
 use json::{Markup, Messages};
 use prost_reflect::MethodDescriptor;
 use refusal::Refusal;
+use request::Target;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -56,13 +57,13 @@ use tonic::Code;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-/// Where the OpenAPI description is, for everybody.
+/// The path of the OpenAPI document, which requires no macaroon.
 pub const OPENAPI: &str = "/openapi.json";
 
-/// The services know the caller's deadline, and may still say what became of the call.
-const LAST_WORD: Duration = Duration::from_millis(500);
+/// The extra time after the client's deadline, in which a service can still report the call's outcome.
+const DEADLINE_GRACE: Duration = Duration::from_millis(500);
 
-/// The interface. Clones share it.
+/// The REST gateway. Clones share its state.
 #[derive(Clone, Debug)]
 pub struct Rest {
     routes: Routes,
@@ -72,11 +73,11 @@ pub struct Rest {
 #[derive(Debug)]
 struct Shared {
     messages: Messages,
-    /// As the table has them.
+    /// The RPCs in the order of [`table::rules`].
     calls: Vec<Call>,
     origins: Origins,
     openapi: Bytes,
-    /// Connections and sockets that are served.
+    /// The tasks that serve HTTP/1.1 connections and WebSockets.
     tasks: TaskTracker,
 }
 
@@ -87,16 +88,17 @@ struct Call {
 }
 
 impl Rest {
-    /// In front of LND's services.
+    /// Creates a gateway for the LND services in `routes`.
     ///
     /// # Errors
-    /// A text: the services' descriptions cannot be used.
+    /// The protobuf descriptors are invalid or lack a method.
     pub fn new(routes: Routes, origins: Origins) -> Result<Self, String> {
         let messages = Messages::new(mux_proto::lndapi::DESCRIPTORS)?;
         let calls: Result<Vec<Call>, String> = table::rules()
             .map(|rule| {
-                let method =
-                    messages.method(rule.call).ok_or_else(|| format!("{} is not described", rule.call))?;
+                let method = messages
+                    .method(rule.call)
+                    .ok_or_else(|| format!("no protobuf descriptor for {}", rule.call))?;
                 let path = PathAndQuery::try_from(format!("/{}", rule.call));
                 Ok(Call { path: path.map_err(|error| error.to_string())?, method })
             })
@@ -106,7 +108,7 @@ impl Rest {
         Ok(Self { routes: routes.prepare(), shared: Arc::new(shared) })
     }
 
-    /// The services, and this interface for every request that is not for them.
+    /// Returns routes that pass gRPC requests to the services and all other requests to this gateway.
     #[must_use]
     pub fn with_services(self) -> Routes {
         let services: Router = self.routes.clone().into_axum_router();
@@ -128,20 +130,20 @@ impl Rest {
         &self.shared.tasks
     }
 
-    /// Waits until every HTTP/1.1 connection and every WebSocket has ended.
+    /// Waits until every HTTP/1.1 connection and every WebSocket has closed.
     pub async fn ended(&self) {
         self.tasks().close();
         self.tasks().wait().await;
     }
 
-    /// Answers a request. What it knows of its connection is in its extensions.
+    /// Handles a REST request. The request's extensions carry the connection info.
     pub async fn answer(&self, request: Request<Body>) -> Response<Body> {
         let (parts, body) = request.into_parts();
         let cors = self.shared.origins.headers(&parts.headers);
         let mut response = if cors.is_some() && parts.method == Method::OPTIONS {
             Response::new(Body::empty())
         } else if self.shared.origins.refuse(&parts.headers) {
-            let text = "web pages of this origin may not call: api.rest_cors does not name it";
+            let text = "cross-origin request refused: the origin is not listed in api.rest_cors";
             Refusal::new(Code::PermissionDenied, text).into_response()
         } else if websocket::is_wanted(&parts.headers) {
             websocket::serve(self.clone(), parts).await
@@ -163,12 +165,12 @@ impl Rest {
     }
 
     async fn call(&self, parts: &Parts, body: Body) -> Result<Response<Body>, Refusal> {
-        let patience = asked::patience(&parts.headers)?;
+        let patience = request::timeout(&parts.headers)?;
         let metadata = call::metadata(&parts.headers);
-        let (call, given) = match asked::asked(parts, body, &self.shared.calls)? {
-            Asked::Call(call, given) => (call, given),
-            Asked::Elsewhere(call) => {
-                return Err(call::try_elsewhere(self.routes.clone(), call, metadata).await);
+        let (call, given) = match request::parse(parts, body, &self.shared.calls)? {
+            Target::Call(call, given) => (call, given),
+            Target::Unserved(call) => {
+                return Err(call::call_unserved(self.routes.clone(), call, metadata).await);
             }
         };
         let (routes, path, kind) = (self.routes.clone(), call.path.clone(), call.method.output());
@@ -180,8 +182,9 @@ impl Rest {
             }
             let (headers, mut answers) = answers.await?;
             let message = answers.message().await?;
-            let message =
-                message.ok_or_else(|| Refusal::new(Code::Internal, "the service answered nothing"))?;
+            let message = message.ok_or_else(|| {
+                Refusal::new(Code::Internal, "the gRPC service returned no response message")
+            })?;
             let mut text = String::new();
             self.shared.messages.write(&message, Markup::Plain, &mut text);
             let mut response = refusal::json(text.into());
@@ -190,14 +193,14 @@ impl Rest {
         };
         match patience {
             None => answered.await,
-            Some(patience) => timeout(patience.saturating_add(LAST_WORD), answered)
+            Some(patience) => timeout(patience.saturating_add(DEADLINE_GRACE), answered)
                 .await
                 .unwrap_or_else(|_| Err(Refusal::new(Code::DeadlineExceeded, "context deadline exceeded"))),
         }
     }
 }
 
-/// What the services say beside the answer, under the names that HTTP has for it.
+/// Converts gRPC response metadata to `grpc-metadata-*` HTTP headers.
 fn shown(headers: &HeaderMap) -> HeaderMap {
     let name = |name: &HeaderName| HeaderName::try_from(format!("grpc-metadata-{name}")).ok();
     headers.iter().filter_map(|(own, value)| Some((name(own)?, value.clone()))).collect()

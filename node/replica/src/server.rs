@@ -1,11 +1,13 @@
-//! A replica: starts everything in order, watches it, stops it in order.
+//! Starts, supervises and gracefully stops a replica.
 //!
-//! [`Node`] is all of a replica around its consensus; [`run()`] is the process around both, with listeners, files and
-//! signals, and nothing else that decides anything.
+//! [`Node`] holds everything in a replica except consensus. [`run()`] is the process around both: it adds listeners,
+//! files and signals, but no other logic.
 //!
-//! Order of starting: seed and keys → HTTP (probes answer while the log is read) → consensus → links →
-//! client API → readiness. Of stopping: not ready → links handed over → leadership handed over → API →
-//! links → consensus, all within `shutdown.grace_secs` (or what a drain was given).
+//! Startup order: seed and keys → HTTP (so that probes respond while the Raft log is read) → consensus → links → client
+//! API → readiness.
+//!
+//! Shutdown order: report not ready → hand over links → transfer leadership → stop API → stop links → stop consensus,
+//! all within `shutdown.grace_secs` or the timeout of a drain request.
 
 mod disguise;
 mod grpc;

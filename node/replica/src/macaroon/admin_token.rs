@@ -1,7 +1,8 @@
-//! The cluster's bearer token, which permits everything: sent as metadata `macaroon: <hex>`, as LND's clients send macaroons.
+//! The admin token, a bearer token that permits every call. Clients send it like an LND macaroon, as metadata
+//! `macaroon: <hex>`.
 //!
-//! It follows from the cluster's seed, so that every replica takes it without having stored it. For what else may be sent see
-//! [`crate::macaroon`].
+//! The token is derived from the cluster seed, so every replica accepts it without storing it. See [`crate::macaroon`]
+//! for credentials with fewer permissions.
 
 use hmac::{Hmac, Mac as _};
 use muxd_lightning::keys::ClusterKeys;
@@ -10,15 +11,15 @@ use std::fmt;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
-/// Metadata key, as LND's.
+/// The gRPC metadata key for macaroons, the same as in LND.
 pub const METADATA_KEY: &str = "macaroon";
 
-/// Permits everything. Never printed.
+/// A bearer token that permits every call. Its `Debug` output is redacted.
 #[derive(Clone)]
 pub struct AdminToken(Zeroizing<[u8; 32]>);
 
 impl AdminToken {
-    /// The cluster's.
+    /// Derives the cluster's token from its keys.
     #[must_use]
     pub fn derive(keys: &ClusterKeys) -> Self {
         let mut mac =
@@ -27,13 +28,13 @@ impl AdminToken {
         Self(Zeroizing::new(mac.finalize().into_bytes().into()))
     }
 
-    /// What `admin.macaroon` holds. Clients send it in hexadecimal.
+    /// Returns the contents of `admin.macaroon`. Clients send these bytes in hexadecimal.
     #[must_use]
     pub fn to_file_bytes(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(self.0.to_vec())
     }
 
-    /// Whether this is what a client sent. Constant time in the token.
+    /// Compares the bytes that a client sent with the token, in constant time.
     #[must_use]
     pub fn is(&self, sent: &[u8]) -> bool {
         self.0.as_slice().ct_eq(sent).into()

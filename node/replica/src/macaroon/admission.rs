@@ -1,8 +1,8 @@
-//! The layer before all services of the client API: nobody gets past it whose macaroon does not permit the call.
+//! The authorization layer of the client API. It refuses every call that the client's macaroon does not permit.
 
-use super::bakery::Permitted;
+use super::bakery::Grant;
 use super::calls::DEFAULT_ROOT_KEY;
-use super::methods::{Access, Dialect, access};
+use super::methods::{Access, ErrorStyle, access};
 use super::revocations::RevocableKey;
 use super::{Bakery, Caller, Refusal, RootKeys};
 use crate::macaroon::METADATA_KEY;
@@ -10,7 +10,7 @@ use axum::body::Body;
 use futures::future::{Either, Ready, ready};
 use http::{HeaderMap, Request, Response};
 use mux_raft::clock::Clock;
-use mux_raft::network::GuestInfo;
+use mux_raft::network::InboundConnectionInfo;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use tonic::transport::server::TlsConnectInfo;
 use tower::{Layer, Service};
 use zeroize::Zeroizing;
 
-/// Where a call comes from that reaches the services by another way than their own connections: an extension of the request,
-/// set by whoever passes it on.
+/// A request extension with the client's IP address. The REST gateway sets it on the calls that it forwards to the gRPC
+/// services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallerAddress(pub IpAddr);
 
-/// Lets calls pass that may.
+/// A tower layer that passes only authorized calls to the services.
 #[derive(Clone)]
 pub struct Admission(Option<Arc<Rules>>);
 
@@ -35,13 +35,13 @@ struct Rules {
 }
 
 impl Admission {
-    /// Judges macaroons.
+    /// Creates a layer that checks each call's macaroon.
     #[must_use]
     pub fn by_macaroon(bakery: Bakery, keys: Arc<dyn RootKeys>, clock: Arc<dyn Clock>) -> Self {
         Self(Some(Arc::new(Rules { bakery, keys, clock })))
     }
 
-    /// Lets every call pass.
+    /// Creates a layer that accepts every call without authentication.
     #[must_use]
     pub fn of_everybody() -> Self {
         Self(None)
@@ -51,35 +51,36 @@ impl Admission {
 impl Rules {
     fn judge<T>(&self, request: &mut Request<T>) -> Result<(), tonic::Status> {
         let path = request.uri().path();
-        let Access::Needs(dialect, needs) = access(path) else { return Ok(()) };
+        let Access::Needs(style, needs) = access(path) else { return Ok(()) };
         let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
-        let permitted = sent(request.headers(), dialect)
+        let permitted = sent(request.headers(), style)
             .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys))
             .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted))
-            .map_err(|refusal| refuse(&refusal, dialect))?;
-        // A call that needs no permission only reports that the cluster cannot do it.
-        if let Permitted::These { root_key, .. } = permitted
+            .map_err(|refusal| refuse(&refusal, style))?;
+        // A call that needs no permission only reports that the cluster does not support it, so it skips the revocation
+        // check.
+        if let Grant::These { root_key, .. } = permitted
             && root_key != DEFAULT_ROOT_KEY
             && !needs.is_empty()
         {
-            request.extensions_mut().insert(RevocableKey { id: root_key, dialect });
+            request.extensions_mut().insert(RevocableKey { id: root_key, style });
         }
         Ok(())
     }
 }
 
 /// Counts a refusal and returns its status.
-pub(super) fn refuse(refusal: &Refusal, dialect: Dialect) -> tonic::Status {
+pub(super) fn refuse(refusal: &Refusal, style: ErrorStyle) -> tonic::Status {
     metrics::counter!("mux_api_refused_macaroons_total", "reason" => refusal.reason()).increment(1);
-    refusal.status(dialect)
+    refusal.status(style)
 }
 
-/// What the caller shows. LND wants exactly one; elsewhere the first one counts.
-fn sent(headers: &HeaderMap, dialect: Dialect) -> Result<Zeroizing<Vec<u8>>, Refusal> {
+/// Returns the macaroon that the client sent. LND's API requires exactly one; our own API uses the first of several.
+fn sent(headers: &HeaderMap, style: ErrorStyle) -> Result<Zeroizing<Vec<u8>>, Refusal> {
     let all: Vec<_> = headers.get_all(METADATA_KEY).iter().collect();
-    let digits = match (all.as_slice(), dialect) {
+    let digits = match (all.as_slice(), style) {
         ([only], _) => only.as_bytes(),
-        ([first, ..], Dialect::Own) => first.as_bytes(),
+        ([first, ..], ErrorStyle::Own) => first.as_bytes(),
         (none_or_several, _) => return Err(Refusal::Count(none_or_several.len())),
     };
     if let Some(wrong) = digits.iter().find(|byte| !byte.is_ascii_hexdigit()) {
@@ -92,17 +93,18 @@ fn sent(headers: &HeaderMap, dialect: Dialect) -> Result<Zeroizing<Vec<u8>>, Ref
 
 fn address<T>(request: &Request<T>) -> Option<IpAddr> {
     let passed_on = request.extensions().get::<CallerAddress>().map(|caller| caller.0);
-    let connection = || request.extensions().get::<TlsConnectInfo<GuestInfo>>()?.get_ref().address;
+    let connection =
+        || request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>()?.get_ref().address;
     passed_on.or_else(|| connection().map(|address| address.ip()))
 }
 
 impl fmt::Debug for Admission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Admission(by macaroon)" } else { "Admission(of everybody)" })
+        f.write_str(if self.0.is_some() { "Admission(by macaroon)" } else { "Admission(no authentication)" })
     }
 }
 
-/// A service behind [`Admission`].
+/// A service wrapped in the [`Admission`] layer.
 #[derive(Clone, Debug)]
 pub struct Admitted<S> {
     inner: S,
@@ -117,9 +119,9 @@ impl<S> Layer<S> for Admission {
     }
 }
 
-impl<S, Asked> Service<Request<Asked>> for Admitted<S>
+impl<S, RequestBody> Service<Request<RequestBody>> for Admitted<S>
 where
-    S: Service<Request<Asked>, Response = Response<Body>>,
+    S: Service<Request<RequestBody>, Response = Response<Body>>,
 {
     type Response = S::Response;
     type Error = S::Error;
@@ -129,7 +131,7 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, mut request: Request<Asked>) -> Self::Future {
+    fn call(&mut self, mut request: Request<RequestBody>) -> Self::Future {
         match self.admission.0.as_ref().map_or(Ok(()), |rules| rules.judge(&mut request)) {
             Ok(()) => Either::Left(self.inner.call(request)),
             Err(status) => Either::Right(ready(Ok(status.into_http()))),

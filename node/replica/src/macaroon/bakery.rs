@@ -1,4 +1,4 @@
-//! Makes macaroons, and says whether one permits something.
+//! Bakes and verifies macaroons.
 
 use super::caveat::{self, Caller};
 use super::format::{Macaroon, keyed};
@@ -10,15 +10,15 @@ use muxd_lightning::keys::ClusterKeys;
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// What macaroons say of where they are from.
+/// The location field of our macaroons, the same as in LND's.
 const LOCATION: &str = "lnd";
 
-/// Makes every macaroon another one. Not secret.
+/// Random bytes that make each macaroon unique. They are not secret.
 pub type Nonce = [u8; 16];
 
-/// What the log knows of root keys.
+/// The revocation status of root keys, as recorded in the Raft log.
 pub trait RootKeys: Send + Sync {
-    /// Whether nothing that this key signed holds any more.
+    /// Returns whether the root key is revoked, which invalidates every macaroon that it signed.
     fn is_revoked(&self, id: u64) -> bool;
 }
 
@@ -28,17 +28,17 @@ impl<F: Fn(u64) -> bool + Send + Sync> RootKeys for F {
     }
 }
 
-/// Makes and judges the macaroons of a cluster. Never printed.
+/// Bakes and verifies a cluster's macaroons. Its `Debug` output is redacted.
 #[derive(Clone)]
 pub struct Bakery {
     root: Zeroizing<[u8; 32]>,
     token: AdminToken,
 }
 
-/// What somebody may do whose macaroon is genuine and holds.
+/// The permissions of a client whose credential has been verified.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Permitted {
-    /// He sent the cluster's token.
+pub(super) enum Grant {
+    /// The client sent the admin token.
     Everything,
     These {
         root_key: u64,
@@ -47,39 +47,39 @@ pub(super) enum Permitted {
 }
 
 impl Bakery {
-    /// The cluster's.
+    /// Creates the bakery for a cluster's keys.
     #[must_use]
     pub fn new(keys: &ClusterKeys) -> Self {
         Self { root: Zeroizing::new(*keys.macaroon_root()), token: AdminToken::derive(keys) }
     }
 
-    /// A macaroon that permits these; there must be one at least.
+    /// Bakes a macaroon that grants `permissions`, which must not be empty.
     #[must_use]
     pub fn bake(&self, root_key_id: u64, permissions: &[Permission], nonce: &Nonce) -> Macaroon {
         let identifier = identifier::encode(root_key_id, nonce, permissions);
         Macaroon::new(&self.root_key(root_key_id), LOCATION, identifier)
     }
 
-    /// One of those that LND writes at its first start.
+    /// Bakes one of the standard macaroons that LND writes at its first start.
     #[must_use]
     pub fn bake_standard(&self, which: Standard, nonce: &Nonce) -> Macaroon {
         self.bake(which.root_key_id(), &which.permissions(), nonce)
     }
 
-    /// The same on every replica, for ever.
+    /// Derives a root key. The result is the same on every replica and must never change.
     fn root_key(&self, id: u64) -> Zeroizing<[u8; 32]> {
         keyed(self.root.as_slice(), format!("macaroon root key {id}").as_bytes())
     }
 
-    /// What a macaroon, or the cluster's token, permits this caller.
+    /// Verifies a macaroon or the admin token for this caller, and returns the permissions that it grants.
     pub(super) fn verify(
         &self,
         bytes: &[u8],
         caller: &Caller,
         keys: &dyn RootKeys,
-    ) -> Result<Permitted, Refusal> {
+    ) -> Result<Grant, Refusal> {
         if self.token.is(bytes) {
-            return Ok(Permitted::Everything);
+            return Ok(Grant::Everything);
         }
         let macaroon = Macaroon::parse(bytes)?;
         let identifier = identifier::decode(macaroon.identifier())?;
@@ -89,7 +89,7 @@ impl Bakery {
                 return Err(Refusal::UnknownKey(String::from_utf8_lossy(&name).into_owned()));
             }
         };
-        // Before anything that it says is believed.
+        // Check the signature before trusting the macaroon's contents.
         if !macaroon.is_signed_with(&self.root_key(id)) {
             return Err(Refusal::Foreign);
         }
@@ -107,12 +107,12 @@ impl Bakery {
                 if wrong.is_expired { Refusal::Expired(wrong.text) } else { Refusal::Caveat(wrong.text) }
             })?;
         }
-        Ok(Permitted::These { root_key: id, permissions: identifier.permissions })
+        Ok(Grant::These { root_key: id, permissions: identifier.permissions })
     }
 }
 
-impl Permitted {
-    /// Whether all these are permitted, or else the call itself.
+impl Grant {
+    /// Checks that the client has all permissions in `needs`, or the `uri` permission for `call`.
     pub(super) fn check<'a>(
         &self,
         needs: impl IntoIterator<Item = (&'a str, &'a str)>,

@@ -1,6 +1,6 @@
-//! LND's calls that are about macaroons, but for the log: the service that answers them reads and writes it.
+//! The logic of LND's macaroon RPCs. The service that calls these functions reads and writes the Raft log.
 //!
-//! Errors are LND's: the code is UNKNOWN where a plain error of Go is all that it gives.
+//! Errors mirror LND's, with the code UNKNOWN wherever LND returns a plain Go error.
 
 use super::methods::METHODS;
 use super::permission::URI;
@@ -12,7 +12,7 @@ use mux_proto::lndapi::lnrpc::{
 use std::collections::BTreeSet;
 use tonic::Status;
 
-/// LND's key for those who name none. It cannot be revoked.
+/// The root key that LND uses if a request names none. It cannot be revoked.
 pub const DEFAULT_ROOT_KEY: u64 = 0;
 
 const ACTIONS: [&str; 3] = ["read", "write", "generate"];
@@ -20,12 +20,13 @@ const ACTIONS: [&str; 3] = ["read", "write", "generate"];
 const ENTITIES: [&str; 10] =
     ["onchain", "offchain", "address", "message", "peers", "info", "invoices", "signer", "macaroon", URI];
 
-/// `BakeMacaroon`. As on LND, whoever may bake may bake anything: `macaroon:generate` is as good as all permissions.
+/// Implements `BakeMacaroon`. As in LND, a client may bake any permissions, so `macaroon:generate` amounts to full
+/// access.
 ///
-/// The root key's number goes into the log before the answer goes out, so that the macaroon can be revoked.
+/// The service must commit the root key ID to the Raft log before it responds, so that the macaroon can be revoked.
 ///
 /// # Errors
-/// The caller asked for what there is not, or for a revoked root key.
+/// The request has no permissions, an unknown permission or a revoked root key.
 pub fn bake(
     bakery: &Bakery,
     request: &BakeMacaroonRequest,
@@ -48,7 +49,7 @@ pub fn bake(
     if keys.is_revoked(request.root_key_id) {
         let id = request.root_key_id;
         return Err(Status::failed_precondition(format!(
-            "root key ID {id} is revoked for good: use another"
+            "root key ID {id} is permanently revoked; use another ID"
         )));
     }
     let permissions: Vec<Permission> = request.permissions.iter().map(permission).collect();
@@ -73,8 +74,8 @@ fn known(permission: &MacaroonPermission, help: &str) -> Result<(), Status> {
 const NO_URI: &str =
     "invalid permission action, must be an existing URI in the format /package.Service/MethodName";
 
-/// `ListMacaroonIDs`: the root keys of the log, by number, those of `muxd init` and the default one, without those that are
-/// revoked.
+/// Implements `ListMacaroonIDs`. Returns the sorted IDs of all unrevoked root keys: those in the Raft log, those that
+/// `muxd init` uses, and the default key.
 pub fn list_ids(logged: impl IntoIterator<Item = u64>, keys: &dyn RootKeys) -> ListMacaroonIDsResponse {
     let mut ids: BTreeSet<u64> = logged.into_iter().collect();
     ids.extend(made_at_the_start());
@@ -86,11 +87,11 @@ fn made_at_the_start() -> impl Iterator<Item = u64> {
     Standard::ALL.into_iter().map(Standard::root_key_id).chain([DEFAULT_ROOT_KEY])
 }
 
-/// `DeleteMacaroonID`: what is to be answered as `deleted` once the log says that the key is revoked. It is to be revoked in any
-/// case: after a restoration the log may not know all that were used.
+/// Returns the `deleted` field of the response to `DeleteMacaroonID`. The service must revoke the key even if the
+/// result is false, because after a restore the Raft log may lack keys that are in use.
 ///
 /// # Errors
-/// The default key cannot be revoked.
+/// The request names the default key, which cannot be revoked.
 pub fn delete_id(
     request: &DeleteMacaroonIdRequest,
     logged: impl IntoIterator<Item = u64>,
@@ -103,7 +104,7 @@ pub fn delete_id(
     Ok(list_ids(logged, keys).root_key_ids.contains(&id))
 }
 
-/// `ListPermissions`
+/// Implements `ListPermissions`.
 #[must_use]
 pub fn list_permissions() -> ListPermissionsResponse {
     let of = |needs: &[(&str, &str)]| {
@@ -118,10 +119,10 @@ pub fn list_permissions() -> ListPermissionsResponse {
     ListPermissionsResponse { method_permissions }
 }
 
-/// `CheckMacaroonPermissions`: whether a macaroon would open something to this caller.
+/// Implements `CheckMacaroonPermissions`, which checks whether a macaroon grants the given permissions to this caller.
 ///
 /// # Errors
-/// It would not, and why; or the request contradicts itself.
+/// The macaroon is invalid or lacks a permission, or the request is inconsistent.
 pub fn check_permissions(
     bakery: &Bakery,
     request: &CheckMacPermRequest,

@@ -1,4 +1,4 @@
-//! Conditions under which a macaroon holds, in LND's words: `time-before`, `ipaddr`, `iprange`.
+//! Checks LND's macaroon caveats: `time-before`, `ipaddr` and `iprange`. The error messages mirror LND's.
 
 use ipnet::IpNet;
 use std::fmt::Write as _;
@@ -6,40 +6,40 @@ use std::net::IpAddr;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Who calls, and when.
+/// The facts about a call that caveats are checked against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// Where from. `None`: nobody knows, so that nothing that asks for an address holds.
+    /// The client's IP address. If it is unknown (`None`), every address caveat fails.
     pub address: Option<IpAddr>,
-    /// Milliseconds since the Unix epoch.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
 
-/// A caveat that does not hold.
+/// The error for a caveat that is not satisfied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Unsatisfied {
-    /// In LND's words.
+pub(super) struct CaveatError {
+    /// LND's error message.
     pub(super) text: String,
-    /// It held once.
+    /// True if the caveat is a `time-before` whose time has passed.
     pub(super) is_expired: bool,
 }
 
-/// The caveat that ends a macaroon at this time, in milliseconds since the Unix epoch.
+/// Returns a caveat that makes a macaroon expire at `at_ms`, in milliseconds since the Unix epoch.
 #[must_use]
 pub fn expiry_caveat(at_ms: u64) -> Option<String> {
     let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000).ok()?;
     at.format(&Rfc3339).ok().map(|at| format!("time-before {at}"))
 }
 
-/// The caveat that binds a macaroon to an address.
+/// Returns a caveat that restricts a macaroon to one client IP address.
 #[must_use]
 pub fn ip_caveat(address: IpAddr) -> String {
     format!("ipaddr {}", address.to_canonical())
 }
 
-/// Whether a condition holds. One that nobody knows never does.
-pub(super) fn check(condition: &[u8], caller: &Caller) -> Result<(), Unsatisfied> {
-    let wrong = |why: String| Unsatisfied {
+/// Checks a caveat's condition. An unknown condition always fails.
+pub(super) fn check(condition: &[u8], caller: &Caller) -> Result<(), CaveatError> {
+    let wrong = |why: String| CaveatError {
         text: format!("caveat {} not satisfied: {why}", quoted(condition)),
         is_expired: why == EXPIRED,
     };
@@ -47,7 +47,7 @@ pub(super) fn check(condition: &[u8], caller: &Caller) -> Result<(), Unsatisfied
     if text.is_empty() || text.starts_with(' ') {
         let why = if text.is_empty() { "empty caveat" } else { "caveat starts with space character" };
         let text = format!("cannot parse caveat {}: {why}", quoted(condition));
-        return Err(Unsatisfied { text, is_expired: false });
+        return Err(CaveatError { text, is_expired: false });
     }
     let (name, argument) = text.split_once(' ').unwrap_or((text, ""));
     let result = match name {
@@ -91,7 +91,7 @@ fn range(network: &str, caller: Option<IpAddr>) -> Result<(), String> {
     }
 }
 
-/// Programs that LND asks about such a caveat cannot be registered here.
+/// Rejects a custom caveat. LND delegates these to RPC middleware, which a replica does not support.
 fn custom(argument: &str) -> Result<(), String> {
     if argument != argument.trim() {
         return Err("unexpected white space found in caveat condition".into());
@@ -104,20 +104,20 @@ fn custom(argument: &str) -> Result<(), String> {
     }
 }
 
-/// As Go quotes a string.
+/// Quotes bytes like Go's `%q`.
 fn quoted(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
             match char {
                 '"' => text.push_str("\\\""),
-                // Rust writes quotes apart from these in the same way, and other signs nearly so.
+                // Go does not escape single quotes. For other characters, Rust's escapes are close enough to Go's.
                 '\'' => text.push('\''),
                 char => text.extend(char.escape_debug()),
             }
         }
         for byte in chunk.invalid() {
-            // Writing to a string does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "\\x{byte:02x}");
         }
     }

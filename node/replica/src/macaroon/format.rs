@@ -1,7 +1,8 @@
-//! The second binary format of libmacaroons, and the chain of signatures.
+//! The version 2 binary format of libmacaroons, and the signature chain.
 //!
-//! A version byte, a section with location and identifier, one section for each caveat, an empty one, and the signature. A
-//! field is its type, its length and its bytes, the first two as varints; a zero byte ends a section.
+//! A macaroon consists of a version byte, a section with location and identifier, one section per caveat, an empty
+//! section and the signature. A field consists of a varint type, a varint length and the data. A zero byte ends a
+//! section.
 
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
@@ -17,31 +18,31 @@ const IDENTIFIER: u64 = 2;
 const VERIFICATION: u64 = 4;
 const SIGNATURE: u64 = 6;
 
-/// Of numbers in the format.
+/// The largest varint that the format allows.
 const NUMBER_MAX: u64 = 0x7fff_ffff;
 
-/// Makes a key of fixed length of a root key: the same for all libraries.
+/// The HMAC key with which all macaroon libraries derive a fixed-length key from a root key.
 const KEY_GENERATOR: &[u8] = b"macaroons-key-generator";
 
-/// A signature, or a key: whoever knows it can call, or sign.
+/// A signature or a key. Both are secret: a signature authorizes calls, and a key signs macaroons.
 type Secret = Zeroizing<[u8; 32]>;
 
-/// Why bytes are no macaroon, in the words of LND's library.
+/// A macaroon parse error. The messages mirror those of LND's macaroon library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// Nothing.
+    /// The input is empty.
     #[error("empty macaroon data")]
     Empty,
-    /// Neither format.
+    /// The input is in neither the version 1 nor the version 2 format.
     #[error("cannot determine data format of binary-encoded macaroon")]
     Unknown,
-    /// Looks like the first format; most often a macaroon in hexadecimal.
+    /// The input starts like the version 1 format but is invalid. Usually it is a macaroon that is still hex-encoded.
     #[error("unmarshal v1: packet size too big")]
     First,
-    /// The first format, which LND does not take either.
+    /// The input is in the version 1 format, which LND also rejects.
     #[error("unknown macaroon version: v1")]
     Old,
-    /// The second format, with something wrong in it.
+    /// The input is in the version 2 format but is invalid.
     #[error("unmarshal v2: {0}")]
     Second(&'static str),
 }
@@ -59,7 +60,7 @@ pub struct Macaroon {
 pub(super) struct Caveat {
     location: Vec<u8>,
     pub(super) condition: Vec<u8>,
-    /// Somebody else is to say that the condition holds, if there is any.
+    /// The verification ID of a third-party caveat. Empty for a first-party caveat.
     verification: Vec<u8>,
 }
 
@@ -70,13 +71,13 @@ impl Caveat {
 }
 
 impl Macaroon {
-    /// A new one without caveats.
+    /// Creates a macaroon without caveats.
     pub(super) fn new(root_key: &[u8; 32], location: &str, identifier: Vec<u8>) -> Self {
         let signature = first_signature(root_key, &identifier);
         Self { location: location.into(), identifier, caveats: Vec::new(), signature }
     }
 
-    /// Permits the same, but only while this condition holds. Needs no root key.
+    /// Adds a first-party caveat, which restricts the macaroon. This does not require the root key.
     #[must_use]
     pub fn with_caveat(mut self, condition: &str) -> Self {
         let caveat = Caveat { location: vec![], condition: condition.into(), verification: vec![] };
@@ -93,20 +94,19 @@ impl Macaroon {
         &self.caveats
     }
 
-    /// Whether it was made with this root key, and not changed since but for caveats. Takes the same time whatever the
-    /// signature.
+    /// Verifies the signature chain against `root_key`. The comparison takes constant time.
     pub(super) fn is_signed_with(&self, root_key: &[u8; 32]) -> bool {
         let first = first_signature(root_key, &self.identifier);
         let last = self.caveats.iter().fold(first, |signature, caveat| next_signature(&signature, caveat));
         last.as_slice().ct_eq(self.signature.as_slice()).into()
     }
 
-    /// As files hold it, and clients send it in hexadecimal.
+    /// Returns the binary encoding, which macaroon files contain and clients send in hexadecimal.
     #[must_use]
     pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         let caveats = self.caveats.iter();
         let fields = caveats.map(|c| c.location.len() + c.condition.len() + c.verification.len() + 32);
-        // Room for all of it, so that no copy of the signature is left behind.
+        // Reserve enough capacity, so that no reallocation leaves a copy of the signature in memory.
         let room = self.location.len() + self.identifier.len() + fields.sum::<usize>() + 128;
         let mut bytes = Zeroizing::new(Vec::with_capacity(room));
         bytes.push(VERSION);
@@ -124,10 +124,10 @@ impl Macaroon {
         bytes
     }
 
-    /// Reads one. What follows it is ignored, as LND does.
+    /// Parses a macaroon. Like LND, ignores trailing bytes.
     ///
     /// # Errors
-    /// [`Malformed`]
+    /// The bytes are not a version 2 macaroon.
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut rest = match bytes {
             [] => return Err(Malformed::Empty),
@@ -184,7 +184,8 @@ fn caveat(section: &[(u64, &[u8])]) -> Result<Caveat, &'static str> {
     Ok(Caveat { location: location.into(), condition: condition.to_vec(), verification: verification.into() })
 }
 
-/// Its packets begin with their length, in four hexadecimal digits.
+/// Chooses the error for input that looks like version 1, whose packets start with their length in four hexadecimal
+/// digits.
 fn first_format(bytes: &[u8]) -> Malformed {
     let digits = bytes.get(..4).and_then(|digits| std::str::from_utf8(digits).ok());
     match digits.and_then(|digits| usize::from_str_radix(digits, 16).ok()) {
@@ -196,7 +197,7 @@ fn first_format(bytes: &[u8]) -> Malformed {
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// The fields up to the next end, in the order of their types, each at most once.
+    /// Reads the fields of one section. Their types must be strictly ascending.
     fn section(&mut self) -> Result<Vec<(u64, &'a [u8])>, &'static str> {
         let mut fields = Vec::new();
         loop {
@@ -225,11 +226,11 @@ impl<'a> Reader<'a> {
         Ok((kind, bytes))
     }
 
-    /// Seven bits a byte, the lowest first; all but the last have the eighth set.
+    /// Reads a varint: seven bits per byte, least significant first, with the high bit set in all bytes but the last.
     fn number(&mut self) -> Result<u64, &'static str> {
         const OUT_OF_RANGE: &str = "varint value out of range";
         let mut number: u64 = 0;
-        // Longer ones may still be small, written with zeros. Ten bytes are the most that Go reads.
+        // A long varint can still be a small number that is padded with zeros. Go reads at most ten bytes.
         for at in 0..10 {
             let (byte, rest) = self.0.split_first().ok_or("varint value extends past end of buffer")?;
             self.0 = rest;

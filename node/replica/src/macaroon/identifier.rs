@@ -1,9 +1,9 @@
-//! What a macaroon permits, and which root key signed it: bytes to the format, a message to LND's bakery.
+//! The macaroon identifier: a protobuf message of LND's bakery that holds the permissions and the root key ID.
 
 use super::Permission;
 use prost::Message as _;
 
-/// Of the bakery's identifiers; comes before the message.
+/// The version byte that precedes the protobuf message.
 const VERSION: u8 = 3;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -24,30 +24,30 @@ struct Op {
     actions: Vec<String>,
 }
 
-/// What a macaroon says of itself. True only if the signature is.
+/// A decoded identifier. Trust it only after verifying the macaroon's signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identifier {
     pub(super) root_key: RootKeyId,
     pub(super) permissions: Vec<Permission>,
 }
 
-/// How a root key is called: a number in decimal. Others are never ours.
+/// A root key ID. Ours are always decimal numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RootKeyId {
     Number(u64),
     Other(Vec<u8>),
 }
 
-/// Why an identifier is not the bakery's.
+/// The reason why an identifier cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unreadable {
+pub(super) enum IdentifierError {
     Version,
     Message,
     Nothing,
 }
 
-impl Unreadable {
-    /// In LND's words.
+impl IdentifierError {
+    /// Returns LND's error message.
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::Version => "invalid ID",
@@ -57,7 +57,7 @@ impl Unreadable {
     }
 }
 
-/// Sorted, each permission once, those of an entity together, as the bakery writes them.
+/// Encodes an identifier as LND's bakery does, with the permissions sorted, deduplicated and grouped by entity.
 pub(super) fn encode(root_key: u64, nonce: &[u8; 16], permissions: &[Permission]) -> Vec<u8> {
     let mut sorted = permissions.to_vec();
     sorted.sort();
@@ -75,11 +75,11 @@ pub(super) fn encode(root_key: u64, nonce: &[u8; 16], permissions: &[Permission]
     bytes
 }
 
-pub(super) fn decode(bytes: &[u8]) -> Result<Identifier, Unreadable> {
-    let Some((&VERSION, message)) = bytes.split_first() else { return Err(Unreadable::Version) };
-    let id = MacaroonId::decode(message).map_err(|_| Unreadable::Message)?;
+pub(super) fn decode(bytes: &[u8]) -> Result<Identifier, IdentifierError> {
+    let Some((&VERSION, message)) = bytes.split_first() else { return Err(IdentifierError::Version) };
+    let id = MacaroonId::decode(message).map_err(|_| IdentifierError::Message)?;
     if id.ops.first().is_none_or(|op| op.actions.is_empty()) {
-        return Err(Unreadable::Nothing);
+        return Err(IdentifierError::Nothing);
     }
     let each = |op: Op| {
         let Op { entity, actions } = op;
@@ -89,7 +89,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Identifier, Unreadable> {
     Ok(Identifier { root_key: root_key(id.storage_id), permissions })
 }
 
-/// One number has one name: `07` is not 7, or a revoked key would have others.
+/// Parses a root key ID. Only the canonical spelling counts as a number (`07` is not 7), so a revoked key has no
+/// aliases.
 fn root_key(name: Vec<u8>) -> RootKeyId {
     let number = std::str::from_utf8(&name).ok().and_then(|text| text.parse::<u64>().ok());
     match number.filter(|number| number.to_string().as_bytes() == name) {

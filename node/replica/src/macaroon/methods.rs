@@ -23,7 +23,7 @@ pub const METHODS: &[(&str, &[Need])] = {
 
 /// The style of the status codes and messages with which a call is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Dialect {
+pub(super) enum ErrorStyle {
     /// LND's errors, which LND's clients expect.
     Lnd,
     /// The multiplexer's own errors.
@@ -36,24 +36,24 @@ pub(super) enum Access {
     /// No macaroon.
     Free,
     /// A macaroon that grants all of these permissions, or the `uri` permission for the call.
-    Needs(Dialect, &'static [Need]),
+    Needs(ErrorStyle, &'static [Need]),
 }
 
 /// Returns the credentials required for any path. A method of our own services that is missing from the RPC table requires an
 /// administrator's macaroon.
 pub(super) fn access(path: &str) -> Access {
     let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
-    let dialect = match service.split('.').next() {
-        Some(package) if LND_PACKAGES.contains(&package) => Dialect::Lnd,
-        Some("mux" | "lnmux") => Dialect::Own,
+    let style = match service.split('.').next() {
+        Some(package) if LND_PACKAGES.contains(&package) => ErrorStyle::Lnd,
+        Some("mux" | "lnmux") => ErrorStyle::Own,
         // Health checks, reflection and unknown packages.
         _ => return Access::Free,
     };
-    match (rpc::find(path), dialect) {
-        (Some(rpc), _) => rpc.permissions.map_or(Access::Free, |needs| Access::Needs(dialect, needs)),
+    match (rpc::find(path), style) {
+        (Some(rpc), _) => rpc.permissions.map_or(Access::Free, |needs| Access::Needs(style, needs)),
         // Any valid macaroon may learn that a method of LND is not served. LND's state service never requires a macaroon.
-        (None, Dialect::Lnd) if service == "lnrpc.State" => Access::Free,
-        (None, Dialect::Lnd) => Access::Needs(dialect, &[]),
-        (None, Dialect::Own) => Access::Needs(dialect, OPERATE),
+        (None, ErrorStyle::Lnd) if service == "lnrpc.State" => Access::Free,
+        (None, ErrorStyle::Lnd) => Access::Needs(style, &[]),
+        (None, ErrorStyle::Own) => Access::Needs(style, OPERATE),
     }
 }

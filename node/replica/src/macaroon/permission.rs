@@ -1,17 +1,17 @@
-//! Permissions in LND's words.
+//! Macaroon permissions, with LND's entities and actions.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// The entity that stands for single calls; the action is the call's path then.
+/// The entity of a permission for a single RPC. The action is then the RPC's path.
 pub(super) const URI: &str = "uri";
 
-/// Something that may be done: an action on an entity, or a single call.
+/// A permission for an action on an entity, or for a single RPC.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Permission {
-    /// `invoices`, `info`, `offchain` …, or `uri`.
+    /// An entity such as `invoices`, `info` or `offchain`, or `uri` for a single RPC.
     pub entity: String,
-    /// `read`, `write` or `generate`; with `uri`, the call: `/lnrpc.Lightning/AddInvoice`.
+    /// `read`, `write` or `generate`. For the entity `uri`, an RPC path such as `/lnrpc.Lightning/AddInvoice`.
     pub action: String,
 }
 
@@ -34,31 +34,35 @@ impl fmt::Display for Permission {
 impl FromStr for Permission {
     type Err = String;
 
-    /// As typed for `lncli bakemacaroon`. Whether there is such a permission the cluster says.
+    /// Parses the syntax of `lncli bakemacaroon`. The cluster checks later whether the permission exists.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split(':').collect::<Vec<_>>().as_slice() {
             [entity, action] if !entity.is_empty() && !action.is_empty() => Ok(Self::of((entity, action))),
-            _ => Err("write entity:action, such as invoices:read, or uri:/lnrpc.Lightning/AddInvoice".into()),
+            _ => {
+                Err("expected entity:action, such as invoices:read, or uri:/lnrpc.Lightning/AddInvoice"
+                    .into())
+            }
         }
     }
 }
 
-/// The macaroons that LND writes at its first start, and what they permit.
+/// The standard macaroons that LND writes at its first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standard {
-    /// Everything.
+    /// Grants all permissions.
     Admin,
-    /// Invoices, for a shop.
+    /// Grants the permissions to create and read invoices, for example for a shop.
     Invoice,
-    /// Looking at everything.
+    /// Grants all read permissions.
     ReadOnly,
 }
 
 impl Standard {
-    /// All of them.
+    /// All standard macaroons.
     pub const ALL: [Self; 3] = [Self::Admin, Self::Invoice, Self::ReadOnly];
 
-    /// What `muxd init` calls its file. LND's names, but for the first: `admin.macaroon` is the token of the cluster's own API.
+    /// Returns the file name that `muxd init` uses. The names are LND's, except for `lnd-admin.macaroon`, because
+    /// `admin.macaroon` holds the cluster's admin token.
     #[must_use]
     pub fn file_name(self) -> &'static str {
         match self {
@@ -68,8 +72,8 @@ impl Standard {
         }
     }
 
-    /// The root key of that file, so that each can be revoked alone: LND's key 0 cannot be revoked. Far from the small numbers
-    /// that people choose.
+    /// Returns the root key ID. Each standard macaroon has its own, so that it can be revoked separately (LND uses key
+    /// 0, which cannot be revoked). The IDs are large to avoid those that users choose.
     #[must_use]
     pub fn root_key_id(self) -> u64 {
         match self {
@@ -79,7 +83,7 @@ impl Standard {
         }
     }
 
-    /// As LND's.
+    /// Returns the permissions, which are the same as in LND.
     #[must_use]
     pub fn permissions(self) -> Vec<Permission> {
         let all: &[&[(&str, &str)]] = match self {

@@ -1,47 +1,47 @@
-//! Why a macaroon does not open a call, in the words of both APIs.
+//! Macaroon errors, and their gRPC statuses in LND's API and in our own.
 
 use super::format::Malformed;
-use super::identifier::Unreadable;
-use super::methods::Dialect;
+use super::identifier::IdentifierError;
+use super::methods::ErrorStyle;
 use tonic::Status;
 
-/// Why a call is refused. The text is LND's, which its clients look at.
+/// The reason why a call's macaroon is refused. The messages mirror LND's, because LND's clients match on them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// None, or several.
+    /// The client sent this many macaroons instead of one.
     #[error("expected 1 macaroon, got {0}")]
     Count(usize),
-    /// Not sent in hexadecimal.
+    /// The macaroon is not valid hexadecimal.
     #[error("encoding/hex: {0}")]
     NotHex(String),
-    /// No macaroon.
+    /// The bytes cannot be parsed as a macaroon.
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// A macaroon, but not of LND's kind.
+    /// The macaroon's identifier is not in LND's format.
     #[error("{0}")]
     Unreadable(&'static str),
-    /// A root key that no macaroon of a cluster has.
+    /// The root key ID is not a number, so no cluster baked the macaroon.
     #[error("cannot retrieve macaroon: cannot get macaroon: root key with id {0} doesn't exist")]
     UnknownKey(String),
-    /// Its root key was revoked.
+    /// The macaroon's root key has been revoked.
     #[error("cannot retrieve macaroon: cannot get macaroon: root key with id {0} doesn't exist")]
     Revoked(u64),
-    /// Another cluster's, or changed.
+    /// The signature is wrong: the macaroon belongs to another cluster or was modified.
     #[error("verification failed: signature mismatch after caveat verification")]
     Foreign,
-    /// Its time is over.
+    /// The macaroon has expired.
     #[error("{0}")]
     Expired(String),
-    /// Another condition does not hold.
+    /// A caveat other than the expiry time is not satisfied.
     #[error("{0}")]
     Caveat(String),
-    /// It does not permit this: what is missing.
+    /// The macaroon lacks the listed permissions.
     #[error("permission denied")]
     Insufficient(String),
 }
 
-impl From<Unreadable> for Refusal {
-    fn from(unreadable: Unreadable) -> Self {
+impl From<IdentifierError> for Refusal {
+    fn from(unreadable: IdentifierError) -> Self {
         Self::Unreadable(unreadable.text())
     }
 }
@@ -51,7 +51,7 @@ impl Refusal {
     pub const REASONS: &'static [&'static str] =
         &["missing", "malformed", "foreign", "revoked", "expired", "caveat", "insufficient"];
 
-    /// For the metric.
+    /// Returns the `reason` label for `mux_api_refused_macaroons_total`.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
@@ -65,31 +65,31 @@ impl Refusal {
         }
     }
 
-    /// What the caller is told.
-    pub(super) fn status(&self, dialect: Dialect) -> Status {
-        match (dialect, self) {
-            // A plain error of Go is nothing better to gRPC.
-            (Dialect::Lnd, refusal) => Status::unknown(refusal.to_string()),
-            (Dialect::Own, Self::Count(_)) => {
-                Status::unauthenticated("send metadata `macaroon`: admin.macaroon in hexadecimal")
+    /// Returns the gRPC status for the client.
+    pub(super) fn status(&self, style: ErrorStyle) -> Status {
+        match (style, self) {
+            // LND returns plain Go errors, which gRPC reports as UNKNOWN.
+            (ErrorStyle::Lnd, refusal) => Status::unknown(refusal.to_string()),
+            (ErrorStyle::Own, Self::Count(_)) => Status::unauthenticated(
+                "missing macaroon: send admin.macaroon in hexadecimal as metadata `macaroon`",
+            ),
+            (ErrorStyle::Own, Self::Revoked(id)) => Status::unauthenticated(format!(
+                "this macaroon is revoked because its root key {id} was deleted"
+            )),
+            (ErrorStyle::Own, Self::Expired(why) | Self::Caveat(why)) => {
+                Status::unauthenticated(format!("this macaroon is not valid for this call: {why}"))
             }
-            (Dialect::Own, Self::Revoked(id)) => {
-                Status::unauthenticated(format!("this macaroon is revoked, with all of root key {id}"))
-            }
-            (Dialect::Own, Self::Expired(why) | Self::Caveat(why)) => {
-                Status::unauthenticated(format!("this macaroon does not hold: {why}"))
-            }
-            (Dialect::Own, Self::Insufficient(missing)) => {
+            (ErrorStyle::Own, Self::Insufficient(missing)) => {
                 Status::permission_denied(format!("this macaroon does not permit {missing}"))
             }
             (
-                Dialect::Own,
+                ErrorStyle::Own,
                 Self::NotHex(_)
                 | Self::Malformed(_)
                 | Self::Unreadable(_)
                 | Self::UnknownKey(_)
                 | Self::Foreign,
-            ) => Status::unauthenticated("this macaroon is not the cluster's"),
+            ) => Status::unauthenticated("this macaroon is malformed or was not issued by this cluster"),
         }
     }
 }

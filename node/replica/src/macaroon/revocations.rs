@@ -8,7 +8,7 @@
 
 use super::Refusal;
 use super::admission::refuse;
-use super::methods::Dialect;
+use super::methods::ErrorStyle;
 use crate::grpc_timeout::parse_timeout;
 use crate::rpc;
 use axum::extract::{Request, State};
@@ -36,7 +36,7 @@ const TIMEOUT_HEADER: &str = "grpc-timeout";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RevocableKey {
     pub(super) id: u64,
-    pub(super) dialect: Dialect,
+    pub(super) style: ErrorStyle,
 }
 
 /// The state of [`check_revocation`].
@@ -89,11 +89,12 @@ impl Revocations {
 
     fn refusal(&self, key: RevocableKey) -> Option<Response> {
         let root_key = self.consensus.state().read(|state| state.root_keys().get(&key.id).copied())?;
-        root_key.revoked.then(|| refuse(&Refusal::Revoked(key.id), key.dialect).into_http())
+        root_key.revoked.then(|| refuse(&Refusal::Revoked(key.id), key.style).into_http())
     }
 }
 
-/// The layer behind [`super::Admission`]; see the module.
+/// Refuses a call whose root key is revoked, after waiting for the applied state to catch up. Runs after
+/// [`super::Admission`].
 pub(crate) async fn check_revocation(
     State(this): State<Arc<Revocations>>,
     mut request: Request,
@@ -119,7 +120,7 @@ pub(crate) async fn check_revocation(
         request.headers_mut().insert(TIMEOUT_HEADER, value);
     }
     let response = next.run(request).await;
-    // A call that was admitted without a quorum may have waited for its return, and then has current data.
+    // The handler may have waited for the quorum to return and then read current data, so check for a revocation again.
     if needs_quorum { response } else { this.refusal(key).unwrap_or(response) }
 }
 

@@ -1,6 +1,6 @@
 use super::calls::{self, bake, check_permissions, delete_id, list_ids, list_permissions};
 use super::identifier;
-use super::methods::{Access, Dialect, METHODS, access};
+use super::methods::{Access, ErrorStyle, METHODS, access};
 use super::*;
 use crate::macaroon::AdminToken;
 use crate::rpc::{OPERATE, RPCS};
@@ -12,7 +12,6 @@ use mux_proto::lndapi::lnrpc::{
 use mux_raft::clock::Clock;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use proptest::prelude::*;
-use prost::Message as _;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,8 +19,8 @@ use std::time::Duration;
 use tonic::Code;
 use tower::{Layer as _, ServiceExt as _};
 
-/// Baked by LND's own code (macaroons.Service.NewMacaroon) with a root key of 32 sevens, for info:write, info:read (twice) and
-/// invoices:read.
+/// A macaroon baked by LND (`macaroons.Service.NewMacaroon`) with the root key `[7; 32]`, for info:write, info:read
+/// (twice) and invoices:read.
 const OF_LND: &str = "0201036c6e64023d030a10d97a306904b67b7fde152313f41130441201301a130a04696e666f12047265616412057772697465\
                       1a100a08696e766f6963657312047265616400000620f845074f4678d405f757888ade35ec451a1a06468f507a0602633f4ea2976440";
 
@@ -48,7 +47,7 @@ fn baked(words: &str) -> Macaroon {
     bakery().bake(7, &permissions(words), &[5; 16])
 }
 
-/// LND's words for what `invoices:write` is refused with, or nothing.
+/// Checks a macaroon for `invoices:write`. Returns LND's error message, or an empty string on success.
 fn said(bytes: &[u8]) -> String {
     let permitted = bakery().verify(bytes, &caller(), &|id| id == 13);
     let result = permitted.and_then(|permitted| permitted.check([("invoices", "write")], CALL));
@@ -74,7 +73,8 @@ fn a_macaroon_is_what_lnds_code_makes_it() {
 
 #[test]
 fn root_keys_never_change() {
-    // Computed by another program from the labels: a different value here ends every macaroon that applications have.
+    // Computed independently from the key-derivation labels. If this value changes, all issued macaroons become
+    // invalid.
     const SIGNATURE: &str = "ad497c39a5b7386cc7ee6a8b31c843ce7627bac20ee896ba70a54b354b1f3161";
     let macaroon = baked("info:read").to_bytes();
     assert_eq!(hex::encode(macaroon.last_chunk::<32>().unwrap()), SIGNATURE);
@@ -174,9 +174,9 @@ fn no_service_is_open_by_mistake() {
     for free in ["/lnrpc.State/GetState", "/grpc.health.v1.Health/Check", "/"] {
         assert_eq!(access(free), Access::Free, "{free}");
     }
-    assert_eq!(access("/lnrpc.Lightning/SendPaymentSync"), Access::Needs(Dialect::Lnd, &[]));
-    assert_eq!(access("/mux.v1.NewService/Call"), Access::Needs(Dialect::Own, OPERATE));
-    assert_eq!(access("/mux.v1.InvoiceService/AddInvoice/"), Access::Needs(Dialect::Own, OPERATE));
+    assert_eq!(access("/lnrpc.Lightning/SendPaymentSync"), Access::Needs(ErrorStyle::Lnd, &[]));
+    assert_eq!(access("/mux.v1.NewService/Call"), Access::Needs(ErrorStyle::Own, OPERATE));
+    assert_eq!(access("/mux.v1.InvoiceService/AddInvoice/"), Access::Needs(ErrorStyle::Own, OPERATE));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Makes a gRPC call within the process: no socket, the same services, layers and checks.
+//! Makes an in-process gRPC call, which passes through the same middleware and checks as a call from the network.
 
 use super::read;
 use super::refusal::Refusal;
@@ -11,7 +11,7 @@ use http::uri::PathAndQuery;
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited, StreamBody};
-use mux_raft::network::GuestInfo;
+use mux_raft::network::InboundConnectionInfo;
 use mux_raft::trace;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
@@ -23,57 +23,57 @@ use tonic::transport::server::TlsConnectInfo;
 use tonic::{Code, Status};
 use tower::Service as _;
 
-/// Largest request: a thousand times what an invoice needs.
+/// The size limit for a request body, in bytes: about a thousand times the size of an invoice request.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Who begins a request has to end it.
-pub(super) const BODY_PATIENCE: Duration = Duration::from_secs(30);
+/// The time for a client to send the whole request body.
+pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Largest answer: what LND's gateway takes.
+/// The size limit for a response, in bytes. LND's gateway has the same limit.
 const ANSWER_BYTES_MAX: usize = 200 << 20;
 
-/// What a call is given.
-pub(super) enum Given {
-    /// It was in the URL.
+/// The input of a call.
+pub(super) enum CallInput {
+    /// A message that was parsed from the URL.
     Message(DynamicMessage),
-    /// It is in the body, which is read when the caller has been let in.
+    /// A JSON body, which is read only after the call is authorized.
     Body(Body, MessageDescriptor),
 }
 
-/// Why a body cannot be used.
-type Unusable = Arc<OnceLock<Refusal>>;
+/// Holds the error if the request body cannot be read or parsed.
+type BodyError = Arc<OnceLock<Refusal>>;
 
-/// An answer, message by message.
-pub(super) type Answers = Streaming<DynamicMessage>;
+/// The stream of a call's response messages.
+pub(super) type ResponseStream = Streaming<DynamicMessage>;
 
-/// Makes the call.
+/// Calls the RPC at `path`, and returns the response metadata and messages.
 ///
 /// # Errors
-/// What is answered instead.
+/// The request body is invalid, or the service returned an error.
 pub(super) async fn make(
     mut routes: Routes,
     path: PathAndQuery,
     answer: MessageDescriptor,
     metadata: HeaderMap,
     extensions: &Extensions,
-    given: Given,
-) -> Result<(HeaderMap, Answers), Refusal> {
-    let unusable = Unusable::default();
+    given: CallInput,
+) -> Result<(HeaderMap, ResponseStream), Refusal> {
+    let unusable = BodyError::default();
     let noted = Arc::clone(&unusable);
     let message = stream::once(async move {
         let read = match given {
-            Given::Message(message) => Ok(message),
-            Given::Body(body, kind) => read_body(body, kind).await,
+            CallInput::Message(message) => Ok(message),
+            CallInput::Body(body, kind) => read_body(body, kind).await,
         };
         read.map(|message| Frame::data(framed(&message))).map_err(|refusal| {
             let status = Status::new(refusal.code, refusal.text.clone());
-            // Set once: this runs once.
+            // This future runs once, so the cell is still empty.
             let _ = noted.set(refusal);
             status
         })
     });
     let mut request = request(path, metadata, StreamBody::new(message));
-    if let Some(connection) = extensions.get::<TlsConnectInfo<GuestInfo>>() {
+    if let Some(connection) = extensions.get::<TlsConnectInfo<InboundConnectionInfo>>() {
         if let Some(address) = connection.get_ref().address {
             request.extensions_mut().insert(CallerAddress(address.ip().to_canonical()));
         }
@@ -83,23 +83,31 @@ pub(super) async fn make(
     let (parts, body) = response.into_parts();
     if let Some(status) = Status::from_header_map(&parts.headers) {
         return match status.code() {
-            Code::Ok => Ok((parts.headers, Answers::new_empty(Reader(answer), body))),
+            Code::Ok => Ok((parts.headers, ResponseStream::new_empty(Reader(answer), body))),
             _ => Err(unusable.get().cloned().unwrap_or_else(|| status.into())),
         };
     }
-    let answers = Answers::new_response(Reader(answer), body, parts.status, None, Some(ANSWER_BYTES_MAX));
+    let answers =
+        ResponseStream::new_response(Reader(answer), body, parts.status, None, Some(ANSWER_BYTES_MAX));
     Ok((parts.headers, answers))
 }
 
-/// What the services say of a call that none of them has, whatever it is given.
-pub(super) async fn try_elsewhere(mut routes: Routes, call: &str, metadata: HeaderMap) -> Refusal {
+/// Calls an unserved RPC without a request message, and returns the error with which the services respond.
+pub(super) async fn call_unserved(mut routes: Routes, call: &str, metadata: HeaderMap) -> Refusal {
     let path = PathAndQuery::try_from(format!("/{call}")).unwrap_or_else(|_| PathAndQuery::from_static("/"));
     let Ok(response) = routes.call(request(path, metadata, Empty::<Bytes>::new())).await;
     let said = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
-    said.map_or_else(|| Refusal::new(Code::Unimplemented, "ask an LND node"), Refusal::from)
+    said.map_or_else(
+        || Refusal::new(Code::Unimplemented, "this call is not served here; send it to a front node"),
+        Refusal::from,
+    )
 }
 
-fn request<Sent>(path: PathAndQuery, metadata: HeaderMap, body: Sent) -> http::Request<Sent> {
+fn request<RequestBody>(
+    path: PathAndQuery,
+    metadata: HeaderMap,
+    body: RequestBody,
+) -> http::Request<RequestBody> {
     let mut request = http::Request::new(body);
     *request.method_mut() = Method::POST;
     *request.version_mut() = Version::HTTP_2;
@@ -110,21 +118,21 @@ fn request<Sent>(path: PathAndQuery, metadata: HeaderMap, body: Sent) -> http::R
     request
 }
 
-/// As gRPC sends it: not compressed, its length, itself.
+/// Encodes a gRPC frame: the compression flag (zero), the length and the message.
 fn framed(message: &DynamicMessage) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(length.saturating_add(5));
     frame.put_u8(0);
-    // A message read from a body is not larger than that, or hardly.
+    // The body size limit keeps the length far below `u32::MAX`.
     frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     frame.extend_from_slice(&message.encode_to_vec());
     frame.freeze()
 }
 
 async fn read_body(body: Body, kind: MessageDescriptor) -> Result<DynamicMessage, Refusal> {
-    let all = tokio::time::timeout(BODY_PATIENCE, Limited::new(body, BODY_BYTES_MAX).collect());
+    let all = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect());
     let all = all.await.map_err(|_| {
-        let text = format!("the request did not end within {} seconds", BODY_PATIENCE.as_secs());
+        let text = format!("the request body did not arrive within {} seconds", BODY_TIMEOUT.as_secs());
         Refusal::new(Code::DeadlineExceeded, text).with_http(StatusCode::REQUEST_TIMEOUT)
     })?;
     let all = all.map_err(|error| {
@@ -134,21 +142,21 @@ async fn read_body(body: Body, kind: MessageDescriptor) -> Result<DynamicMessage
 }
 
 pub(super) fn too_large() -> Refusal {
-    let text = format!("a request may have {BODY_BYTES_MAX} bytes");
+    let text = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes");
     Refusal::new(Code::ResourceExhausted, text).with_http(StatusCode::PAYLOAD_TOO_LARGE)
 }
 
-/// Metadata with another name in HTTP.
+/// The prefix of HTTP headers that carry gRPC metadata.
 const PREFIX: &str = "grpc-metadata-";
 
-/// Headers that go with the call under their own names.
+/// The headers that are forwarded as metadata without needing the prefix.
 const OWN_NAMES: [&str; 4] = ["authorization", "grpc-timeout", "idempotency-key", trace::HEADER];
 
-/// Belong to the transport, whoever sends them.
+/// The transport headers, which a client cannot set as metadata.
 const TRANSPORT: [&str; 6] =
     ["host", "te", "content-type", "content-length", "connection", "transfer-encoding"];
 
-/// What the services are told of the request's headers.
+/// Converts HTTP request headers to gRPC metadata.
 pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -167,7 +175,7 @@ pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// Reads messages by their description.
+/// Decodes protobuf messages of the type that the descriptor gives.
 struct Reader(MessageDescriptor);
 
 impl Decoder for Reader {

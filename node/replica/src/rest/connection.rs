@@ -1,7 +1,7 @@
-//! HTTP/1.1 on the API's port: many clients of REST speak nothing else, and a WebSocket needs it.
+//! Serves HTTP/1.1 on the API port. WebSockets need it, and many REST clients support nothing else.
 //!
-//! A connection has its place among the API's as every other. One that is waiting for an answer may be silent, since HTTP/1.1 has
-//! no sign of life; the operating system then finds out whether anybody is there, and reads.
+//! These connections count towards the API's connection limit. HTTP/1.1 has no ping, so a client that waits for a
+//! response may stay silent. The operating system then detects a peer that is gone or has stopped reading.
 
 use super::Rest;
 use axum::body::Body;
@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use mux_raft::network::Guest;
+use mux_raft::network::InboundConnection;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
@@ -19,16 +19,16 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::server::Connected as _;
 
-/// For the head of a request, from the end of the one before it.
-const HEAD_PATIENCE: Duration = Duration::from_secs(60);
+/// The time for a client to send a request's headers, counted from the end of the previous request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Largest head of a request.
+/// The size limit for a request's headers, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// What HTTP/2 begins with.
+/// The start of the HTTP/2 connection preface.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0";
 
-/// Serves those who speak HTTP/1.1. When it is dropped, no connection takes another request.
+/// Serves HTTP/1.1 connections. After it is dropped, the connections accept no further requests.
 #[derive(Debug)]
 pub struct Http1 {
     rest: Rest,
@@ -37,16 +37,17 @@ pub struct Http1 {
 }
 
 impl Http1 {
-    /// For one listener.
+    /// Creates the HTTP/1.1 server for one listener.
     #[must_use]
     pub fn new(rest: Rest) -> Self {
         let stop = CancellationToken::new();
         Self { rest, _stops: stop.clone().drop_guard(), stop }
     }
 
-    /// Serves a connection that has said its first word, or gives it back: it speaks HTTP/2.
+    /// Serves an HTTP/1.1 connection in a new task, or returns an HTTP/2 connection to the caller. The client's first
+    /// bytes must have arrived.
     #[must_use]
-    pub fn take(&self, mut connection: TlsStream<Guest>) -> Option<TlsStream<Guest>> {
+    pub fn take(&self, mut connection: TlsStream<InboundConnection>) -> Option<TlsStream<InboundConnection>> {
         if speaks_http2(&mut connection) {
             return Some(connection);
         }
@@ -57,15 +58,16 @@ impl Http1 {
     }
 }
 
-/// Answers the requests of a connection until it ends, or `stop` and the last answer. `about`: what calls are told of it.
-pub(super) async fn serve<Connection, About>(
+/// Serves a connection until it closes, or until `stop` is cancelled and the current response is sent. Adds `about`,
+/// the connection info, to each request's extensions.
+pub(super) async fn serve<Connection, ConnectionInfo>(
     rest: Rest,
     connection: Connection,
-    about: About,
+    about: ConnectionInfo,
     stop: CancellationToken,
 ) where
     Connection: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    About: Clone + Send + Sync + 'static,
+    ConnectionInfo: Clone + Send + Sync + 'static,
 {
     let answer = service_fn(move |request: Request<Incoming>| {
         let (rest, about) = (rest.clone(), about.clone());
@@ -76,7 +78,7 @@ pub(super) async fn serve<Connection, About>(
         }
     });
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE).max_buf_size(HEAD_BYTES_MAX);
+    server.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     let serve = server.serve_connection(TokioIo::new(connection), answer).with_upgrades();
     tokio::pin!(serve);
     let ended = tokio::select! {
@@ -87,11 +89,11 @@ pub(super) async fn serve<Connection, About>(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "HTTP/1.1 connection ended");
+        tracing::debug!(%error, "HTTP/1.1 connection closed with an error");
     }
 }
 
-fn speaks_http2(connection: &mut TlsStream<Guest>) -> bool {
+fn speaks_http2(connection: &mut TlsStream<InboundConnection>) -> bool {
     match connection.get_ref().1.alpn_protocol() {
         Some(protocol) => protocol != b"http/1.1",
         None => {

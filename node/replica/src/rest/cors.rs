@@ -9,28 +9,28 @@ use axum::http::header::{
     HeaderValue, ORIGIN,
 };
 
-/// Headers that a page may send.
+/// The request headers that a cross-origin request may use.
 const HEADERS: &str = "Content-Type, Accept, Grpc-Metadata-Macaroon, Idempotency-Key";
 
 const METHODS: &str = "GET, POST, DELETE";
 
-/// Whose web pages may call.
+/// The web origins that may make cross-origin REST requests.
 #[derive(Clone, Debug, Default)]
 pub struct Origins {
-    /// `*`: everybody's.
+    /// The allowed origins. `*` allows all.
     allowed: Vec<String>,
-    /// Nobody needs a macaroon.
+    /// True if the API requires no macaroon.
     is_open: bool,
 }
 
 impl Origins {
-    /// As configured.
+    /// Reads the allowed origins from the `api` configuration section.
     #[must_use]
     pub fn of(api: &Api) -> Self {
         Self { allowed: api.rest_cors.clone(), is_open: api.auth == ApiAuth::None }
     }
 
-    /// Headers of the answer to a page; none if there is no page, or no page may call.
+    /// Returns the CORS response headers, or `None` if the request has no `Origin` or no origins are configured.
     pub(super) fn headers(&self, request: &HeaderMap) -> Option<HeaderMap> {
         let origin = request.get(ORIGIN).filter(|origin| !origin.is_empty() && !self.allowed.is_empty())?;
         let mut headers = HeaderMap::new();
@@ -46,8 +46,8 @@ impl Origins {
         self.allowed.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == origin.as_bytes())
     }
 
-    /// Whether to refuse a page. Where macaroons are asked for, it has none that its user did not give it; where they are not, any
-    /// page that somebody on this machine looks at could call.
+    /// Returns whether to refuse a request because of its origin. This applies only if authentication is off: then any
+    /// web page open in a local browser could call the API. With authentication, a page needs a macaroon from its user.
     pub(super) fn refuse(&self, request: &HeaderMap) -> bool {
         self.is_open && request.get(ORIGIN).is_some_and(|origin| !self.allow(origin))
     }

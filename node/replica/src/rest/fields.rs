@@ -1,14 +1,14 @@
-//! Fields of a request that stand in a URL, as text.
+//! Parses request fields from a URL's path and query.
 
 use super::url;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage as _, Value};
 
-/// Sets a field that the path holds.
+/// Sets a field from a path segment.
 ///
 /// # Errors
-/// A text, as grpc-gateway's.
+/// The field is unknown or its value is invalid. The message mirrors grpc-gateway's.
 pub(super) fn from_path(message: &mut DynamicMessage, name: &str, text: &str) -> Result<(), String> {
     let Some(field) = message.descriptor().get_field_by_name(name) else {
         return Err(format!("missing parameter {name}"));
@@ -19,17 +19,17 @@ pub(super) fn from_path(message: &mut DynamicMessage, name: &str, text: &str) ->
     Ok(())
 }
 
-/// Sets the fields that a query names; names that mean nothing are skipped, and those in `taken`, which the path holds.
+/// Sets fields from the query. Skips unknown names, and the fields in `taken`, which the path has already set.
 ///
 /// # Errors
-/// A text, as grpc-gateway's.
+/// The query or a value is invalid. The message mirrors grpc-gateway's.
 pub(super) fn from_query(
     message: &mut DynamicMessage,
     query: &str,
     taken: &[(&'static str, String)],
 ) -> Result<(), String> {
     for (mut name, mut values) in url::parameters(query)? {
-        // How an entry of a map is named.
+        // A map entry is written as `map[key]=value`.
         if let Some((map, key)) = name.strip_suffix(']').and_then(|name| name.rsplit_once('[')) {
             values.insert(0, key.to_owned());
             name = map.to_owned();
@@ -44,7 +44,7 @@ pub(super) fn from_query(
     Ok(())
 }
 
-/// By its name in the description, or by that which JSON has for it.
+/// Finds a field by its protobuf name or its JSON name.
 fn field_named(message: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
     message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name))
 }
@@ -81,7 +81,7 @@ fn populate(message: &mut DynamicMessage, path: &[&str], values: &[String]) -> R
     }
 }
 
-/// How integers may be written: grpc-gateway takes `0x10` in a path, but not in a query.
+/// The accepted bases for integers. grpc-gateway accepts `0x10` in a path, but not in a query.
 #[derive(Clone, Copy)]
 enum Base {
     Ten,
@@ -123,7 +123,7 @@ fn wrong_number(reader: &str, text: &str, why: &str) -> String {
     format!("strconv.{reader}: parsing {text:?}: {why}")
 }
 
-/// Digits with their base.
+/// Splits a number into its digits and its radix.
 fn digits(text: &str, base: Base) -> (&str, u32) {
     let Base::Any = base else { return (text, 10) };
     let prefixed = |prefix: &str| text.get(..2).filter(|start| start.eq_ignore_ascii_case(prefix));
@@ -141,7 +141,7 @@ fn digits(text: &str, base: Base) -> (&str, u32) {
     }
 }
 
-/// `None`: too large.
+/// Parses an unsigned number. Returns `Ok(None)` if it overflows `u64`.
 fn magnitude(text: &str, base: Base) -> Result<Option<u64>, ()> {
     let (digits, radix) = digits(text, base);
     if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(radix)) {

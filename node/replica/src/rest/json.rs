@@ -13,16 +13,16 @@ use prost_reflect::{
 use std::collections::HashMap;
 use std::fmt::Write as _;
 
-/// The descriptions of all messages.
+/// The protobuf descriptors of all messages, and a JSON writer for them.
 #[derive(Debug)]
 pub(super) struct Messages {
     pub(super) pool: DescriptorPool,
-    /// Fields in the order in which they are described, which is that of the JSON.
+    /// Each message's fields in declaration order, which is also their order in JSON.
     fields: HashMap<String, Vec<FieldDescriptor>>,
 }
 
-/// Whether what a web page would take for markup is written as `\u003c`: within streams, where LND's gateway passes messages
-/// through Go's own writer.
+/// Whether to escape HTML characters, such as `<` as `\u003c`. LND escapes them only in streams, whose messages pass
+/// through Go's JSON encoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Markup {
     Plain,
@@ -30,10 +30,10 @@ pub(super) enum Markup {
 }
 
 impl Messages {
-    /// From encoded descriptions.
+    /// Decodes a file descriptor set.
     ///
     /// # Errors
-    /// They cannot be read.
+    /// The descriptors are invalid.
     pub(super) fn new(descriptors: &[u8]) -> Result<Self, String> {
         let pool = DescriptorPool::decode(descriptors).map_err(|error| error.to_string())?;
         let in_order = |message: MessageDescriptor| {
@@ -45,24 +45,24 @@ impl Messages {
         Ok(Self { pool, fields })
     }
 
-    /// A call's description, by `service/method`.
+    /// Returns the descriptor of the RPC named `service/method`.
     pub(super) fn method(&self, call: &str) -> Option<MethodDescriptor> {
         let (service, name) = call.split_once('/')?;
         self.pool.get_service_by_name(service)?.methods().find(|method| method.name() == name)
     }
 
-    /// Its fields, as they are described.
+    /// Returns a message's fields in declaration order.
     pub(super) fn fields_of(&self, message: &MessageDescriptor) -> &[FieldDescriptor] {
         self.fields.get(message.full_name()).map_or(&[], Vec::as_slice)
     }
 
-    /// Appends a message.
+    /// Appends a message to `out` as JSON.
     pub(super) fn write(&self, message: &DynamicMessage, markup: Markup, out: &mut String) {
         Writer { messages: self, markup, out }.message(message);
     }
 }
 
-/// Appends text in quotation marks.
+/// Appends `text` to `out` as a JSON string.
 pub(super) fn write_text(text: &str, markup: Markup, out: &mut String) {
     out.push('"');
     for c in text.chars() {
@@ -86,7 +86,7 @@ fn escaped(c: char, out: &mut String) {
     plainly(out, format_args!("\\u{:04x}", u32::from(c)));
 }
 
-/// Text takes everything.
+/// Appends formatted text without escaping. Writing to a `String` cannot fail.
 fn plainly(out: &mut String, what: std::fmt::Arguments<'_>) {
     let _ = out.write_fmt(what);
 }
@@ -148,7 +148,7 @@ impl Writer<'_> {
         }
     }
 
-    /// LND's messages that are served here have none; others' may.
+    /// Writes a float, with strings for NaN and the infinities. None of the messages served today has a float field.
     fn float(&mut self, value: f64) {
         if value.is_finite() {
             plainly(self.out, format_args!("{value}"));

@@ -1,7 +1,8 @@
-//! Reads what a caller still sends when his answer is ready already.
+//! Drains the unread part of a request body before the response is sent.
 //!
-//! A refusal may come before the body was read: the caller is not let in, or sends too much. Some clients (curl among them) drop
-//! the answer if their request is broken off, so what comes soon is taken, and thrown away.
+//! The gateway can refuse a request before it has read the body, for example if the call is unauthorized or too large.
+//! Some clients, including curl, discard the response if their upload is interrupted, so the gateway reads and discards
+//! a limited amount first.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -13,29 +14,29 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// Whoever sends more hears of it, or not.
+/// The most bytes to drain. A client that sends more may miss the response.
 const BYTES_MAX: usize = 4 << 20;
 
-/// The same for whoever sends slowly.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The longest time to spend draining. A slower client may miss the response.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request's body that comes back if it is dropped before its end.
-pub(super) struct Returning {
+/// A request body that passes its unread part to [`Leftover`] when it is dropped.
+pub(super) struct RecoverableBody {
     body: Option<Body>,
     back: Option<oneshot::Sender<Body>>,
 }
 
-/// What came back.
+/// The receiver for the unread part of a request body.
 pub(super) struct Leftover(oneshot::Receiver<Body>);
 
-/// The body to use, and what will be left of it.
+/// Wraps a body, and returns it with the receiver for its unread part.
 pub(super) fn watch(body: Body) -> (Body, Leftover) {
     let (back, left) = oneshot::channel();
-    (Body::new(Returning { body: Some(body), back: Some(back) }), Leftover(left))
+    (Body::new(RecoverableBody { body: Some(body), back: Some(back) }), Leftover(left))
 }
 
 impl Leftover {
-    /// Reads it, if there is something and nobody uses it any more.
+    /// Reads and discards the unread part, if the body was dropped before its end.
     pub(super) async fn discard(mut self) {
         let Ok(mut body) = self.0.try_recv() else { return };
         let read = async {
@@ -47,12 +48,12 @@ impl Leftover {
                 }
             }
         };
-        // Who is slower has his answer now.
-        let _ = timeout(PATIENCE, read).await;
+        // After the timeout, respond without draining the rest.
+        let _ = timeout(DRAIN_TIMEOUT, read).await;
     }
 }
 
-impl http_body::Body for Returning {
+impl http_body::Body for RecoverableBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -77,12 +78,12 @@ impl http_body::Body for Returning {
     }
 }
 
-impl Drop for Returning {
+impl Drop for RecoverableBody {
     fn drop(&mut self) {
         if let (Some(body), Some(back)) = (self.body.take(), self.back.take())
             && !http_body::Body::is_end_stream(&body)
         {
-            // Nobody waits for it any more: the caller has left.
+            // The receiver is gone if the client has disconnected.
             let _ = back.send(body);
         }
     }

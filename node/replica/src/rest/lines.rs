@@ -1,7 +1,7 @@
-//! Streams: a line of JSON for each message.
+//! Writes streaming responses, with one line of JSON per message.
 
 use super::Rest;
-use super::call::Answers;
+use super::call::ResponseStream;
 use super::json::Markup;
 use super::refusal::{Refusal, json};
 use axum::body::Body;
@@ -12,42 +12,48 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Who subscribes learns after this time that he has. Until then an error has its own HTTP status.
+/// The time to wait for the first message before sending the response headers. An error within this time sets the HTTP
+/// status.
 const FIRST_MESSAGE: Duration = Duration::from_secs(1);
 
-/// What comes next in a stream.
-enum Next {
-    /// Nobody knows.
-    Message(Answers),
-    /// This has come already.
-    Known(Box<DynamicMessage>, Answers),
+/// The state of a streaming response.
+enum StreamState {
+    /// The next message has yet to be received.
+    Message(ResponseStream),
+    /// The next message has already been received.
+    Known(Box<DynamicMessage>, ResponseStream),
     Nothing,
 }
 
 impl Rest {
-    /// A stream's answer.
-    pub(super) async fn lines(&self, answers: Result<(HeaderMap, Answers), Refusal>) -> Response<Body> {
+    /// Builds the HTTP response for a server-streaming call.
+    pub(super) async fn lines(
+        &self,
+        answers: Result<(HeaderMap, ResponseStream), Refusal>,
+    ) -> Response<Body> {
         let (headers, mut answers) = match answers {
             Ok(answers) => answers,
             Err(refusal) => return refused(&refusal),
         };
         let next = match timeout(FIRST_MESSAGE, answers.message()).await {
-            Ok(Ok(Some(first))) => Next::Known(Box::new(first), answers),
-            Ok(Ok(None)) => Next::Nothing,
+            Ok(Ok(Some(first))) => StreamState::Known(Box::new(first), answers),
+            Ok(Ok(None)) => StreamState::Nothing,
             Ok(Err(status)) => return refused(&status.into()),
-            Err(_) => Next::Message(answers),
+            Err(_) => StreamState::Message(answers),
         };
         let rest = self.clone();
         let lines = stream::unfold(next, move |next| {
             let rest = rest.clone();
             async move {
                 let (line, next) = match next {
-                    Next::Nothing => return None,
-                    Next::Known(message, answers) => (rest.line(&message), Next::Message(answers)),
-                    Next::Message(mut answers) => match answers.message().await {
+                    StreamState::Nothing => return None,
+                    StreamState::Known(message, answers) => {
+                        (rest.line(&message), StreamState::Message(answers))
+                    }
+                    StreamState::Message(mut answers) => match answers.message().await {
                         Ok(None) => return None,
-                        Ok(Some(message)) => (rest.line(&message), Next::Message(answers)),
-                        Err(status) => (Refusal::from(status).line(), Next::Nothing),
+                        Ok(Some(message)) => (rest.line(&message), StreamState::Message(answers)),
+                        Err(status) => (Refusal::from(status).line(), StreamState::Nothing),
                     },
                 };
                 Some((Ok::<_, Infallible>(line), next))

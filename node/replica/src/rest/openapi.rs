@@ -1,4 +1,4 @@
-//! The interface's description (OpenAPI 3.0), made from the descriptions of the services and their comments.
+//! Generates the OpenAPI 3.0 document from the protobuf descriptors and their comments.
 
 use super::json::Messages;
 use super::table::{Rule, field_of, rules};
@@ -9,10 +9,10 @@ use prost_reflect::{
 };
 use serde_json::{Map, Value, json};
 
-/// Calls that take the header `Idempotency-Key`.
+/// The RPCs that accept the `Idempotency-Key` header.
 const IDEMPOTENT: [&str; 2] = ["lnrpc.Lightning/AddInvoice", "invoicesrpc.Invoices/AddHoldInvoice"];
 
-/// The document.
+/// Returns the OpenAPI document as JSON.
 pub(super) fn describe(messages: &Messages) -> String {
     let mut paths = Map::new();
     let mut schemas = Schemas { messages, all: Map::new() };
@@ -31,7 +31,7 @@ pub(super) fn describe(messages: &Messages) -> String {
             "title": "LND's REST interface",
             "version": env!("CARGO_PKG_VERSION"),
             "description": "The part of LND's REST interface that replicas serve. Bytes are base64 (in URLs: the URL-safe \
-                alphabet), 64-bit integers are text. Answers of calls that subscribe are streams: one JSON object a line.",
+                alphabet), 64-bit integers are strings. Subscriptions return a stream with one JSON object per line.",
         },
         "security": [{ "macaroon": [] }],
         "paths": paths,
@@ -65,7 +65,7 @@ fn error() -> Value {
         "type": "object",
         "required": ["code", "message", "details"],
         "properties": {
-            "code": { "type": "integer", "description": "gRPC's." },
+            "code": { "type": "integer", "description": "The gRPC status code." },
             "message": { "type": "string" },
             "details": { "type": "array", "items": {} },
         },
@@ -90,7 +90,7 @@ fn operation(schemas: &mut Schemas<'_>, rule: &Rule, method: &MethodDescriptor) 
         "parameters": parameters(schemas, rule, method),
         "responses": {
             "200": {
-                "description": if method.is_server_streaming() { "A stream." } else { "The answer." },
+                "description": if method.is_server_streaming() { "A stream." } else { "The response." },
                 "content": { "application/json": { "schema": answer } },
             },
             "default": { "$ref": "#/components/responses/Error" },
@@ -133,25 +133,25 @@ fn parameters(schemas: &mut Schemas<'_>, rule: &Rule, method: &MethodDescriptor)
         all.push(json!({
             "name": "Idempotency-Key",
             "in": "header",
-            "description": "The same key with the same request gives the same invoice, however often it is sent.",
+            "description": "Repeating a request with the same key returns the same invoice.",
             "schema": { "type": "string" },
         }));
     }
     all
 }
 
-/// What is named by others.
+/// The schemas that the document refers to, collected for `components.schemas`.
 struct Schemas<'a> {
     messages: &'a Messages,
     all: Map<String, Value>,
 }
 
 impl Schemas<'_> {
-    /// A reference to it; it is described if it was not yet.
+    /// Returns a reference to a message's schema, and adds the schema on first use.
     fn message(&mut self, message: &MessageDescriptor) -> Value {
         let name = message.full_name();
         if !self.all.contains_key(name) {
-            // First of all, for messages that hold themselves.
+            // Insert a placeholder first, so that recursive messages terminate.
             self.all.insert(name.to_owned(), Value::Null);
             let messages = self.messages;
             let mut properties = Map::new();
@@ -172,7 +172,7 @@ impl Schemas<'_> {
     fn field(&mut self, field: &FieldDescriptor) -> Value {
         let mut schema = self.value(field);
         if schema.get("$ref").is_some() {
-            // Nothing may stand beside a reference.
+            // OpenAPI 3.0 allows no other keys next to `$ref`.
             schema = json!({ "allOf": [schema], "nullable": true });
         }
         let text = comment(&field.parent_message().parent_file(), field.path());
@@ -229,7 +229,7 @@ fn names_of(kind: &EnumDescriptor) -> Vec<String> {
     kind.values().map(|value| value.name().to_owned()).collect()
 }
 
-/// What is written above something in its file, in one line.
+/// Returns the leading comment of an item in a `.proto` file, joined into one line.
 fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let file: &FileDescriptorProto = file.file_descriptor_proto();
     let locations = file.source_code_info.iter().flat_map(|info| &info.location);

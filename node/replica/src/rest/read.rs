@@ -12,29 +12,30 @@ use serde_json::Number;
 use std::collections::HashMap;
 use std::fmt;
 
-/// Padding or none.
+/// Accepts base64 with or without padding.
 const LENIENT: GeneralPurposeConfig =
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
 
-/// Reads a message. Nothing is an empty one, and what follows the first value is not looked at: so does LND.
+/// Parses a message. Like LND, treats empty input as an empty message and ignores anything after the first JSON value.
 ///
 /// # Errors
-/// A text that says where it cannot be read, and why.
+/// The JSON is invalid or does not match the message type. The error gives the position.
 pub(super) fn read(kind: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, String> {
     if text.iter().all(u8::is_ascii_whitespace) {
         return Ok(DynamicMessage::new(kind.clone()));
     }
-    // It refuses what is nested more than 128 deep.
+    // serde_json rejects nesting deeper than 128 levels.
     let mut reader = serde_json::Deserializer::from_slice(text);
     Message(kind).deserialize(&mut reader).map_err(|error| said(&error.to_string()))
 }
 
-/// Requests to send a payment are described only in part: the payment must fail definitely whatever options it has.
+/// Returns true for the messages of outgoing payments. Our descriptors have only some of their fields, and the payment
+/// must get a final failure whatever options the client sets.
 pub(super) fn ignores_unknown_fields(kind: &MessageDescriptor) -> bool {
     matches!(kind.parent_file().name(), "lndapi/payments.proto" | "lndapi/router.proto")
 }
 
-/// Puts the place in front, as LND's texts have it.
+/// Moves the position to the start of a serde_json error, as in LND's messages.
 fn said(error: &str) -> String {
     match error.rsplit_once(" at line ") {
         Some((what, place)) => format!("proto: (line {}): {what}", place.replace(" column ", ":")),
@@ -85,7 +86,7 @@ impl<'de> Visitor<'de> for Message<'_> {
     }
 }
 
-/// What a field holds; `null` stands for nothing.
+/// Deserializes a field's value. `null` leaves the field unset.
 struct Field<'a>(&'a FieldDescriptor);
 
 impl<'de> DeserializeSeed<'de> for Field<'_> {
@@ -110,12 +111,12 @@ impl<'de> Visitor<'de> for Field<'_> {
     fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Option<Value>, D::Error> {
         let kind = self.0.kind();
         let value = if self.0.is_map() {
-            let entry = kind.as_message().ok_or_else(|| D::Error::custom("no map"))?;
+            let entry = kind.as_message().ok_or_else(|| D::Error::custom("the field is not a map"))?;
             from.deserialize_map(Entries(entry))?
         } else if self.0.is_list() {
             from.deserialize_seq(List(&kind))?
         } else {
-            One(&kind).deserialize(from)?
+            SingleValue(&kind).deserialize(from)?
         };
         Ok(Some(value))
     }
@@ -132,7 +133,7 @@ impl<'de> Visitor<'de> for List<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut values: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(value) = values.next_element_seed(One(self.0))? {
+        while let Some(value) = values.next_element_seed(SingleValue(self.0))? {
             list.push(value);
         }
         Ok(Value::List(list))
@@ -152,10 +153,10 @@ impl<'de> Visitor<'de> for Entries<'_> {
         let (keys, values) = (self.0.map_entry_key_field().kind(), self.0.map_entry_value_field().kind());
         let mut map = HashMap::new();
         while let Some(name) = entries.next_key::<String>()? {
-            let key = one(&keys, Said::Text(&name)).and_then(key);
+            let key = one(&keys, Scalar::Text(&name)).and_then(key);
             let key =
                 key.ok_or_else(|| A::Error::custom(format!("invalid value for {keys:?} key: {name:?}")))?;
-            if map.insert(key, entries.next_value_seed(One(&values))?).is_some() {
+            if map.insert(key, entries.next_value_seed(SingleValue(&values))?).is_some() {
                 return Err(A::Error::custom(format!("duplicate map key {name:?}")));
             }
         }
@@ -175,10 +176,10 @@ fn key(value: Value) -> Option<MapKey> {
     }
 }
 
-/// A single value.
-struct One<'a>(&'a Kind);
+/// Deserializes a single value: a scalar or a message.
+struct SingleValue<'a>(&'a Kind);
 
-impl<'de> DeserializeSeed<'de> for One<'_> {
+impl<'de> DeserializeSeed<'de> for SingleValue<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
@@ -189,13 +190,13 @@ impl<'de> DeserializeSeed<'de> for One<'_> {
     }
 }
 
-impl One<'_> {
-    fn take<E: Error>(&self, said: Said<'_>) -> Result<Value, E> {
+impl SingleValue<'_> {
+    fn take<E: Error>(&self, said: Scalar<'_>) -> Result<Value, E> {
         one(self.0, said).ok_or_else(|| E::custom(format!("invalid value for {:?} type: {said}", self.0)))
     }
 }
 
-impl Visitor<'_> for One<'_> {
+impl Visitor<'_> for SingleValue<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -203,36 +204,36 @@ impl Visitor<'_> for One<'_> {
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
-        self.take(Said::Bool(value))
+        self.take(Scalar::Bool(value))
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<Value, E> {
-        self.take(Said::Integer(value.into()))
+        self.take(Scalar::Integer(value.into()))
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<Value, E> {
-        self.take(Said::Integer(value.into()))
+        self.take(Scalar::Integer(value.into()))
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        self.take(Said::Float(value))
+        self.take(Scalar::Float(value))
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
-        self.take(Said::Text(value))
+        self.take(Scalar::Text(value))
     }
 }
 
-/// What JSON has for single values.
+/// A scalar JSON value.
 #[derive(Clone, Copy, Debug)]
-enum Said<'a> {
+enum Scalar<'a> {
     Bool(bool),
     Integer(i128),
     Float(f64),
     Text(&'a str),
 }
 
-impl fmt::Display for Said<'_> {
+impl fmt::Display for Scalar<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Bool(value) => write!(f, "{value}"),
@@ -243,15 +244,15 @@ impl fmt::Display for Said<'_> {
     }
 }
 
-fn one(kind: &Kind, said: Said<'_>) -> Option<Value> {
+fn one(kind: &Kind, said: Scalar<'_>) -> Option<Value> {
     match (kind, said) {
-        (Kind::Bool, Said::Bool(value)) => Some(Value::Bool(value)),
-        (Kind::String, Said::Text(text)) => Some(Value::String(text.to_owned())),
-        (Kind::Bytes, Said::Text(text)) => {
+        (Kind::Bool, Scalar::Bool(value)) => Some(Value::Bool(value)),
+        (Kind::String, Scalar::Text(text)) => Some(Value::String(text.to_owned())),
+        (Kind::Bytes, Scalar::Text(text)) => {
             let alphabet = if text.contains(['-', '_']) { &URL_SAFE } else { &STANDARD };
             GeneralPurpose::new(alphabet, LENIENT).decode(text).ok().map(|bytes| Value::Bytes(bytes.into()))
         }
-        (Kind::Enum(kind), Said::Text(text)) => {
+        (Kind::Enum(kind), Scalar::Text(text)) => {
             kind.get_value_by_name(text).map(|value| Value::EnumNumber(value.number()))
         }
         (Kind::Enum(_), _) => integer(said)?.try_into().ok().map(Value::EnumNumber),
@@ -259,27 +260,28 @@ fn one(kind: &Kind, said: Said<'_>) -> Option<Value> {
         (Kind::Int64 | Kind::Sint64 | Kind::Sfixed64, _) => integer(said)?.try_into().ok().map(Value::I64),
         (Kind::Uint32 | Kind::Fixed32, _) => integer(said)?.try_into().ok().map(Value::U32),
         (Kind::Uint64 | Kind::Fixed64, _) => integer(said)?.try_into().ok().map(Value::U64),
-        // LND's messages that are served here have none.
-        (Kind::Double, Said::Float(value)) => Some(Value::F64(value)),
+        // None of the messages served today has a float field.
+        (Kind::Double, Scalar::Float(value)) => Some(Value::F64(value)),
         _ => None,
     }
 }
 
-/// Written as a number or as text, perhaps with an exponent.
-fn integer(said: Said<'_>) -> Option<i128> {
+/// Converts a JSON number or numeric string, which may have an exponent, to an integer.
+fn integer(said: Scalar<'_>) -> Option<i128> {
     match said {
-        Said::Bool(_) => None,
-        Said::Integer(value) => Some(value),
-        // What has more digits than an integer of 64 bits comes as one of these, rounded, perhaps to the least there is.
-        Said::Float(value) => {
+        Scalar::Bool(_) => None,
+        Scalar::Integer(value) => Some(value),
+        // An integer that overflows 64 bits arrives as a float, possibly rounded to `i64::MIN`, so the bounds are
+        // exclusive.
+        Scalar::Float(value) => {
             let is_whole = value.fract() == 0.0 && value > i64::MIN as f64 && value < u64::MAX as f64;
             is_whole.then_some(value as i128)
         }
-        Said::Text(text) if text.trim().len() < text.len() => None,
-        Said::Text(text) => {
+        Scalar::Text(text) if text.trim().len() < text.len() => None,
+        Scalar::Text(text) => {
             let number: Number = serde_json::from_str(text).ok()?;
             let whole = number.as_i64().map(i128::from).or_else(|| number.as_u64().map(i128::from));
-            whole.or_else(|| integer(Said::Float(number.as_f64()?)))
+            whole.or_else(|| integer(Scalar::Float(number.as_f64()?)))
         }
     }
 }

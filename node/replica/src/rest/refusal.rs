@@ -1,4 +1,4 @@
-//! Errors, as LND's gateway answers them.
+//! Error responses in the format of LND's REST gateway.
 
 use super::json::{Markup, write_text};
 use axum::body::Body;
@@ -7,7 +7,7 @@ use axum::http::{Response, StatusCode};
 use std::fmt::Write as _;
 use tonic::{Code, Status};
 
-/// What is answered instead of a message.
+/// A REST error: HTTP status, gRPC code and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) http: StatusCode,
@@ -15,11 +15,11 @@ pub(super) struct Refusal {
     pub(super) text: String,
 }
 
-/// Answered to callers that have gone; no standard has it.
+/// The non-standard HTTP status for a request that the client cancelled.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 impl Refusal {
-    /// With the HTTP status that belongs to the code.
+    /// Creates an error with the HTTP status that corresponds to the gRPC code.
     pub(super) fn new(code: Code, text: impl Into<String>) -> Self {
         let http = match code {
             Code::Ok => StatusCode::OK,
@@ -40,25 +40,25 @@ impl Refusal {
         Self { http, code, text: text.into() }
     }
 
-    /// The caller's request cannot be read.
+    /// Creates an INVALID_ARGUMENT error for a request that cannot be parsed.
     pub(super) fn unreadable(text: impl Into<String>) -> Self {
         Self::new(Code::InvalidArgument, text)
     }
 
-    /// The same with another HTTP status.
+    /// Replaces the HTTP status.
     pub(super) fn with_http(self, http: StatusCode) -> Self {
         Self { http, ..self }
     }
 
-    /// `{"code":5,"message":"…","details":[]}`
+    /// Appends the error as `{"code":5,"message":"…","details":[]}`.
     pub(super) fn write(&self, markup: Markup, out: &mut String) {
-        // Text takes everything.
+        // Writing to a `String` cannot fail.
         let _ = write!(out, "{{\"code\":{},\"message\":", self.code as i32);
         write_text(&self.text, markup, out);
         out.push_str(",\"details\":[]}");
     }
 
-    /// A line of a stream.
+    /// Formats the error as a line of a streaming response.
     pub(super) fn line(&self) -> String {
         let mut line = "{\"error\":".to_owned();
         self.write(Markup::Escaped, &mut line);
@@ -66,7 +66,7 @@ impl Refusal {
         line
     }
 
-    /// The whole answer to a call without a stream.
+    /// Converts the error to the response of a unary call.
     pub(super) fn into_response(self) -> Response<Body> {
         let mut body = String::new();
         self.write(Markup::Plain, &mut body);
@@ -87,7 +87,7 @@ impl From<Status> for Refusal {
     }
 }
 
-/// An answer that is JSON.
+/// Creates a response with the JSON content type.
 pub(super) fn json(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -1,15 +1,15 @@
-//! Which HTTP request is which call: LND's paths.
+//! Matches an HTTP method and path against LND's REST routes.
 
-use super::elsewhere::ELSEWHERE;
+use super::unserved::UNSERVED;
 use crate::rpc::{RPCS, Verb};
 
-/// One way to make a call.
+/// A REST route: the HTTP method and path of an RPC.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rule {
     pub(super) verb: Verb,
-    /// With `{field}` for a part that is a field of the request.
+    /// The path template, in which `{field}` stands for a request field.
     pub(super) template: &'static str,
-    /// `service/method`
+    /// The RPC's name, as `service/method`.
     pub(super) call: &'static str,
 }
 
@@ -22,35 +22,35 @@ pub(super) fn rules() -> impl Iterator<Item = Rule> {
     RPCS.iter().filter_map(|rpc| rpc.rest.map(|(verb, template)| rule(verb, template, rpc.name())))
 }
 
-/// What a request asks for.
+/// The result of a route lookup.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
-    /// This call (its place in [`rules`]), with the fields that the path holds.
+pub(super) enum RouteMatch {
+    /// A served RPC: its index in [`rules`], and the fields captured from the path.
     Call(usize, Vec<(&'static str, String)>),
-    /// This call (`service/method`), which only a single LND node can answer.
-    Elsewhere(&'static str),
-    /// The path is there for another method.
+    /// An RPC (`service/method`) that only an LND node serves.
+    Unserved(&'static str),
+    /// The path exists, but not for this HTTP method.
     OtherMethod,
-    /// Nothing.
+    /// No route has this path.
     Nothing,
 }
 
-/// `path`: without escapes.
-pub(super) fn find(method: &str, path: &str) -> Found {
-    let mut otherwise = Found::Nothing;
+/// Finds the route for an HTTP method and a percent-decoded path.
+pub(super) fn find(method: &str, path: &str) -> RouteMatch {
+    let mut otherwise = RouteMatch::Nothing;
     for (place, rule) in rules().enumerate() {
         let Some(fields) = captured(rule.template, path) else { continue };
         if rule.verb.name() == method {
-            return Found::Call(place, fields);
+            return RouteMatch::Call(place, fields);
         }
-        otherwise = Found::OtherMethod;
+        otherwise = RouteMatch::OtherMethod;
     }
-    let elsewhere = ELSEWHERE.iter().filter(|rule| captured(rule.template, path).is_some());
+    let elsewhere = UNSERVED.iter().filter(|rule| captured(rule.template, path).is_some());
     for rule in elsewhere {
         if rule.verb.name() == method {
-            return Found::Elsewhere(rule.call);
+            return RouteMatch::Unserved(rule.call);
         }
-        otherwise = Found::OtherMethod;
+        otherwise = RouteMatch::OtherMethod;
     }
     otherwise
 }
@@ -71,7 +71,7 @@ fn captured(template: &'static str, path: &str) -> Option<Vec<(&'static str, Str
     }
 }
 
-/// The field's name, if this part of a template stands for one.
+/// Returns the field name if a template segment has the form `{field}`.
 pub(super) fn field_of(part: &'static str) -> Option<&'static str> {
     part.strip_prefix('{')?.strip_suffix('}')
 }
@@ -83,17 +83,17 @@ mod tests {
     #[test]
     fn paths_are_told_apart_by_method_and_parts() {
         let call = |method, path| match find(method, path) {
-            Found::Call(place, fields) => (rules().nth(place).unwrap().call, fields),
+            RouteMatch::Call(place, fields) => (rules().nth(place).unwrap().call, fields),
             other => panic!("{method} {path}: {other:?}"),
         };
         assert_eq!(call("POST", "/v1/invoices"), ("lnrpc.Lightning/AddInvoice", vec![]));
         assert_eq!(call("GET", "/v1/invoices/subscribe"), ("lnrpc.Lightning/SubscribeInvoices", vec![]));
         let hash = vec![("r_hash_str", "00ff".to_owned())];
         assert_eq!(call("GET", "/v1/invoice/00ff"), ("lnrpc.Lightning/LookupInvoice", hash));
-        assert_eq!(find("PUT", "/v1/invoices"), Found::OtherMethod);
-        assert_eq!(find("GET", "/v1/channels"), Found::Elsewhere("lnrpc.Lightning/ListChannels"));
+        assert_eq!(find("PUT", "/v1/invoices"), RouteMatch::OtherMethod);
+        assert_eq!(find("GET", "/v1/channels"), RouteMatch::Unserved("lnrpc.Lightning/ListChannels"));
         for nothing in ["", "/", "/v1", "/v1/invoices/", "/v1/invoice/a/b", "v1/invoices", "//v1/invoices"] {
-            assert_eq!(find("GET", nothing), Found::Nothing, "{nothing}");
+            assert_eq!(find("GET", nothing), RouteMatch::Nothing, "{nothing}");
         }
     }
 }

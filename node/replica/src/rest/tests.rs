@@ -1,4 +1,5 @@
-//! Against what LND's own gateway answered (`tests/lnd.jsonl`): LND 0.21.2 with these same services behind it.
+//! Compares the gateway with responses recorded from LND 0.21.2's gateway (`tests/lnd.jsonl`), using the same stub
+//! services.
 
 mod services;
 
@@ -22,12 +23,12 @@ use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_util::sync::CancellationToken;
 
-/// Nothing here takes that long unless it hangs.
+/// A timeout that only a hanging test reaches.
 const SOON: Duration = Duration::from_secs(20);
 
-/// A request, and what LND answered.
+/// A recorded request with LND's response.
 #[derive(Deserialize)]
-struct Recorded {
+struct Recording {
     method: String,
     path: String,
     #[serde(default)]
@@ -36,14 +37,14 @@ struct Recorded {
     body: String,
     status: u16,
     answer: String,
-    /// To a WebSocket, and from it.
+    /// The WebSocket messages sent to LND. `said` holds those received from it.
     #[serde(default)]
     messages: Vec<String>,
     #[serde(default)]
     said: Vec<String>,
 }
 
-fn recorded() -> impl Iterator<Item = Recorded> {
+fn recorded() -> impl Iterator<Item = Recording> {
     include_str!("tests/lnd.jsonl").lines().map(|line| serde_json::from_str(line).unwrap())
 }
 
@@ -67,7 +68,7 @@ fn post(path: &str, body: impl Into<Body>) -> Request<Body> {
     Request::post(path).body(body.into()).unwrap()
 }
 
-/// The gRPC code of an error, if it is one.
+/// Returns the gRPC code if the response body is an error.
 fn code(answer: &str) -> Option<u64> {
     serde_json::from_str::<serde_json::Value>(answer).ok()?.get("code")?.as_u64()
 }
@@ -82,7 +83,7 @@ async fn answers_are_lnds_to_the_byte() {
             request = request.header(name, value);
         }
         let (status, _, answer) = ask(&rest, request.body(asked.body.clone().into()).unwrap()).await;
-        // What cannot be read, JSON or base64, is refused with our words.
+        // Our messages for invalid JSON or base64 may differ from LND's.
         let unreadable = asked.method == "POST" || asked.answer.contains("illegal base64 data");
         let own_words = unreadable && code(&asked.answer) == Some(3) && code(&answer) == Some(3);
         if status != asked.status || (answer != asked.answer && !own_words && asked.method != "HEAD") {
@@ -117,7 +118,7 @@ async fn web_sockets_say_what_lnds_say() {
                 other => assert!(matches!(other, tungstenite::Message::Close(Some(_))), "{other:?}"),
             }
         }
-        // What cannot be read is refused with our words.
+        // Our messages for invalid input may differ from LND's.
         let own_words = asked.said.last().is_some_and(|last| code(last) == Some(3));
         let (own, lnds) =
             (said.last().and_then(|last| code(last)), asked.said.last().and_then(|last| code(last)));
@@ -148,7 +149,7 @@ async fn what_is_too_large_is_refused_at_once() {
     refused(post("/v1/invoices", format!("{{\"x\":{}", "[".repeat(100_000))), 400).await;
     refused(get(&format!("/v1/payreq/{}", "x".repeat(17_000))), 414).await;
     refused(get(&format!("/v1/invoices?{}", "a=1&".repeat(101))), 400).await;
-    // What is just allowed is read soon, however much it makes of each byte.
+    // A body just under the size limit is parsed quickly, even if every three bytes create a message.
     let many = format!("{{\"route_hints\":[{}{{}}]}}", "{},".repeat(349_000));
     let (status, _, answer) = ask(&rest, post("/v1/invoices", many)).await;
     assert!(status == 200 && answer.contains(",349001\""), "{answer:.200}");
@@ -171,7 +172,7 @@ async fn who_subscribes_hears_so_before_anything_happens() {
 #[tokio::test]
 async fn nobody_is_read_who_was_not_let_in() {
     let refuse = |_: tonic::Request<()>| Err(tonic::Status::unauthenticated("no macaroon"));
-    let service = LightningServer::with_interceptor(services::Fixed, refuse);
+    let service = LightningServer::with_interceptor(services::StubServices, refuse);
     let rest = Rest::new(Routes::new(service), Origins::default()).unwrap();
     let body = Body::from_stream(stream::pending::<Result<Bytes, std::io::Error>>());
     let (status, headers, answer) = ask(&rest, post("/v1/invoices", body)).await;
@@ -209,7 +210,7 @@ async fn pages_of_other_origins_may_call_if_they_are_named() {
     assert_eq!(asked(&[shop], macaroon, "GET", Some(shop)).await, (200, true, Some(shop.into())));
     assert_eq!(asked(&["*"], macaroon, "OPTIONS", Some(shop)).await, (200, true, Some(shop.into())));
     assert_eq!(asked(&[shop], macaroon, "OPTIONS", Some("https://other.example")).await, (200, true, None));
-    // Nothing else would stop a page that somebody looks at.
+    // Without authentication, only the origin check stops a web page from calling the API.
     assert_eq!(asked(&[], open, "GET", Some(shop)).await, (403, false, None));
     assert_eq!(asked(&[shop], open, "GET", Some(shop)).await, (200, true, Some(shop.into())));
     assert_eq!(asked(&[], open, "GET", None).await, (200, false, None));
@@ -226,11 +227,14 @@ async fn every_reference_of_the_description_leads_somewhere() {
     }
     let invoices = &document["paths"]["/v1/invoices"];
     assert!(invoices["get"]["parameters"].as_array().unwrap().len() == 6, "{invoices}");
-    assert!(invoices["post"]["description"].as_str().unwrap().starts_with("Makes an invoice"), "{invoices}");
+    assert!(
+        invoices["post"]["description"].as_str().unwrap().starts_with("Creates an invoice"),
+        "{invoices}"
+    );
     assert_eq!(document["paths"]["/v1/state"]["get"]["security"], serde_json::json!([]));
 }
 
-/// Any invoice, with fields of every kind.
+/// Generates invoices with fields of every type.
 fn any_invoice() -> impl Strategy<Value = Invoice> {
     let htlc = (any::<u64>(), any::<i32>(), btree_map(any::<u64>(), vec(any::<u8>(), 0..9), 0..4));
     let blinded = option::of((option::of(any::<u32>()), vec(any::<u64>(), 0..3)));
@@ -296,7 +300,7 @@ proptest! {
         let request = Request::builder().method(method).uri(uri).body(Body::from(body)).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let (status, _, answer) = runtime.block_on(ask(&rest(), request));
-        // LND's answer to a method that the path does not have.
+        // LND responds with 501 if the path exists only for another HTTP method.
         prop_assert!(!status.is_server_error() || status == StatusCode::NOT_IMPLEMENTED, "{status} {answer}");
     }
 }

@@ -1,12 +1,12 @@
-//! Escapes in a URL, and the parameters of its query, as Go's `net/url` reads them.
+//! Decodes percent escapes and query parameters like Go's `net/url`.
 
-/// Most parameters that are read.
+/// The maximum number of query parameters.
 pub(super) const PARAMETERS_MAX: usize = 100;
 
-/// `%41` is `A`; with `plus`, `+` is a space.
+/// Decodes percent escapes, such as `%41` to `A`. If `plus` is true, also decodes `+` to a space.
 ///
 /// # Errors
-/// A text: what cannot be read.
+/// An escape is invalid, or the result is not UTF-8.
 pub(super) fn unescape(text: &str, plus: bool) -> Result<String, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -29,17 +29,17 @@ pub(super) fn unescape(text: &str, plus: bool) -> Result<String, String> {
             other => bytes.push(*other),
         }
     }
-    String::from_utf8(bytes).map_err(|_| "the URL holds text that is not UTF-8".to_owned())
+    String::from_utf8(bytes).map_err(|_| "the URL contains invalid UTF-8".to_owned())
 }
 
 fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Each name with its values, in the order in which they are first named.
+/// Returns each parameter name with its values, in order of first appearance.
 ///
 /// # Errors
-/// A text: what cannot be read.
+/// The query is malformed or has too many parameters.
 pub(super) fn parameters(query: &str) -> Result<Vec<(String, Vec<String>)>, String> {
     let mut all: Vec<(String, Vec<String>)> = Vec::new();
     for (count, one) in query.split('&').filter(|one| !one.is_empty()).enumerate() {

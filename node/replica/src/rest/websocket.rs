@@ -1,11 +1,11 @@
-//! Calls over WebSocket, as LND offers them to browsers: each line of the answer is a message.
+//! REST calls over WebSocket, as LND provides them for browsers. Each line of the response is one WebSocket message.
 //!
-//! The method that the path needs is the query parameter `method`, if it is not GET; then the first message is the request's
-//! body. The macaroon is the header that REST has or, since a browser sends no headers of its own, the "protocol"
-//! `Grpc-Metadata-Macaroon+<hex>`.
+//! The query parameter `method` selects an HTTP method other than GET. For POST, the first message is the request body.
+//! The client sends the macaroon in the usual REST header or, because browsers cannot set WebSocket headers, as the
+//! subprotocol `Grpc-Metadata-Macaroon+<hex>`.
 
 use super::Rest;
-use super::call::{BODY_BYTES_MAX, BODY_PATIENCE};
+use super::call::{BODY_BYTES_MAX, BODY_TIMEOUT};
 use super::url;
 use axum::body::Body;
 use axum::extract::FromRequestParts as _;
@@ -19,30 +19,30 @@ use http_body_util::BodyExt as _;
 use std::time::Duration;
 use tokio::time::{Instant, interval_at, timeout};
 
-/// Between questions whether the client is there, and how long it may think: LND's.
+/// The interval between pings. This value and the pong timeout are the same as in LND.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-const PONG_PATIENCE: Duration = Duration::from_secs(5);
+const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who does not read gets this long.
-const SEND_PATIENCE: Duration = Duration::from_secs(30);
+/// The send timeout, after which a client that does not read is disconnected.
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is asked. Any text does, and comes back.
+/// The payload of a ping. The client echoes it, so any text works.
 const PING: &str = "are you there?";
 
 const MACAROON: &str = "grpc-metadata-macaroon";
 
-/// Whether a request wants to become a WebSocket.
+/// Returns whether the request is a WebSocket upgrade.
 pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
     headers.get(UPGRADE).is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Answers the handshake; the rest goes on by itself.
+/// Responds to the WebSocket handshake and serves the call in a background task.
 pub(super) async fn serve(rest: Rest, mut parts: Parts) -> Response<Body> {
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut parts, &()).await {
         Ok(upgrade) => upgrade.max_message_size(BODY_BYTES_MAX).max_frame_size(BODY_BYTES_MAX),
         Err(refused) => return refused.into_response(),
     };
-    // A browser gives up unless one of its protocols comes back.
+    // A browser fails the handshake unless the server selects one of its subprotocols.
     let wanted = parts.headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(|wanted| wanted.to_str().ok());
     let wanted = wanted.and_then(|wanted| wanted.split(',').next()).unwrap_or_default().trim().to_owned();
     let upgrade = if wanted.is_empty() { upgrade } else { upgrade.protocols([wanted.clone()]) };
@@ -62,7 +62,7 @@ pub(super) async fn serve(rest: Rest, mut parts: Parts) -> Response<Body> {
 
 async fn talk(rest: Rest, parts: Parts, mut socket: WebSocket) {
     let body = if parts.method == Method::POST {
-        match timeout(BODY_PATIENCE, first_message(&mut socket)).await {
+        match timeout(BODY_TIMEOUT, first_message(&mut socket)).await {
             Ok(Some(body)) => Body::from(body),
             Ok(None) | Err(_) => return,
         }
@@ -76,7 +76,7 @@ async fn talk(rest: Rest, parts: Parts, mut socket: WebSocket) {
     let mut answer: Option<Body> = None;
     loop {
         let said = tokio::select! {
-            // It is asked for once.
+            // The guard prevents polling the future after it has completed.
             response = &mut response, if answer.is_none() => {
                 answer = Some(response.into_body());
                 continue;
@@ -86,7 +86,7 @@ async fn talk(rest: Rest, parts: Parts, mut socket: WebSocket) {
                 None => break,
             },
             message = socket.recv() => match message {
-                // It has said what it had to say: whatever it is, it is there.
+                // The request is already complete, so any further message only shows that the client is alive.
                 Some(Ok(_)) => {
                     heard = Instant::now();
                     continue;
@@ -94,19 +94,20 @@ async fn talk(rest: Rest, parts: Parts, mut socket: WebSocket) {
                 Some(Err(_)) | None => return,
             },
             _ = pings.tick() => {
-                if heard.elapsed() > PING_INTERVAL + PONG_PATIENCE {
+                if heard.elapsed() > PING_INTERVAL + PONG_TIMEOUT {
                     return;
                 }
                 Message::Ping(Bytes::from_static(PING.as_bytes()))
             }
         };
-        if !matches!(timeout(SEND_PATIENCE, socket.send(said)).await, Ok(Ok(()))) {
+        if !matches!(timeout(SEND_TIMEOUT, socket.send(said)).await, Ok(Ok(()))) {
             return;
         }
     }
     let bye = CloseFrame { code: close_code::NORMAL, reason: "".into() };
-    // It may be gone. If it is not, what it still says has to be read, or it might lose what it was sent.
-    let _ = timeout(PONG_PATIENCE, async {
+    // Ignore errors, because the client may be gone. Otherwise read until it closes, or a TCP reset could discard data
+    // that it has not read yet.
+    let _ = timeout(PONG_TIMEOUT, async {
         socket.send(Message::Close(Some(bye))).await?;
         while let Some(Ok(_)) = socket.recv().await {}
         Ok::<_, axum::Error>(())
@@ -125,7 +126,8 @@ async fn first_message(socket: &mut WebSocket) -> Option<Bytes> {
     }
 }
 
-/// A stream has one in each of its frames, everything else is one.
+/// Returns the next line of the response. A stream has one line per body frame, and any other response is a single
+/// line.
 async fn next_line(answer: &mut Option<Body>) -> Option<axum::extract::ws::Utf8Bytes> {
     loop {
         let data = answer.as_mut()?.frame().await?.ok()?.into_data();

@@ -1,13 +1,13 @@
-//! Overrides with which tests make a replica act like another one.
+//! Overrides with which tests simulate an older version or a wrong clock.
 
 use mux_raft::machine::command::COMMAND_FORMAT;
 
-/// What a replica is not, for tests that need it; an operator has no such options.
+/// Test-only overrides of a replica's feature level and clock. Operators cannot set them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Disguise {
-    /// It says that it knows no feature level above this one: it stands in for an older version.
+    /// The highest feature level that the replica claims to support, to simulate an older version.
     pub feature_level_max: u16,
-    /// Added to its wall clock, in milliseconds: it stands in for one with a wrong clock.
+    /// The offset added to the replica's wall clock, in milliseconds, to simulate a wrong clock.
     pub wall_offset_ms: i64,
 }
 

@@ -1,6 +1,6 @@
-//! The client API's services, and their listener.
+//! Assembles the client API's gRPC services and runs their listener.
 
-use super::handled::Handling;
+use super::handled::InstrumentLayer;
 use super::readiness::Work;
 use crate::api::{
     Cluster, Context, Invoices, LndServices, LnmuxService, Webhooks, answer_elsewhere, fail_payments,
@@ -16,7 +16,7 @@ use mux_proto::lnmux::service_server::ServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
 use mux_proto::mux::v1::invoice_service_server::InvoiceServiceServer;
 use mux_proto::mux::v1::webhook_service_server::WebhookServiceServer;
-use mux_raft::network::{Guests, ServerTls, tls_incoming_until};
+use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_common::tls::ApiTls;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -30,26 +30,25 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-/// Idle connections are asked for a sign of life this often, and closed without one.
+/// The interval between HTTP/2 pings on an idle connection. The server closes a connection that does not respond.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longer than a living client is silent.
+/// The longest time that a client may send nothing. A live client responds to a ping sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// A client that begins a TLS handshake has to end it, and to say something.
+/// The time for a client to complete the TLS handshake and send its first bytes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who has connected when the API stops is let in within this time.
-const LATECOMERS: Duration = Duration::from_millis(400);
+/// The time during shutdown in which clients that have already connected can complete their handshake.
+const HANDSHAKE_GRACE: Duration = Duration::from_millis(400);
 
-/// Streams that a client may open on one connection: more than the calls that are served there
-/// ([`super::handled::CALLS_PER_CONNECTION`]), so that one too many is refused with a reason, and does not wait for ever at
-/// its client.
+/// The HTTP/2 stream limit per connection. It exceeds [`super::handled::CALLS_PER_CONNECTION`], so that an excess call
+/// gets an error instead of waiting forever in the client.
 const STREAMS_PER_CONNECTION: u32 = 11_000;
 
-/// Names that `grpc.health.v1` knows, and what each needs; the empty one is the whole. The last one is no service, but those
-/// calls of all that need no quorum.
+/// The service names for `grpc.health.v1`, with the readiness that each requires. The empty name stands for the whole
+/// server, and `without-quorum` for all calls that need no quorum.
 const HEALTH_NAMES: [(&str, Work); 8] = [
     ("", Work::Any),
     ("lnmux.Service", Work::Any),
@@ -57,13 +56,13 @@ const HEALTH_NAMES: [(&str, Work); 8] = [
     ("mux.v1.WebhookService", Work::Any),
     ("lnrpc.Lightning", Work::Any),
     ("invoicesrpc.Invoices", Work::Any),
-    // Its status is asked for when there is no quorum.
+    // Operators query the cluster status when there is no quorum.
     ("mux.v1.ClusterService", Work::WithoutQuorum),
     ("without-quorum", Work::WithoutQuorum),
 ];
 
-/// What tells clients about the services. Made once: reading the descriptions takes milliseconds, and a simulation starts
-/// replicas by the dozen in one process.
+/// Returns the gRPC reflection service. It is built once per process, because parsing the descriptors takes
+/// milliseconds and a simulation starts dozens of replicas.
 fn reflection() -> Result<Routes, String> {
     static MADE: OnceLock<Routes> = OnceLock::new();
     if let Some(made) = MADE.get() {
@@ -71,7 +70,7 @@ fn reflection() -> Result<Routes, String> {
     }
     let service = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(mux_proto::DESCRIPTORS)
-        // After those of the client, which have the same names and fewer fields.
+        // Register these after our LND client's descriptors, which have the same names but fewer fields.
         .register_encoded_file_descriptor_set(mux_proto::lndapi::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("lnmux.Service")
@@ -89,7 +88,7 @@ fn reflection() -> Result<Routes, String> {
     Ok(MADE.get_or_init(|| Routes::new(service)).clone())
 }
 
-/// The calls of the API, to be served over whatever brings them.
+/// The client API's services with their middleware, independent of the transport.
 #[derive(Clone)]
 pub struct ApiRoutes {
     routes: Routes,
@@ -97,10 +96,10 @@ pub struct ApiRoutes {
 }
 
 impl ApiRoutes {
-    /// All services. Health begins as "not serving".
+    /// Assembles all services. The health status starts as `NOT_SERVING`.
     ///
     /// # Errors
-    /// A text: the descriptions of the services cannot be used.
+    /// The protobuf descriptors are invalid.
     pub async fn new(context: Arc<Context>, admission: Admission) -> Result<Self, String> {
         let (health, health_service) = tonic_health::server::health_reporter();
         let stop = context.stop();
@@ -119,19 +118,19 @@ impl ApiRoutes {
         let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), fail_payments));
         let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
         let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
-        let routes = routes.layer(admission).layer(Handling { stop }).into();
+        let routes = routes.layer(admission).layer(InstrumentLayer { stop }).into();
         let this = Self { routes, health };
         this.set_ready(|_| false).await;
         Ok(this)
     }
 
-    /// What serves them.
+    /// Returns the routes for a gRPC server.
     #[must_use]
     pub fn routes(&self) -> Routes {
         self.routes.clone()
     }
 
-    /// What `grpc.health.v1` answers from now on.
+    /// Updates the statuses that `grpc.health.v1` reports.
     pub async fn set_ready(&self, is_ready_for: impl Fn(Work) -> bool) {
         for (name, work) in HEALTH_NAMES {
             let status = if is_ready_for(work) { ServingStatus::Serving } else { ServingStatus::NotServing };
@@ -140,7 +139,7 @@ impl ApiRoutes {
     }
 }
 
-/// The API's listener, running.
+/// The running server of the client API.
 pub struct ApiServer {
     address: SocketAddr,
     tls: ServerTls,
@@ -150,11 +149,11 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Serves on a bound listener until [`ApiServer::stop`]. `clients`: most connections at the same time. `origins`: whose web
-    /// pages may call over REST.
+    /// Serves the API on `listener` until [`ApiServer::stop`]. `clients` limits the concurrent connections, and
+    /// `origins` lists the web origins that may use REST.
     ///
     /// # Errors
-    /// A text: certificate or key cannot be used, or the socket.
+    /// The certificate, the key or the socket is unusable.
     pub fn start(
         api: &ApiRoutes,
         listener: TcpListener,
@@ -174,44 +173,44 @@ impl ApiServer {
             .add_routes(rest.clone().with_services());
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
-        let guests = Guests::new("api", clients, SILENCE_MAX);
+        let guests = ConnectionLimiter::new("api", clients, SILENCE_MAX);
         let (shown, patience) = (tls.clone(), HANDSHAKE_TIMEOUT);
-        let incoming = tls_incoming_until(listener, shown, guests, patience, stopped, LATECOMERS);
-        // Dropped with the stream when no more are coming.
+        let incoming = tls_incoming_until(listener, shown, guests, patience, stopped, HANDSHAKE_GRACE);
+        // `http1` is dropped with the stream of incoming connections, which stops the HTTP/1.1 connections.
         let http1 = Http1::new(rest.clone());
         let incoming = incoming.filter_map(move |connection| match connection {
             Ok(connection) => http1.take(connection).map(Ok),
             Err(error) => Some(Err(error)),
         });
-        // It says goodbye to its connections when no more are coming. Told to stop by itself it would drop those that were just
-        // made, with the calls in them.
+        // tonic closes its connections gracefully when the incoming stream ends. A shutdown signal would instead drop
+        // newly accepted connections together with their calls.
         let task = tokio::spawn(router.serve_with_incoming_shutdown(incoming, std::future::pending()));
         Ok(Self { address, tls, rest, stop, task })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What it shows to new connections; can be exchanged while it runs.
+    /// Returns the TLS configuration for new connections, which can be replaced while the server runs.
     #[must_use]
     pub fn tls(&self) -> ServerTls {
         self.tls.clone()
     }
 
-    /// Waits until it ends by itself, which it should not.
+    /// Waits until the server task exits, and returns the reason. Before [`ApiServer::stop`], an exit is a failure.
     pub async fn ended(&mut self) -> String {
         match (&mut self.task).await {
-            Ok(Ok(())) => "the API server ended".into(),
+            Ok(Ok(())) => "the API server exited".into(),
             Ok(Err(error)) => super::run::chain(&error),
             Err(error) => error.to_string(),
         }
     }
 
-    /// Takes no more connections, and waits until all calls are answered: soon, if the context's token is cancelled, which has to
-    /// come first.
+    /// Stops accepting connections and waits for all calls to complete. Cancel the context's stop token first, so that
+    /// the calls complete promptly.
     pub async fn stop(mut self) {
         self.stop.cancel();
         let why = self.ended().await;

@@ -1,10 +1,10 @@
-//! Sees to it that every call of the client API is answered, counted and timed, and has its place in a trace.
+//! Middleware that counts, times and traces every call of the client API, and responds to pending calls at shutdown.
 
 use crate::rpc::{self, Rpc};
 use axum::body::Body;
 use http::HeaderValue;
 use http_body_util::BodyExt as _;
-use mux_raft::network::{Call, GuestInfo};
+use mux_raft::network::{Call, InboundConnectionInfo};
 use mux_raft::trace::{self, TraceContext};
 use mux_raft::trace_step;
 use std::future::Future;
@@ -19,38 +19,39 @@ use tower::{Layer, Service};
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
-/// How long a call may still take when the replica stops. Less than the API has for its end: the answer must get out.
-const LAST_ANSWERS: Duration = Duration::from_millis(600);
+/// The time that a call may still take after shutdown begins. It is shorter than the API's stop timeout, so that the
+/// response can be sent.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(600);
 
-/// Calls at the same time on one connection, streams among them: applications follow each open invoice by a stream of its own, and
-/// LND sets them no limit.
+/// The limit of concurrent calls per connection, including streams. It is high because applications open one stream per
+/// unpaid invoice, and LND has no limit.
 pub(super) const CALLS_PER_CONNECTION: usize = 10_000;
 
-/// Wraps a service with [`Handled`].
+/// The tower layer that wraps a service in [`InstrumentedService`].
 #[derive(Clone, Debug)]
-pub(super) struct Handling {
+pub(super) struct InstrumentLayer {
     /// Cancelled when the replica stops.
     pub(super) stop: CancellationToken,
 }
 
-/// A service whose calls are counted, and answered before the replica ends.
+/// A service that counts, times and traces its calls, and aborts them with an error at shutdown.
 #[derive(Clone, Debug)]
-pub(super) struct Handled<S> {
+pub(super) struct InstrumentedService<S> {
     inner: S,
     stop: CancellationToken,
 }
 
-impl<S> Layer<S> for Handling {
-    type Service = Handled<S>;
+impl<S> Layer<S> for InstrumentLayer {
+    type Service = InstrumentedService<S>;
 
-    fn layer(&self, inner: S) -> Handled<S> {
-        Handled { inner, stop: self.stop.clone() }
+    fn layer(&self, inner: S) -> InstrumentedService<S> {
+        InstrumentedService { inner, stop: self.stop.clone() }
     }
 }
 
-impl<S, Asked> Service<http::Request<Asked>> for Handled<S>
+impl<S, RequestBody> Service<http::Request<RequestBody>> for InstrumentedService<S>
 where
-    S: Service<http::Request<Asked>, Response = http::Response<Body>>,
+    S: Service<http::Request<RequestBody>, Response = http::Response<Body>>,
     S::Future: Send + 'static,
 {
     type Response = S::Response;
@@ -61,7 +62,7 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, request: http::Request<Asked>) -> Self::Future {
+    fn call(&mut self, request: http::Request<RequestBody>) -> Self::Future {
         let method = known_method(request.uri().path());
         let started = Instant::now();
         let header = request.headers().get(trace::HEADER).and_then(|header| header.to_str().ok());
@@ -78,7 +79,7 @@ where
                 biased;
                 answer = answer => answer?,
                 () = last_moment(stop) => {
-                    Status::aborted("outcome unknown: this replica stops; ask another one").into_http()
+                    Status::aborted("outcome unknown: this replica is shutting down; use another replica").into_http()
                 }
             };
             blame_the_caller(answer.headers_mut());
@@ -91,7 +92,7 @@ where
             count(method, code, handling);
             Ok(match place {
                 None => answer,
-                // It is given up when the last of the answer is sent, or nobody wants it any more.
+                // The body holds the call's slot until the response is complete or the client cancels the call.
                 Some(place) => answer.map(|body| {
                     Body::new(body.map_frame(move |frame| {
                         let _place = &place;
@@ -103,12 +104,13 @@ where
     }
 }
 
-/// What tonic says of a message that cannot be read: text that is no UTF-8, a field that is cut off, too many bytes. As codes it
-/// uses those of a server's own fault.
+/// The prefixes of tonic's errors for a request that is malformed or too large. tonic gives them status codes that
+/// suggest a server fault.
 const UNREADABLE: [&str; 2] =
     ["failed%20to%20decode%20Protobuf", "Error,%20decoded%20message%20length%20too%20large"];
 
-/// A request that cannot be read is its sender's fault, and trying it again does not help.
+/// Changes the status of an undecodable request to INVALID_ARGUMENT, because the client is at fault and a retry cannot
+/// succeed.
 fn blame_the_caller(headers: &mut http::HeaderMap) {
     let said = headers.get("grpc-message").and_then(|said| said.to_str().ok());
     if said.is_some_and(|said| UNREADABLE.iter().any(|known| said.starts_with(known))) {
@@ -117,15 +119,18 @@ fn blame_the_caller(headers: &mut http::HeaderMap) {
     }
 }
 
-/// The call's place among those of its connection; there is none if nobody says which that is.
-fn place<Asked>(request: &http::Request<Asked>) -> Result<Option<Call>, ()> {
-    let Some(connection) = request.extensions().get::<TlsConnectInfo<GuestInfo>>() else { return Ok(None) };
+/// Reserves one of the connection's call slots, or fails if all are taken. Returns `None` if the request has no
+/// connection info.
+fn place<RequestBody>(request: &http::Request<RequestBody>) -> Result<Option<Call>, ()> {
+    let Some(connection) = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>() else {
+        return Ok(None);
+    };
     connection.get_ref().calls.begin(CALLS_PER_CONNECTION).map(Some).ok_or(())
 }
 
 fn too_many() -> Status {
     Status::resource_exhausted(format!(
-        "{CALLS_PER_CONNECTION} calls are open on this connection: end some, or open another connection"
+        "{CALLS_PER_CONNECTION} calls are open on this connection: close some streams, or open another connection"
     ))
 }
 
@@ -136,13 +141,13 @@ fn count(method: &'static str, code: impl Into<metrics::SharedString>, handling:
         .record(handling.as_secs_f64());
 }
 
-/// Comes when the replica is about to end.
+/// Completes [`SHUTDOWN_GRACE`] after shutdown begins.
 async fn last_moment(stop: CancellationToken) {
     stop.cancelled_owned().await;
-    tokio::time::sleep(LAST_ANSWERS).await;
+    tokio::time::sleep(SHUTDOWN_GRACE).await;
 }
 
-/// The span of a call. Its handler adds the payment hash, when it knows one.
+/// Creates a call's span. The handler adds the payment hash if the call has one.
 fn call_span(method: &'static str, caller: Option<TraceContext>) -> (Span, TraceContext) {
     let span = tracing::info_span!("api_call", method, trace_id = Empty, payment_hash = Empty);
     let context = trace::begin(&span, caller);

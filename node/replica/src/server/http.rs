@@ -1,8 +1,8 @@
-//! Plain HTTP: `/metrics`, `/livez`, `/readyz`, `/readyz/without-quorum`.
+//! The plain HTTP endpoints: `/metrics`, `/livez`, `/readyz` and `/readyz/without-quorum`.
 //!
-//! `/livez` says whether the process can still do its work when the cluster lets it; it never depends on a
-//! quorum, or an outage of the network would restart every replica. `/readyz` says whether to send work here, and the page
-//! below it whether to send what needs no quorum.
+//! `/livez` fails only after a fatal error. It never depends on a quorum, because a network outage would then restart
+//! every replica. `/readyz` reports whether the replica should receive traffic, and `/readyz/without-quorum` whether it
+//! can serve the calls that need no quorum.
 
 use super::readiness::{Readiness, Work};
 use axum::Router;
@@ -20,7 +20,7 @@ struct Shared {
     metrics: PrometheusHandle,
 }
 
-/// The pages.
+/// Returns the router for the metrics and probe endpoints.
 pub fn router(readiness: Arc<Readiness>, metrics: PrometheusHandle) -> Router {
     Router::new()
         .route("/metrics", get(own_metrics))

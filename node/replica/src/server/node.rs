@@ -1,4 +1,4 @@
-//! A replica around its consensus, without listeners, files and signals.
+//! The parts of a replica that run on top of consensus, without listeners, files or signals.
 
 use super::grpc::ApiRoutes;
 use super::readiness::{Readiness, Work};
@@ -25,31 +25,31 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
 
-/// How often gauges and health are brought up to date.
+/// The interval between updates of the gauges and the health status.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What leadership may take of the time for handing over; the links have the rest.
+/// The part of the handover time that is reserved for the leadership transfer. The links get the rest.
 const TRANSFER_MAX: Duration = Duration::from_secs(3);
 
-/// How long a quorum that is out of contact is waited for: it may be a change of leader.
+/// The time that a handover waits without a quorum, in case an election is in progress.
 const QUORUM_MAX: Duration = Duration::from_secs(3);
 
-/// Between two tries to hand leadership over.
+/// The delay between attempts to transfer leadership.
 const TRANSFER_RETRY: Duration = Duration::from_millis(200);
 
-/// What a [`Node`] is started with.
+/// The configuration of a [`Node`].
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Of the client API.
+    /// The settings of the client API.
     pub api: ApiConfig,
-    /// Who may call it.
+    /// The authentication mode of the client API.
     pub auth: ApiAuth,
-    /// Of links and their assignment.
+    /// The settings of the links and their assignment to replicas.
     pub links: LinksConfig,
 }
 
 impl NodeConfig {
-    /// What a configuration says.
+    /// Extracts the node's settings from the replica's configuration.
     #[must_use]
     pub fn of(config: &Config, keys: &ClusterKeys) -> Self {
         let api = ApiConfig {
@@ -66,8 +66,8 @@ impl NodeConfig {
     }
 }
 
-/// Links, assignment, screening, client API and housekeeping of one replica. Consensus is given; whoever started it
-/// ends it, after this. Dropping it ends nothing but the housekeeping.
+/// A replica's links, link assignment, HTLC validation, client API and housekeeping. The caller starts consensus, and
+/// stops it after the node. Dropping the node stops only the housekeeping and webhook tasks.
 pub struct Node {
     consensus: Arc<dyn Consensus>,
     links: Links,
@@ -76,27 +76,27 @@ pub struct Node {
     drains: mpsc::Receiver<DrainOrder>,
     raft: watch::Receiver<RaftStatus>,
     readiness: Arc<Readiness>,
-    /// Ends the API's streams.
+    /// Cancelled to close the API's streams.
     streams: CancellationToken,
     _housekeeping: AbortOnDropHandle<()>,
     _webhooks: AbortOnDropHandle<()>,
 }
 
-/// Why a replica has to end.
+/// The reason why a replica must shut down.
 #[derive(Debug)]
 pub enum NodeEnd {
-    /// An operator drains it.
+    /// An operator requested a drain.
     Drain(DrainOrder),
-    /// It is no member any more; why.
+    /// The replica was removed from the cluster, for the given reason.
     Removed(String),
 }
 
 impl Node {
-    /// Starts everything. Its routes take calls when this returns; a leader may not be known yet.
+    /// Starts all parts. The routes accept calls when this returns, although a leader may not be known yet.
     ///
     /// # Errors
-    /// A text: the API cannot be described.
-    // No `async fn`, so that the code of all services is made here only: see `Replica::start_with`.
+    /// The API's protobuf descriptors are invalid.
+    // Not an `async fn`, so that the services' code is compiled only in this crate: see `Replica::start_with`.
     pub fn start(
         config: NodeConfig,
         keys: Arc<ClusterKeys>,
@@ -159,37 +159,37 @@ impl Node {
         })
     }
 
-    /// The client API.
+    /// Returns the client API.
     #[must_use]
     pub fn api(&self) -> &ApiRoutes {
         &self.api
     }
 
-    /// Makes invoices for Lightning addresses.
+    /// Returns the invoice issuer for Lightning addresses.
     #[must_use]
     pub fn issuer(&self) -> Arc<dyn Issuer> {
         Arc::clone(&self.context) as Arc<dyn Issuer>
     }
 
-    /// The same as what serves its calls.
+    /// Returns the client API's routes for a gRPC server.
     #[must_use]
     pub fn routes(&self) -> Routes {
         self.api.routes()
     }
 
-    /// A handle to the links.
+    /// Returns a handle to the links.
     #[must_use]
     pub fn links(&self) -> Links {
         self.links.clone()
     }
 
-    /// Whether it should be given work, and why not.
+    /// Returns the replica's readiness checks.
     #[must_use]
     pub fn readiness(&self) -> &Arc<Readiness> {
         &self.readiness
     }
 
-    /// Waits until the cluster has a reason to end this replica. May be dropped and called again.
+    /// Waits until the replica is drained or removed from the cluster. Cancel-safe.
     pub async fn ended(&mut self) -> NodeEnd {
         let Self { drains, raft, .. } = self;
         let removed = async {
@@ -204,8 +204,8 @@ impl Node {
         }
     }
 
-    /// Gives links and leadership to others, until the deadline at the latest. Links first: whoever leads then knows who
-    /// has them.
+    /// Hands the links and then the leadership over to other replicas, by `deadline` at the latest. The links go first,
+    /// so that the next leader knows their owners.
     pub async fn hand_over(&self, deadline: Instant) -> DrainReport {
         self.readiness.drain();
         self.api.set_ready(|_| false).await;
@@ -223,16 +223,16 @@ impl Node {
             None
         });
         for what in &not_done {
-            tracing::warn!("{what}: the others find out by themselves");
+            tracing::warn!("{what}; any remaining replicas will take over when they detect the shutdown");
         }
         let status = self.consensus.status().borrow().clone();
-        // Who ends now leads nobody, although it may not have been told otherwise yet; nor may one that is not heard.
+        // Do not report this replica as the leader, because it is stopping, nor a leader that is out of contact.
         let heard = status.leader.filter(|_| status.quorum);
         let leader = leader.or(heard).filter(|leader| *leader != status.id);
         DrainReport { leader, not_done }
     }
 
-    /// How long somebody else may take to take over the streams. Where nobody can, nothing is gained by waiting.
+    /// Returns how long to wait for other replicas to take over the LND streams. Waiting is pointless if none can.
     fn takers_need(&self) -> Duration {
         if self.is_alone() {
             Duration::ZERO
@@ -243,14 +243,15 @@ impl Node {
         }
     }
 
-    /// The cluster has no other replica.
+    /// Returns whether the cluster has no other replica.
     fn is_alone(&self) -> bool {
         let status = self.consensus.status();
         let status = status.borrow();
         status.members.keys().all(|id| *id == status.id)
     }
 
-    /// Tries until somebody else leads. `None`: this replica did not lead, or is alone.
+    /// Retries the leadership transfer until `deadline`. Returns the new leader, or `None` if this replica is not the
+    /// leader or is the only voter.
     async fn transfer(&self, deadline: Instant) -> Result<Option<ReplicaId>, String> {
         loop {
             let status = self.consensus.status().borrow().clone();
@@ -263,7 +264,7 @@ impl Node {
                     return Ok(Some(leader));
                 }
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "there was no time for it".to_owned(),
+                Err(_) => "the shutdown deadline passed".to_owned(),
             };
             if Instant::now() + TRANSFER_RETRY >= deadline {
                 return Err(why);
@@ -272,19 +273,19 @@ impl Node {
         }
     }
 
-    /// Ends the streams of the API, and calls that wait for a decision.
+    /// Closes the API's streams and aborts the calls that wait for a decision.
     pub fn end_streams(&self) {
         self.streams.cancel();
     }
 
-    /// Ends the API's streams and the links. Calls and streams of others are not waited for.
+    /// Closes the API's streams and stops the links, without waiting for clients' calls to complete.
     pub async fn stop(&self) {
         self.end_streams();
         self.links.stop().await;
     }
 }
 
-/// Gauges and health, for ever.
+/// Updates the gauges and the health status periodically. Never returns.
 async fn keep_house(
     consensus: Arc<dyn Consensus>,
     clock: Arc<dyn Clock>,

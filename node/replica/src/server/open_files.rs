@@ -1,17 +1,19 @@
-//! How many clients a replica can serve: each is an open file, and the replica needs some of its own.
+//! Derives the client connection limit from the limit of open files, leaving enough file descriptors for the replica
+//! itself.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Kept for the log, snapshots, the other replicas, front nodes and probes.
+/// The minimum number of file descriptors reserved for the Raft log, snapshots, peers, front nodes and probes.
 const KEPT_MIN: u64 = 448;
 
-/// Most clients, whatever the limit: each costs memory, too.
+/// The upper bound of the connection limit, because each client also uses memory.
 const CLIENTS_MAX: u64 = 20_000;
 
-/// Served however low the limit is.
+/// The lower bound of the connection limit, however few files may be open.
 const CLIENTS_MIN: u64 = 32;
 
-/// Raises this process's limit of open files as far as the system lets it, and returns it. `None`: there is none.
+/// Raises the process's soft limit of open files to the hard limit. Returns the resulting limit, or `None` if
+/// unlimited.
 pub(super) fn raise_limit() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {
@@ -23,7 +25,7 @@ pub(super) fn raise_limit() -> Option<u64> {
     }
 }
 
-/// Most clients at the same time, with this limit of open files.
+/// Returns the maximum number of concurrent clients for a limit of open files.
 pub(super) fn clients(limit: Option<u64>) -> usize {
     let Some(limit) = limit else { return usize::try_from(CLIENTS_MAX).unwrap_or(usize::MAX) };
     let kept = KEPT_MIN.max(limit / 4);

@@ -1,42 +1,43 @@
-//! Whether this replica should be given work. Unlike liveness it depends on the cluster.
+//! Decides whether this replica should receive traffic. Unlike liveness, readiness depends on the rest of the cluster.
 
 use mux_raft::consensus::RaftStatus;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// Entries that a ready replica may be behind what it knows to be committed.
+/// The maximum number of committed entries that a ready replica may have left to apply.
 const APPLY_LAG_MAX: u64 = 1_000;
 
-/// What this replica is asked to do.
+/// The class of calls that readiness is checked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Whatever there is.
+    /// All calls.
     Any,
-    /// What needs no quorum: its status, stale reads, stateless invoices. It must not vanish when no majority answers.
+    /// The calls that need no quorum: status, stale reads and stateless invoices. They must stay available when the
+    /// quorum is lost.
     WithoutQuorum,
 }
 
 impl Work {
-    /// Whether it can be done although this check fails.
+    /// Returns whether these calls can be served even if `check` fails.
     fn does_without(self, check: &str) -> bool {
         self == Self::WithoutQuorum
             && matches!(check, "admitted" | "leader" | "quorum" | "peers" | "reconciled" | "applied")
     }
 }
 
-/// One reason.
+/// The result of one readiness check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// Its name.
+    /// The name of the check.
     pub name: &'static str,
-    /// Passed.
+    /// True if the check passed.
     pub ok: bool,
-    /// What was seen.
+    /// A description of the observed state.
     pub seen: String,
 }
 
-/// Collects the reasons.
+/// The inputs of a replica's readiness checks.
 #[derive(Debug, Default)]
 pub struct Readiness {
     raft: std::sync::OnceLock<watch::Receiver<RaftStatus>>,
@@ -46,51 +47,47 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Consensus has started.
+    /// Registers the Raft status channel once consensus has started.
     pub fn watch_raft(&self, raft: watch::Receiver<RaftStatus>) {
-        // Set once at start; a second call would be a second consensus.
+        // A replica starts consensus only once, so the cell is still empty.
         let _ = self.raft.set(raft);
     }
 
-    /// The API takes calls.
+    /// Records that the API accepts calls.
     pub fn set_serving(&self) {
         self.serving.store(true, Ordering::Relaxed);
     }
 
-    /// HTLCs that LND has yet to speak of after a restoration.
+    /// Sets the number of HTLCs whose state LND has not yet confirmed after a restore.
     pub fn set_in_doubt(&self, htlcs: u64) {
         self.in_doubt.store(htlcs, Ordering::Relaxed);
     }
 
-    /// The replica is about to stop.
+    /// Records that the replica is shutting down.
     pub fn drain(&self) {
         self.draining.store(true, Ordering::Relaxed);
     }
 
-    /// Why this replica stopped for good, if it did: not even alive.
+    /// Returns the fatal error that stopped consensus, if any. Such an error also fails the liveness probe.
     #[must_use]
     pub fn fatal(&self) -> Option<String> {
         self.raft.get().and_then(|raft| raft.borrow().fatal.clone())
     }
 
-    /// All passed that this needs.
+    /// Returns whether all checks that `work` requires pass.
     #[must_use]
     pub fn is_ready_for(&self, work: Work) -> bool {
         self.checks_for(work).iter().all(|check| check.ok)
     }
 
-    /// Every reason that counts for this, passed or not.
+    /// Returns the results of all checks that `work` requires.
     #[must_use]
     pub fn checks_for(&self, work: Work) -> Vec<Check> {
         let mut checks: Vec<Check> =
             self.checks().into_iter().filter(|check| !work.does_without(check.name)).collect();
         if work == Work::WithoutQuorum {
             let applied = self.raft.get().map_or(0, |raft| raft.borrow().applied);
-            checks.push(check(
-                "state",
-                applied > 0,
-                format!("everything up to entry {applied} is known here"),
-            ));
+            checks.push(check("state", applied > 0, format!("applied the Raft log up to entry {applied}")));
         }
         checks
     }
@@ -99,37 +96,43 @@ impl Readiness {
         let draining = self.draining.load(Ordering::Relaxed);
         let serving = self.serving.load(Ordering::Relaxed);
         let mut checks = vec![
-            check("not-draining", !draining, if draining { "about to stop" } else { "no" }.into()),
-            check("api", serving, if serving { "listens" } else { "not started yet" }.into()),
+            check(
+                "not-draining",
+                !draining,
+                if draining { "shutting down" } else { "no shutdown in progress" }.into(),
+            ),
+            check("api", serving, if serving { "listening" } else { "not started yet" }.into()),
         ];
         let Some(raft) = self.raft.get().map(|raft| raft.borrow().clone()) else {
             checks.push(check("consensus", false, "not started yet".into()));
             return checks;
         };
         let fatal = raft.fatal.clone();
-        checks.push(check("consensus", fatal.is_none(), fatal.unwrap_or_else(|| "runs".into())));
+        checks.push(check("consensus", fatal.is_none(), fatal.unwrap_or_else(|| "running".into())));
         let removed = raft.removed.clone();
         checks.push(check("member", removed.is_none(), removed.unwrap_or_else(|| "not removed".into())));
         if let Some(waits) = raft.waits.clone() {
             checks.push(check("admitted", false, waits));
         }
         let leader = match (raft.leader, raft.quorum) {
-            (None, _) => "none known".into(),
+            (None, _) => "no leader is known".into(),
             (Some(id), true) => format!("replica {id}"),
-            (Some(id), false) if id == raft.id => format!("this replica, {id}, but no majority answers it"),
-            (Some(id), false) => format!("it was replica {id}, which is not heard any more"),
+            (Some(id), false) if id == raft.id => {
+                format!("this replica ({id}), but it cannot reach a quorum")
+            }
+            (Some(id), false) => format!("lost contact with the last leader, replica {id}"),
         };
         checks.push(check("leader", raft.leader.is_some() && raft.quorum, leader));
         let quorum = if raft.quorum { "in contact" } else { "out of contact" };
         checks.push(check("quorum", raft.quorum, quorum.into()));
         if !raft.refusals.is_empty() {
-            // With a leader it is the others' business; without one it may be why.
+            // A peer's refusal fails the check only if there is no leader, because it may then be the cause.
             let words = raft.refusals.iter().map(|(id, why)| format!("replica {id} refuses: {why}"));
             checks.push(check("peers", raft.leader.is_some(), words.collect::<Vec<_>>().join("; ")));
         }
         let in_doubt = self.in_doubt.load(Ordering::Relaxed);
         if in_doubt > 0 {
-            let seen = format!("{in_doubt} HTLCs in doubt after a restoration; see muxcli status");
+            let seen = format!("{in_doubt} HTLCs in doubt after a restore; see muxcli status");
             checks.push(check("reconciled", false, seen));
         }
         let lag = raft.committed.saturating_sub(raft.applied);
@@ -137,13 +140,13 @@ impl Readiness {
         checks
     }
 
-    /// For people, in the form of other systems' probes.
+    /// Formats the checks for operators, in the style of Kubernetes' verbose probe output.
     #[must_use]
     pub fn text(&self, work: Work) -> String {
         let mut text = String::new();
         for Check { name, ok, seen } in self.checks_for(work) {
             let sign = if ok { '+' } else { '-' };
-            // Writing to a string cannot fail.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(text, "[{sign}]{name} {}: {seen}", if ok { "ok" } else { "failed" });
         }
         let verdict = if self.is_ready_for(work) { "ready" } else { "not ready" };
@@ -193,7 +196,9 @@ mod tests {
         sender.send_modify(|raft| raft.quorum = false);
         assert_eq!(failed(&readiness), ["leader", "quorum"], "it is dead, or this is the minority");
         assert!(
-            readiness.text(Work::Any).contains("[-]leader failed: it was replica 2"),
+            readiness
+                .text(Work::Any)
+                .contains("[-]leader failed: lost contact with the last leader, replica 2"),
             "{}",
             readiness.text(Work::Any)
         );

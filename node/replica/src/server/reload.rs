@@ -1,11 +1,11 @@
-//! Certificates and macaroons that are exchanged while the replica runs.
+//! Reloads certificates and macaroons that are rotated while the replica runs.
 //!
-//! The files are read every few seconds and at SIGHUP, and compared by content: whether somebody writes them in place
-//! or swaps a symlink, as Kubernetes does, makes no difference. What cannot be used changes nothing: it is reported,
-//! counted, and looked at again.
+//! The replica reads the files every few seconds and on SIGHUP. It compares their contents, so it detects both an
+//! in-place write and a symlink swap, as Kubernetes does it. An invalid file is logged, counted and checked again
+//! later, and the previous version stays in use.
 
 use super::ApiTls;
-use super::reloading::Look;
+use super::reloading::FileCheck;
 use crate::telemetry::{CertificateFile, Expiries};
 use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::network::ServerTls;
@@ -15,39 +15,41 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How often it is looked when certificates end, although nothing was exchanged.
+/// The interval between certificate expiry checks while no file changes.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What can be exchanged, and who uses it.
-pub(super) struct Exchangeable {
-    /// The API's listener, and its files.
+/// The files that can be reloaded, and the components that use them.
+pub(super) struct ReloadTargets {
+    /// The TLS configuration of the API listener, which is loaded from `api_cert` and `api_key`.
     pub(super) api: ServerTls,
     pub(super) api_cert: PathBuf,
     pub(super) api_key: PathBuf,
-    /// Reads the files for the other replicas and uses what is new. False: nothing is.
+    /// Reloads the Raft TLS files. Returns false if they are unchanged.
     pub(super) raft: Box<dyn FnMut() -> Result<bool, String> + Send>,
-    /// Which read their files at every connect.
+    /// Returns the front nodes, whose links read their files on every connect.
     pub(super) front_nodes: Box<dyn Fn() -> Vec<FrontNodeConfig> + Send>,
-    /// Certificates of which it is told when they end.
+    /// Returns the certificates whose expiry is monitored.
     pub(super) ending: Box<dyn Fn() -> Vec<CertificateFile> + Send>,
 }
 
-/// Looks at the files and puts what is new to use. Blocks for a few small files, or for as long as a mount hangs.
+/// Checks the files and applies changes. A check blocks while it reads a few small files, or for as long as a mount
+/// hangs.
 pub(super) struct Reloader {
-    use_of: Exchangeable,
-    /// What was last seen of each set of files, sound or not.
+    targets: ReloadTargets,
+    /// The latest digest of each set of files, valid or not.
     seen: BTreeMap<String, [u8; 32]>,
     expiries: Expiries,
     expiries_at: Option<Instant>,
-    /// What was told of last.
+    /// The certificates whose expiry was last recorded.
     ending: Vec<CertificateFile>,
 }
 
-impl Look for Reloader {
+impl FileCheck for Reloader {
     fn look(&mut self) {
         let news = self.reload();
-        let ending = (self.use_of.ending)();
-        // Front nodes come and go, and the certificates of some are in the log.
+        let ending = (self.targets.ending)();
+        // The list can change without any file changing: front nodes are added and removed, and some have their
+        // certificates in the Raft log.
         let others = ending != self.ending;
         if news || others || self.expiries_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
             self.expiries_at = Some(Instant::now());
@@ -58,10 +60,10 @@ impl Look for Reloader {
 }
 
 impl Reloader {
-    /// Has not looked yet.
-    pub(super) fn new(use_of: Exchangeable) -> Self {
+    /// Creates a reloader without reading any file.
+    pub(super) fn new(targets: ReloadTargets) -> Self {
         Self {
-            use_of,
+            targets,
             seen: BTreeMap::new(),
             expiries: Expiries::default(),
             expiries_at: None,
@@ -69,42 +71,42 @@ impl Reloader {
         }
     }
 
-    /// Whether anything was put to use.
+    /// Reloads all changed files, and returns whether any change was applied.
     fn reload(&mut self) -> bool {
-        // Not short-circuiting: everything is looked at.
+        // `|` does not short-circuit, so all files are checked.
         self.reload_api() | self.reload_raft() | self.reload_lnd()
     }
 
     fn reload_api(&mut self) -> bool {
-        let tls = ApiTls::read(&self.use_of.api_cert, &self.use_of.api_key);
+        let tls = ApiTls::read(&self.targets.api_cert, &self.targets.api_key);
         let first = !self.seen.contains_key("api");
         if !self.is_news("api", &digest_of(&tls)) {
             return false;
         }
-        match tls.and_then(|tls| self.use_of.api.replace(&tls.cert, &tls.key, None)) {
-            // Most likely what was read at the start: nothing to tell.
+        match tls.and_then(|tls| self.targets.api.replace(&tls.cert, &tls.key, None)) {
+            // The first check most likely sees the files that were loaded at startup, so do not log a reload.
             Ok(()) if first => true,
-            outcome => told("api", outcome),
+            outcome => report("api", outcome),
         }
     }
 
     fn reload_raft(&mut self) -> bool {
-        match (self.use_of.raft)() {
+        match (self.targets.raft)() {
             Ok(false) => {
                 self.seen.remove("raft");
                 false
             }
-            Ok(true) => told("raft", Ok(())),
-            // Told once, not every few seconds.
-            Err(why) => self.is_news("raft", &sha256(&[why.as_bytes()])) && told("raft", Err(why)),
+            Ok(true) => report("raft", Ok(())),
+            // Log each distinct error once, not at every check.
+            Err(why) => self.is_news("raft", &sha256(&[why.as_bytes()])) && report("raft", Err(why)),
         }
     }
 
-    /// Links read their files at every connect; here they are only looked at, so that a mistake shows before it is
-    /// needed.
+    /// Validates the front nodes' files, so that a mistake is reported early. The links themselves read the files on
+    /// every connect.
     fn reload_lnd(&mut self) -> bool {
         let mut any = false;
-        for front in (self.use_of.front_nodes)() {
+        for front in (self.targets.front_nodes)() {
             for (at, endpoint) in front.endpoints.iter().enumerate() {
                 let CertificateSource::File(path) = &endpoint.tls_cert else { continue };
                 let sound = |pem: &[u8]| match PinnedCertificates::from_pem(pem) {
@@ -131,8 +133,8 @@ impl Reloader {
             Err(why) => sha256(&[why.as_bytes()]),
         };
         let first = !self.seen.contains_key(what);
-        // The first look has nothing to compare with; the link itself says what is wrong then.
-        self.is_news(what, &digest) && !first && told(what, read.map(drop))
+        // The first check has nothing to compare with. If the file is invalid then, the link reports it.
+        self.is_news(what, &digest) && !first && report(what, read.map(drop))
     }
 
     fn is_news(&mut self, what: &str, digest: &[u8; 32]) -> bool {
@@ -140,15 +142,19 @@ impl Reloader {
     }
 }
 
-fn told(what: &str, outcome: Result<(), String>) -> bool {
+fn report(what: &str, outcome: Result<(), String>) -> bool {
     match outcome {
         Ok(()) => {
-            tracing::info!(what, "reloaded: new connections use it");
+            tracing::info!(what, "file reloaded: new connections use it");
             metrics::counter!("mux_reloads_total").increment(1);
             true
         }
         Err(why) => {
-            tracing::error!(what, why, "cannot be reloaded: what was in use stays in use; correct the file");
+            tracing::error!(
+                what,
+                why,
+                "file cannot be reloaded: the previous version stays in use; correct the file"
+            );
             metrics::counter!("mux_reload_failures_total").increment(1);
             false
         }

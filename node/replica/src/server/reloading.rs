@@ -1,29 +1,29 @@
 use std::future::pending;
 use tokio::task::JoinHandle;
 
-/// What looks at files; takes as long as their mounts do.
-pub(super) trait Look: Send + 'static {
-    /// Looks once.
+/// A blocking check of files, which can hang if their mount hangs.
+pub(super) trait FileCheck: Send + 'static {
+    /// Checks the files once.
     fn look(&mut self);
 }
 
-/// Looks at files in the background: a mount that hangs must not hold up anything else.
-pub(super) struct Reloading<L> {
+/// Runs file checks on a blocking thread, so that a hanging mount blocks nothing else.
+pub(super) struct BackgroundCheck<L> {
     idle: Option<L>,
     busy: Option<JoinHandle<L>>,
-    /// What changed since the look under way passed it is not seen by it.
+    /// True if another check was requested during the current one, which may have missed the change.
     again: bool,
 }
 
-impl<L> Default for Reloading<L> {
+impl<L> Default for BackgroundCheck<L> {
     fn default() -> Self {
         Self { idle: None, busy: None, again: false }
     }
 }
 
-impl<L: Look> Reloading<L> {
-    /// Begins a look; if one is under way, as soon as that has ended. `make`: at first, and after one fell over; looks
-    /// at no file itself.
+impl<L: FileCheck> BackgroundCheck<L> {
+    /// Starts a check, or queues one if a check is running. `make` creates the checker on first use and after a panic,
+    /// and must not read files.
     pub(super) fn begin(&mut self, make: impl FnOnce() -> L) {
         if self.busy.is_some() {
             self.again = true;
@@ -40,12 +40,12 @@ impl<L: Look> Reloading<L> {
         }));
     }
 
-    /// Waits for the end of the look under way; for ever if there is none. May be dropped and called again.
+    /// Waits for the running check to finish, or forever if there is none. Cancel-safe.
     pub(super) async fn ended(&mut self) {
         let Some(busy) = self.busy.as_mut() else { return pending().await };
         let looked = busy.await;
         self.busy = None;
-        // One that fell over is made anew; the panic hook has told of it.
+        // If the check panicked, the next run creates a new checker. The panic hook has already logged the panic.
         self.idle = looked.ok();
         if std::mem::take(&mut self.again)
             && let Some(looking) = self.idle.take()
@@ -63,16 +63,16 @@ mod tests {
     use std::sync::{Arc, mpsc};
     use std::time::Duration;
 
-    /// Longer than anything here takes, unless it hangs.
+    /// A timeout that only a hanging test reaches.
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// Looks as long as the test wants.
+    /// A file check that blocks until the test releases it.
     struct Mount {
         begun: Arc<AtomicUsize>,
         go_on: mpsc::Receiver<bool>,
     }
 
-    impl Look for Mount {
+    impl FileCheck for Mount {
         fn look(&mut self) {
             self.begun.fetch_add(1, Ordering::SeqCst);
             let sound = self.go_on.recv_timeout(PATIENCE).expect("the test lets it go on");
@@ -94,12 +94,12 @@ mod tests {
         tokio::time::timeout(PATIENCE, all).await.expect("the look begins");
     }
 
-    // One thread: whatever blocks it holds up the test.
+    // The runtime has one thread, so a check that blocked it would hang the test.
     #[tokio::test]
     async fn a_look_that_hangs_holds_up_nothing_and_what_was_asked_meanwhile_is_one_look_after_it() {
         let begun = Arc::default();
         let (mount, let_go) = mount(&begun);
-        let mut reloading = Reloading::default();
+        let mut reloading = BackgroundCheck::default();
         reloading.begin(|| mount);
         until_begun(&begun, 1).await;
         for _ in 0..100 {
@@ -122,7 +122,7 @@ mod tests {
     async fn after_a_look_that_fell_over_there_is_another() {
         let begun = Arc::default();
         let (mount_1, let_go) = mount(&begun);
-        let mut reloading = Reloading::default();
+        let mut reloading = BackgroundCheck::default();
         reloading.begin(|| mount_1);
         let_go.send(false).unwrap();
         tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("it ends");

@@ -1,4 +1,4 @@
-//! From a configuration to a running replica, and back.
+//! Runs a replica process, from its configuration to its shutdown.
 
 use super::ApiTls;
 use super::Disguise;
@@ -6,8 +6,8 @@ use super::grpc::ApiServer;
 use super::node::{Node, NodeConfig, NodeEnd};
 use super::open_files;
 use super::readiness::Readiness;
-use super::reload::{Exchangeable, Reloader};
-use super::reloading::Reloading;
+use super::reload::{ReloadTargets, Reloader};
+use super::reloading::BackgroundCheck;
 use super::settings;
 use super::{HttpServer, router};
 use crate::NodeWiring;
@@ -30,47 +30,47 @@ use tokio::signal::unix::Signal;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// How often gauges of the process are brought up to date: Prometheus asks more rarely.
+/// The interval between updates of the process gauges, which is shorter than a usual Prometheus scrape interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Connections of the web server that passes wallets on.
+/// The connection limit of the LNURL listener, which a reverse proxy forwards wallets' requests to.
 const WALLETS_MAX: usize = 128;
 
-/// How often files that can be exchanged are looked at.
+/// The interval between checks for rotated certificates and macaroons.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// For closing everything, once it is handed over or there is no more time for that.
+/// The timeouts for stopping each component, after the handover has finished or timed out.
 const API_STOP_MAX: Duration = Duration::from_secs(1);
 const LINKS_STOP_MAX: Duration = Duration::from_secs(1);
 const REPLICA_STOP_MAX: Duration = Duration::from_secs(1);
 const HTTP_STOP_MAX: Duration = Duration::from_millis(300);
 
-/// Those together, and a little for the process's own end.
+/// The sum of the stop timeouts, plus a margin for the process to exit.
 const CLOSING_MAX: Duration = Duration::from_millis(3_900);
 
-/// Kept back of the time that a shutdown may take, for the process's own end.
+/// The part of the grace period that is reserved for the process to exit.
 const LIMIT_RESERVE: Duration = Duration::from_millis(300);
 
-/// Why a replica did not run, or does not any more.
+/// The reason why a replica failed to start or stopped running.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The operator must correct something; nothing was started.
+    /// The operator must correct the configuration. The replica did not start.
     #[error("{0}")]
     Config(String),
-    /// It cannot go on.
+    /// The replica hit a fatal error.
     #[error("{0}")]
     Fatal(String),
-    /// It is to be started again at once: it is another replica from now on.
+    /// The process must be restarted immediately, because it continues under a new replica ID.
     #[error("{0}")]
     Again(String),
 }
 
-/// Runs a replica until it is told to stop (Ok) or cannot go on.
+/// Runs a replica until it is shut down gracefully or fails.
 ///
 /// # Errors
-/// [`RunError`]
+/// The replica failed to start, hit a fatal error or must be restarted: see [`RunError`].
 pub async fn run(config: Config, disguise: Disguise) -> Result<(), RunError> {
-    // First of all: from here on a signal ends the replica in order.
+    // Install the signal handlers first, so that from here on a signal causes a graceful shutdown.
     let signal = shutdown::on_signal().map_err(|error| RunError::Fatal(error.to_string()))?;
     let mut signal = Box::pin(signal);
     let hangup = shutdown::on_hangup().map_err(|error| RunError::Fatal(error.to_string()))?;
@@ -85,7 +85,7 @@ pub async fn run(config: Config, disguise: Disguise) -> Result<(), RunError> {
     running.until(signal, hangup).await
 }
 
-async fn start(config: Config, disguise: Disguise) -> Result<Running, RunError> {
+async fn start(config: Config, disguise: Disguise) -> Result<RunningReplica, RunError> {
     let metrics = telemetry::install_metrics().map_err(RunError::Fatal)?;
     let seed =
         ClusterSeed::load(&config.cluster.seed_file).map_err(|error| RunError::Config(error.to_string()))?;
@@ -125,7 +125,7 @@ async fn start(config: Config, disguise: Disguise) -> Result<Running, RunError> 
     let lnurl = match lnurl_listener {
         Some(listener) => {
             let pages = lnurl::router(payees, node.issuer(), pages_clock);
-            tracing::info!(address = %config.lnurl.listen, domain = config.lnurl.domain, "Lightning addresses are served");
+            tracing::info!(address = %config.lnurl.listen, domain = config.lnurl.domain, "serving Lightning addresses");
             let served = HttpServer::start_as(("lnurl", WALLETS_MAX), listener, pages);
             Some(served.map_err(|error| RunError::Fatal(error.to_string()))?)
         }
@@ -141,22 +141,22 @@ async fn start(config: Config, disguise: Disguise) -> Result<Running, RunError> 
         raft = %config.raft.listen,
         clients_max = clients,
         open_files_max = open_files,
-        "replica runs"
+        "replica started"
     );
-    Ok(Running { config, replica, node, api, http, lnurl, metrics })
+    Ok(RunningReplica { config, replica, node, api, http, lnurl, metrics })
 }
 
-/// For `muxd check-config`.
+/// Records in the data directory which replica owns it, for `muxd check-config`.
 async fn note_owner(config: &Config) {
     let (owner, dir) = (Owner::of(config), config.raft.data_dir.clone());
     let noted = tokio::task::spawn_blocking(move || owner.note(&dir)).await;
     if let Err(error) = noted.map_err(std::io::Error::other).and_then(|noted| noted) {
-        tracing::warn!(%error, "cannot note whose data directory this is");
+        tracing::warn!(%error, "cannot record the owner of the data directory");
     }
 }
 
-/// Everything that runs.
-struct Running {
+/// The components of a running replica.
+struct RunningReplica {
     config: Config,
     replica: Arc<Replica>,
     node: Node,
@@ -166,15 +166,15 @@ struct Running {
     metrics: metrics_exporter_prometheus::PrometheusHandle,
 }
 
-impl Running {
-    /// Watches until a signal or a fatal end.
+impl RunningReplica {
+    /// Supervises the replica until a signal, a drain, its removal or a fatal error.
     async fn until(
         mut self,
         mut signal: impl Future<Output = &'static str> + Unpin,
         mut hangup: Signal,
     ) -> Result<(), RunError> {
         let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
-        let mut reloading = Reloading::default();
+        let mut reloading = BackgroundCheck::default();
         let mut reload = tokio::time::interval(RELOAD_INTERVAL);
         let stopped = self.replica.clone();
         let stopped = stopped.stopped();
@@ -204,7 +204,7 @@ impl Running {
                 }
                 _ = reload.tick() => reloading.begin(|| self.reloader()),
                 Some(()) = hangup.recv() => {
-                    tracing::info!("SIGHUP: looking at certificates and macaroons");
+                    tracing::info!("SIGHUP: reloading certificates and macaroons");
                     reloading.begin(|| self.reloader());
                 }
                 () = reloading.ended() => {}
@@ -219,7 +219,7 @@ impl Running {
         let (replica, links) = (Arc::clone(&self.replica), self.node.links());
         let own = settings::certificates(&self.config);
         let reached = self.node.links();
-        Reloader::new(Exchangeable {
+        Reloader::new(ReloadTargets {
             api: self.api.tls(),
             api_cert: self.config.api.tls_cert.clone(),
             api_key: self.config.api.tls_key.clone(),
@@ -232,13 +232,13 @@ impl Running {
         })
     }
 
-    /// In order, and in time.
+    /// Shuts the replica down gracefully within `grace`.
     async fn stop(self, grace: Duration, report: Option<oneshot::Sender<DrainReport>>) {
         let deadline = Instant::now() + grace.saturating_sub(CLOSING_MAX);
         shutdown::arm_hard_limit(grace.saturating_sub(LIMIT_RESERVE), EXIT_FATAL);
         let handed_over = self.node.hand_over(deadline).await;
         if let Some(report) = report {
-            // The asker may be gone.
+            // The client that requested the drain may have disconnected.
             let _ = report.send(handed_over);
         }
         self.node.end_streams();
@@ -270,7 +270,7 @@ fn start_error(error: StartError) -> RunError {
     }
 }
 
-/// An error with its causes: transports hide what matters in the last one.
+/// Formats an error with its causes, because transport errors put the useful detail in the innermost cause.
 pub(super) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

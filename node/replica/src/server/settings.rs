@@ -1,10 +1,10 @@
-//! The configuration in the words of the parts that are started.
+//! Converts the replica's configuration to the settings of its components.
 
 use crate::config::{Config, FrontNode, Webhooks};
 use crate::founding_order::{ENDED, founding};
 use crate::link::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 use crate::telemetry::CertificateFile;
-use crate::webhook::{self, Allowed, Rules, Sender, SystemNetwork};
+use crate::webhook::{self, Allowed, DeliveryPolicy, Sender, SystemNetwork};
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::replica::{ReplicaConfig, SnapshotConfig, Timing, TlsPaths};
 use mux_raft::text_file::read_pem;
@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For consensus: what a configuration says to it.
+/// Returns the consensus settings for a configuration.
 #[must_use]
 pub fn replica(config: &Config, keys: &ClusterKeys) -> ReplicaConfig {
     let (cluster, raft) = (&config.cluster, &config.raft);
@@ -27,7 +27,7 @@ pub fn replica(config: &Config, keys: &ClusterKeys) -> ReplicaConfig {
         data_dir: raft.data_dir.clone(),
         listen: raft.listen,
         initial_members: cluster.initial_members.clone(),
-        // What is wrong with it was told before; without an order a replica only waits.
+        // An invalid bootstrap marker has already been reported. Without a marker, the replica only waits.
         founding: founding(cluster.founding_order.as_deref(), &cluster.seed_file).unwrap_or(ENDED),
         tls: TlsPaths {
             ca: raft.tls_ca.clone(),
@@ -46,11 +46,11 @@ pub fn replica(config: &Config, keys: &ClusterKeys) -> ReplicaConfig {
     }
 }
 
-/// For the links.
+/// Returns the link settings for a configuration.
 pub(super) fn links(config: &Config, keys: &ClusterKeys) -> LinksConfig {
     let links = &config.links;
     let mut taken = BTreeSet::new();
-    // In the order of the keys, not of the file: every replica must give the same scids.
+    // Sort by public key, not by file order, so that every replica assigns the same SCIDs.
     let mut nodes: Vec<&FrontNode> = config.front_nodes.iter().collect();
     nodes.sort_by_key(|node| node.pubkey);
     let front_nodes = nodes.into_iter().map(|node| {
@@ -93,10 +93,10 @@ fn front_node(node: &FrontNode, scid: u64) -> FrontNodeConfig {
     }
 }
 
-/// For webhooks.
+/// Returns the webhook settings for a configuration.
 ///
 /// # Errors
-/// A text: the authorities cannot be read.
+/// The CA certificates in `webhooks.tls_ca` cannot be read.
 pub(super) fn webhooks(config: &Webhooks) -> Result<webhook::Setup, String> {
     let wrong = |path: &Path, error: String| format!("webhooks.tls_ca: {}: {error}", path.display());
     let authorities = match &config.tls_ca {
@@ -106,10 +106,13 @@ pub(super) fn webhooks(config: &Webhooks) -> Result<webhook::Setup, String> {
     let sender = Sender::new(Allowed(config.allow.clone()), authorities.as_deref(), Arc::new(SystemNetwork))
         .map_err(|error| wrong(config.tls_ca.as_deref().unwrap_or_else(|| Path::new("")), error))?;
     let give_up_after = Duration::from_secs(config.give_up_after_secs);
-    Ok(webhook::Setup { sender: Arc::new(sender), rules: Rules { give_up_after, ..Rules::default() } })
+    Ok(webhook::Setup {
+        sender: Arc::new(sender),
+        rules: DeliveryPolicy { give_up_after, ..DeliveryPolicy::default() },
+    })
 }
 
-/// This replica's own, for the alarm on their end.
+/// Returns this replica's own certificates, for expiry monitoring.
 pub(super) fn certificates(config: &Config) -> Vec<CertificateFile> {
     let own =
         [("api", &config.api.tls_cert), ("raft", &config.raft.tls_cert), ("raft-ca", &config.raft.tls_ca)];
@@ -117,12 +120,12 @@ pub(super) fn certificates(config: &Config) -> Vec<CertificateFile> {
     own.map(|(name, path)| CertificateFile { name, source: path.clone().into() }).collect()
 }
 
-/// The same of front nodes.
+/// Returns the front nodes' certificates, for expiry monitoring.
 pub(super) fn lnd_certificates(nodes: Vec<FrontNodeConfig>) -> Vec<CertificateFile> {
     let lnd = nodes.into_iter().flat_map(|node| {
         let first = format!("lnd-{}", node.alias);
         let sources = (1..).zip(node.endpoints.into_iter().map(|endpoint| endpoint.tls_cert));
-        // Standbys have certificates of their own.
+        // Standby endpoints have their own certificates.
         sources.map(move |(number, source)| {
             let name = if number == 1 { first.clone() } else { format!("{first}-{number}") };
             CertificateFile { name, source }

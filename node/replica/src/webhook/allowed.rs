@@ -1,4 +1,4 @@
-//! Which addresses may be connected to.
+//! Decides which IP addresses a replica may send webhooks to.
 
 use crate::ip_network::Network;
 use ipnet::{Ipv4Net, Ipv6Net};
@@ -12,13 +12,13 @@ const fn v6(a: u16, b: u16, prefix: u8) -> Ipv6Net {
     Ipv6Net::new_assert(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0), prefix)
 }
 
-/// IPv4 networks that are not the public internet (IANA's registry of special-purpose addresses, and multicast).
+/// The non-public IPv4 ranges: IANA's special-purpose addresses, and multicast.
 const SPECIAL_V4: [Ipv4Net; 17] = [
     v4(0, 0, 0, 8),
     v4(10, 0, 0, 8),
     v4(100, 64, 0, 10),
     v4(127, 0, 0, 8),
-    // With the metadata services of most clouds.
+    // Link-local, which includes the metadata services of most clouds.
     v4(169, 254, 0, 16),
     v4(172, 16, 0, 12),
     v4(192, 0, 0, 24),
@@ -30,22 +30,23 @@ const SPECIAL_V4: [Ipv4Net; 17] = [
     v4(203, 0, 113, 24),
     v4(224, 0, 0, 4),
     v4(240, 0, 0, 4),
-    // Azure's machines find their host here, although the address looks public.
+    // Azure VMs reach their host at this address, although it looks public.
     Ipv4Net::new_assert(Ipv4Addr::new(168, 63, 129, 16), 32),
     Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32),
 ];
 
-/// All public IPv6 addresses are in here …
+/// The range that contains all public IPv6 addresses.
 const GLOBAL_V6: Ipv6Net = v6(0x2000, 0, 3);
 
-/// … and these are not public: Teredo and other protocols, documentation, 6to4.
+/// The non-public ranges within [`GLOBAL_V6`]: Teredo and other protocol assignments, documentation and 6to4.
 const SPECIAL_V6: [Ipv6Net; 4] =
     [v6(0x2001, 0, 23), v6(0x2001, 0xdb8, 32), v6(0x2002, 0, 16), v6(0x3fff, 0, 20)];
 
-/// Behind this prefix a translator (NAT64, RFC 6052) has the whole of IPv4.
+/// The NAT64 prefix (RFC 6052), through which every IPv4 address is reachable.
 const TRANSLATED: Ipv6Net = v6(0x64, 0xff9b, 96);
 
-/// The address that is reached in the end: an IPv4 address in the clothes of IPv6 is judged as what it is.
+/// Returns the effective destination: the embedded IPv4 address for an IPv4-mapped or NAT64 address, otherwise
+/// `address` itself.
 fn reached(address: IpAddr) -> IpAddr {
     let IpAddr::V6(v6) = address else { return address };
     if let Some(v4) = v6.to_ipv4_mapped() {
@@ -67,15 +68,15 @@ fn is_public(address: IpAddr) -> bool {
     }
 }
 
-/// Where webhooks may go beside public addresses, by the operator's word.
+/// The networks in `webhooks.allow`, which may receive webhooks even if they are private or use plain HTTP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Allowed(pub Vec<Network>);
 
 impl Allowed {
-    /// Whether this address may be connected to.
+    /// Checks whether a webhook may be sent to `address`.
     ///
     /// # Errors
-    /// Why not, with what the operator could do.
+    /// The address is outside the allowed networks, and it is not public or the connection is not encrypted.
     pub fn judge(&self, address: IpAddr, is_encrypted: bool) -> Result<(), String> {
         let reached = reached(address);
         if self.0.iter().any(|network| network.contains(reached) || network.contains(address)) {
@@ -83,13 +84,13 @@ impl Allowed {
         }
         if !is_public(reached) {
             return Err(format!(
-                "{address} is no public address: if webhooks may go there, put its network into webhooks.allow of every replica"
+                "{address} is not a public address; to send webhooks to it, add its network to webhooks.allow on every replica"
             ));
         }
         if !is_encrypted {
             return Err(format!(
-                "{address} is reached over the internet, where http:// is read and changed by others: use https://, or put its \
-                 network into webhooks.allow of every replica"
+                "{address} is a public address, and http:// traffic to it can be read and modified; use https://, or add its \
+                 network to webhooks.allow on every replica"
             ));
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Calls of LND that a replica does not serve: routing, channels, the wallet. The answer says which nodes do.
+//! Rejects LND's RPCs that a replica does not serve (routing, channels, wallet) with an error that lists the front
+//! nodes.
 
 use crate::api::context::Context;
 use crate::rpc::{self, LND_PACKAGES};
@@ -8,10 +9,10 @@ use axum::response::Response;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
-/// Longest name of a call that is repeated to its caller.
+/// The longest method name that is echoed in the error, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Lets every call pass but those of LND that nobody serves here.
+/// Responds with UNIMPLEMENTED to LND's RPCs that a replica does not serve, and passes all other calls on.
 pub(crate) async fn answer_elsewhere(
     State(context): State<Arc<Context>>,
     request: Request,
@@ -33,9 +34,9 @@ fn not_served(context: &Context, call: &str) -> Status {
     let mut names: Vec<String> =
         context.read(|state| state.front_nodes().map(|front| front.alias.clone()).collect());
     names.sort_unstable();
-    let whom = if names.is_empty() { "there is none yet".into() } else { names.join(", ") };
+    let whom = if names.is_empty() { "none has been added yet".into() } else { names.join(", ") };
     let text = format!(
-        "{call} is not served here: this cluster receives payments and has neither channels nor a wallet of its own; ask one of \
+        "{call} is not served here: this cluster receives payments and has neither channels nor a wallet of its own; call one of \
              its front nodes ({whom})"
     );
     Status::new(Code::Unimplemented, text)

@@ -1,7 +1,7 @@
 use super::*;
 use axum::body::Body;
 use mux_raft::consensus::{Committed, ProposeError, RaftStatus, StateCell};
-use mux_raft::local::{LocalConsensus, Weather};
+use mux_raft::local::{LocalConsensus, SimulatedOutcome};
 use mux_raft::machine::{Command, RequestId};
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,7 +52,7 @@ impl Consensus for Follower {
     fn leave(&self) {}
 }
 
-fn replica(weather: Weather, lag_ms: u64) -> axum::Router {
+fn replica(weather: SimulatedOutcome, lag_ms: u64) -> axum::Router {
     let local = LocalConsensus::new(1, 0);
     local.set_weather(weather);
     let follower = Follower { local, lag: Duration::from_millis(lag_ms), read_index: AtomicU64::new(0) };
@@ -64,7 +64,7 @@ fn replica(weather: Weather, lag_ms: u64) -> axum::Router {
 
 async fn call(replica: &axum::Router, path: &str, id: u64) -> Code {
     let request = http::Request::post(path).header(TIMEOUT_HEADER, "5S");
-    let request = request.extension(RevocableKey { id, dialect: Dialect::Own }).body(Body::empty()).unwrap();
+    let request = request.extension(RevocableKey { id, style: ErrorStyle::Own }).body(Body::empty()).unwrap();
     let response = replica.clone().oneshot(request).await.unwrap();
     Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code())
 }
@@ -73,7 +73,7 @@ async fn call(replica: &axum::Router, path: &str, id: u64) -> Code {
 async fn a_replica_that_is_behind_does_not_accept_a_revoked_macaroon() {
     for path in [SETTLE, STATELESS] {
         for (lag_ms, code) in [(100, Code::Unauthenticated), (60_000, Code::Unavailable)] {
-            let replica = replica(Weather::Fair, lag_ms);
+            let replica = replica(SimulatedOutcome::Fair, lag_ms);
             sleep(STARTUP).await;
             assert_eq!(call(&replica, path, KEY).await, code, "{path}");
         }
@@ -82,7 +82,7 @@ async fn a_replica_that_is_behind_does_not_accept_a_revoked_macaroon() {
 
 #[tokio::test(start_paused = true)]
 async fn one_barrier_serves_calls_until_its_lease_expires() {
-    let replica = replica(Weather::Fair, 100);
+    let replica = replica(SimulatedOutcome::Fair, 100);
     for (pause, waits) in [(Duration::ZERO, true), (Duration::ZERO, false), (REVOCATION_LEASE, true)] {
         sleep(pause).await;
         let started = Instant::now();
@@ -93,7 +93,7 @@ async fn one_barrier_serves_calls_until_its_lease_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_only_calls_that_need_none_are_served() {
-    let replica = replica(Weather::NoQuorum, 0);
+    let replica = replica(SimulatedOutcome::NoQuorum, 0);
     assert_eq!(call(&replica, STATELESS, KEY).await, Code::Unavailable, "the leader may still connect");
     sleep(STARTUP).await;
     assert_eq!(call(&replica, STATELESS, KEY).await, Code::Ok);

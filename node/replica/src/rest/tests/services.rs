@@ -1,4 +1,5 @@
-//! Services whose answers follow from the request: the same that stood behind LND's gateway when its answers were recorded.
+//! Stub services whose responses depend only on the request. The same stubs ran behind LND's gateway when its responses
+//! were recorded.
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use mux_proto::lndapi::invoicesrpc::invoices_server::{Invoices, InvoicesServer};
@@ -17,12 +18,12 @@ type Answer<T> = Result<Response<T>, Status>;
 type Stream<T> = BoxStream<'static, Result<T, Status>>;
 
 #[derive(Clone, Copy)]
-pub(super) struct Fixed;
+pub(super) struct StubServices;
 
 pub(super) fn routes() -> Routes {
-    Routes::new(LightningServer::new(Fixed))
-        .add_service(StateServer::new(Fixed))
-        .add_service(InvoicesServer::new(Fixed))
+    Routes::new(LightningServer::new(StubServices))
+        .add_service(StateServer::new(StubServices))
+        .add_service(InvoicesServer::new(StubServices))
 }
 
 fn answer<T>(message: T) -> Answer<T> {
@@ -54,7 +55,7 @@ fn invoice(memo: &str) -> Invoice {
 }
 
 #[tonic::async_trait]
-impl Lightning for Fixed {
+impl Lightning for StubServices {
     async fn get_info(&self, request: Request<GetInfoRequest>) -> Answer<GetInfoResponse> {
         let mut seen: Vec<String> = ["macaroon", "other", "idempotency-key"]
             .iter()
@@ -198,7 +199,7 @@ impl Lightning for Fixed {
 }
 
 #[tonic::async_trait]
-impl State for Fixed {
+impl State for StubServices {
     type SubscribeStateStream = Stream<SubscribeStateResponse>;
 
     async fn subscribe_state(
@@ -215,7 +216,7 @@ impl State for Fixed {
 }
 
 #[tonic::async_trait]
-impl Invoices for Fixed {
+impl Invoices for StubServices {
     type SubscribeSingleInvoiceStream = Stream<Invoice>;
 
     async fn subscribe_single_invoice(

@@ -1,7 +1,7 @@
 use super::*;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use mux_raft::machine::model::FrontNodePolicy;
-use mux_raft::network::{Guests, tls_incoming};
+use mux_raft::network::{ConnectionLimiter, tls_incoming};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::EndpointConfig;
 use parking_lot::Mutex;
@@ -13,16 +13,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_stream::StreamExt as _;
 
-/// Certificate and key, PEM.
+/// A certificate and its key, in PEM.
 type Pair = (String, String);
 
 struct Rig {
     dir: TempDir,
     reloader: Reloader,
     api: ServerTls,
-    /// What reading the files for the other replicas comes to, in turn; at last nothing is new.
+    /// The results of successive Raft TLS reloads. When the queue is empty, the files count as unchanged.
     raft: Arc<Mutex<VecDeque<Result<bool, String>>>>,
-    /// Whose end is watched.
+    /// The certificates whose expiry is monitored.
     ending: Arc<Mutex<Vec<CertificateFile>>>,
     recorder: PrometheusRecorder,
     metrics: PrometheusHandle,
@@ -35,7 +35,7 @@ fn pair() -> Pair {
 }
 
 impl Rig {
-    /// With these in the files, and an LND's certificate and macaroon beside them.
+    /// Writes the API's certificate and key, and an LND certificate and macaroon, to a temporary directory.
     fn new((cert, key): &Pair) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
@@ -58,7 +58,7 @@ impl Rig {
         let ending = Arc::new(Mutex::new(ending));
         let watched = Arc::clone(&ending);
         let outcomes = Arc::clone(&raft);
-        let reloader = Reloader::new(Exchangeable {
+        let reloader = Reloader::new(ReloadTargets {
             api: api.clone(),
             api_cert: at("api.pem"),
             api_key: at("api.key"),
@@ -75,25 +75,26 @@ impl Rig {
         std::fs::write(self.dir.path().join(name), content).unwrap();
     }
 
-    /// Looks, and tells how much was ever put to use, and how much could not be.
+    /// Runs one check, and returns the total counts of successful and failed reloads.
     fn look(&mut self) -> (u64, u64) {
         metrics::with_local_recorder(&self.recorder, || self.reloader.look());
         (self.value("reloads_total"), self.value("reload_failures_total"))
     }
 
-    /// Of a metric, named without its prefix: the catalogue's tests look for those that are written.
+    /// Returns a metric's value. `name` omits the prefix, because the metric catalogue's tests search the source for
+    /// full names.
     fn value(&self, name: &str) -> u64 {
         let (name, page) = (["mux", name].join("_"), self.metrics.render());
         let line = page.lines().find_map(|line| line.strip_prefix(&name)?.rsplit_once(' '));
         line.map_or(0, |(_, value)| value.parse().unwrap())
     }
 
-    /// Whether a new connection is shown this certificate.
+    /// Returns whether the server presents this certificate to a new connection.
     async fn shows(&self, (cert, _): &Pair) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let patience = Duration::from_secs(20);
-        let guests = Guests::new("test", 1, patience);
+        let guests = ConnectionLimiter::new("test", 1, patience);
         let mut incoming = tls_incoming(listener, self.api.clone(), guests, patience);
         tokio::spawn(async move { while incoming.next().await.is_some() {} });
         let config = PinnedCertificates::from_pem(cert.as_bytes()).unwrap().client_config().unwrap();
@@ -147,7 +148,7 @@ async fn a_symlink_that_is_swapped_is_an_exchange() {
         std::fs::write(dir.join(version).join("api.pem"), &pair.0).unwrap();
         std::fs::write(dir.join(version).join("api.key"), &pair.1).unwrap();
     }
-    // As Kubernetes does: files point into a directory, which is exchanged as a whole.
+    // Mimic Kubernetes: the files are symlinks into a directory that is swapped atomically.
     std::os::unix::fs::symlink("v1", dir.join("..data")).unwrap();
     for file in ["api.pem", "api.key"] {
         std::fs::remove_file(dir.join(file)).unwrap();
@@ -210,7 +211,7 @@ fn the_certificate_of_a_front_node_that_is_added_is_watched_from_the_next_look_o
     rig.look();
     let series = "certificate=\"lnd-carol\"";
     assert!(!rig.metrics.render().contains(series));
-    // As `front-node add` brings it: no file changes.
+    // `front-node add` adds a certificate without changing any file.
     let carol = CertificateFile { name: "lnd-carol".into(), source: CertificateSource::Log(pair().0) };
     rig.ending.lock().push(carol);
     assert_eq!(rig.look(), (0, 0), "nothing is reloaded");

@@ -1,11 +1,11 @@
-//! LND's calls about one node: its channels, its routing, its wallet. The services say which node to ask; here is only what they
-//! are asked for.
+//! The REST routes of LND's RPCs that a replica does not serve (channels, routing, wallet). The gateway forwards them
+//! to the gRPC services, whose error lists the front nodes.
 
 use super::table::{Rule, rule};
 use crate::rpc::Verb;
 
-/// All that LND's clients may try.
-pub(super) const ELSEWHERE: &[Rule] = &[
+/// The routes of the unserved RPCs.
+pub(super) const UNSERVED: &[Rule] = &[
     rule(Verb::Get, "/v1/transactions", "lnrpc.Lightning/GetTransactions"),
     rule(Verb::Get, "/v1/transactions/fee", "lnrpc.Lightning/EstimateFee"),
     rule(Verb::Post, "/v1/transactions", "lnrpc.Lightning/SendCoins"),

@@ -1,8 +1,8 @@
-//! From an HTTP request to the call that it asks for.
+//! Parses an HTTP request into an RPC and its input.
 
-use super::call::{BODY_BYTES_MAX, Given, too_large};
+use super::call::{BODY_BYTES_MAX, CallInput, too_large};
 use super::refusal::Refusal;
-use super::table::{self, Found};
+use super::table::{self, RouteMatch};
 use super::{Call, fields, url};
 use axum::body::Body;
 use axum::http::header::CONTENT_LENGTH;
@@ -12,34 +12,34 @@ use prost_reflect::DynamicMessage;
 use std::time::Duration;
 use tonic::Code;
 
-/// Longest path with its query: twice what the longest payment request has.
+/// The limit for the path and query together, in bytes: twice the length of the longest payment request.
 const URL_BYTES_MAX: usize = 16 << 10;
 
-/// What a request asks for.
-pub(super) enum Asked<'a> {
-    /// This call, and what it is given.
-    Call(&'a Call, Given),
-    /// This one (`service/method`), which no replica answers.
-    Elsewhere(&'static str),
+/// The RPC that an HTTP request maps to.
+pub(super) enum Target<'a> {
+    /// An RPC that the replica serves, with its input.
+    Call(&'a Call, CallInput),
+    /// An RPC (`service/method`) that only an LND node serves.
+    Unserved(&'static str),
 }
 
-/// The call, of all `calls` (in the order of [`table::rules`]), and what it is given.
+/// Finds the request's RPC in `calls`, which must be in the order of [`table::rules`], and prepares its input.
 ///
 /// # Errors
-/// There is none, or its fields cannot be read.
-pub(super) fn asked<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<Asked<'a>, Refusal> {
+/// No route matches, the request is too large, or a field in the URL is invalid.
+pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<Target<'a>, Refusal> {
     let query = parts.uri.query().unwrap_or_default();
     if parts.uri.path().len().saturating_add(query.len()) > URL_BYTES_MAX {
-        let text = format!("a URL may have {URL_BYTES_MAX} bytes");
+        let text = format!("the URL exceeds the limit of {URL_BYTES_MAX} bytes");
         return Err(Refusal::unreadable(text).with_http(StatusCode::URI_TOO_LONG));
     }
     let path = url::unescape(parts.uri.path(), false).map_err(Refusal::unreadable)?;
     let nothing = || Refusal::new(Code::NotFound, "Not Found");
     let (place, in_path) = match table::find(parts.method.as_str(), &path) {
-        Found::Call(place, in_path) => (place, in_path),
-        Found::Elsewhere(call) => return Ok(Asked::Elsewhere(call)),
-        Found::OtherMethod => return Err(Refusal::new(Code::Unimplemented, "Method Not Allowed")),
-        Found::Nothing => return Err(nothing()),
+        RouteMatch::Call(place, in_path) => (place, in_path),
+        RouteMatch::Unserved(call) => return Ok(Target::Unserved(call)),
+        RouteMatch::OtherMethod => return Err(Refusal::new(Code::Unimplemented, "Method Not Allowed")),
+        RouteMatch::Nothing => return Err(nothing()),
     };
     let call = calls.get(place).ok_or_else(nothing)?;
     let kind = call.method.input();
@@ -48,21 +48,21 @@ pub(super) fn asked<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<
         if length.is_some_and(|length: u64| length > BODY_BYTES_MAX as u64) {
             return Err(too_large());
         }
-        return Ok(Asked::Call(call, Given::Body(body, kind)));
+        return Ok(Target::Call(call, CallInput::Body(body, kind)));
     }
     let mut message = DynamicMessage::new(kind);
     for (name, text) in &in_path {
         fields::from_path(&mut message, name, text).map_err(Refusal::unreadable)?;
     }
     fields::from_query(&mut message, query, &in_path).map_err(Refusal::unreadable)?;
-    Ok(Asked::Call(call, Given::Message(message)))
+    Ok(Target::Call(call, CallInput::Message(message)))
 }
 
-/// How long the caller wants to wait, from the header that gRPC has for it.
+/// Returns the client's timeout from the `grpc-timeout` header.
 ///
 /// # Errors
-/// It cannot be read.
-pub(super) fn patience(headers: &HeaderMap) -> Result<Option<Duration>, Refusal> {
+/// The header is invalid.
+pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Refusal> {
     let Some(header) = headers.get("grpc-timeout") else { return Ok(None) };
     let text = header.to_str().unwrap_or_default();
     let wrong = || Refusal::unreadable(format!("invalid grpc-timeout: {text}"));
