@@ -1,9 +1,10 @@
-//! The client API: the multiplexer's own `mux.v1`, LND's (`lnd`), and lnmux-compatible `lnmux.Service`, over gRPC with TLS.
+//! The client API over gRPC with TLS: the native `mux.v1`, the LND-compatible services (`lnd`) and `lnmux.Service`.
 //!
-//! Any replica serves any call: writes go through consensus, reads wait for a read barrier unless they ask
-//! for stale ones. One file per call (or pair of calls). A preimage is only ever put into an answer when the
-//! invoice is decided in this replica's applied state (promise 1 of the design); `view` is the one place
-//! that does it, but for `lnmux.return_preimage`, which an operator has to ask for.
+//! Any replica serves any call. Writes go through Raft, and reads wait for a read barrier unless the client requests a
+//! stale read. Each file implements one call or a few related calls.
+//!
+//! A response contains a preimage only if the invoice is decided in this replica's applied state. `view` enforces this
+//! guarantee. The only exception is `lnmux.return_preimage`, which an operator must enable.
 
 mod add_invoice;
 mod backup;

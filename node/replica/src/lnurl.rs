@@ -1,23 +1,36 @@
-//! Lightning addresses and LNURL-pay: payers type `shop@pay.example`, their wallets ask here for an invoice.
+//! Lightning addresses and LNURL-pay. A payer enters `shop@pay.example`, and their wallet requests an invoice from
+//! these endpoints.
 //!
-//! LUD-06 (pay), LUD-16 (addresses), LUD-09 (what is shown after the payment), LUD-12 (comments); the texts are at
+//! Implements LUD-06 (pay), LUD-16 (addresses), LUD-09 (success actions) and LUD-12 (comments); see
 //! <https://github.com/lnurl/luds>.
 //!
-//! Every replica serves it, and needs no quorum: the invoices are stateless, so that a stranger's request costs a signature and
-//! leaves nothing behind. Only a comment or a tag has to be kept for the payee, and its invoice is stored; there may be fewer of
-//! those.
+//! Every replica serves the endpoints without a quorum. The invoices are stateless, so an anonymous request costs one
+//! signature and stores nothing. Only an invoice with a comment or a tag is stored, and those requests have a lower
+//! rate limit.
 //!
-//! * [`Payees`]: who can be paid, and how a wallet hears of it. Pure.
-//! * [`Addresses`]: which address an invoice was made for.
-//! * [`router`]: the pages. What they need of a replica is an [`Issuer`].
+//! * [`Payees`]: the configured addresses and their LNURL responses. Performs no I/O.
+//! * [`Addresses`]: finds the address that an invoice was created for.
+//! * [`router`]: the HTTP endpoints, which create invoices through an [`Issuer`].
 
 mod addresses;
 mod code;
-mod pages;
+mod endpoints;
 mod payees;
 mod rate;
 
 pub use addresses::Addresses;
 pub use code::{code_of_address, lnurl_of, url_of_address};
-pub use pages::{Issuer, NotIssued, Order, router};
-pub use payees::{COMMENT_MAX, NoPayee, Payee, Payees, SUCCESS_CHARS_MAX};
+pub use endpoints::{InvoiceRequest, IssueError, Issuer, router};
+pub use payees::{COMMENT_MAX, Payee, PayeeConfigError, Payees, SUCCESS_CHARS_MAX};
+
+/// The former name of [`InvoiceRequest`].
+#[deprecated(since = "0.7.0", note = "renamed to `InvoiceRequest`")]
+pub type Order = InvoiceRequest;
+
+/// The former name of [`IssueError`].
+#[deprecated(since = "0.7.0", note = "renamed to `IssueError`")]
+pub type NotIssued = IssueError;
+
+/// The former name of [`PayeeConfigError`].
+#[deprecated(since = "0.7.0", note = "renamed to `PayeeConfigError`")]
+pub type NoPayee = PayeeConfigError;

@@ -1,17 +1,18 @@
-//! Webhooks: the leader tells applications over HTTP what becomes of invoices.
+//! Webhooks: the leader notifies applications of invoice state changes over HTTP.
 //!
-//! Every state change goes to every webhook at least once, and those of one invoice in order. Webhooks are in the log, with how
-//! far each has got, so that the next leader goes on where the last one was.
+//! Every state change is delivered to every webhook at least once, and the changes of one invoice arrive in order. The
+//! Raft log stores each webhook with its delivery cursor, so that a new leader continues where the previous one stopped.
 //!
-//! * [`Deliveries`]: what is sent next, what is done, when a failure is tried again. Pure: time and chance are arguments.
-//! * [`Message`], [`SigningKey`]: what a receiver gets, and how he knows that it is from this cluster.
-//! * [`Allowed`], [`Target`]: where a webhook may go. By default to public addresses over TLS: whoever may register webhooks should
-//!   not reach what this machine reaches.
-//! * [`Sender`]: one attempt. [`run`]: the leader's task.
+//! * [`Deliveries`]: the delivery and retry schedule. It performs no I/O; time and randomness are arguments.
+//! * [`Message`], [`SigningKey`]: the payload, and the signature that proves that it comes from this cluster.
+//! * [`Allowed`], [`Target`]: the permitted destinations. By default, these are public addresses over TLS, so that a
+//!   client that may register webhooks cannot reach the replica's internal network.
+//! * [`Sender`]: makes one delivery attempt.
+//! * [`run`]: the dispatcher task on the leader.
 
 mod allowed;
-mod courier;
 mod deliveries;
+mod dispatcher;
 mod key;
 mod message;
 mod sender;
@@ -19,20 +20,32 @@ mod target;
 
 pub use crate::ip_network::{Network, NoNetwork};
 pub use allowed::Allowed;
-pub(crate) use courier::{Courier, run};
-pub use deliveries::{Deliveries, Failure, GivenUp, Progress, Rules};
+pub use deliveries::{DeadLetteredEvent, Deliveries, DeliveryPolicy, Failure, Progress};
+pub(crate) use dispatcher::{Courier, run};
 pub use key::SigningKey;
 pub use message::{Change, Message};
-pub use sender::{ByteStream, Idle, NoAddress, Outside, Sender, SystemNetwork};
+pub use sender::{ByteStream, Idle, Outside, ResolveError, Sender, SystemNetwork};
 pub use target::{NoTarget, Target};
 
 use std::sync::Arc;
 
-/// What a replica needs to deliver. Clones share it.
+/// A replica's webhook configuration. Clones share the sender.
 #[derive(Clone, Debug, Default)]
 pub struct Setup {
-    /// Makes the attempts.
+    /// The HTTP client for deliveries.
     pub sender: Arc<Sender>,
-    /// When they are made.
-    pub rules: Rules,
+    /// The retry policy and concurrency limits.
+    pub rules: DeliveryPolicy,
 }
+
+/// The former name of [`DeliveryPolicy`].
+#[deprecated(since = "0.7.0", note = "renamed to `DeliveryPolicy`")]
+pub type Rules = DeliveryPolicy;
+
+/// The former name of [`DeadLetteredEvent`].
+#[deprecated(since = "0.7.0", note = "renamed to `DeadLetteredEvent`")]
+pub type GivenUp = DeadLetteredEvent;
+
+/// The former name of [`ResolveError`].
+#[deprecated(since = "0.7.0", note = "renamed to `ResolveError`")]
+pub type NoAddress = ResolveError;

@@ -1,4 +1,4 @@
-//! The client API over real gRPC with TLS, on the real state machine without consensus.
+//! Tests the client API over real gRPC with TLS, using the real state machine without Raft.
 
 mod access;
 mod backups;

@@ -1,7 +1,7 @@
-//! Making invoices: stored ones (in the log before they are handed out) and stateless ones (no quorum
-//! needed; the log hears of them with their first HTLC).
+//! Creates invoices. A stored invoice is written to the Raft log before it is returned. A stateless invoice needs no
+//! quorum and reaches the Raft log with its first HTLC.
 
-use super::context::{Context, deadline, fresh_request, tell_hash};
+use super::context::{Context, deadline, fresh_request, record_payment_hash};
 use super::error::ApiError;
 use super::hints;
 use super::view::bytes;
@@ -21,46 +21,47 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-/// Longest idempotency key.
+/// Maximum length of an idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 64;
 
-/// Whose preimage an invoice has, and whether the cluster knows it before it is paid.
+/// The source of an invoice's preimage, and whether the invoice is stored before it is paid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
-    /// The cluster's preimage; stored.
+pub(super) enum PreimageSource {
+    /// A stored invoice with a preimage that the cluster derives.
     Own,
-    /// The cluster's preimage; the log hears of it with its first HTLC.
+    /// A stateless invoice with a preimage that the cluster derives. It reaches the Raft log with its first HTLC.
     Stateless,
-    /// The caller keeps the preimage of this hash: what is paid is held until he settles or cancels.
+    /// A hold invoice. The client keeps the preimage of this hash, and the cluster holds the payment until the client
+    /// settles or cancels it.
     Hold(PaymentHash),
-    /// The caller's preimage, which the cluster settles with by itself.
+    /// An invoice with a preimage that the client supplies. The cluster settles it like one of its own invoices.
     Given(Preimage),
 }
 
-/// An invoice as a client asks for it.
+/// A client's parameters for a new invoice.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
-    pub(super) origin: Origin,
+pub(super) struct InvoiceParams {
+    pub(super) origin: PreimageSource,
     pub(super) amount_msat: Msat,
     pub(super) description: InvoiceDescription,
-    /// Kept with an invoice that is described by a hash; payers do not see it.
+    /// Text that is stored with an invoice that has a description hash. Payers do not see it.
     pub(super) memo: String,
-    /// Of the Lightning address that it is for.
+    /// The label of the Lightning address that the invoice is for.
     pub(super) label: Option<Label>,
-    /// 0: the default.
+    /// Seconds until the invoice expires. 0 selects the default.
     pub(super) expiry_secs: u64,
-    /// 0: the default.
+    /// The minimum final CLTV delta, in blocks. 0 selects the default.
     pub(super) min_final_cltv: u32,
     pub(super) fallback: Option<FallbackAddress>,
-    /// Empty: none.
+    /// The client's idempotency key, or empty if there is none.
     pub(super) idempotency_key: String,
 }
 
-impl Default for Wanted {
-    /// A stored invoice without a description, whose payer chooses the amount.
+impl Default for InvoiceParams {
+    /// Returns the parameters of a stored invoice without a description or an amount.
     fn default() -> Self {
         Self {
-            origin: Origin::Own,
+            origin: PreimageSource::Own,
             amount_msat: Msat::ZERO,
             description: InvoiceDescription::Plain(String::new()),
             memo: String::new(),
@@ -73,16 +74,16 @@ impl Default for Wanted {
     }
 }
 
-/// An invoice as it is handed out.
+/// A new invoice, as it is returned to the client.
 #[derive(Clone, Debug)]
-pub(super) struct Made {
+pub(super) struct CreatedInvoice {
     pub(super) hash: PaymentHash,
     pub(super) secret: PaymentSecret,
     pub(super) payment_request: String,
     pub(super) expires_at_ms: LogTimeMs,
-    /// 0 for a stateless one.
+    /// The invoice's add index, or 0 for a stateless invoice.
     pub(super) add_index: u64,
-    /// For people.
+    /// Human-readable warnings about the invoice.
     pub(super) warnings: Vec<String>,
 }
 
@@ -108,7 +109,7 @@ pub(super) async fn add_invoice(
         Some(proto::add_invoice_request::What::Description(text)) => InvoiceDescription::Plain(text),
         None => InvoiceDescription::Plain(String::new()),
     };
-    let wanted = Wanted {
+    let wanted = InvoiceParams {
         amount_msat: Msat(request.amount_msat),
         description,
         expiry_secs: request.expiry_secs,
@@ -116,7 +117,7 @@ pub(super) async fn add_invoice(
         origin,
         fallback,
         idempotency_key: request.idempotency_key,
-        ..Wanted::default()
+        ..InvoiceParams::default()
     };
     let made = context.make(&wanted, deadline).await?;
     Ok(Response::new(proto::AddInvoiceResponse {
@@ -129,26 +130,30 @@ pub(super) async fn add_invoice(
     }))
 }
 
-/// Whose preimage it is to have.
-fn origin(request: &proto::AddInvoiceRequest) -> Result<Origin, ApiError> {
+/// Determines the source of the preimage from the request's fields.
+fn origin(request: &proto::AddInvoiceRequest) -> Result<PreimageSource, ApiError> {
     match (request.payment_hash.as_ref(), request.preimage.as_ref()) {
-        ([], []) if request.stateless => Ok(Origin::Stateless),
-        ([], []) => Ok(Origin::Own),
-        _ if request.stateless => {
-            Err(ApiError::Invalid("a stateless invoice has a preimage of the cluster's".into()))
-        }
-        (hash, []) => Ok(Origin::Hold(PaymentHash(hash_32("payment_hash", hash)?))),
-        ([], preimage) => Ok(Origin::Given(Preimage(hash_32("preimage", preimage)?))),
-        _ => Err(ApiError::Invalid("give payment_hash or preimage, not both".into())),
+        ([], []) if request.stateless => Ok(PreimageSource::Stateless),
+        ([], []) => Ok(PreimageSource::Own),
+        _ if request.stateless => Err(ApiError::Invalid(
+            "a stateless invoice cannot have a payment_hash or preimage: the cluster derives them".into(),
+        )),
+        (hash, []) => Ok(PreimageSource::Hold(PaymentHash(hash_32("payment_hash", hash)?))),
+        ([], preimage) => Ok(PreimageSource::Given(Preimage(hash_32("preimage", preimage)?))),
+        _ => Err(ApiError::Invalid("set either payment_hash or preimage, not both".into())),
     }
 }
 
 impl Context {
-    /// Makes an invoice, and stores it unless it is stateless.
-    pub(super) async fn make(&self, wanted: &Wanted, deadline: Instant) -> Result<Made, ApiError> {
+    /// Creates an invoice, and stores it unless it is stateless.
+    pub(super) async fn make(
+        &self,
+        wanted: &InvoiceParams,
+        deadline: Instant,
+    ) -> Result<CreatedInvoice, ApiError> {
         check_key(wanted)?;
         let (mut spec, mut warnings) = match self.spec(wanted) {
-            // A replica that has just been added, or that lags, knows none yet.
+            // A new or lagging replica may not know any front node yet.
             Err(ApiError::Precondition(_)) => {
                 self.catch_up(deadline).await?;
                 self.spec(wanted)?
@@ -156,16 +161,16 @@ impl Context {
             spec => spec?,
         };
         let margin_blocks = self.read(|state| state.settings().margin_blocks);
-        if matches!(wanted.origin, Origin::Hold(_)) {
+        if matches!(wanted.origin, PreimageSource::Hold(_)) {
             warnings.extend(invoice::keep_hold_time(&mut spec, margin_blocks));
         }
         warnings.extend(invoice::make_payable(&mut spec, margin_blocks));
         let now_secs = self.now_secs();
         let issued = invoice::create(&self.keys, self.config.network, &spec, now_secs, &mut rand::rng())
             .map_err(|error| ApiError::Invalid(error.to_string()))?;
-        if wanted.origin == Origin::Stateless {
-            tell_hash(&issued.hash);
-            return Ok(Made {
+        if wanted.origin == PreimageSource::Stateless {
+            record_payment_hash(&issued.hash);
+            return Ok(CreatedInvoice {
                 hash: issued.hash,
                 secret: issued.secret,
                 payment_request: issued.payment_request,
@@ -177,39 +182,39 @@ impl Context {
         self.store(wanted, issued, warnings, deadline).await
     }
 
-    /// Waits until this replica knows what the cluster knows.
+    /// Waits for a read barrier, so that this replica's state is up to date.
     async fn catch_up(&self, deadline: Instant) -> Result<(), ApiError> {
         let barrier = tokio::time::timeout_at(deadline, self.consensus.read_barrier()).await;
         let why = match barrier {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
+            Err(_) => "timed out".to_owned(),
         };
         Err(ApiError::Unavailable(format!(
-            "this replica knows of no front node, and has not heard from the cluster whether there is one ({why}): ask \
-             another replica, or this one again when its /readyz says ready"
+            "this replica has no front node in its state and could not catch up with the cluster ({why}): use \
+             another replica, or retry when this replica's /readyz reports ready"
         )))
     }
 
-    /// With what there is to say about its hints.
-    fn spec(&self, wanted: &Wanted) -> Result<(InvoiceSpec, Vec<String>), ApiError> {
+    /// Builds the invoice's specification. Also returns warnings about its route hints.
+    fn spec(&self, wanted: &InvoiceParams) -> Result<(InvoiceSpec, Vec<String>), ApiError> {
         let defaults = &self.config.invoices;
         let min_final_cltv = match wanted.min_final_cltv {
             0 => defaults.min_final_cltv,
             blocks => u16::try_from(blocks)
-                .map_err(|_| ApiError::Invalid(format!("min_final_cltv of {blocks} blocks is too great")))?,
+                .map_err(|_| ApiError::Invalid(format!("min_final_cltv of {blocks} blocks is too large")))?,
         };
         let links = (self.links)();
         let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
         let amount_msat = wanted.amount_msat;
-        let hints::Chosen { hints, warnings } =
+        let hints::HintSelection { hints, warnings } =
             self.read(|state| hints::choose(state, &links, amount_msat, defaults.hints, turn))?;
         let spec = InvoiceSpec {
             hash: match &wanted.origin {
-                Origin::Own => InvoiceHash::Stored,
-                Origin::Stateless => InvoiceHash::Stateless,
-                Origin::Hold(hash) => InvoiceHash::Hold(*hash),
-                Origin::Given(preimage) => InvoiceHash::Hold(preimage.payment_hash()),
+                PreimageSource::Own => InvoiceHash::Stored,
+                PreimageSource::Stateless => InvoiceHash::Stateless,
+                PreimageSource::Hold(hash) => InvoiceHash::Hold(*hash),
+                PreimageSource::Given(preimage) => InvoiceHash::Hold(preimage.payment_hash()),
             },
             amount_msat,
             description: wanted.description.clone(),
@@ -222,8 +227,9 @@ impl Context {
         Ok((spec, warnings))
     }
 
-    /// Expiry goes by log time. In contact with a quorum a replica knows it to a second or so, however wrong
-    /// its own clock is; without, log time stands still and its own clock is the better guess.
+    /// Returns the current Unix time in seconds for a new invoice. Expiry is based on log time. With a quorum, log time
+    /// is accurate to about a second even if this replica's clock is wrong. Without a quorum, log time stalls and the
+    /// local clock is the better estimate.
     fn now_secs(&self) -> u64 {
         let (log_ms, wall_ms) = (self.read(State::time_ms), self.wiring.clock.wall_ms());
         let quorum = self.consensus.status().borrow().quorum;
@@ -232,11 +238,11 @@ impl Context {
 
     async fn store(
         &self,
-        wanted: &Wanted,
+        wanted: &InvoiceParams,
         issued: IssuedInvoice,
         warnings: Vec<String>,
         deadline: Instant,
-    ) -> Result<Made, ApiError> {
+    ) -> Result<CreatedInvoice, ApiError> {
         let (description, description_hash) = described(wanted);
         let hash = issued.hash;
         let new = NewInvoice {
@@ -248,14 +254,15 @@ impl Context {
             description_hash,
         };
         let (command, is_own_hash) = match &wanted.origin {
-            Origin::Own | Origin::Stateless => (Command::AddInvoice(Box::new(new)), true),
-            Origin::Hold(_) => (Command::AddInvoice(Box::new(new)), false),
-            Origin::Given(preimage) => {
+            PreimageSource::Own | PreimageSource::Stateless => (Command::AddInvoice(Box::new(new)), true),
+            PreimageSource::Hold(_) => (Command::AddInvoice(Box::new(new)), false),
+            PreimageSource::Given(preimage) => {
                 let sealed = self.keys.secrets().seal_preimage(&hash, preimage);
                 (Command::AddInvoiceWithPreimage(Box::new(new), sealed), false)
             }
         };
-        // Without a key the hash is name enough for an invoice of ours; a caller's may be taken by another invoice.
+        // Without an idempotency key, a hash that the cluster generated identifies the request. A client's hash may
+        // already belong to another invoice, so that request needs its own id.
         let request = request_id(&wanted.idempotency_key);
         let request = if is_own_hash { request } else { request.or_else(fresh_request) };
         let stored = match self.submit(command, request, deadline).await {
@@ -263,7 +270,7 @@ impl Context {
                 self.numbered(add_index, hash).await?
             }
             Ok(other) => return Err(ApiError::Internal(format!("unexpected reply {:?}", other.reply))),
-            // Nobody else knows the hash: an earlier attempt of this very call was committed after all.
+            // Only this call knows the hash, so one of its earlier attempts was committed.
             Err(ApiError::Rejected(Rejection::InvoiceExists(existing)))
                 if is_own_hash && existing == hash =>
             {
@@ -272,24 +279,27 @@ impl Context {
             Err(error) => return Err(error),
         };
         let Some(stored) = stored else {
-            return Err(ApiError::NotFound("the invoice of this key is no longer kept".into()));
+            return Err(ApiError::NotFound(
+                "the invoice for this idempotency key is no longer stored".into(),
+            ));
         };
         let is_earlier = stored.payment_request != issued.payment_request;
-        // Within a second a hold invoice and one with its preimage have the same text.
+        // A hold invoice and an invoice with the matching preimage have the same payment request if they are created in
+        // the same second.
         if !settles_alike(wanted, &stored) || (is_earlier && !is_same(wanted, &issued, &stored)) {
             return Err(ApiError::Exists(
-                "the idempotency key stands for an invoice with other content".into(),
+                "the idempotency key was already used for an invoice with different parameters".into(),
             ));
         }
         let now_ms = self.now_secs().saturating_mul(1_000);
         let warnings = match ended(&stored, now_ms).filter(|_| is_earlier) {
             Some(how) => vec![format!(
-                "the key stands for an invoice that {how}; it is returned as it is: use another key for a new one"
+                "the idempotency key belongs to an invoice that {how}; that invoice is returned unchanged: use another key to create a new invoice"
             )],
-            // An earlier call's is payable, too, and what was asked for is the same.
+            // An earlier call's invoice is still payable and has the same parameters, so the same warnings apply.
             None => warnings,
         };
-        Ok(Made {
+        Ok(CreatedInvoice {
             hash: stored.hash,
             secret: stored.secret,
             payment_request: stored.payment_request,
@@ -299,9 +309,10 @@ impl Context {
         })
     }
 
-    /// A repeated key gets the first call's number, and so its invoice.
+    /// Finds the invoice with this `add_index`. A repeated idempotency key yields the first call's index, and therefore
+    /// the first call's invoice.
     async fn numbered(&self, add_index: u64, hash: PaymentHash) -> Result<Option<Invoice>, ApiError> {
-        // Mostly it is this call's, and was added just now.
+        // Usually this call has just added the invoice.
         let own = self.consensus.state().recent_invoice(&hash);
         if let Some(own) = own.filter(|invoice| invoice.add_index == add_index) {
             return Ok(Some(own));
@@ -313,41 +324,43 @@ impl Context {
     }
 }
 
-/// Why nobody can pay it any more.
+/// Returns the reason why the invoice can no longer be paid, if there is one.
 fn ended(invoice: &Invoice, now_ms: LogTimeMs) -> Option<&'static str> {
     match invoice.state {
         InvoiceState::Open if invoice.terms.expires_at_ms > now_ms => None,
         InvoiceState::Open | InvoiceState::Expired => Some("has expired"),
-        InvoiceState::Accepted => Some("is accepted: its payment is held already"),
+        InvoiceState::Accepted => Some("is accepted: its payment is already held"),
         InvoiceState::Settling => Some("is settling: it is paid already"),
         InvoiceState::Settled => Some("is settled: it was paid already"),
-        InvoiceState::Partial => Some("was paid already, and a part of the money was lost"),
+        InvoiceState::Partial => Some("was paid already, and part of the payment was lost"),
         InvoiceState::Canceled => Some("was canceled"),
     }
 }
 
-/// The description as it is stored.
-fn described(wanted: &Wanted) -> (&str, Option<[u8; 32]>) {
+/// Returns the description and description hash to store.
+fn described(wanted: &InvoiceParams) -> (&str, Option<[u8; 32]>) {
     match &wanted.description {
         InvoiceDescription::Plain(text) => (text, None),
         InvoiceDescription::Hash(hash) => (&wanted.memo, Some(*hash)),
     }
 }
 
-/// Whether the stored invoice waits for its application if, and only if, the one that is asked for does.
-fn settles_alike(wanted: &Wanted, stored: &Invoice) -> bool {
-    // A preimage that came with the invoice is sealed, and stays so; one that came with the settle is not.
+/// Returns whether the stored invoice and the request agree on whether the application must supply the preimage to
+/// settle.
+fn settles_alike(wanted: &InvoiceParams, stored: &Invoice) -> bool {
+    // A preimage that was supplied with the invoice stays encrypted. A preimage from a settle call is stored in plain
+    // form.
     let was_given = stored.preimage.as_ref().is_some_and(|kept| kept.payment_hash() != stored.hash);
-    was_given == matches!(wanted.origin, Origin::Given(_))
+    was_given == matches!(wanted.origin, PreimageSource::Given(_))
 }
 
-/// Whether the invoice that a key stands for is what is asked for now. `issued` was made of the present request; which front
-/// nodes the two name, and when they were made, does not matter.
-fn is_same(wanted: &Wanted, issued: &IssuedInvoice, stored: &Invoice) -> bool {
+/// Returns whether the invoice stored for an idempotency key matches the current request, from which `issued` was
+/// created. Route hints and creation times are ignored.
+fn is_same(wanted: &InvoiceParams, issued: &IssuedInvoice, stored: &Invoice) -> bool {
     let (description, description_hash) = described(wanted);
     let is_hash_right = match &wanted.origin {
-        Origin::Own | Origin::Stateless => true,
-        Origin::Hold(_) | Origin::Given(_) => issued.hash == stored.hash,
+        PreimageSource::Own | PreimageSource::Stateless => true,
+        PreimageSource::Hold(_) | PreimageSource::Given(_) => issued.hash == stored.hash,
     };
     let terms = |terms: &InvoiceTerms| (terms.kind, terms.amount_msat, terms.min_final_cltv);
     is_hash_right
@@ -356,17 +369,17 @@ fn is_same(wanted: &Wanted, issued: &IssuedInvoice, stored: &Invoice) -> bool {
         && invoice::offers_alike(&stored.payment_request, &issued.payment_request)
 }
 
-fn check_key(wanted: &Wanted) -> Result<(), ApiError> {
+fn check_key(wanted: &InvoiceParams) -> Result<(), ApiError> {
     if wanted.idempotency_key.len() > KEY_BYTES_MAX {
         return Err(ApiError::Invalid(format!("idempotency_key is longer than {KEY_BYTES_MAX} bytes")));
     }
-    if wanted.origin == Origin::Stateless && !wanted.idempotency_key.is_empty() {
+    if wanted.origin == PreimageSource::Stateless && !wanted.idempotency_key.is_empty() {
         return Err(ApiError::Invalid("a stateless invoice cannot have an idempotency_key".into()));
     }
     Ok(())
 }
 
-/// The same key gives the same id at every replica; without a key the invoice's hash is name enough.
+/// Derives a request id from an idempotency key, identically on every replica. Returns `None` for an empty key.
 fn request_id(key: &str) -> Option<RequestId> {
     if key.is_empty() {
         return None;
@@ -378,6 +391,7 @@ fn request_id(key: &str) -> Option<RequestId> {
 }
 
 fn hash_32(field: &str, bytes: &[u8]) -> Result<[u8; 32], ApiError> {
-    let wrong = |_| ApiError::Invalid(format!("{field}: it has {} bytes, and 32 are needed", bytes.len()));
+    let wrong =
+        |_| ApiError::Invalid(format!("{field}: invalid length: expected 32 bytes, got {}", bytes.len()));
     bytes.try_into().map_err(wrong)
 }

@@ -1,4 +1,4 @@
-//! Backups, and the state of a restoration.
+//! Streams backups and reports the status of a restore.
 
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Pieces of a megabyte that wait for a slow receiver. When it is full the reading stops.
+/// Number of 1 MB chunks that are queued for a slow client. Reading pauses while the queue is full.
 const QUEUE: usize = 4;
 
 pub(super) type BackupStream = ReceiverStream<Result<proto::SaveBackupResponse, Status>>;
@@ -24,18 +24,18 @@ pub(super) async fn save_backup(
     context: &Arc<Context>,
     without_quorum: bool,
 ) -> Result<Response<BackupStream>, Status> {
-    // As fresh as any read: what was acknowledged before the call is in it.
+    // The read barrier ensures that the backup contains everything that was acknowledged before the call.
     match context.consensus.read_barrier().await {
         Ok(_) => {}
         Err(error) if without_quorum => {
-            tracing::warn!(%error, "a backup is saved without a quorum: others may have acknowledged more");
+            tracing::warn!(%error, "saving a backup without a quorum: it may lack writes that other replicas acknowledged");
         }
         Err(error) => return Err(ApiError::from(error).into()),
     }
-    // One whose disk was lost, for instance: restored, its backup would empty the cluster.
+    // A replica can be empty, for example after it lost its disk. Restoring its backup would produce an empty cluster.
     if context.read(|state| state.applied().index) == 0 {
         return Err(Status::failed_precondition(
-            "this replica has nothing yet that could be saved: ask one that has the cluster's data",
+            "this replica has no data to back up yet: use a replica that has the cluster's data",
         ));
     }
     let (sender, receiver) = mpsc::channel(QUEUE);
@@ -49,16 +49,16 @@ pub(super) async fn save_backup(
                 let frame = frames.next();
                 (frames, frame)
             };
-            // One that panicked ends the stream without its last piece, which whoever reads it misses.
+            // If the read panics, the stream ends without its final chunk, which the client detects.
             let Ok((rest, frame)) = blocking.run(Work::Archive, next).await else { return };
-            let Some(frame) = frame else { return tell_saved(context.wiring.clock.wall_ms()) };
+            let Some(frame) = frame else { return record_backup_saved(context.wiring.clock.wall_ms()) };
             frames = rest;
             let piece = match frame {
                 Ok(data) => Ok(proto::SaveBackupResponse { data: data.into() }),
                 Err(error) => Err(Status::aborted(format!("{error}; save the backup again"))),
             };
             let failed = piece.is_err();
-            // The receiver may be gone.
+            // Sending fails if the client has disconnected.
             if context.stop.is_cancelled() || sender.send(piece).await.is_err() || failed {
                 return;
             }
@@ -67,13 +67,14 @@ pub(super) async fn save_backup(
     Ok(Response::new(ReceiverStream::new(receiver)))
 }
 
-/// For metrics: when a backup was last read to its end. 0: not yet.
-pub(super) fn tell_saved(at_ms: u64) {
+/// Sets the metric for the time at which a backup was last streamed completely. 0 means never.
+pub(super) fn record_backup_saved(at_ms: u64) {
     metrics::gauge!("mux_backup_last_timestamp_seconds").set((at_ms / 1_000) as f64);
 }
 
-/// For metrics: when somebody said that a backup of this replica is stored. 0: not yet.
-pub(super) fn tell_stored(at_ms: u64) {
+/// Sets the metric for the time at which a client last confirmed that it stored a backup of this replica. 0 means
+/// never.
+pub(super) fn record_backup_stored(at_ms: u64) {
     metrics::gauge!("mux_backup_stored_timestamp_seconds").set((at_ms / 1_000) as f64);
 }
 
@@ -88,7 +89,7 @@ fn begin(context: &Context) -> BackupFrames {
     let replica = context.consensus.status().borrow().id;
     let now_ms = context.wiring.clock.wall_ms();
     let frames = BackupFrames::of(context.consensus.state(), config.cluster_id, label, replica, now_ms);
-    tracing::info!(index = frames.header().at.index, "a backup is being saved");
+    tracing::info!(index = frames.header().at.index, "saving a backup");
     frames
 }
 
@@ -103,11 +104,11 @@ pub(super) async fn accept_restoration(
         let restored = state.restored();
         restored.iter().flat_map(|restored| &restored.given_up).map(ToString::to_string).collect()
     });
-    tracing::warn!(?given_up, "an operator ended the reconciliation after a restoration");
+    tracing::warn!(?given_up, "an operator accepted the restore, which ends the reconciliation with LND");
     Ok(Response::new(proto::AcceptRestorationResponse { given_up }))
 }
 
-/// For the status.
+/// Returns the restore section of the cluster status, if the cluster was restored from a backup.
 pub(super) fn restoration(state: &State) -> Option<proto::RestorationStatus> {
     let Restored { at, time_ms, asked, in_doubt, differences, given_up, .. } = state.restored()?;
     Some(proto::RestorationStatus {
@@ -128,8 +129,9 @@ fn on_chain(htlc: &Htlc) -> proto::RestorationDifference {
     proto::RestorationDifference {
         htlc: htlc.key.to_string(),
         hash: bytes(&htlc.hash.0),
-        what: "went on chain, and no decision to settle it is known: if its payer has the preimage, its money is lost"
-            .into(),
+        what:
+            "went on chain without a known settle decision: if the payer has the preimage, the funds are lost"
+                .into(),
     }
 }
 
@@ -137,7 +139,9 @@ fn difference(difference: &Difference) -> proto::RestorationDifference {
     let what = match difference.kind {
         DifferenceKind::SettledSince => "settled after the backup; the decision is recorded again",
         DifferenceKind::FailedSince => "failed after the backup",
-        DifferenceKind::LostSince => "decided to settle, but LND failed it: its money did not arrive",
+        DifferenceKind::LostSince => {
+            "the cluster decided to settle, but LND failed the HTLC: the funds did not arrive"
+        }
         DifferenceKind::SettledAgainstVerdict => "failed in the backup, but LND settled it",
     };
     proto::RestorationDifference {

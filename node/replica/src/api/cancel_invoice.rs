@@ -1,4 +1,4 @@
-//! Cancelling an invoice, or only the set that is held for it.
+//! Cancels an invoice, or only the HTLC set that is held for it.
 
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
@@ -29,15 +29,17 @@ pub(super) async fn cancel_invoice(
     Ok(Response::new(proto::CancelInvoiceResponse {}))
 }
 
-/// By the text of the invoice: works for a stateless one that nobody has paid yet.
+/// Builds the cancel command from a payment request. This also works for a stateless invoice that has no HTLC yet.
 fn unseen(context: &Context, request: &proto::CancelInvoiceRequest) -> Result<Command, ApiError> {
     let own = invoice::parse(&context.keys, context.config.network, request.payment_request.trim())
         .map_err(|error| ApiError::Invalid(error.to_string()))?;
     if !request.hash.is_empty() && payment_hash(&request.hash)? != own.hash {
-        return Err(ApiError::Invalid("hash and payment_request are of different invoices".into()));
+        return Err(ApiError::Invalid("hash and payment_request belong to different invoices".into()));
     }
     if !request.set_id.is_empty() {
-        return Err(ApiError::Invalid("name a set by hash and set_id, without payment_request".into()));
+        return Err(ApiError::Invalid(
+            "to cancel an HTLC set, pass hash and set_id without payment_request".into(),
+        ));
     }
     let scope = match own.terms.kind {
         InvoiceKind::Stateless => CancelScope::Unseen { terms: own.terms, secret: own.secret },
@@ -46,12 +48,12 @@ fn unseen(context: &Context, request: &proto::CancelInvoiceRequest) -> Result<Co
     Ok(Command::CancelInvoice { hash: own.hash, scope })
 }
 
-/// The hash that names an invoice.
+/// Parses a request's `hash` field.
 pub(super) fn payment_hash(bytes: &[u8]) -> Result<PaymentHash, ApiError> {
     PaymentHash::try_from(bytes).map_err(|error| ApiError::Invalid(format!("hash: {error}")))
 }
 
-/// The id that names a set, if there is one.
+/// Parses a request's `set_id` field. Returns `None` if it is empty.
 pub(super) fn optional_set_id(bytes: &[u8]) -> Result<Option<SetId>, ApiError> {
     if bytes.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! What every call needs, and how it writes and reads.
+//! The state that all API calls share, with helpers to propose commands and read the replicated state.
 
 use super::drain::DrainOrder;
 use super::error::ApiError;
@@ -28,46 +28,46 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 
-/// A call without a deadline of its own gets this one.
+/// The timeout for a call that has no deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 
-/// Longest that a call is allowed to wait for a decision, whatever its deadline.
+/// The longest time that a call waits for a decision, regardless of its deadline.
 const DEADLINE_MAX: Duration = Duration::from_secs(600);
 
-/// Kept back from the caller's deadline, so that he hears our answer rather than his own time-out.
+/// Time subtracted from the client's deadline, so that the client receives the replica's response before it times out.
 const DEADLINE_RESERVE: Duration = Duration::from_millis(200);
 
-/// Between two proposals of the same request after an unknown outcome.
+/// Delay before a command is proposed again after an unknown outcome.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// One is enough: the replica ends.
+/// Capacity of the drain request queue. One is enough, because the replica exits after a drain.
 const DRAINS_QUEUED_MAX: usize = 1;
 
-/// What the links of this replica show. Empty while there are none.
+/// A callback that returns the status of this replica's links. The list is empty while there are no links.
 pub type LinkView = Arc<dyn Fn() -> Vec<LinkStatus> + Send + Sync>;
 
-/// What the API is configured with.
+/// The API's configuration.
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
     /// The cluster's name.
     pub cluster_name: String,
-    /// Its identity.
+    /// The cluster's id.
     pub cluster_id: [u8; 32],
-    /// Its network.
+    /// The cluster's Bitcoin network.
     pub network: Network,
-    /// Defaults of invoices.
+    /// Default values for new invoices.
     pub invoices: Invoices,
-    /// `lnmux.return_preimage`.
+    /// The setting `lnmux.return_preimage`.
     pub return_preimage: bool,
-    /// Who has a Lightning address.
+    /// The configured Lightning addresses.
     pub payees: Payees,
-    /// The front nodes of this replica's configuration.
+    /// The front nodes in this replica's configuration file.
     pub front_nodes: Vec<FrontNode>,
-    /// Its directory, to which paths of macaroons are relative.
+    /// The directory of the configuration file. Relative macaroon paths are resolved against it.
     pub dir: PathBuf,
 }
 
-/// Shared by all calls.
+/// The state that all API calls share.
 pub struct Context {
     pub(super) config: ApiConfig,
     pub(super) consensus: Arc<dyn Consensus>,
@@ -75,13 +75,13 @@ pub struct Context {
     pub(super) addresses: Arc<Addresses>,
     pub(super) links: LinkView,
     pub(super) wiring: NodeWiring,
-    /// Ends streams and waits when the replica stops.
+    /// Cancelled when the replica shuts down, which ends streams and waiting calls.
     pub(super) stop: CancellationToken,
-    /// Where the next invoice begins in the list of front nodes.
+    /// Round-robin counter that selects the first front node for the next invoice's route hints.
     pub(super) rotation: AtomicUsize,
-    /// Whoever ends this replica; nobody, where only the API runs.
+    /// Sends drain requests to the task that shuts this replica down. Unset if only the API runs.
     pub(super) drains: OnceLock<mpsc::Sender<DrainOrder>>,
-    /// What subscriptions of LND's API share.
+    /// The event reader that all subscriptions of the LND-compatible API share.
     pub(super) feed: Feed,
     /// Notifies subscriptions of a lost quorum. The first subscription sets it.
     pub(super) outages: OnceLock<watch::Sender<()>>,
@@ -89,7 +89,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// Around a replica's parts. `stop` ends its streams.
+    /// Creates the context from a replica's components. Cancelling `stop` ends all streams.
     #[must_use]
     pub fn new(
         config: ApiConfig,
@@ -99,8 +99,8 @@ impl Context {
         wiring: NodeWiring,
         stop: CancellationToken,
     ) -> Arc<Self> {
-        super::backup::tell_saved(0);
-        super::backup::tell_stored(0);
+        super::backup::record_backup_saved(0);
+        super::backup::record_backup_stored(0);
         let addresses = Arc::new(Addresses::new(&config.payees, Arc::clone(&keys)));
         Arc::new(Self {
             config,
@@ -118,21 +118,22 @@ impl Context {
         })
     }
 
-    /// For whoever ends this replica: orders to drain it. Only the first call gets any.
+    /// Returns the receiver of drain requests, for the task that shuts this replica down. Only the first call's
+    /// receiver gets requests.
     #[must_use]
     pub fn drain_orders(&self) -> mpsc::Receiver<DrainOrder> {
         let (orders_to, orders) = mpsc::channel(DRAINS_QUEUED_MAX);
-        // A second receiver would be a second end.
+        // Ignore later calls: a second receiver would start a second shutdown.
         let _ = self.drains.set(orders_to);
         orders
     }
 
-    /// Cancelled when the replica stops.
+    /// Returns a token that is cancelled when the replica shuts down.
     pub(crate) fn stop(&self) -> CancellationToken {
         self.stop.clone()
     }
 
-    /// For the layers in front of the services.
+    /// Returns the consensus handle, for the middleware in front of the services.
     pub(crate) fn consensus(&self) -> Arc<dyn Consensus> {
         Arc::clone(&self.consensus)
     }
@@ -142,18 +143,19 @@ impl Context {
         self.consensus.state().read(reader)
     }
 
-    /// Reads memory and archive, off the async threads: the archive's disk may take its time.
+    /// Reads the in-memory state and the archive on a blocking thread, because the archive's disk may be slow.
     pub(super) async fn look_up<T: Send + 'static>(
         &self,
         reader: impl FnOnce(&StateCell) -> Result<T, ArchiveUnreadable> + Send + 'static,
     ) -> Result<T, ApiError> {
         let consensus = Arc::clone(&self.consensus);
         let read = self.wiring.blocking.run(Work::Archive, move || reader(consensus.state())).await;
-        let read = read.map_err(|error| ApiError::Internal(format!("reading the archive: {error}")))?;
+        let read =
+            read.map_err(|error| ApiError::Internal(format!("could not read the archive: {error}")))?;
         read.map_err(|error| ApiError::Internal(error.to_string()))
     }
 
-    /// An invoice, wherever it is.
+    /// Finds an invoice in memory or in the archive.
     pub(super) async fn find_invoice(&self, hash: PaymentHash) -> Result<Option<FoundInvoice>, ApiError> {
         match self.consensus.state().invoice_in_memory(&hash) {
             Some(found) => Ok(Some(found)),
@@ -161,7 +163,7 @@ impl Context {
         }
     }
 
-    /// For each event's invoice the Lightning address that it was made for, if it was.
+    /// Returns the Lightning address of each event's invoice, for the invoices that were created for one.
     pub(super) async fn addresses_of(
         &self,
         events: impl Iterator<Item = &Event>,
@@ -170,7 +172,7 @@ impl Context {
         found.map_err(ApiError::Internal)
     }
 
-    /// An invoice's state, wherever it is; while it is in memory without leaving the thread.
+    /// Returns an invoice's state. Uses a blocking thread only if the invoice is not in memory.
     pub(super) async fn state_of(&self, hash: PaymentHash) -> Result<Option<InvoiceState>, ApiError> {
         match self.read(|state| state.invoice(&hash).map(|invoice| invoice.state)) {
             Some(state) => Ok(Some(state)),
@@ -178,7 +180,7 @@ impl Context {
         }
     }
 
-    /// Waits until reads are as fresh as asked.
+    /// Waits for a read barrier, unless the client requested a stale read.
     pub(super) async fn barrier(&self, consistency: i32) -> Result<(), ApiError> {
         match Consistency::try_from(consistency) {
             Ok(Consistency::Stale) => Ok(()),
@@ -186,16 +188,18 @@ impl Context {
                 self.consensus.read_barrier().await?;
                 Ok(())
             }
-            Err(_) => Err(ApiError::Invalid(format!("{consistency} is no consistency"))),
+            Err(_) => Err(ApiError::Invalid(format!("unknown consistency level {consistency}"))),
         }
     }
 
-    /// Commits a command, once, whatever it takes until the deadline: an unknown outcome is found out by
-    /// proposing the same again, which the state machine recognises by the request's id, or (without one)
-    /// answers the same anyway. Ids are remembered for long: commands that can do without spare the memory.
+    /// Commits a command once, retrying until the deadline.
+    ///
+    /// After an unknown outcome, the same command is proposed again. The state machine detects the duplicate by its
+    /// request id. A command without an id must be idempotent. The state machine keeps request ids for a long time, so
+    /// idempotent commands omit the id to save memory.
     ///
     /// # Errors
-    /// [`ProposeError::Unknown`] only if the deadline came first.
+    /// Returns [`ProposeError::Unknown`] only if the deadline passes or the replica shuts down first.
     pub(super) async fn submit(
         &self,
         command: Command,
@@ -203,9 +207,9 @@ impl Context {
         deadline: Instant,
     ) -> Result<Committed, ApiError> {
         if let Command::AddInvoice(invoice) | Command::AddInvoiceWithPreimage(invoice, _) = &command {
-            tell_hash(&invoice.hash);
+            record_payment_hash(&invoice.hash);
         } else if let Command::SettleInvoice { hash, .. } | Command::CancelInvoice { hash, .. } = &command {
-            tell_hash(hash);
+            record_payment_hash(hash);
         }
         let mut unknown = None;
         loop {
@@ -213,10 +217,11 @@ impl Context {
             let why = match outcome.await {
                 Ok(Ok(committed)) => return accepted(committed),
                 Ok(Err(ProposeError::Unknown(why))) => why,
-                // An earlier attempt may still be committed.
+                // Return a definite error only on the first attempt. On a retry, an earlier attempt may still be
+                // committed.
                 Ok(Err(error)) if unknown.is_none() => return Err(error.into()),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer in time".to_owned(),
+                Err(_) => "timed out".to_owned(),
             };
             let again = Instant::now() + RETRY_PAUSE;
             if again >= deadline || self.stop.is_cancelled() {
@@ -228,8 +233,8 @@ impl Context {
     }
 }
 
-/// For every line that this call writes from now on, and its span.
-pub(super) fn tell_hash(hash: &PaymentHash) {
+/// Records the payment hash in the current span, so that the call's trace and later log lines contain it.
+pub(super) fn record_payment_hash(hash: &PaymentHash) {
     let span = tracing::Span::current();
     span.record("payment_hash", tracing::field::display(hash));
     trace::link_payment(&span, &hash.0);
@@ -242,12 +247,12 @@ fn accepted(committed: Committed) -> Result<Committed, ApiError> {
     }
 }
 
-/// A request id of its own for a call that brings none.
+/// Returns a random request id, for a call that has no idempotency key.
 pub(super) fn fresh_request() -> Option<RequestId> {
     Some(RequestId(rand::random()))
 }
 
-/// When the caller stops waiting (`grpc-timeout`), less a reserve; a default otherwise.
+/// Returns the call's deadline: the client's `grpc-timeout` minus a reserve, or the default timeout.
 pub(super) fn deadline(metadata: &MetadataMap) -> Instant {
     let asked = metadata.get("grpc-timeout").and_then(|value| value.to_str().ok()).and_then(parse_timeout);
     let wait = asked.map_or(DEADLINE_DEFAULT, |asked| asked.saturating_sub(DEADLINE_RESERVE));

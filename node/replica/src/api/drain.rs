@@ -1,4 +1,4 @@
-//! Ending this replica in order, on an operator's word.
+//! Shuts this replica down gracefully at an operator's request.
 
 use super::context::Context;
 use super::error::ApiError;
@@ -10,27 +10,27 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
-/// What a drain may be told to take, seconds. Less would leave no time for closing the stores.
+/// The allowed range of drain timeouts, in seconds. A shorter timeout would leave no time to close the stores.
 const TIMEOUT_SECS: RangeInclusive<u32> = 5..=3_600;
 
-/// If nothing else is said.
+/// The drain timeout if the request has none, in seconds.
 const TIMEOUT_SECS_DEFAULT: u32 = 30;
 
-/// For whoever ends this replica.
+/// A drain request, sent to the task that shuts this replica down.
 #[derive(Debug)]
 pub struct DrainOrder {
-    /// How long all of it may take.
+    /// The time limit for the whole drain.
     pub timeout: Duration,
-    /// Takes the report, before the API ends.
+    /// The channel for the report, which is sent before the API shuts down.
     pub report: oneshot::Sender<DrainReport>,
 }
 
-/// What came of it.
+/// The result of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DrainReport {
-    /// Who leads now.
+    /// The leader after the drain.
     pub leader: Option<ReplicaId>,
-    /// What was left to do when the time was over.
+    /// The steps that were unfinished when the timeout expired.
     pub not_done: Vec<String>,
 }
 
@@ -42,16 +42,18 @@ pub(super) async fn drain(
     let seconds = if request.timeout_secs == 0 { TIMEOUT_SECS_DEFAULT } else { request.timeout_secs };
     if !TIMEOUT_SECS.contains(&seconds) {
         let (least, most) = (TIMEOUT_SECS.start(), TIMEOUT_SECS.end());
-        return Err(ApiError::Invalid(format!("a drain takes {least} to {most} seconds")).into());
+        return Err(ApiError::Invalid(format!("the drain timeout must be {least} to {most} seconds")).into());
     }
     let me = context.consensus.status().borrow().id;
     let warnings = match context.consensus.members().await {
         Ok(members) => judge_drain(&members, me, request.force).map_err(ApiError::from)?,
-        Err(error) if request.force => vec![format!("drained without a word of the leader ({error})")],
+        Err(error) if request.force => {
+            vec![format!("drained without confirmation from the leader ({error})")]
+        }
         Err(error) => {
             let text = format!(
-                "nobody can tell whether the cluster can do without replica {me} ({error}); try again, or repeat \
-                 with --force"
+                "could not check whether the cluster keeps its quorum without replica {me} ({error}); try again, or \
+                 repeat with --force"
             );
             return Err(ApiError::Unavailable(text).into());
         }
@@ -60,9 +62,11 @@ pub(super) async fn drain(
     let order = DrainOrder { timeout: Duration::from_secs(seconds.into()), report: report_to };
     let taken = context.drains.get().is_some_and(|orders| orders.try_send(order).is_ok());
     if !taken {
-        return Err(ApiError::Unavailable(format!("replica {me} is about to stop already")).into());
+        return Err(ApiError::Unavailable(format!("replica {me} is already shutting down")).into());
     }
-    let report = report.await.map_err(|_| ApiError::Internal(format!("replica {me} stopped at once")))?;
+    let report = report
+        .await
+        .map_err(|_| ApiError::Internal(format!("replica {me} stopped before the drain finished")))?;
     Ok(Response::new(proto::DrainResponse {
         replica_id: me,
         leader: report.leader.unwrap_or(0),

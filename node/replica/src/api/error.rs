@@ -1,58 +1,58 @@
-//! What goes wrong, in gRPC's words. This is the one table; handlers do not choose codes themselves.
+//! Maps API errors to gRPC status codes. Handlers do not choose codes themselves.
 //!
-//! | who must act | code |
+//! | cause | code |
 //! |---|---|
-//! | caller: the request makes no sense | INVALID_ARGUMENT |
-//! | caller: nothing of that name | NOT_FOUND |
-//! | caller: the name is taken | ALREADY_EXISTS |
-//! | caller: ask for less at a time | RESOURCE_EXHAUSTED |
-//! | caller: the state does not allow it (any more) | FAILED_PRECONDITION |
-//! | try again, here or at another replica; certainly nothing happened | UNAVAILABLE |
-//! | try the same again to find out; it may have happened | ABORTED, text "outcome unknown" |
-//! | operator | INTERNAL |
+//! | The request is invalid | INVALID_ARGUMENT |
+//! | The requested object does not exist | NOT_FOUND |
+//! | The hash, key or id is already in use | ALREADY_EXISTS |
+//! | The client requested too many items at once | RESOURCE_EXHAUSTED |
+//! | The current state does not allow the operation | FAILED_PRECONDITION |
+//! | The call had no effect; retry on this or another replica | UNAVAILABLE |
+//! | The call may have taken effect; repeat it to find out | ABORTED, text "outcome unknown" |
+//! | An internal fault needs an operator | INTERNAL |
 
 use mux_raft::consensus::ProposeError;
 use mux_raft::machine::Rejection;
 use mux_raft::members::{MemberError, Refusal, RefusalKind};
 use tonic::{Code, Status};
 
-/// Why a call failed.
+/// The reason why an API call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// No such thing.
+    /// The requested object does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The state does not allow it.
+    /// The current state does not allow the operation.
     #[error("{0}")]
     Precondition(String),
-    /// There is one already.
+    /// The object already exists.
     #[error("{0}")]
     Exists(String),
-    /// Nothing happened; try again.
+    /// The call had no effect and can be retried.
     #[error("{0}")]
     Unavailable(String),
-    /// The position asked for is no longer kept.
+    /// The requested stream position is no longer retained, or has not been reached yet.
     #[error("{0}")]
     OutOfRange(String),
-    /// More is asked for than one answer has room for.
+    /// The client requested more items than one response can hold.
     #[error("{0}")]
     TooMany(String),
-    /// A fault of this program or its state.
+    /// A fault in this program or its stored state.
     #[error("{0}")]
     Internal(String),
-    /// The state machine said no.
+    /// The state machine rejected the command.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// There is no answer from the state machine.
+    /// The proposal failed or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
 
 impl ApiError {
-    /// The code of the table.
+    /// Returns the gRPC status code for this error.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -111,10 +111,10 @@ impl From<ApiError> for Status {
         let text = match &error {
             ApiError::Propose(ProposeError::Unknown(why)) => {
                 format!(
-                    "outcome unknown: it may or may not have happened; repeat the call to find out ({why})"
+                    "outcome unknown: the call may or may not have taken effect; repeat it to find out ({why})"
                 )
             }
-            // The code says "unavailable" already.
+            // Omit the prefix "unavailable", which only repeats the status code.
             ApiError::Propose(ProposeError::Unavailable(why)) => why.clone(),
             other => other.to_string(),
         };

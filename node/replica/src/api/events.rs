@@ -1,5 +1,5 @@
-//! The stream of changes. A subscriber names the last sequence number it has seen and gets everything after
-//! it, at any replica: one that lags just delivers later.
+//! The event stream. A subscriber passes the last sequence number that it has seen and receives all later events. Any
+//! replica can serve the stream; a lagging replica delivers the events later.
 
 use super::cancel_invoice::payment_hash;
 use super::context::Context;
@@ -13,13 +13,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Header of the answer: the stream has what comes after this number.
+/// The response header with the sequence number after which the stream starts.
 pub const AFTER_SEQUENCE: &str = "mux-after-sequence";
 
-/// Events read at a time: apply waits meanwhile.
+/// Number of events per read. The state machine cannot apply entries during a read.
 pub(super) const BATCH: usize = 256;
 
-/// Events that wait for a slow subscriber. When it is full the reading stops, nothing is lost.
+/// Number of events that are queued for a slow subscriber. Reading pauses while the queue is full, so no event is lost.
 const QUEUE: usize = 256;
 
 pub(super) type EventStream = ReceiverStream<Result<proto::SubscribeEventsResponse, Status>>;
@@ -35,7 +35,7 @@ pub(super) async fn subscribe_events(
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
         context.read(mux_raft::machine::State::event_sequence)
     } else {
-        still_to_come(context, request.after_sequence).await?;
+        check_sequence_exists(context, request.after_sequence).await?;
         request.after_sequence
     };
     let (sender, receiver) = mpsc::channel(QUEUE);
@@ -48,21 +48,21 @@ pub(super) async fn subscribe_events(
     Ok(response)
 }
 
-/// Refuses a number that the cluster has not reached: whoever has it got it from another cluster, or from this one before it
-/// was restored from a backup, and would miss everything up to it. Without a quorum the check is skipped.
-async fn still_to_come(context: &Context, after: u64) -> Result<(), ApiError> {
+/// Rejects a sequence number that the cluster has not reached. Such a number comes from another cluster or from before
+/// a restore, and the subscriber would miss all events up to it. Without a quorum the check is skipped.
+async fn check_sequence_exists(context: &Context, after: u64) -> Result<(), ApiError> {
     let last = || context.read(mux_raft::machine::State::event_sequence);
     if after <= last() || context.consensus.read_barrier().await.is_err() || after <= last() {
         return Ok(());
     }
     Err(ApiError::OutOfRange(format!(
-        "event {after} is still to come, the last one is {}: if this cluster was restored from a backup, or is another one, list \
-         the invoices, then subscribe from there (from_now)",
+        "event {after} does not exist yet, the latest event is {}: if this is a different cluster or it was restored \
+         from a backup, list the invoices, then subscribe with from_now",
         last()
     )))
 }
 
-/// The next events after a sequence number; those in memory without leaving the thread.
+/// Returns the next batch of events after a sequence number. Uses a blocking thread only for archived events.
 pub(super) async fn next_events(context: &Context, after: u64) -> Result<Vec<Event>, ApiError> {
     let recent = context.read(|state| {
         let is_recent = after.saturating_add(1) >= state.first_event_in_memory();
@@ -82,12 +82,12 @@ async fn deliver(
 ) {
     let mut applied = context.consensus.state().watch();
     loop {
-        // Marked as seen before it is read, so that no change is missed.
+        // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
         let batch = match next_events(context, after).await {
             Ok(batch) => batch,
             Err(error) => {
-                // The subscriber may be gone.
+                // Sending fails if the subscriber has disconnected.
                 let _ = sender.send(Err(error.into())).await;
                 return;
             }
@@ -99,7 +99,7 @@ async fn deliver(
                 "events before {} are no longer kept: list the invoices, then subscribe from there",
                 first.sequence
             );
-            // The subscriber may be gone.
+            // Sending fails if the subscriber has disconnected.
             let _ = sender.send(Err(ApiError::OutOfRange(why).into())).await;
             return;
         }
@@ -108,7 +108,7 @@ async fn deliver(
         let addresses = match context.addresses_of(batch.iter().filter(is_wanted)).await {
             Ok(addresses) => addresses,
             Err(error) => {
-                // The subscriber may be gone.
+                // Sending fails if the subscriber has disconnected.
                 let _ = sender.send(Err(error.into())).await;
                 return;
             }

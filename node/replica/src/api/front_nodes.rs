@@ -1,4 +1,4 @@
-//! Front nodes at run time: list, add, disable, remove.
+//! Lists, adds, disables and removes front nodes at run time.
 
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
@@ -21,16 +21,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// Most endpoints of one node.
+/// Maximum number of endpoints per front node.
 const ENDPOINTS_MAX: usize = 8;
 
-/// BOLT 11 hints of nodes that do not say otherwise.
+/// The CLTV delta in a front node's route hints if the request has none, in blocks.
 const CLTV_DELTA_DEFAULT: u16 = 80;
 
-/// How long looking at a node may take.
+/// The timeout for the preflight checks of a new front node.
 const CHECK_DEADLINE: Duration = Duration::from_secs(8);
 
-/// `mux.v1.ClusterService/ListFrontNodes`: what the asked replica knows, quorum or not.
+/// `mux.v1.ClusterService/ListFrontNodes`: reads this replica's local state and needs no quorum.
 pub(super) fn list_front_nodes(context: &Context) -> Response<proto::ListFrontNodesResponse> {
     let links = (context.links)();
     let front_nodes =
@@ -58,8 +58,8 @@ pub(super) async fn add_front_node(
     });
     let known = context.read(|state| state.front_node(&node).is_some());
     if known && context.config.front_nodes.iter().any(|front| front.pubkey == node) {
-        let why = "this front node is in the configuration of the replica asked, which wins: change it there, on every \
-                   replica, and restart them one by one";
+        let why = "this front node is defined in this replica's configuration file, which takes precedence: change \
+                   the file on every replica, then do a rolling restart";
         return Err(ApiError::Precondition(why.into()).into());
     }
     if !request.no_check {
@@ -82,7 +82,7 @@ pub(super) async fn set_front_node_mode(
     let disabled = match request.mode() {
         proto::FrontNodeMode::Active => false,
         proto::FrontNodeMode::Disabled => true,
-        proto::FrontNodeMode::Unspecified => return Err(ApiError::Invalid("no mode is given".into()).into()),
+        proto::FrontNodeMode::Unspecified => return Err(ApiError::Invalid("mode is required".into()).into()),
     };
     context.submit(Command::SetFrontNodeDisabled { node, disabled }, fresh_request(), deadline).await?;
     tracing::info!(front_node = %node.short(), disabled, "front node changed");
@@ -101,8 +101,8 @@ pub(super) async fn remove_front_node(
     let unresolved = context.read(|state| state.unresolved_htlcs(&node).count());
     if unresolved > 0 && !request.force {
         let why = format!(
-            "the end of {unresolved} HTLCs at this node is not known yet: disable it and wait until there are none \
-             (`muxcli htlc list --unresolved`), or use --force, which gives up what they carry"
+            "{unresolved} HTLCs on this front node are still unresolved: disable the node and wait until they resolve \
+             (`muxcli htlc list --unresolved`), or use --force, which writes off their amounts"
         );
         return Err(ApiError::Precondition(why).into());
     }
@@ -116,25 +116,24 @@ pub(super) async fn remove_front_node(
 fn pubkey(bytes: &[u8]) -> Result<NodePubkey, ApiError> {
     let node = NodePubkey::try_from(bytes).map_err(|error| ApiError::Invalid(format!("pub_key: {error}")))?;
     secp256k1::PublicKey::from_slice(&node.0)
-        .map_err(|_| ApiError::Invalid("pub_key: it is no point of the curve".into()))?;
+        .map_err(|_| ApiError::Invalid("pub_key: not a valid secp256k1 public key".into()))?;
     Ok(node)
 }
 
 fn access(request: &proto::AddFrontNodeRequest) -> Result<FrontNodeAccess, ApiError> {
     let invalid = |why: String| Err(ApiError::Invalid(why));
     if let Some(wrong) = wrong_alias(&request.alias) {
-        return invalid(format!("alias: {wrong}: use 1 to {ALIAS_LEN_MAX} bytes that can be read"));
+        return invalid(format!("alias: {wrong}: use 1 to {ALIAS_LEN_MAX} bytes of printable text"));
     }
     if request.endpoints.is_empty() || request.endpoints.len() > ENDPOINTS_MAX {
-        return invalid(format!("endpoints: give 1 to {ENDPOINTS_MAX}"));
+        return invalid(format!("endpoints: specify 1 to {ENDPOINTS_MAX} endpoints"));
     }
     if request.macaroon_path.is_empty() {
-        return invalid("macaroon_path: it is missing".into());
+        return invalid("macaroon_path is required".into());
     }
-    // It would be in the log of every replica, for ever.
+    // A macaroon that is passed instead of its path would stay in every replica's Raft log forever.
     if mask::is_secret(&request.macaroon_path) {
-        let why =
-            "macaroon_path: this is a macaroon itself: save it in a file on every replica, and give the path";
+        let why = "macaroon_path: expected a path, got a macaroon: save it in a file on every replica, and pass the path";
         return invalid(why.into());
     }
     let mut endpoints = Vec::new();
@@ -151,18 +150,19 @@ fn access(request: &proto::AddFrontNodeRequest) -> Result<FrontNodeAccess, ApiEr
     Ok(FrontNodeAccess { endpoints, macaroon: request.macaroon_path.clone(), zone: request.zone.clone() })
 }
 
-/// Below a bound HTLCs would be refused on arrival for having too few blocks left.
+/// Validates the requested CLTV delta. With too small a delta, HTLCs would be rejected on arrival for having too few
+/// blocks left.
 fn cltv_delta(context: &Context, asked: u32) -> Result<u16, ApiError> {
     let delta = if asked == 0 { Ok(CLTV_DELTA_DEFAULT) } else { u16::try_from(asked) };
-    let delta = delta.map_err(|_| ApiError::Invalid(format!("cltv_delta: {asked} blocks are too many")))?;
+    let delta = delta.map_err(|_| ApiError::Invalid(format!("cltv_delta: {asked} blocks is too large")))?;
     let given = u32::from(delta) + u32::from(context.config.invoices.min_final_cltv);
     if given < blocks_needed(Settings::default().margin_blocks) {
-        return Err(ApiError::Invalid(format!("cltv_delta: {delta} blocks are too few; 80 is the default")));
+        return Err(ApiError::Invalid(format!("cltv_delta: {delta} blocks is too small; the default is 80")));
     }
     Ok(delta)
 }
 
-/// Connects as a link would, through the same gate.
+/// Connects to the front node and runs the same preflight checks as a link.
 async fn check(
     context: &Context,
     node: NodePubkey,
@@ -188,16 +188,16 @@ async fn check(
     let id = context.consensus.status().borrow().id;
     let why = match tokio::time::timeout(CHECK_DEADLINE, Box::pin(connected)).await {
         Ok(Ok(_)) => return Ok(()),
-        Ok(Err(error)) => with_doubts(error.to_string(), access),
-        Err(_) => with_doubts(format!("no answer within {} s", CHECK_DEADLINE.as_secs()), access),
+        Ok(Err(error)) => with_address_hints(error.to_string(), access),
+        Err(_) => with_address_hints(format!("no response within {} s", CHECK_DEADLINE.as_secs()), access),
     };
     Err(ApiError::Precondition(format!(
-        "replica {id} cannot use this node: {why} (--no-check adds it all the same)"
+        "replica {id} cannot use this node: {why} (--no-check adds it anyway)"
     )))
 }
 
-/// Says of an address that is probably another one's why that may be.
-fn with_doubts(why: String, access: &FrontNodeAccess) -> String {
+/// Appends a hint to the error `why` for each endpoint address that probably does not belong to LND's gRPC API.
+fn with_address_hints(why: String, access: &FrontNodeAccess) -> String {
     let addresses =
         access.endpoints.iter().filter_map(|endpoint| Address::parse(&endpoint.address, None).ok());
     addresses

@@ -1,13 +1,14 @@
-//! Which front nodes an invoice names.
+//! Selects the front nodes for an invoice's route hints.
 //!
-//! Payers try them in their own order, so the choice only has to be good, and different from invoice to
-//! invoice so that no front node carries everything. Only healthy ones, if there are any. If none is (for a second after
-//! the leader changed, or because all LNDs are down), whichever there are, and the caller is told: a node that is down
-//! now may be back when the invoice is paid, and a cluster that issues nothing in that second is worse. Those that were well a
-//! moment ago come first then.
+//! Payers try the hints in their own order, so the selection does not have to be optimal. It rotates between invoices
+//! to spread the load, and prefers healthy front nodes.
 //!
-//! Where fewer are healthy than an invoice has room for, those follow whose link is being taken over just then: who has a way
-//! to such a node only could never pay an invoice that was made in the second in which its replica was killed.
+//! If no front node is healthy (for a second after a leader change, or because all LND nodes are down), any enabled
+//! front node is used and the client gets a warning. The node may be back when the invoice is paid, so this is better
+//! than issuing no invoice. Nodes that were healthy until recently come first.
+//!
+//! If there are fewer healthy nodes than hints, nodes whose link is failing over fill the remaining hints. Otherwise, a
+//! payer that can only reach such a node could never pay an invoice that was created during the failover.
 
 use super::error::ApiError;
 use crate::link::LinkStatus;
@@ -16,29 +17,29 @@ use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_lightning::invoice::Hint;
 
-/// What an invoice names, and what there is to say about it.
+/// The selected route hints, with warnings for the client.
 #[derive(Debug)]
-pub(super) struct Chosen {
+pub(super) struct HintSelection {
     pub(super) hints: Vec<Hint>,
     pub(super) warnings: Vec<String>,
 }
 
-/// At most `count` hops. `links` tells what this replica knows of the nodes' room to receive; `turn` moves
-/// from invoice to invoice.
+/// Selects at most `count` route hints. `links` provides this replica's view of each node's inbound liquidity, and
+/// `turn` is a round-robin counter.
 ///
 /// # Errors
-/// [`ApiError::Precondition`] if no front node is registered.
+/// Returns [`ApiError::Precondition`] if no front node is registered and enabled.
 pub(super) fn choose(
     state: &State,
     links: &[LinkStatus],
     amount_msat: Msat,
     count: usize,
     turn: usize,
-) -> Result<Chosen, ApiError> {
+) -> Result<HintSelection, ApiError> {
     let all: Vec<&FrontNode> = state.active_front_nodes().collect();
     if all.is_empty() {
         return Err(ApiError::Precondition(
-            "no front node is registered and enabled, so nobody could pay the invoice: configure [[front_nodes]] and \
+            "no front node is registered and enabled, so the invoice could not be paid: configure [[front_nodes]] and \
              wait until a replica has connected, or use `muxcli front-node add` or `enable`"
                 .into(),
         ));
@@ -59,14 +60,15 @@ pub(super) fn choose(
     let mut warnings: Vec<String> = warning(&all, &healthy, &roomy).into_iter().collect();
     if hidden {
         warnings.push(format!(
-            "no healthy front node ({}) has a public channel, as far as this replica knows: only its own peers find a way to it",
+            "no healthy front node ({}) has a public channel, as far as this replica knows: only direct peers can find a route to it",
             names(&healthy)
         ));
     }
     let from = if roomy.is_empty() { healthy } else { roomy };
     let mut chosen = in_turn(&from, turn);
     chosen.truncate(count);
-    // Nobody is healthy before the first reports to a new leader: any other is named only after those that were until then.
+    // No node is healthy until a new leader receives the first link reports. Prefer the nodes that were healthy until
+    // then.
     let interrupted = state.interrupted_front_nodes().filter(|front| is_public(&front.node));
     let others = if chosen.is_empty() { in_turn(&all, turn) } else { Vec::new() };
     for front in interrupted.chain(others) {
@@ -75,10 +77,10 @@ pub(super) fn choose(
         }
     }
     let hints = chosen.iter().map(|front| Hint { node: front.node, policy: front.policy }).collect();
-    Ok(Chosen { hints, warnings })
+    Ok(HintSelection { hints, warnings })
 }
 
-/// All of them, beginning with another one each time.
+/// Returns the nodes rotated by `turn` positions.
 fn in_turn<'s>(nodes: &[&'s FrontNode], turn: usize) -> Vec<&'s FrontNode> {
     let start = turn.checked_rem(nodes.len()).unwrap_or(0);
     nodes.iter().copied().cycle().skip(start).take(nodes.len()).collect()
@@ -91,15 +93,15 @@ fn names(nodes: &[&FrontNode]) -> String {
 fn warning(all: &[&FrontNode], healthy: &[&FrontNode], roomy: &[&FrontNode]) -> Option<String> {
     if healthy.is_empty() {
         return Some(format!(
-            "no front node is healthy now ({}): the invoice cannot be paid before one that it names is back; `muxcli status` \
-             says why",
+            "no front node is healthy now ({}): the invoice cannot be paid until a node in its route hints recovers; \
+             run `muxcli status` for the cause",
             names(all)
         ));
     }
     roomy.is_empty().then(|| {
         format!(
-            "no healthy front node ({}) has a channel with room for this amount, as far as this replica knows: it may be \
-             paid in parts, or after liquidity has moved",
+            "no healthy front node ({}) has a channel with enough inbound liquidity for this amount, as far as this \
+             replica knows: the invoice may only be payable in several parts, or after rebalancing",
             names(healthy)
         )
     })
@@ -115,7 +117,7 @@ mod tests {
     use mux_raft::machine::command::{ChainTip, Command};
     use mux_raft::machine::model::{FrontNodePolicy, INTERRUPTION_MS};
 
-    /// Two healthy front nodes, `n1` and `n2`.
+    /// Returns a cluster with two healthy front nodes, `n1` and `n2`.
     fn cluster() -> LocalConsensus {
         let consensus = LocalConsensus::new(1, 1_700_000_000_000);
         for number in [1, 2] {
@@ -156,7 +158,7 @@ mod tests {
     fn a_node_to_which_nobody_finds_a_way_is_named_only_if_there_is_no_other() {
         let consensus = cluster();
         let chosen = |links: &[LinkStatus]| {
-            let Chosen { hints, warnings } =
+            let HintSelection { hints, warnings } =
                 consensus.state().read(|state| choose(state, links, Msat(1_000), 3, 0)).unwrap();
             (hints.iter().map(|hint| hint.node.0[0]).collect::<Vec<_>>(), warnings.join("; "))
         };
@@ -165,7 +167,7 @@ mod tests {
         let (named, told) = chosen(&[link(1, 5_000, false), link(2, 5_000, false)]);
         assert!(named == [1, 2] && told.contains("(n1, n2) has a public channel"), "{told}");
         let (named, told) = chosen(&[link(1, 5_000, false), link(2, 0, true)]);
-        assert!(named == [2] && told.contains("(n2) has a channel with room"), "{told}");
+        assert!(named == [2] && told.contains("(n2) has a channel with enough inbound liquidity"), "{told}");
     }
 
     #[test]

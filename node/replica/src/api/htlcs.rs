@@ -1,4 +1,4 @@
-//! HTLCs: looking at them, and an operator's word on those whose end LND can no longer tell.
+//! Lists HTLCs, and lets an operator resolve those whose final resolution LND can no longer report.
 
 use super::cancel_invoice::payment_hash;
 use super::context::{Context, deadline, fresh_request};
@@ -35,7 +35,7 @@ pub(super) async fn list_htlcs(
         all.filter(is_wanted).take(limit).cloned().collect()
     });
     if let Some(hash) = only {
-        // Those of a finished invoice are in the archive.
+        // The HTLCs of a finished invoice are in the archive.
         let found = context.find_invoice(hash).await?.map(|found| found.htlcs).unwrap_or_default();
         let archived = found.into_iter().filter(|htlc| is_wanted(&htlc));
         for htlc in archived {
@@ -61,7 +61,7 @@ pub(super) async fn resolve_htlc(
         proto::HtlcResolution::Settled => true,
         proto::HtlcResolution::Lost => false,
         proto::HtlcResolution::Unspecified => {
-            return Err(ApiError::Invalid("say whether it was settled or lost".into()).into());
+            return Err(ApiError::Invalid("resolution is required: specify settled or lost".into()).into());
         }
     };
     let key = CircuitKey { node, chan_id: request.chan_id, htlc_id: request.htlc_id };

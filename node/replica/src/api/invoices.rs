@@ -1,4 +1,4 @@
-//! Looking at invoices.
+//! Looks up and lists invoices.
 
 use super::cancel_invoice::payment_hash;
 use super::context::Context;
@@ -14,10 +14,11 @@ use tonic::{Response, Status};
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
 
-/// Invoices read at a time, at least.
+/// Minimum number of invoices per read.
 const SCAN_BATCH_MIN: usize = 250;
 
-/// A call gives up looking for wanted states after so many batches; the caller goes on from there.
+/// Maximum number of batches that one call scans for the requested states. The client continues from the returned
+/// index.
 const SCAN_BATCHES_MAX: usize = 20;
 
 /// `mux.v1.InvoiceService/GetInvoice`
@@ -29,7 +30,9 @@ pub(super) async fn get_invoice(
     context.barrier(request.consistency).await?;
     let found = context.find_invoice(hash).await?;
     let Some(found) = found else {
-        let why = format!("no invoice {hash}; a stateless one is unknown until its first HTLC");
+        let why = format!(
+            "no invoice {hash} was found; a stateless invoice is not stored until its first HTLC arrives"
+        );
         return Err(ApiError::NotFound(why).into());
     };
     Ok(Response::new(proto::GetInvoiceResponse { invoice: Some(view::invoice(context, &found)) }))
@@ -43,24 +46,26 @@ pub(super) async fn list_invoices(
     let limit = page(request.limit);
     let wanted = states(&request.states)?;
     context.barrier(request.consistency).await?;
-    let scan = Scan { after: request.after_add_index, newest_first: request.newest_first, limit, wanted };
+    let scan =
+        InvoiceScan { after: request.after_add_index, newest_first: request.newest_first, limit, wanted };
     let (found, next_add_index) = context.look_up(move |cell| scan.run(cell)).await?;
     let invoices = found.iter().map(|found| view::invoice(context, found)).collect();
     Ok(Response::new(proto::ListInvoicesResponse { invoices, next_add_index }))
 }
 
-/// A page of invoices in some states.
-struct Scan {
-    /// Exclusive; with `newest_first` from above, 0 for the newest.
+/// A query for one page of invoices, filtered by state.
+struct InvoiceScan {
+    /// The add index to start after (exclusive). With `newest_first`, the scan runs downwards and 0 starts at the
+    /// newest invoice.
     after: u64,
     newest_first: bool,
     limit: usize,
-    /// Empty: all.
+    /// The states to include. Empty means all states.
     wanted: Vec<InvoiceState>,
 }
 
-impl Scan {
-    /// The page, and where the next one begins (0: there is none).
+impl InvoiceScan {
+    /// Returns the page and the cursor for the next page, which is 0 after the last page.
     fn run(&self, cell: &StateCell) -> Result<(Vec<FoundInvoice>, u64), ArchiveUnreadable> {
         let (mut page, mut last) = (Vec::new(), self.after);
         for _ in 0..SCAN_BATCHES_MAX {
@@ -117,7 +122,7 @@ fn states(wanted: &[i32]) -> Result<Vec<InvoiceState>, ApiError> {
         .iter()
         .map(|number| {
             let known = all.into_iter().find(|state| i32::from(view::invoice_state(*state)) == *number);
-            known.ok_or_else(|| ApiError::Invalid(format!("{number} is no invoice state")))
+            known.ok_or_else(|| ApiError::Invalid(format!("unknown invoice state {number}")))
         })
         .collect()
 }

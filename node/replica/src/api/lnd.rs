@@ -1,11 +1,13 @@
-//! LND's API for applications: `lnrpc.Lightning`, `lnrpc.State`, `invoicesrpc.Invoices` and `verrpc.Versioner` as an LND node serves them, so that
-//! what talks to LND talks to a replica unchanged. One file per call (or pair of calls).
+//! The LND-compatible API: `lnrpc.Lightning`, `lnrpc.State`, `invoicesrpc.Invoices` and `verrpc.Versioner`. An
+//! application that is written for LND can use a replica without changes. Each file implements one call or a few
+//! related calls.
 //!
-//! * Codes and texts are LND's own, see `error`; `mux.v1` keeps its own.
-//! * By default an invoice is SETTLED only at its final resolution; see `view` for how LND's four states show ours.
-//! * A preimage is only answered once the decision to settle is committed, also the caller's own.
-//! * Outgoing payments fail: see `payments`.
-//! * What LND serves and a replica does not is answered by `elsewhere`.
+//! * Status codes and error texts match LND's (see `error`). `mux.v1` has its own.
+//! * By default, an invoice is SETTLED only after its final resolution. `view` maps the cluster's states to LND's four
+//!   states.
+//! * A preimage is returned only after the settle decision is committed, even if the client supplied it.
+//! * Outgoing payments fail (see `payments`).
+//! * `elsewhere` responds to the LND calls that a replica does not implement.
 
 mod add;
 mod balances;
@@ -14,10 +16,10 @@ mod delete;
 mod elsewhere;
 mod error;
 mod feed;
-mod follow;
 mod info;
+mod invoice_stream;
 mod list;
-mod look_up;
+mod lookup;
 mod macaroons;
 mod payments;
 mod resolution;
@@ -33,7 +35,7 @@ pub(crate) use payments::fail_payments;
 
 use super::context::{Context, deadline};
 use crate::macaroon::calls;
-use follow::InvoiceStream;
+use invoice_stream::InvoiceStream;
 use mux_proto::lndapi::invoicesrpc::invoices_server::Invoices;
 use mux_proto::lndapi::lnrpc::lightning_server::Lightning;
 use mux_proto::lndapi::lnrpc::state_server::State;
@@ -43,7 +45,7 @@ use state::StateStream;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// LND's services.
+/// The implementation of the LND-compatible services.
 #[derive(Clone)]
 pub struct LndServices(pub Arc<Context>);
 
@@ -90,14 +92,14 @@ impl Lightning for LndServices {
         &self,
         request: Request<lnrpc::PaymentHash>,
     ) -> Result<Response<lnrpc::Invoice>, Status> {
-        look_up::lookup_invoice(&self.0, request.get_ref(), deadline(request.metadata())).await
+        lookup::lookup_invoice(&self.0, request.get_ref(), deadline(request.metadata())).await
     }
 
     async fn subscribe_invoices(
         &self,
         request: Request<lnrpc::InvoiceSubscription>,
     ) -> Result<Response<InvoiceStream>, Status> {
-        follow::subscribe_invoices(&self.0, request.into_inner()).await
+        invoice_stream::subscribe_invoices(&self.0, request.into_inner()).await
     }
 
     async fn delete_canceled_invoice(
@@ -207,7 +209,7 @@ impl Invoices for LndServices {
         request: Request<invoicesrpc::LookupInvoiceMsg>,
     ) -> Result<Response<lnrpc::Invoice>, Status> {
         let deadline = deadline(request.metadata());
-        look_up::lookup_invoice_v2(&self.0, request.into_inner(), deadline).await
+        lookup::lookup_invoice_v2(&self.0, request.into_inner(), deadline).await
     }
 }
 

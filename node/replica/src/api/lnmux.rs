@@ -1,13 +1,13 @@
-//! `lnmux.Service`: the single-instance predecessor's API, for its applications.
+//! `lnmux.Service`: the API of lnmux, the single-instance predecessor, for applications that were written for it.
 //!
-//! Where it had no word for what can happen here: PARTIAL is reported as FAILED, and CancelInvoice cancels the set and
-//! leaves the invoice payable. SettleInvoice works with the cluster setting `auto_settle`, too: an application that
-//! settles whatever is accepted need not know of it.
+//! Where lnmux has no equivalent, PARTIAL is reported as FAILED, and CancelInvoice cancels the HTLC set but leaves the
+//! invoice payable. SettleInvoice also works with the cluster setting `auto_settle`, so an application that settles
+//! every accepted set does not depend on that setting.
 
 mod accepted;
 mod decided;
 
-use super::add_invoice::Wanted;
+use super::add_invoice::InvoiceParams;
 use super::cancel_invoice::payment_hash;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
@@ -22,7 +22,7 @@ use muxd_lightning::invoice::{self, InvoiceDescription};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// `lnmux.Service`
+/// The implementation of `lnmux.Service`.
 #[derive(Clone)]
 pub struct LnmuxService(pub Arc<Context>);
 
@@ -53,7 +53,7 @@ impl Service for LnmuxService {
         let made = self.0.make(&wanted, deadline).await?;
         let mut preimage = bytes::Bytes::new();
         if self.0.config.return_preimage {
-            // The operator asked for it: the configuration tells the risk.
+            // The operator enabled this explicitly. The setting's documentation explains the risk.
             let own = self.0.keys.secrets().preimage(&made.hash, &made.secret);
             preimage = own.map_or_else(Default::default, |own| bytes(&own.0));
         }
@@ -109,7 +109,7 @@ impl Service for LnmuxService {
     }
 }
 
-fn wanted(request: proto::AddInvoiceRequest) -> Result<Wanted, ApiError> {
+fn wanted(request: proto::AddInvoiceRequest) -> Result<InvoiceParams, ApiError> {
     let amount_msat =
         invoice::amount_msat(request.amt_msat).map_err(|error| ApiError::Invalid(error.to_string()))?;
     let description = match (request.description.is_empty(), request.description_hash.as_ref()) {
@@ -117,11 +117,13 @@ fn wanted(request: proto::AddInvoiceRequest) -> Result<Wanted, ApiError> {
         (true, hash) => InvoiceDescription::Hash(
             hash.try_into().map_err(|_| ApiError::Invalid("description_hash must have 32 bytes".into()))?,
         ),
-        (false, _) => return Err(ApiError::Invalid("give description or description_hash".into())),
+        (false, _) => {
+            return Err(ApiError::Invalid("set either description or description_hash, not both".into()));
+        }
     };
     let expiry_secs = u64::try_from(request.expiry_secs)
         .map_err(|_| ApiError::Invalid(format!("expiry_secs is negative: {}", request.expiry_secs)))?;
-    Ok(Wanted { amount_msat, description, expiry_secs, ..Wanted::default() })
+    Ok(InvoiceParams { amount_msat, description, expiry_secs, ..InvoiceParams::default() })
 }
 
 fn set_id(bytes: &[u8]) -> Result<SetId, ApiError> {

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster: found it; list, add, promote, remove.
+//! Bootstraps the cluster, and lists, adds, promotes and removes members.
 
 use super::context::{Context, deadline};
 use super::error::ApiError;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
-/// Between two tries to make a change for which it is too early.
+/// Delay before retrying a membership change that is not possible yet.
 const NOT_YET_PAUSE: Duration = Duration::from_millis(250);
 
 /// `mux.v1.ClusterService/FoundCluster`
@@ -24,7 +24,8 @@ pub(super) async fn found_cluster(
 /// `mux.v1.ClusterService/ListMembers`
 pub(super) async fn list_members(context: &Context) -> Result<Response<proto::ListMembersResponse>, Status> {
     let members = context.consensus.members().await.map_err(ApiError::from)?;
-    // Who leads has answered. If he is gone by now, the names are a moment older than the members.
+    // The leader has just responded. If the barrier fails anyway, the desired members may be slightly older than the
+    // member list.
     let _ = context.consensus.read_barrier().await;
     let members = members.into_iter().map(info).collect();
     Ok(Response::new(proto::ListMembersResponse { members, wanted: wanted(context) }))
@@ -41,7 +42,7 @@ pub(super) async fn add_member(
     if let Some((wrong, remedy)) = parsed.as_ref().ok().and_then(Address::doubt) {
         return Err(ApiError::Invalid(format!("{wrong}: {remedy}")).into());
     }
-    // What is none is for the rules of members to refuse.
+    // Pass an invalid address on unchanged, so that the membership rules reject it.
     let address = parsed.map_or(address, |address| address.to_string());
     let added = change(context, MemberChange::AddLearner { id, address }).await?;
     let promote = MemberChange::Promote { id };
@@ -72,7 +73,8 @@ async fn change(context: &Context, change: MemberChange) -> Result<Vec<String>, 
     Ok(context.consensus.change_members(change).await?.warnings)
 }
 
-/// Tries again for as long as it is too early: a learner has to catch up, or another change is under way.
+/// Applies a membership change. Retries until the deadline while a learner is catching up or another change is in
+/// progress.
 pub(super) async fn change_by(
     context: &Context,
     change: &MemberChange,
@@ -91,7 +93,7 @@ pub(super) async fn change_by(
     }
 }
 
-/// Whom the log wants.
+/// Returns the desired members from the replicated state.
 fn wanted(context: &Context) -> Vec<proto::WantedMember> {
     context.read(|state| {
         let of = |(seat, name): (&ReplicaId, &String)| {

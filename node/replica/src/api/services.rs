@@ -1,4 +1,4 @@
-//! `mux.v1` as tonic wants it: each method hands over to its file.
+//! The tonic service implementations of `mux.v1`. Each method delegates to a handler in another module.
 
 use super::backup::BackupStream;
 use super::context::Context;
@@ -21,11 +21,11 @@ use mux_proto::mux::v1::{
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// `mux.v1.ClusterService`
+/// The implementation of `mux.v1.ClusterService`.
 #[derive(Clone)]
 pub struct Cluster(pub Arc<Context>);
 
-/// `mux.v1.InvoiceService`
+/// The implementation of `mux.v1.InvoiceService`.
 #[derive(Clone)]
 pub struct Invoices(pub Arc<Context>);
 
@@ -44,7 +44,7 @@ impl ClusterService for Cluster {
         &self,
         _request: Request<ConfirmBackupRequest>,
     ) -> Result<Response<ConfirmBackupResponse>, Status> {
-        backup::tell_stored(self.0.wiring.clock.wall_ms());
+        backup::record_backup_stored(self.0.wiring.clock.wall_ms());
         Ok(Response::new(ConfirmBackupResponse {}))
     }
 

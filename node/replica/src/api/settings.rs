@@ -1,4 +1,4 @@
-//! The cluster's settings in the log.
+//! Reads and updates the cluster settings, which are stored in the Raft log.
 
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
@@ -14,12 +14,13 @@ pub(super) async fn update_settings(
 ) -> Result<Response<proto::UpdateSettingsResponse>, Status> {
     let deadline = deadline(request.metadata());
     let Some(changes) = request.into_inner().settings else {
-        return Err(ApiError::Invalid("no settings are given".into()).into());
+        return Err(ApiError::Invalid("the request contains no settings".into()).into());
     };
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let current = context.read(|state| state.settings().clone());
     let settings = changed(current.clone(), &changes)?;
-    // A client may send back what it read, also before the cluster is at the feature level of this command.
+    // Propose only a changed value. A client may send back the settings that it read, even before the cluster has
+    // reached this command's feature level.
     if let Some(enabled) = changes.lnd_settled_at_decision
         && enabled != context.read(State::settled_at_decision)
     {
@@ -28,17 +29,17 @@ pub(super) async fn update_settings(
     }
     if settings != current || changes.keep_finished_ms.is_none() {
         context.submit(Command::Configure(settings.clone()), fresh_request(), deadline).await?;
-        tracing::info!(?settings, "the cluster's settings were changed");
+        tracing::info!(?settings, "changed the cluster settings");
     }
     if let Some(keep_ms) = changes.keep_finished_ms {
         let keep_finished_ms = (keep_ms > 0).then_some(keep_ms);
         context.submit(Command::SetRetention { keep_finished_ms }, fresh_request(), deadline).await?;
-        tracing::info!(?keep_finished_ms, "how long finished invoices are kept was changed");
+        tracing::info!(?keep_finished_ms, "changed the retention period for finished invoices");
     }
     Ok(Response::new(proto::UpdateSettingsResponse { settings: Some(context.read(view)) }))
 }
 
-/// As clients see them.
+/// Converts the cluster settings to their API message.
 pub(super) fn view(state: &State) -> proto::Settings {
     let settings = state.settings();
     proto::Settings {
@@ -66,13 +67,13 @@ fn changed(current: Settings, changes: &proto::Settings) -> Result<Settings, Api
         && (1_000..=600_000).contains(&settings.mpp_timeout_ms)
         && (1_000..=86_400_000).contains(&settings.accept_timeout_ms)
         && (1..=483).contains(&settings.parts_per_set_max)
-        // 483: the most HTLCs that a channel can carry each way (BOLT 2).
+        // 483 is the maximum number of HTLCs per channel and direction (BOLT 2).
         && (1..=483).contains(&settings.held_per_channel_max);
     if sound {
         return Ok(settings);
     }
     Err(ApiError::Invalid(
-        "out of range: margin_blocks 1 to 144, mpp_timeout_ms 1000 to 600000, accept_timeout_ms 1000 to \
+        "a setting is out of range; allowed values: margin_blocks 1 to 144, mpp_timeout_ms 1000 to 600000, accept_timeout_ms 1000 to \
          86400000, max_parts_per_set and max_held_per_channel 1 to 483"
             .into(),
     ))

@@ -1,5 +1,5 @@
-//! Settling what is accepted. OK is only ever answered after the decision; with the gate closed the intent is
-//! kept in the log and the call waits.
+//! Settles accepted invoices. A call returns OK only after the settle decision is committed. If the settlement
+//! preconditions are not met, the settle intent is recorded in the Raft log and the call waits.
 
 use super::cancel_invoice::{optional_set_id, payment_hash};
 use super::context::{Context, deadline};
@@ -26,28 +26,28 @@ pub(super) async fn settle_invoice(
     let preimage = match request.preimage.len() {
         0 => None,
         32 => request.preimage.as_ref().try_into().ok().map(Preimage),
-        _ => return Err(ApiError::Invalid("a preimage has 32 bytes".into()).into()),
+        _ => return Err(ApiError::Invalid("the preimage must be 32 bytes long".into()).into()),
     };
     let decision_index = context.settle(hash, set_id, preimage, deadline).await?;
     Ok(Response::new(proto::SettleInvoiceResponse { decision_index }))
 }
 
-/// More would only make the message unreadable.
+/// Maximum number of unmet preconditions in an error message. More would make the message unreadable.
 const OBSTACLES_SHOWN: usize = 4;
 
-/// Where a settle intent stands.
-enum Intent {
+/// The status of a settle intent.
+enum IntentStatus {
     Waiting,
     Decided(u64),
     Gone(String),
 }
 
 impl Context {
-    /// Settles, and waits for the decision if the gate is closed.
+    /// Settles an invoice, and waits for the decision if the settlement preconditions are not met yet.
     ///
     /// # Errors
-    /// [`ApiError::Unavailable`] "not decided" at the deadline: the intent stays. [`ApiError::Precondition`]
-    /// if the set ended otherwise first.
+    /// Returns [`ApiError::Unavailable`] with "not decided" at the deadline; the intent stays recorded. Returns
+    /// [`ApiError::Precondition`] if the HTLC set is cancelled or failed first.
     pub(super) async fn settle(
         &self,
         hash: PaymentHash,
@@ -56,7 +56,7 @@ impl Context {
         deadline: Instant,
     ) -> Result<u64, ApiError> {
         let mut applied = self.consensus.state().watch();
-        // Needs no request id: a second settle of the same set gets the same answer.
+        // No request id is needed: settling the same set again returns the same reply.
         let command = Command::SettleInvoice { hash, set_id, preimage, keep_intent: true };
         let committed = self.submit(command, None, deadline).await?;
         match committed.reply {
@@ -69,21 +69,21 @@ impl Context {
         let set = found.and_then(|found| found.invoice.set);
         let part = set.and_then(|set| set.parts.first().copied());
         loop {
-            // Marked as seen before it is read, so that no change is missed.
+            // Mark the state as seen before reading it, so that no change is missed.
             applied.mark_unchanged();
             let intent = match self.read(|state| state.invoice(&hash).map(|invoice| intent(invoice, attempt)))
             {
                 Some(intent) => intent,
-                // Finished meanwhile, or gone.
+                // The invoice was archived or deleted in the meantime.
                 None => match self.find_invoice(hash).await? {
                     Some(found) => intent(&found.invoice, attempt),
-                    None => Intent::Gone(format!("invoice {hash} is gone")),
+                    None => IntentStatus::Gone(format!("invoice {hash} no longer exists")),
                 },
             };
             match intent {
-                Intent::Decided(decision_index) => return Ok(decision_index),
-                Intent::Gone(why) => {
-                    // The set may have been failed before it was looked at.
+                IntentStatus::Decided(decision_index) => return Ok(decision_index),
+                IntentStatus::Gone(why) => {
+                    // The set may have been failed before this call read it, in which case `part` is `None`.
                     let reason = self.read(|state| match part {
                         Some(part) => failure(state.verdict(&part)?),
                         None => first_failure_after(state, &hash, committed.at.index),
@@ -92,50 +92,54 @@ impl Context {
                         reason.map_or_else(|| why.clone(), |reason| format!("{why}: {reason}")),
                     ));
                 }
-                Intent::Waiting => {}
+                IntentStatus::Waiting => {}
             }
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return Err(not_decided("this replica stops")),
+                () = self.stop.cancelled() => return Err(not_decided("this replica is shutting down")),
                 () = tokio::time::sleep_until(deadline) => {
                     return Err(not_decided(&self.read(|state| obstacles(state, &hash))));
                 }
-                // The sender lives as long as the state that `self` holds.
+                // This cannot fail: the sender lives as long as the state that `self` holds.
                 _ = applied.changed() => {}
             }
         }
     }
 }
 
-fn intent(invoice: &Invoice, attempt: u32) -> Intent {
+fn intent(invoice: &Invoice, attempt: u32) -> IntentStatus {
     let hash = invoice.hash;
     if invoice.state.is_decided() {
         return if invoice.attempt == attempt {
-            Intent::Decided(invoice.decision_index)
+            IntentStatus::Decided(invoice.decision_index)
         } else {
-            Intent::Gone(format!("the set of invoice {hash} was failed; another one was settled"))
+            IntentStatus::Gone(format!(
+                "the HTLC set of invoice {hash} was failed; a different set was settled"
+            ))
         };
     }
-    // A set that lost a part forgets the wish, also when it is complete again.
+    // A set that loses a part drops its settle intent, even if it becomes complete again.
     let wished = invoice.set.as_ref().is_some_and(|set| set.settle_intent);
     if wished && invoice.state == InvoiceState::Accepted && invoice.attempt == attempt {
-        return Intent::Waiting;
+        return IntentStatus::Waiting;
     }
-    Intent::Gone(format!("the set of invoice {hash} was cancelled or failed before a decision to settle"))
+    IntentStatus::Gone(format!(
+        "the HTLC set of invoice {hash} was cancelled or failed before the settle decision"
+    ))
 }
 
-/// Why the set of a part with this verdict was failed, for people.
+/// Returns a human-readable reason why a set was failed, given the decision for one of its parts.
 fn failure(verdict: Verdict) -> Option<String> {
     match verdict {
         Verdict::Settle => None,
         Verdict::Fail(FailReason::Temporary { cause: TemporaryCause::FrontNodeRemoved }) => {
-            Some("a front node that held a part of it was removed; the invoice may be paid again".into())
+            Some("a front node that held one of its parts was removed; the invoice may be paid again".into())
         }
         Verdict::Fail(reason) => Some(view::fail_reason(reason)),
     }
 }
 
-/// Why the first HTLC of this invoice that failed after the entry `index` did, for people.
+/// Returns a human-readable reason for the first HTLC of this invoice that was failed after log entry `index`.
 fn first_failure_after(state: &State, hash: &PaymentHash, index: LogIndex) -> Option<String> {
     let all = state.all_front_nodes().flat_map(|front| state.htlcs_of(&front.node));
     let failed = all.filter(|htlc| {
@@ -144,17 +148,17 @@ fn first_failure_after(state: &State, hash: &PaymentHash, index: LogIndex) -> Op
     failure(failed.min_by_key(|htlc| htlc.decided_at_index)?.verdict?)
 }
 
-/// What is in the way, for people.
+/// Returns a human-readable list of the unmet settlement preconditions.
 fn obstacles(state: &State, hash: &PaymentHash) -> String {
     let report = state.gate_report(hash);
     let obstacles = report.iter().flat_map(|report| &report.obstacles);
     let texts: Vec<_> =
         obstacles.take(OBSTACLES_SHOWN).map(|at| format!("{}: {}", at.key, at.cause)).collect();
-    if texts.is_empty() { "the gate is still closed".into() } else { texts.join(", ") }
+    if texts.is_empty() { "the settlement preconditions are not met yet".into() } else { texts.join(", ") }
 }
 
 fn not_decided(why: &str) -> ApiError {
     ApiError::Unavailable(format!(
-        "not decided: {why}; the wish to settle is kept, and this call may be repeated or the set cancelled"
+        "not decided: {why}; the settle request stays pending: repeat this call or cancel the HTLC set"
     ))
 }

@@ -1,7 +1,7 @@
-//! Invoices read from the archive for many callers at once.
+//! Batches concurrent invoice lookups in the archive.
 //!
-//! Its disk may take its time, so it is read on other threads; to wake one costs more than to read what the system has in
-//! memory. Callers whose read barrier ends together therefore share one.
+//! The archive's disk may be slow, so it is read on blocking threads. Waking such a thread costs more than a read from
+//! the page cache, so calls whose read barriers complete together share one thread.
 
 use super::error::ApiError;
 use mux_raft::archive::FoundInvoice;
@@ -14,25 +14,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Invoices that one thread reads: many callers have several threads when the disk is slow.
+/// Maximum number of lookups per thread. With more callers, several threads read in parallel, which helps on a slow
+/// disk.
 const BATCH_MAX: usize = 32;
 
-/// What is read within this time is told together: callers who share a connection get one message then.
-const TOGETHER: Duration = Duration::from_millis(1);
+/// Results that are read within this interval are returned together, so that callers on one connection share a network
+/// write.
+const REPLY_INTERVAL: Duration = Duration::from_millis(1);
 
-type Answer = Result<Option<FoundInvoice>, ArchiveUnreadable>;
+type LookupResult = Result<Option<FoundInvoice>, ArchiveUnreadable>;
 
-/// Whose invoice, and who waits for it.
-type Caller = (PaymentHash, oneshot::Sender<Answer>);
+/// A payment hash to look up, with the channel for the result.
+type PendingLookup = (PaymentHash, oneshot::Sender<LookupResult>);
 
-/// Callers whose invoice nobody reads yet. For every [`BATCH_MAX`] of them a batch has been ordered.
+/// The queue of lookups that have not started yet. One batch task is spawned for every [`BATCH_MAX`] lookups.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharedLookup {
-    waiting: Arc<Mutex<Vec<Caller>>>,
+    waiting: Arc<Mutex<Vec<PendingLookup>>>,
 }
 
 impl SharedLookup {
-    /// [`mux_raft::consensus::StateCell::find_invoice`] off the async threads.
+    /// Runs [`mux_raft::consensus::StateCell::find_invoice`] on a blocking thread.
     pub(super) async fn find(
         &self,
         hash: PaymentHash,
@@ -46,11 +48,11 @@ impl SharedLookup {
             waiting.len() % BATCH_MAX == 1
         };
         if begins_batch {
-            // A task of its own: this caller may leave before the others have their answers.
+            // Use a separate task, because this call may be cancelled before the other callers have their results.
             tokio::spawn(self.clone().read_batch(Arc::clone(consensus), blocking.clone()));
         }
-        let failed = |why: String| ApiError::Internal(format!("reading the archive: {why}"));
-        let read = answer.await.map_err(|_| failed("it was given up".into()))?;
+        let failed = |why: String| ApiError::Internal(format!("could not read the archive: {why}"));
+        let read = answer.await.map_err(|_| failed("the lookup was aborted".into()))?;
         read.map_err(|error| ApiError::Internal(error.to_string()))
     }
 
@@ -62,27 +64,27 @@ impl SharedLookup {
                 let count = waiting.len().min(BATCH_MAX);
                 waiting.drain(..count).collect()
             };
-            let (mut answers, mut told) = (Vec::new(), Instant::now());
+            let (mut answers, mut sent_at) = (Vec::new(), Instant::now());
             for (hash, answer_to) in batch.into_iter().filter(|(_, answer_to)| !answer_to.is_closed()) {
                 answers.push((answer_to, consensus.state().find_invoice(&hash)));
-                if told.elapsed() > TOGETHER {
-                    tell(&mut answers);
-                    told = Instant::now();
+                if sent_at.elapsed() > REPLY_INTERVAL {
+                    send_results(&mut answers);
+                    sent_at = Instant::now();
                 }
             }
-            tell(&mut answers);
+            send_results(&mut answers);
         });
         if let Err(error) = read.await {
-            // Those who were to be read are told by their channels' end, and the next caller begins a batch again.
+            // Dropping the channels notifies the waiting callers. The next caller starts a new batch.
             tracing::error!(%error, "invoices could not be read from the archive");
             self.waiting.lock().clear();
         }
     }
 }
 
-fn tell(answers: &mut Vec<(oneshot::Sender<Answer>, Answer)>) {
+fn send_results(answers: &mut Vec<(oneshot::Sender<LookupResult>, LookupResult)>) {
     for (answer_to, answer) in answers.drain(..) {
-        // He may have left.
+        // Sending fails if the call was cancelled.
         let _ = answer_to.send(answer);
     }
 }
@@ -94,7 +96,8 @@ mod tests {
     use mux_raft::local::LocalConsensus;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// So many callers at once, some of whom leave: how many batches were read.
+    /// Runs `callers` concurrent lookups, of which the first is cancelled. Returns the number of batches that were
+    /// read.
     async fn batches(callers: usize) -> usize {
         let batches = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&batches);

@@ -1,4 +1,4 @@
-//! The cluster at a glance, and handing leadership over.
+//! Reports the cluster status and transfers leadership.
 
 use super::context::Context;
 use super::error::ApiError;
@@ -11,7 +11,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeMode};
 use tonic::{Response, Status};
 
-/// `mux.v1.ClusterService/GetStatus`: what the asked replica knows, quorum or not.
+/// `mux.v1.ClusterService/GetStatus`: reads this replica's local state and needs no quorum.
 pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse> {
     let raft = context.consensus.status().borrow().clone();
     let links = (context.links)();
@@ -23,7 +23,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
         network: config.network.name().into(),
         leader: raft.leader.unwrap_or(0),
         term: raft.term,
-        // What is applied is committed, and the state may be further than the status that was published last.
+        // Applied entries are committed, and the applied index may be ahead of the last published Raft status.
         commit_index: raft.committed.max(state.applied().index),
         applied_index: state.applied().index,
         members: members(&raft),
@@ -54,7 +54,10 @@ pub(super) async fn transfer_leader(
             return Err(ApiError::NotFound(format!("there is no replica {target}")).into());
         }
         Some((target, Some(member))) if !member.voter => {
-            return Err(ApiError::Precondition(format!("replica {target} does not vote")).into());
+            return Err(ApiError::Precondition(format!(
+                "replica {target} is a learner and cannot become the leader"
+            ))
+            .into());
         }
         _ => {}
     }

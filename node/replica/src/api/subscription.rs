@@ -39,7 +39,7 @@ impl Context {
     ) {
         let error = tokio::select! {
             biased;
-            () = self.stop.cancelled() => Status::unavailable("this replica stops; go on at another one"),
+            () = self.stop.cancelled() => Status::unavailable("this replica is shutting down; use another replica"),
             () = sender.closed() => return,
             () = deliver => return,
             error = self.quorum_lost() => error.into(),
@@ -70,7 +70,7 @@ async fn probe(consensus: Arc<dyn Consensus>, outages: watch::Sender<()>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_raft::local::{LocalConsensus, Weather};
+    use mux_raft::local::{LocalConsensus, SimulatedOutcome};
     use tokio::time::timeout;
 
     #[tokio::test(start_paused = true)]
@@ -78,11 +78,11 @@ mod tests {
         let consensus = Arc::new(LocalConsensus::new(1, 0));
         let (sender, mut outages) = watch::channel(());
         tokio::spawn(probe(Arc::clone(&consensus) as Arc<dyn Consensus>, sender));
-        for weather in [Weather::NoQuorum, Weather::Fair].repeat(5) {
+        for weather in [SimulatedOutcome::NoQuorum, SimulatedOutcome::Fair].repeat(5) {
             consensus.set_weather(weather);
             assert!(timeout(Duration::from_secs(3), outages.changed()).await.is_err());
         }
-        consensus.set_weather(Weather::NoQuorum);
+        consensus.set_weather(SimulatedOutcome::NoQuorum);
         timeout(Duration::from_secs(6), outages.changed()).await.unwrap().unwrap();
     }
 }

@@ -1,4 +1,5 @@
-//! The state's records as clients see them. The only place that puts a preimage into an answer.
+//! Converts state machine records to API messages. The rule for revealing a preimage to a client is implemented only
+//! here.
 
 use super::context::Context;
 use mux_proto::mux::v1 as proto;
@@ -9,7 +10,8 @@ use mux_raft::machine::model::{
 use mux_raft::types::{Msat, Preimage, SetId};
 use muxd_lightning::keys::ClusterKeys;
 
-/// The preimage of an invoice that is decided in applied state; nothing before. Promise 1.
+/// Returns the preimage if the invoice is decided in the applied state. A preimage must never be revealed before the
+/// settle decision is committed.
 pub(super) fn preimage(keys: &ClusterKeys, invoice: &Invoice) -> Option<Preimage> {
     if !invoice.state.is_decided() {
         return None;
@@ -24,7 +26,7 @@ pub(super) fn preimage(keys: &ClusterKeys, invoice: &Invoice) -> Option<Preimage
     }
 }
 
-/// An invoice with the HTLCs of its set.
+/// Converts an invoice and the HTLCs of its set to the API message.
 pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice {
     let (keys, invoice) = (&context.keys, &found.invoice);
     let (address, description) = context.addresses.read(invoice);
@@ -65,7 +67,7 @@ pub(super) fn collectable_msat(found: &FoundInvoice) -> Msat {
     Msat(lost.fold(found.invoice.set.as_ref().map_or(0, |set| set.sum_msat.0), u64::saturating_sub))
 }
 
-/// An HTLC.
+/// Converts an HTLC to the API message.
 pub(super) fn htlc(htlc: &Htlc) -> proto::HtlcInfo {
     proto::HtlcInfo {
         front_node: bytes(&htlc.key.node.0),
@@ -83,11 +85,11 @@ pub(super) fn htlc(htlc: &Htlc) -> proto::HtlcInfo {
     }
 }
 
-/// Why an HTLC that is being claimed on chain is not final yet.
+/// Explains why an HTLC that is being claimed on chain is not final yet. Returns an empty string for other HTLCs.
 fn note(htlc: &Htlc) -> &'static str {
     let claimed = htlc.on_chain && htlc.verdict == Some(Verdict::Settle) && !htlc.final_state.is_final();
     if claimed {
-        "LND claims it on chain; it is final once the claim has 6 confirmations, if the macaroon permits reading blocks \
+        "LND is claiming this HTLC on chain; it is final once the claim has 6 confirmations, if the macaroon permits reading blocks \
          (`lncli pendingchannels` shows a confirmed claim at stage 2)"
     } else {
         ""
@@ -102,7 +104,7 @@ fn verdict(verdict: Option<Verdict>) -> String {
     }
 }
 
-/// Why an HTLC was failed, for people.
+/// Returns a human-readable reason why an HTLC was failed.
 pub(super) fn fail_reason(reason: FailReason) -> String {
     match reason {
         FailReason::IncorrectDetails { cause, .. } => format!("incorrect details ({cause:?})"),
@@ -122,7 +124,7 @@ fn final_state(state: FinalState) -> &'static str {
     }
 }
 
-/// An invoice's state.
+/// Converts an invoice state to the API enum.
 pub(super) fn invoice_state(state: InvoiceState) -> proto::InvoiceState {
     match state {
         InvoiceState::Open => proto::InvoiceState::Open,
@@ -135,31 +137,31 @@ pub(super) fn invoice_state(state: InvoiceState) -> proto::InvoiceState {
     }
 }
 
-/// An event, and the Lightning address that its invoice was made for.
+/// Converts an event to the API message. `address` is the Lightning address that its invoice was created for.
 pub(super) fn event(event: &Event, address: String) -> proto::SubscribeEventsResponse {
-    let told = Told::of(&event.kind);
+    let fields = EventFields::of(&event.kind);
     proto::SubscribeEventsResponse {
         sequence: event.sequence,
-        kind: told.kind.into(),
+        kind: fields.kind.into(),
         hash: bytes(&event.hash.0),
         log_time_ms: event.time_ms,
         invoice_state: invoice_state(event.state).into(),
-        amount_msat: told.amount_msat.0,
-        set_id: told.set_id.map_or_else(Default::default, |id| bytes(&id.0)),
-        detail: told.detail,
+        amount_msat: fields.amount_msat.0,
+        set_id: fields.set_id.map_or_else(Default::default, |id| bytes(&id.0)),
+        detail: fields.detail,
         lightning_address: address,
     }
 }
 
-/// What differs between kinds of events.
-struct Told {
+/// The message fields that depend on the kind of event.
+struct EventFields {
     kind: proto::EventKind,
     amount_msat: Msat,
     set_id: Option<SetId>,
     detail: String,
 }
 
-impl Told {
+impl EventFields {
     fn of(kind: &EventKind) -> Self {
         let plain = |kind| Self { kind, amount_msat: Msat::ZERO, set_id: None, detail: String::new() };
         match kind {
@@ -188,7 +190,8 @@ impl Told {
             }
             EventKind::Canceled => plain(proto::EventKind::Canceled),
             EventKind::Voided => Self {
-                detail: "voided by the restoration from a backup: it may have been paid after it".into(),
+                detail: "voided by a restore: the invoice may have been paid after the backup was taken"
+                    .into(),
                 ..plain(proto::EventKind::Canceled)
             },
             EventKind::Expired => plain(proto::EventKind::Expired),
@@ -203,7 +206,7 @@ impl Told {
     }
 }
 
-/// Bytes for a message.
+/// Copies a slice into a protobuf bytes field.
 pub(super) fn bytes(of: &[u8]) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(of)
 }

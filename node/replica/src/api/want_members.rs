@@ -1,7 +1,7 @@
-//! `mux.v1.ClusterService/WantMembers`: the members by name, all at once.
+//! `mux.v1.ClusterService/WantMembers`: declares all desired members by name.
 //!
-//! First the log gets the names, which is refused if those that are not among them cannot go. Then they go, one after the other.
-//! Interrupted in between, the same call goes on where it was.
+//! The call first writes the names to the Raft log, which is rejected if the other members cannot be removed. It then
+//! removes those members one at a time. If the call is interrupted, repeating it continues the removal.
 
 use super::context::{Context, deadline};
 use super::error::ApiError;
@@ -13,7 +13,7 @@ use mux_raft::types::ReplicaId;
 use std::collections::BTreeMap;
 use tonic::{Request, Response, Status};
 
-type Names = BTreeMap<ReplicaId, String>;
+type NamesBySlot = BTreeMap<ReplicaId, String>;
 
 pub(super) async fn want_members(
     context: &Context,
@@ -30,7 +30,7 @@ pub(super) async fn want_members(
     let own = context.consensus.status().borrow().id;
     let list = list(context).await?;
     let mut go = list.unwanted(&names);
-    // Last, so that somebody is left to answer.
+    // Remove this replica last, so that it can finish the call.
     go.sort_by_key(|id| *id == own);
     let mut removed = Vec::new();
     for id in go {
@@ -40,19 +40,21 @@ pub(super) async fn want_members(
     Ok(Response::new(proto::WantMembersResponse { removed, warnings, awaited: awaited(&list, names) }))
 }
 
-/// The same replica may be called by its number and by its name: once is enough.
-fn by_first_id(names: Vec<String>) -> Result<Names, ApiError> {
-    let mut by_id = Names::new();
+/// Maps the names to member slots. Rejects a replica that is listed twice, for example by id and by name.
+fn by_first_id(names: Vec<String>) -> Result<NamesBySlot, ApiError> {
+    let mut by_id = NamesBySlot::new();
     for name in names {
         let id = id_of_key(&name).map_err(ApiError::Invalid)?;
         if let Some(other) = by_id.insert(id, name.clone()) {
-            return Err(ApiError::Invalid(format!("{other} and {name} are one replica: name it once")));
+            return Err(ApiError::Invalid(format!(
+                "{other} and {name} are the same replica: list it only once"
+            )));
         }
     }
     Ok(by_id)
 }
 
-/// The members, and what the log says about them: it is at least as new.
+/// Returns the members, with their slots and the retired ids from a state that is at least as recent.
 async fn list(context: &Context) -> Result<MemberList, ApiError> {
     let members = context.consensus.members().await?;
     context.consensus.read_barrier().await?;
@@ -63,8 +65,8 @@ async fn list(context: &Context) -> Result<MemberList, ApiError> {
     }))
 }
 
-/// Adds the members that are not named, as they were called before, or by their numbers.
-fn name_others(list: &MemberList, context: &Context, names: &mut Names) {
+/// Adds the members that `names` omits, under their previously declared names or else their ids.
+fn name_others(list: &MemberList, context: &Context, names: &mut NamesBySlot) {
     let known = context.read(|state| state.wanted().clone());
     for member in &list.members {
         let seat = list.seat_of(member.id);
@@ -73,7 +75,7 @@ fn name_others(list: &MemberList, context: &Context, names: &mut Names) {
     }
 }
 
-fn awaited(list: &MemberList, mut names: Names) -> Vec<String> {
+fn awaited(list: &MemberList, mut names: NamesBySlot) -> Vec<String> {
     names.retain(|seat, _| list.members.iter().all(|member| list.seat_of(member.id) != *seat));
     names.into_values().collect()
 }
@@ -85,9 +87,9 @@ mod tests {
     #[test]
     fn a_replica_is_named_once() {
         let named = |names: &[&str]| by_first_id(names.iter().map(ToString::to_string).collect());
-        let both = Names::from([(1, "mux-0".to_owned()), (7, "7".to_owned())]);
+        let both = NamesBySlot::from([(1, "mux-0".to_owned()), (7, "7".to_owned())]);
         assert_eq!(named(&["7", "mux-0"]), Ok(both));
-        for (wrong, told) in [(&["1", "mux-0"], "one replica"), (&["mux-0", "mux"], "as in mux-0")] {
+        for (wrong, told) in [(&["1", "mux-0"], "the same replica"), (&["mux-0", "mux"], "as in mux-0")] {
             let refused = named(wrong).unwrap_err();
             assert!(refused.to_string().contains(told), "{refused}");
         }

@@ -1,4 +1,4 @@
-//! `mux.v1.WebhookService`: where state changes are told.
+//! `mux.v1.WebhookService`: manages the webhooks that receive invoice state changes.
 
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
@@ -12,13 +12,14 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
-/// How long looking up a name may take when a webhook is registered.
+/// The timeout for the DNS lookup when a webhook is registered.
 const LOOK_UP_MAX: Duration = Duration::from_secs(3);
 
-/// How long the log may take to strike a dead letter off: whoever asked waits for the answer.
-const STRIKE_OFF_MAX: Duration = Duration::from_secs(3);
+/// The timeout for removing a dead letter after its redelivery. It is short because the client is waiting for the
+/// response.
+const DEAD_LETTER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The service.
+/// The implementation of `mux.v1.WebhookService`.
 #[derive(Clone)]
 pub struct Webhooks(pub Arc<Context>);
 
@@ -30,7 +31,7 @@ impl WebhookService for Webhooks {
     ) -> Result<Response<proto::AddWebhookResponse>, Status> {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let request = request.into_inner();
-        let (url, warnings) = context.judge(&request.url).await?;
+        let (url, warnings) = context.validate_url(&request.url).await?;
         let command =
             Command::PutWebhook { id: None, url, description: request.description, active: !request.paused };
         let id = match context.submit(command, fresh_request(), deadline).await?.reply {
@@ -60,7 +61,7 @@ impl WebhookService for Webhooks {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let proto::UpdateWebhookRequest { id, url, description, paused } = request.into_inner();
         let (url, warnings) = match url {
-            Some(url) => context.judge(&url).await.map(|(url, warnings)| (Some(url), warnings))?,
+            Some(url) => context.validate_url(&url).await.map(|(url, warnings)| (Some(url), warnings))?,
             None => (None, Vec::new()),
         };
         let current = context.current(id).await?;
@@ -113,25 +114,30 @@ impl WebhookService for Webhooks {
         let webhook = self.0.current(id).await?;
         let found = self.0.look_up(move |cell| cell.list_events(sequence.saturating_sub(1), 1)).await?;
         let event = found.first().filter(|event| event.sequence == sequence);
-        let event =
-            event.ok_or_else(|| ApiError::NotFound(format!("there is no event {sequence}, or no more")))?;
+        let event = event.ok_or_else(|| {
+            ApiError::NotFound(format!("event {sequence} does not exist or is no longer kept"))
+        })?;
         let addresses = self.0.addresses_of(std::iter::once(event)).await?;
-        let change = Change::of(event, &addresses)
-            .ok_or_else(|| ApiError::Invalid(format!("event {sequence} is about no invoice's state")))?;
+        let change = Change::of(event, &addresses).ok_or_else(|| {
+            ApiError::Invalid(format!(
+                "event {sequence} is not an invoice state change, so webhooks do not receive it"
+            ))
+        })?;
         let attempt = self.0.attempt(&webhook, &Message::of(&change)).await?;
         let mut warnings = Vec::new();
         if attempt.delivered {
-            let latest = Instant::now() + STRIKE_OFF_MAX;
+            let latest = Instant::now() + DEAD_LETTER_REMOVAL_TIMEOUT;
             let deadline = is_awaited_until.map_or(latest, |until| until.min(latest));
-            warnings.extend(self.0.strike_off(id, sequence, deadline).await);
+            warnings.extend(self.0.remove_dead_letter(id, sequence, deadline).await);
         }
         Ok(Response::new(proto::RedeliverEventResponse { attempt: Some(attempt), warnings }))
     }
 }
 
 impl Context {
-    /// The URL as it is stored, and what may be wrong with it. An address that is refused now would be refused at every delivery.
-    async fn judge(&self, url: &str) -> Result<(String, Vec<String>), ApiError> {
+    /// Validates a webhook URL. Returns the normalized URL and any warnings. A forbidden address is an error, because
+    /// every delivery to it would fail.
+    async fn validate_url(&self, url: &str) -> Result<(String, Vec<String>), ApiError> {
         let target = Target::parse(url).map_err(|error| ApiError::Invalid(format!("url: {error}")))?;
         let judged = timeout(LOOK_UP_MAX, self.wiring.webhooks.sender.addresses(&target)).await;
         let warnings = match judged {
@@ -140,23 +146,24 @@ impl Context {
                 return Err(ApiError::Invalid(format!("url: {refused}")));
             }
             Ok(Err(unknown)) => vec![unknown.to_string()],
-            Err(_) => vec![format!("{} is not found in time", target.host)],
+            Err(_) => vec![format!("the DNS lookup of {} timed out", target.host)],
         };
         Ok((target.url().to_owned(), warnings))
     }
 
     async fn current(&self, id: u64) -> Result<Webhook, ApiError> {
         self.consensus.read_barrier().await?;
-        self.read(|state| state.webhook(id).cloned()).ok_or_else(|| nobody(id))
+        self.read(|state| state.webhook(id).cloned()).ok_or_else(|| webhook_not_found(id))
     }
 
     fn webhook(&self, id: u64) -> Result<proto::Webhook, ApiError> {
         let found = self.read(|state| state.webhook(id).map(|found| info(found, state.event_sequence())));
-        found.ok_or_else(|| nobody(id))
+        found.ok_or_else(|| webhook_not_found(id))
     }
 
-    /// A dead letter was delivered. Returns what is wrong if it may still be listed: that does not change what the receiver has.
-    async fn strike_off(&self, id: u64, sequence: u64, deadline: Instant) -> Option<String> {
+    /// Removes a redelivered event from the dead letters. A failure is returned only as a warning, because the delivery
+    /// itself succeeded.
+    async fn remove_dead_letter(&self, id: u64, sequence: u64, deadline: Instant) -> Option<String> {
         let is_dead = self.read(|state| {
             state.webhook(id).is_some_and(|webhook| webhook.dead.iter().any(|dead| dead.sequence == sequence))
         });
@@ -164,17 +171,17 @@ impl Context {
             return None;
         }
         let struck = self.submit(Command::RemoveDeadLetter { id, sequence }, None, deadline).await;
-        // Without the webhook there is no list.
+        // If the webhook was removed, its dead letters were removed with it.
         let error = struck
             .err()
             .filter(|error| !matches!(error, ApiError::Rejected(Rejection::UnknownWebhook(_))))?;
-        Some(format!("the receiver has it, but it may still be listed as a dead letter: {error}"))
+        Some(format!("the event was delivered, but it may still be listed as a dead letter: {error}"))
     }
 
-    /// One, from this replica.
+    /// Makes one delivery attempt from this replica.
     async fn attempt(&self, webhook: &Webhook, message: &Message) -> Result<proto::Attempt, ApiError> {
         let target = Target::parse(&webhook.url)
-            .map_err(|error| ApiError::Precondition(format!("its URL: {error}")))?;
+            .map_err(|error| ApiError::Precondition(format!("the webhook's URL is invalid: {error}")))?;
         let (key, now_s) = (SigningKey::of(&self.keys, webhook.id), self.wiring.clock.wall_ms() / 1_000);
         let started = Instant::now();
         let sent = self.wiring.webhooks.sender.send(&target, &key, message, now_s, &Idle::default()).await;
@@ -184,7 +191,7 @@ impl Context {
     }
 }
 
-fn nobody(id: u64) -> ApiError {
+fn webhook_not_found(id: u64) -> ApiError {
     ApiError::NotFound(format!("there is no webhook {id}"))
 }
 

@@ -1,7 +1,9 @@
-//! Which address an invoice was made for.
+//! Finds the Lightning address that an invoice was created for.
 //!
-//! Its payment secret has a [`Label`] of it, so that nothing has to be stored, no payer can forge it, and no change of descriptions
-//! matters. Names are known by their labels. A tag can be anything: it is kept in the memo, and believed if the label says the same.
+//! The invoice's payment secret contains a [`Label`] that is derived from the address. Therefore nothing has to be
+//! stored, payers cannot forge the address, and changed descriptions have no effect. A configured address is looked up
+//! by its label. A tag is arbitrary, so a tagged address is stored in the memo and trusted only if it matches the
+//! label.
 
 use super::payees::Payees;
 use mux_raft::blocking::{Blocking, Work};
@@ -14,7 +16,8 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// What has to be kept with an invoice; empty: nothing. Comments have no line breaks.
+/// Returns the memo to store with an invoice, or an empty string if there is nothing to store. Comments contain no line
+/// breaks, so a line break separates the address from the comment.
 pub(super) fn memo(address: &str, comment: String) -> String {
     match (without_tag(address), comment.as_str()) {
         (None, _) => comment,
@@ -23,26 +26,27 @@ pub(super) fn memo(address: &str, comment: String) -> String {
     }
 }
 
-/// `None`: it has none.
+/// Returns the address without its `+tag`, or `None` if it has no tag.
 fn without_tag(address: &str) -> Option<String> {
     let (name, rest) = address.split_once('+')?;
     let (_, domain) = rest.split_once('@')?;
     Some(format!("{name}@{domain}"))
 }
 
-/// The addresses of a configuration.
+/// Maps invoices to the configured Lightning addresses.
 pub struct Addresses {
     keys: Arc<ClusterKeys>,
     by_label: BTreeMap<Label, String>,
-    /// Of invoices that were read for an event: a thousand subscribers are told the same. Empty: it has none.
+    /// A cache of each invoice's address, because many subscribers receive the same event. An empty string means that
+    /// the invoice has no address.
     known: Mutex<HashMap<PaymentHash, String>>,
 }
 
-/// Then all are forgotten.
+/// The cache is cleared when it exceeds this number of entries.
 const KNOWN_MAX: usize = 10_000;
 
 impl Addresses {
-    /// Of those who can be paid.
+    /// Creates the mapping for the configured payees.
     #[must_use]
     pub fn new(payees: &Payees, keys: Arc<ClusterKeys>) -> Self {
         let label = |address: &str| (keys.secrets().label(address), address.to_owned());
@@ -50,8 +54,8 @@ impl Addresses {
         Self { keys, by_label, known: Mutex::default() }
     }
 
-    /// The address that an invoice was made for, and its description without it. The address is empty if there was none, or if it is
-    /// not configured any more.
+    /// Returns the address that an invoice was created for, and the invoice's description without that address. The
+    /// address is empty if the invoice has none or the address is no longer configured.
     #[must_use]
     pub fn read<'a>(&'a self, invoice: &'a Invoice) -> (&'a str, &'a str) {
         let (secrets, description) = (self.keys.secrets(), invoice.description.as_str());
@@ -72,10 +76,10 @@ impl Addresses {
         }
     }
 
-    /// For each event's invoice that was made for an address: which.
+    /// Returns the Lightning address of each event's invoice, for the invoices that were created for one.
     ///
     /// # Errors
-    /// A text: the archive cannot be read.
+    /// Returns a message if the archive cannot be read.
     pub(crate) async fn of_events(
         self: &Arc<Self>,
         events: impl Iterator<Item = &Event>,
@@ -96,7 +100,8 @@ impl Addresses {
                 })
             });
         }
-        // Mostly they are in memory, and a thousand subscribers hear of them at the same moment: no thread is woken for each.
+        // Check memory first. Most invoices are there, which avoids waking a blocking thread for each of many
+        // subscribers.
         let mut found = Vec::new();
         wanted.retain(|hash| {
             let recent = consensus.state().invoice_in_memory(hash);

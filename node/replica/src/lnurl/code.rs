@@ -1,18 +1,18 @@
-//! LUD-01: a URL as wallets scan it.
+//! Encodes URLs as the bech32 LNURL strings that wallets scan (LUD-01).
 
 use super::payees::PATH;
 use bitcoin::bech32::{self, Bech32, Hrp};
 
-/// In capitals, for which a QR code needs less room. `None`: the URL is too long for one.
+/// Encodes a URL as an LNURL, in upper case for a smaller QR code. Returns `None` if the URL is too long.
 #[must_use]
 pub fn lnurl_of(url: &str) -> Option<String> {
-    let hrp = Hrp::parse("lnurl").expect("five letters are a prefix");
-    // Not `Bech32::CODE_LENGTH`: LNURLs may be longer than what the checksum was made for.
-    let text = bech32::encode_upper::<Long>(hrp, url.as_bytes());
+    let hrp = Hrp::parse("lnurl").expect("`lnurl` is a valid bech32 prefix");
+    // Use `LongBech32` instead of `Bech32`, because an LNURL may exceed the length that the checksum was designed for.
+    let text = bech32::encode_upper::<LongBech32>(hrp, url.as_bytes());
     text.ok()
 }
 
-/// Where wallets ask for `name@domain`. `None`: it is no such address.
+/// Returns the URL that wallets request for `name@domain`, or `None` if the input is not a Lightning address.
 #[must_use]
 pub fn url_of_address(address: &str) -> Option<String> {
     let address = address.trim().to_ascii_lowercase();
@@ -25,16 +25,16 @@ pub fn url_of_address(address: &str) -> Option<String> {
     is_address.then(|| format!("{scheme}://{domain}{PATH}/{name}"))
 }
 
-/// The same as a code.
+/// Returns the LNURL for `name@domain`, or `None` if the input is not a Lightning address.
 #[must_use]
 pub fn code_of_address(address: &str) -> Option<String> {
     lnurl_of(&url_of_address(address)?)
 }
 
-/// Bech32 without its limit of length.
-enum Long {}
+/// The bech32 checksum with a higher length limit.
+enum LongBech32 {}
 
-impl bech32::Checksum for Long {
+impl bech32::Checksum for LongBech32 {
     type MidstateRepr = <Bech32 as bech32::Checksum>::MidstateRepr;
     const CODE_LENGTH: usize = 4_096;
     const CHECKSUM_LENGTH: usize = Bech32::CHECKSUM_LENGTH;

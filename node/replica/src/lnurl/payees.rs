@@ -1,4 +1,4 @@
-//! Who can be paid under which name, and on what terms.
+//! The configured Lightning addresses, with their limits and LNURL responses.
 
 use crate::config::{Lnurl, LnurlName};
 use mux_raft::types::Msat;
@@ -6,55 +6,55 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
-/// Longest comment: it has to fit into an invoice's description, and into a URL.
+/// Maximum length of a comment, in characters. A comment must fit into an invoice's description and into a URL.
 pub const COMMENT_MAX: usize = 150;
 
-/// Longest text after a payment (LUD-09).
+/// Maximum length of a success message, in characters (LUD-09).
 pub const SUCCESS_CHARS_MAX: usize = 144;
 
-/// Longest description: wallets show it in a line or two.
+/// Maximum length of a description, in characters. Wallets show it in one or two lines.
 const DESCRIPTION_CHARS_MAX: usize = 500;
 
-/// Longest name, and longest tag.
+/// Maximum length of a name or a tag, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Everything below this is the pages' own.
+/// The path prefix of all LNURL endpoints.
 pub(super) const PATH: &str = "/.well-known/lnurlp";
 
-/// A name, or its terms, cannot be served.
+/// An error in the configuration of a Lightning address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoPayee {
-    /// `domain`, or as in `names[0].min_sat`.
+pub struct PayeeConfigError {
+    /// The configuration key, such as `domain` or `names[0].min_sat`.
     pub key: String,
-    /// What is wrong.
+    /// A description of the problem.
     pub wrong: String,
-    /// What to do.
+    /// Instructions to fix the problem.
     pub remedy: String,
 }
 
-/// Somebody who can be paid.
+/// A Lightning address with its payment limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Payee {
-    /// `name@domain`, with the tag that the payer gave: `shop+table5@pay.example`.
+    /// The address as `name@domain`, including the payer's tag if there is one, as in `shop+table5@pay.example`.
     pub address: String,
-    /// Least amount.
+    /// The minimum amount.
     pub min: Msat,
-    /// Greatest.
+    /// The maximum amount.
     pub max: Msat,
-    /// Characters; 0: none.
+    /// Maximum length of a comment, in characters. 0 disables comments.
     pub comment_max: usize,
-    /// The URL that everything about names begins with.
+    /// The base URL of the LNURL endpoints.
     pages: String,
-    /// Exactly as it is sent: invoices have its hash.
+    /// The exact metadata string that wallets receive. Invoices contain its hash.
     metadata: String,
     success: Option<Value>,
 }
 
 impl Payee {
-    /// What a wallet hears first (LUD-06).
+    /// Returns the `payRequest` response to a wallet's first request (LUD-06).
     #[must_use]
     pub fn described(&self) -> Value {
-        // With the tag, so that it comes back with the amount.
+        // Keep the tag in the callback URL, so that the wallet sends it back with the amount.
         let name = self.address.split('@').next().unwrap_or_default();
         json!({
             "tag": "payRequest",
@@ -66,13 +66,13 @@ impl Payee {
         })
     }
 
-    /// What an invoice is described by.
+    /// Returns the description hash for this payee's invoices.
     #[must_use]
     pub fn description_hash(&self) -> [u8; 32] {
         Sha256::digest(&self.metadata).into()
     }
 
-    /// What a wallet hears with the invoice.
+    /// Returns the callback response, which contains the invoice.
     #[must_use]
     pub fn answered(&self, payment_request: &str) -> Value {
         let mut answer = json!({ "pr": payment_request, "routes": [] });
@@ -86,10 +86,11 @@ impl Payee {
         Self { address: self.address.replacen('@', &format!("+{tag}@"), 1), ..self.clone() }
     }
 
-    /// Whether these terms are his. The comment comes back without what cannot be seen.
+    /// Validates a payer's amount and comment against this payee's limits. Replaces control characters in the comment
+    /// with spaces.
     ///
     /// # Errors
-    /// For the payer.
+    /// Returns a message for the payer.
     pub fn judge(&self, amount: Option<&str>, comment: Option<&str>) -> Result<(Msat, String), String> {
         let amount =
             amount.map(str::trim).filter(|amount| !amount.is_empty()).ok_or("the amount is missing")?;
@@ -100,7 +101,7 @@ impl Payee {
         let comment = comment.unwrap_or_default().trim();
         if comment.chars().count() > self.comment_max {
             return Err(match self.comment_max {
-                0 => "comments are not taken here".to_owned(),
+                0 => "this address does not accept comments".to_owned(),
                 max => format!("the comment is longer than {max} characters"),
             });
         }
@@ -108,7 +109,7 @@ impl Payee {
     }
 }
 
-/// Everybody who can be paid.
+/// All configured Lightning addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Payees {
     domain: String,
@@ -116,9 +117,9 @@ pub struct Payees {
 }
 
 impl Payees {
-    /// Of a configuration. Those that are wrong are left out.
+    /// Builds the payees from the configuration. Invalid entries are skipped and returned as errors.
     #[must_use]
-    pub fn of(config: &Lnurl) -> (Self, Vec<NoPayee>) {
+    pub fn of(config: &Lnurl) -> (Self, Vec<PayeeConfigError>) {
         let mut problems = Vec::new();
         let domain = domain_of(&config.domain).unwrap_or_else(|problem| {
             problems.push(problem);
@@ -126,14 +127,18 @@ impl Payees {
         });
         let mut by_name = BTreeMap::new();
         for (at, name) in config.names.iter().enumerate() {
-            let problem = |(key, wrong, remedy): Wrong| NoPayee {
+            let problem = |(key, wrong, remedy): KeyProblem| PayeeConfigError {
                 key: format!("names[{at}].{key}"),
                 wrong,
                 remedy: remedy.to_owned(),
             };
             match payee(&domain, name) {
                 Ok((known, _)) if by_name.contains_key(&known) => {
-                    problems.push(problem(("name", format!("{known} is there twice"), "remove one")));
+                    problems.push(problem((
+                        "name",
+                        format!("{known} is listed twice"),
+                        "remove the duplicate",
+                    )));
                 }
                 Ok((known, payee)) => {
                     by_name.insert(known, payee);
@@ -144,19 +149,19 @@ impl Payees {
         (Self { domain, by_name }, problems)
     }
 
-    /// Whether there is anything to serve.
+    /// Returns whether there is no address to serve.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.domain.is_empty() || self.by_name.is_empty()
     }
 
-    /// All that are served, without tags.
+    /// Returns all served addresses, without tags.
     pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
         self.by_name.values().filter(|_| !self.domain.is_empty()).map(|payee| payee.address.as_str())
     }
 
-    /// By what somebody typed: capitals, blanks around it and the domain behind it change nothing. A tag (`shop+table5`) is told in the
-    /// address alone, and passed over if it could not stand in one.
+    /// Finds a payee by the name that a payer entered, ignoring case, surrounding whitespace and an appended `@domain`.
+    /// A tag (`shop+table5`) affects only the returned address, and an invalid tag is ignored.
     #[must_use]
     pub fn find(&self, typed: &str) -> Option<Payee> {
         let typed = typed.trim().to_lowercase();
@@ -180,8 +185,8 @@ fn is_plain(c: char) -> bool {
     c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.')
 }
 
-/// As it stands behind the @.
-fn domain_of(text: &str) -> Result<String, NoPayee> {
+/// Normalizes the configured domain to the form that follows the `@` in an address.
+fn domain_of(text: &str) -> Result<String, PayeeConfigError> {
     let domain = text.trim().to_ascii_lowercase();
     let domain =
         domain.split_once("://").map_or(domain.as_str(), |(_, rest)| rest).trim_end_matches(['/', '.']);
@@ -190,42 +195,44 @@ fn domain_of(text: &str) -> Result<String, NoPayee> {
     if domain.chars().all(is_plain) {
         return Ok(domain.to_owned());
     }
-    Err(NoPayee {
+    Err(PayeeConfigError {
         key: "domain".into(),
-        wrong: format!("{text:?} is no domain"),
-        remedy: "write what stands behind the @, as in \"pay.example\"".into(),
+        wrong: format!("{text:?} is not a valid domain"),
+        remedy: "use the part of the address after the @, as in \"pay.example\"".into(),
     })
 }
 
-/// Key, what is wrong, what to do.
-type Wrong = (&'static str, String, &'static str);
+/// A configuration error: the key, the problem and the fix.
+type KeyProblem = (&'static str, String, &'static str);
 
-fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), Wrong> {
+fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), KeyProblem> {
     let name = config.name.trim().to_ascii_lowercase();
     if !is_name(&name, is_plain) {
-        let wrong = format!("{:?} cannot stand before the @", config.name);
-        return Err(("name", wrong, "use letters a to z, digits, '-', '_' and '.', at most 64"));
+        let wrong = format!("{:?} is not a valid name for a Lightning address", config.name);
+        return Err(("name", wrong, "use 1 to 64 characters: letters a to z, digits, '-', '_' and '.'"));
     }
     if config.min_sat == 0 || config.min_sat > config.max_sat {
-        let wrong = format!("{} to {} satoshi is no range", config.min_sat, config.max_sat);
-        return Err(("min_sat", wrong, "use 1 or more, and no more than max_sat"));
+        let wrong = format!("{} to {} satoshi is not a valid range", config.min_sat, config.max_sat);
+        return Err(("min_sat", wrong, "use a value from 1 to max_sat"));
     }
     let sat = |key, sat: u64| {
         let amount = sat
             .checked_mul(1_000)
             .and_then(|msat| muxd_lightning::invoice::amount_msat(i64::try_from(msat).ok()?).ok());
-        amount.ok_or_else(|| (key, format!("{sat} satoshi are more than there are"), "use a smaller amount"))
+        amount.ok_or_else(|| {
+            (key, format!("{sat} satoshi exceeds the maximum invoice amount"), "use a smaller amount")
+        })
     };
     let (min, max) = (sat("min_sat", config.min_sat)?, sat("max_sat", config.max_sat)?);
     if config.comment_max > COMMENT_MAX {
         return Err((
             "comment_max",
-            format!("{} characters are too many", config.comment_max),
-            "use 150 at most",
+            format!("a limit of {} characters is too high", config.comment_max),
+            "use at most 150",
         ));
     }
     if config.description.chars().count() > DESCRIPTION_CHARS_MAX {
-        return Err(("description", "it is too long".into(), "use 500 characters at most"));
+        return Err(("description", "the description is too long".into(), "use at most 500 characters"));
     }
     let address = format!("{name}@{domain}");
     let description = if config.description.trim().is_empty() { &address } else { &config.description };
@@ -237,19 +244,23 @@ fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), Wrong> {
     Ok((name, payee))
 }
 
-/// LUD-09. Wallets refuse to pay if it is not as it should be.
-fn success(origin: &str, config: &LnurlName) -> Result<Option<Value>, Wrong> {
+/// Builds the success action (LUD-09). Wallets refuse to pay if it is invalid.
+fn success(origin: &str, config: &LnurlName) -> Result<Option<Value>, KeyProblem> {
     let (message, url) = (config.success_message.trim(), config.success_url.trim());
     if message.chars().count() > SUCCESS_CHARS_MAX {
-        return Err(("success_message", "wallets take 144 characters at most".into(), "shorten it"));
+        return Err((
+            "success_message",
+            "wallets accept at most 144 characters".into(),
+            "shorten the message",
+        ));
     }
     if url.is_empty() {
         return Ok((!message.is_empty()).then(|| json!({ "tag": "message", "message": message })));
     }
     let rest = url.strip_prefix(origin);
     if rest.is_none_or(|rest| !rest.is_empty() && !rest.starts_with(['/', '?'])) {
-        let wrong = format!("{url:?} is not on {origin}, and wallets open no other page");
-        return Err(("success_url", wrong, "use a page of lnurl.domain"));
+        let wrong = format!("{url:?} is not on {origin}, and wallets do not open URLs on other domains");
+        return Err(("success_url", wrong, "use a URL on lnurl.domain"));
     }
     let message = if message.is_empty() { "Thank you" } else { message };
     Ok(Some(json!({ "tag": "url", "description": message, "url": url })))
@@ -272,7 +283,7 @@ pub(super) mod tests {
         }
     }
 
-    fn payees(names: Vec<LnurlName>) -> (Payees, Vec<NoPayee>) {
+    fn payees(names: Vec<LnurlName>) -> (Payees, Vec<PayeeConfigError>) {
         Payees::of(&Lnurl { domain: " https://Pay.Example/ ".into(), names, ..Lnurl::default() })
     }
 

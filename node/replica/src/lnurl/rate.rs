@@ -1,20 +1,21 @@
 use std::time::Duration;
 
-/// So many a second, and as many as for two seconds at once. Times are those of a clock that never goes back.
+/// A token bucket rate limiter that allows a burst of two seconds' worth of requests. Times come from a monotonic
+/// clock.
 #[derive(Debug)]
-pub(super) struct Rate {
+pub(super) struct RateLimiter {
     per_second: f64,
     left: f64,
     at: Duration,
 }
 
-impl Rate {
+impl RateLimiter {
     pub(super) fn new(per_second: u32) -> Self {
         let per_second = f64::from(per_second);
         Self { per_second, left: 2.0 * per_second, at: Duration::ZERO }
     }
 
-    /// Whether there may be one more now.
+    /// Takes one token. Returns `false` if none is available.
     pub(super) fn take(&mut self, now: Duration) -> bool {
         let passed = now.saturating_sub(self.at).as_secs_f64();
         self.at = self.at.max(now);
@@ -33,7 +34,7 @@ mod tests {
 
     #[test]
     fn a_burst_is_followed_by_the_rate() {
-        let mut rate = Rate::new(10);
+        let mut rate = RateLimiter::new(10);
         let mut taken = |at_ms: u64| (0..100).filter(|_| rate.take(Duration::from_millis(at_ms))).count();
         assert_eq!(taken(5_000), 20);
         assert_eq!(taken(5_500), 5);

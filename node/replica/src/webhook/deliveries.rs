@@ -1,43 +1,48 @@
-//! What is sent to one webhook next, what is done, and when a failure is tried again.
+//! The delivery schedule of one webhook: which event to send next, which events are done (delivered or dead-lettered),
+//! and when to retry.
 //!
-//! * Changes of one invoice go one after the other; invoices do not wait for one another.
-//! * Failures have at most half of the places, so that what is new gets through beside them.
-//! * What is held in memory is bounded: so many changes that are not delivered. What is neither there nor still to be read is done.
-//! * The log hears which events are done ([`Progress`]). A next leader sends the others, and again what was done since the last note.
-//! * The change after one that is given up goes when the log knows of that: the next leader would try the first one again, and it
-//!   would come too late.
+//! * Changes of one invoice are sent in order. Different invoices do not wait for each other.
+//! * Retries use at most half of the parallel deliveries, so that new events still get through.
+//! * Only a bounded window of undelivered changes is in memory. An event that has been read and is not in the window is
+//!   done.
+//! * A checkpoint ([`Progress`]) records in the Raft log which events are done. The next leader sends all others,
+//!   including those that were delivered after the last checkpoint.
+//! * The change that follows a dead letter of the same invoice is sent only after that dead letter is checkpointed.
+//!   Otherwise the next leader would retry the dead letter, and it would arrive out of order.
 
 use super::message::Change;
-use mux_raft::machine::{DEAD_LETTERS_PER_ENTRY_MAX, OPEN_EVENTS_MAX, Told};
+use mux_raft::machine::{DEAD_LETTERS_PER_ENTRY_MAX, DeliveryCursor, OPEN_EVENTS_MAX};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::PaymentHash;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Nothing more is read while the log does not hear of so many that are given up.
+/// Reading pauses while this many dead letters are waiting for a checkpoint.
 const DEAD_MAX: usize = 100;
 
-/// Events that concern no webhook are noted when there are so many of them: nothing is lost if they are looked at again.
+/// Number of skipped events that triggers a checkpoint. Skipped events need no delivery, so reading them again is
+/// harmless.
 const IDLE_STEP: u64 = 1_000;
 
-/// When and how much is sent.
+/// The retry policy and concurrency limits for webhook deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rules {
-    /// After the first failure; three times as long after each further one …
+pub struct DeliveryPolicy {
+    /// The delay after the first failure. It triples after each further failure.
     pub first_pause: Duration,
-    /// … up to this.
+    /// The maximum delay between attempts, before jitter.
     pub longest_pause: Duration,
-    /// A failure so long after the first attempt is the last one.
+    /// The retry period. An event that fails this long after its first attempt becomes a dead letter.
     pub give_up_after: Duration,
-    /// Deliveries at the same time.
+    /// Maximum number of concurrent deliveries.
     pub parallel: usize,
-    /// Changes in memory that are not delivered.
+    /// Maximum number of undelivered changes in memory.
     pub window: usize,
-    /// When the window is full of failures, the oldest gets its last try if the receiver has taken so many others since its first.
+    /// When the window is full of failed events, the oldest one gets a final attempt if the receiver has accepted this
+    /// many other events since its first attempt.
     pub overtaken: u64,
 }
 
-impl Default for Rules {
+impl Default for DeliveryPolicy {
     fn default() -> Self {
         Self {
             first_pause: Duration::from_secs(2),
@@ -50,8 +55,9 @@ impl Default for Rules {
     }
 }
 
-impl Rules {
-    /// `chance`: 0 to 1. Spreads over half as long again.
+impl DeliveryPolicy {
+    /// Returns the delay before the next attempt. `chance` is a random number from 0 to 1 that adds up to 50% of
+    /// jitter.
     fn pause(&self, attempts: u32, chance: f64) -> Duration {
         let factor = 3_u32.saturating_pow(attempts.saturating_sub(1).min(15));
         let pause = self.first_pause.saturating_mul(factor).min(self.longest_pause);
@@ -59,42 +65,43 @@ impl Rules {
     }
 }
 
-/// How an attempt failed.
+/// A failed delivery attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failure {
-    /// For people.
+    /// A human-readable error message.
     pub error: String,
-    /// The receiver asks for so much patience.
+    /// The delay that the receiver requested with `Retry-After`.
     pub retry_after: Option<Duration>,
-    /// Nobody has looked at the message: when another one gets through, this one is tried, too.
+    /// Whether the receiver was unavailable, as opposed to rejecting the message. If so, the event is retried sooner
+    /// once another delivery succeeds.
     pub is_absent: bool,
 }
 
-/// A change that is given up.
+/// A dead letter: a change that is no longer retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GivenUp {
-    /// Its event.
+pub struct DeadLetteredEvent {
+    /// The event's sequence number.
     pub sequence: u64,
-    /// Its invoice.
+    /// The invoice's payment hash.
     pub hash: PaymentHash,
-    /// How often it was tried.
+    /// The number of delivery attempts.
     pub attempts: u32,
-    /// The last failure.
+    /// The error of the last attempt.
     pub error: String,
 }
 
-/// For the log.
+/// A checkpoint to write to the Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// What is done.
-    pub told: Told,
-    /// What of it was given up and is not in the log yet, oldest first.
-    pub dead: Vec<GivenUp>,
+    /// The events that are done.
+    pub told: DeliveryCursor,
+    /// The dead letters among those events that are not in the Raft log yet, oldest first.
+    pub dead: Vec<DeadLetteredEvent>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// An earlier change of its invoice is not done.
+enum DeliveryStage {
+    /// The change is waiting for an earlier change of the same invoice.
     Queued,
     Fresh,
     UnderWay {
@@ -104,56 +111,56 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingDelivery {
     change: Change,
-    stage: Stage,
+    stage: DeliveryStage,
     attempts: u32,
-    tried: Option<Tried>,
+    tried: Option<AttemptHistory>,
     is_absent: bool,
-    /// If the receiver refuses it once more, it is given up.
+    /// Whether the change becomes a dead letter if the receiver rejects it again.
     is_last_try: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Tried {
+struct AttemptHistory {
     first: Duration,
     last: Duration,
-    /// [`Deliveries::taken`] at the first time.
+    /// The value of [`Deliveries::taken`] at the first attempt.
     taken: u64,
 }
 
-/// The deliveries to one webhook. Times are those of any clock that never goes back.
+/// The delivery schedule of one webhook. Times come from any monotonic clock.
 #[derive(Debug)]
 pub struct Deliveries {
-    rules: Rules,
-    /// Events up to here were offered, or are nobody's business any more …
+    rules: DeliveryPolicy,
+    /// All events up to this sequence number have been read or are done, except those in `unread`.
     read: u64,
-    /// … but these, which former leaders left.
+    /// Events up to `read` that earlier leaders left undelivered and that have not been read yet.
     unread: BTreeSet<u64>,
-    waiting: BTreeMap<u64, Waiting>,
-    /// The waiting ones of each invoice.
+    waiting: BTreeMap<u64, PendingDelivery>,
+    /// The sequence numbers of each invoice's pending changes, in order.
     lines: BTreeMap<PaymentHash, VecDeque<u64>>,
     fresh: BTreeSet<u64>,
     again: BTreeSet<(Duration, u64)>,
     under_way: usize,
-    /// Of those under way, the ones that failed before.
+    /// Number of deliveries in flight that are retries.
     repeated: usize,
-    /// How many changes the receiver took.
+    /// Number of changes that the receiver has accepted.
     taken: u64,
-    /// The last event that is done.
+    /// The highest sequence number that is done.
     newest_done: u64,
-    /// Given up, and the log does not know. They still stand first in their lines.
-    dead: BTreeMap<u64, GivenUp>,
-    /// The log knows that all up to here are done.
+    /// Dead letters that are not checkpointed yet. Each still blocks the later changes of its invoice.
+    dead: BTreeMap<u64, DeadLetteredEvent>,
+    /// The sequence number up to which the Raft log records all events as done.
     noted: u64,
-    /// Something was done since then.
+    /// Whether an event was completed since the last checkpoint.
     is_worth_noting: bool,
 }
 
 impl Deliveries {
-    /// Goes on with what the log does not call done.
+    /// Resumes delivery from a checkpointed cursor.
     #[must_use]
-    pub fn new(rules: Rules, told: &Told) -> Self {
+    pub fn new(rules: DeliveryPolicy, told: &DeliveryCursor) -> Self {
         Self {
             rules,
             read: told.until,
@@ -172,7 +179,8 @@ impl Deliveries {
         }
     }
 
-    /// After which event to read on; what comes then is offered in order. `None`: there is no room.
+    /// Returns the sequence number after which to read more events, which must be passed to [`Self::offer`] in order.
+    /// Returns `None` if there is no space for more events.
     pub fn wants(&mut self) -> Option<u64> {
         if self.waiting.len() >= self.rules.window {
             self.make_room();
@@ -182,13 +190,14 @@ impl Deliveries {
         (self.dead.len() < DEAD_MAX).then_some(next)
     }
 
-    /// A receiver that refuses so many and takes the others would hear of nothing new until they are given up.
+    /// Schedules a final attempt for the oldest failed event. Otherwise, a receiver that rejects a full window of
+    /// events but accepts others would get no new events until the retry period ends.
     fn make_room(&mut self) {
         if !self.fresh.is_empty() {
             return;
         }
         let Some((sequence, oldest)) = self.waiting.first_key_value() else { return };
-        let (Stage::Again(due), Some(tried)) = (oldest.stage, oldest.tried) else { return };
+        let (DeliveryStage::Again(due), Some(tried)) = (oldest.stage, oldest.tried) else { return };
         let is_overtaken = self.taken.saturating_sub(tried.taken) >= self.rules.overtaken;
         if oldest.is_absent || oldest.is_last_try || !is_overtaken {
             return;
@@ -200,7 +209,8 @@ impl Deliveries {
         }
     }
 
-    /// The events before this one are no longer kept. Returns between which two some were not delivered, if there are any.
+    /// Skips the events before `first`, which are no longer retained. Returns the first and last undelivered sequence
+    /// numbers among them, if there are any.
     pub fn skip_to(&mut self, first: u64) -> Option<(u64, u64)> {
         let kept = self.unread.split_off(&first);
         let lost = std::mem::replace(&mut self.unread, kept);
@@ -211,7 +221,7 @@ impl Deliveries {
         Some((lost.first().copied().unwrap_or(next), to))
     }
 
-    /// Everything that failed is tried again now, as if for the first time.
+    /// Schedules all failed events for an immediate retry, and resets their backoff and retry period.
     pub fn hurry(&mut self, now: Duration) {
         for (due, sequence) in std::mem::take(&mut self.again) {
             self.postpone(sequence, due, now.min(due));
@@ -225,11 +235,11 @@ impl Deliveries {
         self.again.remove(&(from, sequence));
         self.again.insert((to, sequence));
         if let Some(waiting) = self.waiting.get_mut(&sequence) {
-            waiting.stage = Stage::Again(to);
+            waiting.stage = DeliveryStage::Again(to);
         }
     }
 
-    /// The next event, in order. `None`: it changes no invoice's state.
+    /// Adds the next event, in sequence order. `change` is `None` if the event does not change an invoice's state.
     pub fn offer(&mut self, sequence: u64, change: Option<Change>) {
         let was_left = self.unread.remove(&sequence);
         if sequence <= self.read && !was_left {
@@ -239,16 +249,17 @@ impl Deliveries {
         let Some(change) = change else { return };
         let line = self.lines.entry(change.hash).or_default();
         line.push_back(sequence);
-        let stage = if line.len() == 1 { Stage::Fresh } else { Stage::Queued };
-        if stage == Stage::Fresh {
+        let stage = if line.len() == 1 { DeliveryStage::Fresh } else { DeliveryStage::Queued };
+        if stage == DeliveryStage::Fresh {
             self.fresh.insert(sequence);
         }
         let waiting =
-            Waiting { change, stage, attempts: 0, tried: None, is_absent: false, is_last_try: false };
+            PendingDelivery { change, stage, attempts: 0, tried: None, is_absent: false, is_last_try: false };
         self.waiting.insert(sequence, waiting);
     }
 
-    /// What to send now; [`Self::delivered`] or [`Self::failed`] tells how it ended.
+    /// Returns the next change to send now. The caller must report the result with [`Self::delivered`] or
+    /// [`Self::failed`].
     pub fn next(&mut self, now: Duration) -> Option<Change> {
         if self.under_way >= self.rules.parallel {
             return None;
@@ -263,10 +274,10 @@ impl Deliveries {
             None => self.fresh.pop_first()?,
         };
         let waiting = self.waiting.get_mut(&sequence)?;
-        waiting.stage = Stage::UnderWay { is_repeat: due.is_some() };
+        waiting.stage = DeliveryStage::UnderWay { is_repeat: due.is_some() };
         waiting.attempts = waiting.attempts.saturating_add(1);
-        let first = Tried { first: now, last: now, taken: self.taken };
-        waiting.tried = Some(Tried { last: now, ..waiting.tried.unwrap_or(first) });
+        let first = AttemptHistory { first: now, last: now, taken: self.taken };
+        waiting.tried = Some(AttemptHistory { last: now, ..waiting.tried.unwrap_or(first) });
         self.under_way = self.under_way.saturating_add(1);
         Some(waiting.change.clone())
     }
@@ -275,14 +286,14 @@ impl Deliveries {
         self.repeated < (self.rules.parallel / 2).max(1)
     }
 
-    /// When [`Self::next`] has something again, if nothing else happens.
+    /// Returns the time at which [`Self::next`] will return a retry, if nothing else happens before then.
     #[must_use]
     pub fn next_at(&self) -> Option<Duration> {
         let has_place = self.under_way < self.rules.parallel && self.may_repeat();
         self.again.first().filter(|_| has_place).map(|(due, _)| *due)
     }
 
-    /// The receiver has it.
+    /// Records a successful delivery.
     pub fn delivered(&mut self, sequence: u64, now: Duration) {
         if self.land(sequence).is_none() {
             return;
@@ -291,7 +302,8 @@ impl Deliveries {
         if let Some(done) = self.end(sequence) {
             self.advance(&done.hash);
         }
-        // He is there again: what he never saw need not wait for its turn, but is no reason to press him either.
+        // The receiver is back. Retry the events that never reached it sooner, but keep a minimum delay so that it is
+        // not flooded.
         let patience = self.rules.first_pause.saturating_mul(10);
         let absent = self.again.iter().filter_map(|(due, sequence)| {
             let waiting = self.waiting.get(sequence).filter(|waiting| waiting.is_absent)?;
@@ -303,7 +315,8 @@ impl Deliveries {
         }
     }
 
-    /// He does not. `chance`: 0 to 1. Returns whether it is given up.
+    /// Records a failed attempt. `chance` is a random number from 0 to 1 for jitter. Returns whether the event became a
+    /// dead letter.
     pub fn failed(&mut self, sequence: u64, failure: Failure, now: Duration, chance: f64) -> bool {
         let Some(attempts) = self.land(sequence) else { return false };
         let pause = self.rules.pause(attempts, chance);
@@ -312,32 +325,33 @@ impl Deliveries {
         let first = waiting.tried.map_or(now, |tried| tried.first);
         let is_last_try = waiting.is_last_try && !failure.is_absent;
         let is_over = is_last_try || now.saturating_sub(first) >= self.rules.give_up_after;
-        if !is_over || !self.can_be_told(sequence) {
+        if !is_over || !self.fits_in_checkpoint(sequence) {
             let due = now.saturating_add(pause.max(asked));
             let Some(waiting) = self.waiting.get_mut(&sequence) else { return false };
-            waiting.stage = Stage::Again(due);
+            waiting.stage = DeliveryStage::Again(due);
             (waiting.is_absent, waiting.is_last_try) = (failure.is_absent, false);
             self.again.insert((due, sequence));
             return false;
         }
         let hash = waiting.change.hash;
-        self.dead.insert(sequence, GivenUp { sequence, hash, attempts, error: failure.error });
+        self.dead.insert(sequence, DeadLetteredEvent { sequence, hash, attempts, error: failure.error });
         self.end(sequence);
         true
     }
 
-    /// Whether a note can name all that is open before this one. If not, the log would not hear that it is given up, and its invoice
-    /// and all that is new would wait for that: so those before it end first.
-    fn can_be_told(&self, sequence: u64) -> bool {
+    /// Returns whether a checkpoint can list all undelivered events before `sequence`. If it cannot, a dead letter for
+    /// this event could not be checkpointed, and would block its invoice and all new events. The earlier events must
+    /// therefore finish first.
+    fn fits_in_checkpoint(&self, sequence: u64) -> bool {
         let before =
             self.unread.range(..sequence).chain(self.waiting.range(..sequence).map(|(open, _)| open));
         before.take(OPEN_EVENTS_MAX).count() < OPEN_EVENTS_MAX
     }
 
-    /// It is under way no more. Returns how often it was tried.
+    /// Removes an attempt from the in-flight counts. Returns the event's number of attempts.
     fn land(&mut self, sequence: u64) -> Option<u32> {
         let waiting = self.waiting.get(&sequence)?;
-        let Stage::UnderWay { is_repeat } = waiting.stage else { return None };
+        let DeliveryStage::UnderWay { is_repeat } = waiting.stage else { return None };
         self.under_way = self.under_way.saturating_sub(1);
         if is_repeat {
             self.repeated = self.repeated.saturating_sub(1);
@@ -345,7 +359,7 @@ impl Deliveries {
         Some(waiting.attempts)
     }
 
-    /// It is done, one way or the other.
+    /// Removes a delivered or dead-lettered event from the window.
     fn end(&mut self, sequence: u64) -> Option<Change> {
         let waiting = self.waiting.remove(&sequence)?;
         self.newest_done = self.newest_done.max(sequence);
@@ -353,7 +367,7 @@ impl Deliveries {
         Some(waiting.change)
     }
 
-    /// The next change of an invoice may go.
+    /// Releases the next change of an invoice for sending.
     fn advance(&mut self, invoice: &PaymentHash) {
         let Some(line) = self.lines.get_mut(invoice) else { return };
         line.pop_front();
@@ -363,32 +377,34 @@ impl Deliveries {
         };
         self.fresh.insert(*next);
         if let Some(waiting) = self.waiting.get_mut(next) {
-            waiting.stage = Stage::Fresh;
+            waiting.stage = DeliveryStage::Fresh;
         }
     }
 
-    /// Those that find no room in the next note are not done for the log.
-    fn untold(&self) -> impl Iterator<Item = &u64> {
+    /// Returns the dead letters that do not fit into the next checkpoint, which must therefore list them as
+    /// undelivered.
+    fn deferred_dead_letters(&self) -> impl Iterator<Item = &u64> {
         self.dead.keys().skip(DEAD_LETTERS_PER_ENTRY_MAX)
     }
 
-    /// Whether [`Self::progress`] has something that is worth an entry.
+    /// Returns whether there is enough progress for a checkpoint.
     #[must_use]
     pub fn has_news(&self) -> bool {
-        let open = [self.unread.first(), self.waiting.keys().next(), self.untold().next()];
+        let open = [self.unread.first(), self.waiting.keys().next(), self.deferred_dead_letters().next()];
         let done = open.into_iter().flatten().min().map_or(self.read, |first| first.saturating_sub(1));
         self.is_worth_noting || !self.dead.is_empty() || done.saturating_sub(self.noted) >= IDLE_STEP
     }
 
-    /// What the log should hear now. `None`: nothing worth an entry.
+    /// Returns the checkpoint to write now, or `None` if there is not enough progress.
     #[must_use]
     pub fn progress(&self) -> Option<Progress> {
         if !self.has_news() {
             return None;
         }
-        let open = self.unread.iter().chain(self.waiting.keys()).chain(self.untold());
+        let open = self.unread.iter().chain(self.waiting.keys()).chain(self.deferred_dead_letters());
         let mut open: BTreeSet<u64> = open.copied().collect();
-        // Nothing beyond the newest that is done needs to be named; and if there are too many before it, the rest comes again.
+        // The cursor need not list undelivered events after the newest completed one. If there are too many before it,
+        // the cursor stops early, and the next leader delivers the later events again.
         let unnamed = [open.range(self.newest_done..).next(), open.iter().nth(OPEN_EVENTS_MAX)];
         let until = unnamed.into_iter().flatten().min().map_or(self.read, |first| first.saturating_sub(1));
         open.retain(|open| *open <= until);
@@ -396,10 +412,13 @@ impl Deliveries {
             open.clear();
         }
         let dead = self.dead.range(..=until).take(DEAD_LETTERS_PER_ENTRY_MAX);
-        Some(Progress { dead: dead.map(|(_, letter)| letter.clone()).collect(), told: Told { until, open } })
+        Some(Progress {
+            dead: dead.map(|(_, letter)| letter.clone()).collect(),
+            told: DeliveryCursor { until, open },
+        })
     }
 
-    /// The log has it.
+    /// Records that a checkpoint was committed.
     pub fn noted(&mut self, progress: &Progress) {
         self.noted = self.noted.max(progress.told.without_gap());
         for letter in &progress.dead {
@@ -410,7 +429,7 @@ impl Deliveries {
         self.is_worth_noting = false;
     }
 
-    /// The oldest change that the receiver does not have.
+    /// Returns the oldest undelivered change.
     #[must_use]
     pub fn oldest(&self) -> Option<&Change> {
         self.waiting.first_key_value().map(|(_, waiting)| &waiting.change)

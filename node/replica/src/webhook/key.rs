@@ -1,5 +1,5 @@
-//! What a delivery is signed with: the symmetric scheme of Standard Webhooks 1.0 (standardwebhooks.com), for which there are
-//! libraries in most languages.
+//! Signs deliveries with the symmetric scheme of Standard Webhooks 1.0 (standardwebhooks.com), which has libraries for
+//! most languages.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,30 +9,31 @@ use sha2::Sha256;
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// The key of one webhook. Never printed but by [`SigningKey::to_text`].
+/// The signing key of one webhook. Only [`SigningKey::to_text`] reveals it.
 #[derive(Clone)]
 pub struct SigningKey(Zeroizing<Vec<u8>>);
 
 impl SigningKey {
-    /// Around the bytes that receiver and sender share.
+    /// Creates a key from the secret that the sender and the receiver share.
     #[must_use]
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
         Self(Zeroizing::new(bytes.into()))
     }
 
-    /// That of a webhook. The same seed gives the same for ever.
+    /// Derives a webhook's key. The same seed and webhook id always give the same key.
     #[must_use]
     pub fn of(keys: &ClusterKeys, webhook: u64) -> Self {
         Self::new(keys.webhook_key(webhook).as_slice())
     }
 
-    /// As receivers' libraries want it: `whsec_` and Base64.
+    /// Returns the key in the format that Standard Webhooks libraries expect: `whsec_` followed by Base64.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         Zeroizing::new(format!("whsec_{}", STANDARD.encode(self.0.as_slice())))
     }
 
-    /// The header `webhook-signature` of a message. `time_s`: of the attempt, in seconds since the Unix epoch.
+    /// Returns the `webhook-signature` header for a message. `time_s` is the time of the attempt, in seconds since the
+    /// Unix epoch.
     #[must_use]
     pub fn sign(&self, id: &str, time_s: u64, body: &[u8]) -> String {
         let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");

@@ -1,4 +1,5 @@
-//! What a receiver gets. Fields are only ever added: `docs/webhooks.md` lists them.
+//! The messages that webhook receivers get. Fields may be added but never changed or removed; `docs/webhooks.md` lists
+//! them.
 
 use mux_raft::machine::model::{Event, EventKind, InvoiceState};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, SetId};
@@ -6,27 +7,28 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use time::UtcDateTime;
 
-/// An invoice's state has changed.
+/// A change of an invoice's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Of the event that says so.
+    /// The sequence number of the event.
     pub sequence: u64,
-    /// Log time.
+    /// The log time of the event, in milliseconds.
     pub time_ms: LogTimeMs,
-    /// The invoice.
+    /// The invoice's payment hash.
     pub hash: PaymentHash,
-    /// What it is from now on.
+    /// The invoice's new state.
     pub state: InvoiceState,
-    /// What is held, is being settled or has arrived.
+    /// The amount that is held, being settled or received.
     pub amount_msat: Option<Msat>,
-    /// The payment that is held or being settled.
+    /// The HTLC set that is held or being settled.
     pub set_id: Option<SetId>,
-    /// What the invoice was made for, if that was a Lightning address.
+    /// The Lightning address that the invoice was created for, if any.
     pub lightning_address: Option<String>,
 }
 
 impl Change {
-    /// What an event says about the invoice's state. `None`: it is about an HTLC. `addresses`: of invoices that were made for one.
+    /// Returns the state change that an event describes, or `None` if the event concerns only HTLCs. `addresses` maps
+    /// payment hashes to Lightning addresses.
     #[must_use]
     pub fn of(event: &Event, addresses: &BTreeMap<PaymentHash, String>) -> Option<Self> {
         let (amount_msat, set_id) = match &event.kind {
@@ -37,7 +39,7 @@ impl Change {
             EventKind::Settled { received_msat } | EventKind::Partial { received_msat } => {
                 (Some(*received_msat), None)
             }
-            // Payable again. If it is not, the next event says what it is instead.
+            // The invoice is payable again. If it is not, the next event reports its new state.
             EventKind::SetFailed { .. } if event.state == InvoiceState::Open => (None, None),
             EventKind::SetFailed { .. } | EventKind::HtlcJoined { .. } | EventKind::HtlcFinal { .. } => {
                 return None;
@@ -49,12 +51,13 @@ impl Change {
     }
 }
 
-/// A body with its name. Both are the same at every attempt, whoever makes it, while the configuration is.
+/// A message body with its id. Both are identical for every attempt from any replica, as long as the configuration does
+/// not change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The header `webhook-id`, by which a receiver knows what he has seen already.
+    /// The `webhook-id` header, which receivers use to detect duplicates.
     pub id: String,
-    /// JSON.
+    /// The JSON body.
     pub body: Vec<u8>,
 }
 
@@ -76,7 +79,7 @@ struct InvoiceData {
 }
 
 impl Message {
-    /// Tells of a change.
+    /// Builds the message for a state change.
     #[must_use]
     pub fn of(change: &Change) -> Self {
         let state = state_name(change.state);
@@ -88,12 +91,12 @@ impl Message {
             set_id: change.set_id.map(|id| hex::encode(id.0)),
             lightning_address: change.lightning_address.clone(),
         };
-        // After a restoration from a backup numbers come again, and time does not.
+        // The id includes the time, because sequence numbers are reused after a restore from a backup.
         let id = format!("evt_{}_{}", change.sequence, change.time_ms);
         Self::new(id, format!("invoice.{}", state.to_ascii_lowercase()), change.time_ms, data)
     }
 
-    /// To try a webhook: a receiver takes no notice of it.
+    /// Builds a test message, which receivers should ignore.
     #[must_use]
     pub fn test(webhook: u64, now_ms: u64) -> Self {
         #[derive(Serialize)]
@@ -105,11 +108,11 @@ impl Message {
 
     fn new(id: String, r#type: String, time_ms: u64, data: impl Serialize) -> Self {
         let body = Body { r#type, timestamp: rfc3339(time_ms), data };
-        Self { id, body: serde_json::to_vec(&body).expect("it is plain data") }
+        Self { id, body: serde_json::to_vec(&body).expect("a webhook body always serializes to JSON") }
     }
 }
 
-/// As in `mux.v1` and in LND's API.
+/// Returns the state's name, as used in `mux.v1` and LND's API.
 fn state_name(state: InvoiceState) -> &'static str {
     match state {
         InvoiceState::Open => "OPEN",
@@ -122,7 +125,7 @@ fn state_name(state: InvoiceState) -> &'static str {
     }
 }
 
-/// `2026-02-03T04:05:06.789Z`
+/// Formats Unix time in milliseconds like `2026-02-03T04:05:06.789Z`.
 fn rfc3339(ms: u64) -> String {
     let at =
         i64::try_from(ms / 1_000).ok().and_then(|seconds| UtcDateTime::from_unix_timestamp(seconds).ok());

@@ -1,7 +1,7 @@
-//! One attempt to deliver: HTTP/1.1, to an address that was judged just before.
+//! Makes one delivery attempt over HTTP/1.1.
 //!
-//! A name is resolved here and the connection made to the very address that was judged, so that a name that means something else a
-//! moment later leads nowhere else. Redirects are not followed. Of an answer only its status counts.
+//! The sender resolves the host name, validates the address, and connects to exactly that address, which prevents DNS
+//! rebinding. It does not follow redirects, and ignores the response body.
 
 use super::allowed::Allowed;
 use super::deliveries::Failure;
@@ -31,52 +31,52 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-/// For name, connection and handshake.
+/// The timeout for the DNS lookup, TCP connection and TLS handshake together.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// For the answer's status.
+/// The timeout for the response status.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
-/// For the rest of the answer: some receivers say 200 and work on.
+/// The timeout for the response body. Some receivers send status 200 and then keep processing.
 const REST_MAX: Duration = Duration::from_millis(500);
 
-/// Bytes of an answer that are read: after a longer one the connection is closed.
+/// Maximum number of response body bytes to read. After a longer body, the connection is closed.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
-/// Of an answer's head; the least that hyper takes is 8 KiB.
+/// Maximum size of the response headers, in bytes. hyper requires at least 8 KiB.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// A connection is used again for so long: then the name is looked up and judged anew.
+/// Maximum age at which a connection is reused. After that, the host name is resolved and validated again.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Connections of one webhook that are kept for the next delivery.
+/// Maximum number of idle connections per webhook.
 const IDLE_MAX: usize = 8;
 
-/// Addresses of one name that are tried.
+/// Maximum number of addresses to try per host name.
 const ADDRESSES_MAX: usize = 4;
 
-/// The way to receivers.
+/// The network through which webhook receivers are reached.
 #[async_trait::async_trait]
 pub trait Outside: fmt::Debug + Send + Sync + 'static {
-    /// A name's addresses, in the order in which they are to be tried.
+    /// Resolves a host name to addresses, in the order in which to try them.
     ///
     /// # Errors
-    /// There is no such name, or nobody knows for now.
+    /// Fails if the name does not exist or the lookup fails.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>>;
 
-    /// Makes a connection.
+    /// Opens a connection.
     ///
     /// # Errors
-    /// Nobody listens there, or it cannot be reached.
+    /// Fails if the connection is refused or the address is unreachable.
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn ByteStream>>;
 }
 
-/// What bytes go through in both directions, as through a TCP connection.
+/// A bidirectional byte stream, such as a TCP connection.
 pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 
-/// As the operating system has it.
+/// The operating system's resolver and TCP stack.
 #[derive(Debug)]
 pub struct SystemNetwork;
 
@@ -88,23 +88,23 @@ impl Outside for SystemNetwork {
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn ByteStream>> {
         let tcp = TcpStream::connect(address).await?;
-        // Only costs latency if it fails.
+        // A failure only increases latency.
         let _ = tcp.set_nodelay(true);
         Ok(Box::new(tcp))
     }
 }
 
-/// Why a target has no address to connect to.
+/// The error for a target that has no usable address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
-pub struct NoAddress {
-    /// For people.
+pub struct ResolveError {
+    /// A human-readable reason.
     pub why: String,
-    /// It has some, and the operator has to allow them first.
+    /// Whether the target has addresses, but the operator has not allowed any of them.
     pub is_forbidden: bool,
 }
 
-/// Makes attempts.
+/// The HTTP client for webhook deliveries.
 pub struct Sender {
     allowed: Allowed,
     outside: Arc<dyn Outside>,
@@ -121,10 +121,10 @@ impl fmt::Debug for Sender {
 }
 
 impl Default for Sender {
-    /// Only to public addresses.
+    /// Returns a sender that connects only to public addresses.
     fn default() -> Self {
         Self::new(Allowed::default(), None, Arc::new(SystemNetwork))
-            .expect("the built-in authorities are sound")
+            .expect("the built-in root certificates are valid")
     }
 }
 
@@ -135,7 +135,7 @@ struct Connection {
     _driver: AbortOnDropHandle<()>,
 }
 
-/// Connections of one webhook that wait for the next delivery.
+/// The pool of idle connections for one webhook.
 #[derive(Default)]
 pub struct Idle(Mutex<Vec<Connection>>);
 
@@ -161,10 +161,10 @@ impl Idle {
 }
 
 impl Sender {
-    /// `authorities`: PEM of those that are trusted beside the public ones.
+    /// Creates a sender. `authorities` contains PEM certificates of CAs to trust in addition to the public CAs.
     ///
     /// # Errors
-    /// They cannot be read.
+    /// Fails if `authorities` contains no certificate or an invalid one.
     pub fn new(
         allowed: Allowed,
         authorities: Option<&[u8]>,
@@ -173,14 +173,14 @@ impl Sender {
         let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
         if let Some(pem) = authorities {
             let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-            let certificates = certificates.map_err(|error| format!("it holds no certificates: {error}"))?;
+            let certificates = certificates.map_err(|error| format!("the file is not valid PEM: {error}"))?;
             if certificates.is_empty() {
-                return Err("it holds no certificate".into());
+                return Err("the file contains no certificate".into());
             }
             for certificate in certificates {
                 roots
                     .add(certificate)
-                    .map_err(|error| format!("a certificate in it cannot be used: {error}"))?;
+                    .map_err(|error| format!("a certificate in the file cannot be used: {error}"))?;
             }
         }
         let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -192,12 +192,12 @@ impl Sender {
         Ok(Self { allowed, outside, tls: TlsConnector::from(Arc::new(config)) })
     }
 
-    /// The addresses that a target has now and may be connected to.
+    /// Resolves a target and returns its allowed addresses.
     ///
     /// # Errors
-    /// It has none, or none of them is allowed.
-    pub async fn addresses(&self, target: &Target) -> Result<Vec<SocketAddr>, NoAddress> {
-        let unknown = |why| NoAddress { why, is_forbidden: false };
+    /// Fails if the target has no address, or if none of its addresses is allowed.
+    pub async fn addresses(&self, target: &Target) -> Result<Vec<SocketAddr>, ResolveError> {
+        let unknown = |why| ResolveError { why, is_forbidden: false };
         let found = match target.address() {
             Some(address) => vec![SocketAddr::new(address, target.port)],
             None => self
@@ -214,17 +214,17 @@ impl Sender {
         let allowed: Vec<_> = judged.take(ADDRESSES_MAX).collect();
         if allowed.is_empty() {
             return Err(match refused {
-                Some(why) => NoAddress { why, is_forbidden: true },
+                Some(why) => ResolveError { why, is_forbidden: true },
                 None => unknown(format!("{} has no address", target.host)),
             });
         }
         Ok(allowed)
     }
 
-    /// Makes one attempt. `time_s`: now, in seconds since the Unix epoch.
+    /// Makes one delivery attempt. `time_s` is the current time, in seconds since the Unix epoch.
     ///
     /// # Errors
-    /// Why the receiver does not have it, as far as is known: he may have it all the same.
+    /// Fails unless the receiver responds with a 2xx status. The receiver may still have processed the message.
     pub async fn send(
         &self,
         target: &Target,
@@ -249,7 +249,7 @@ impl Sender {
         {
             return answered;
         }
-        // None was left, or the receiver had closed it meanwhile.
+        // There was no idle connection, or the receiver had closed it.
         let connection = timeout(CONNECT_MAX, self.connect(target)).await;
         let connection = connection.map_err(|_| absent("it cannot be connected to in time".into()))?;
         match ask(connection.map_err(absent)?, request()?, time_s, idle).await {
@@ -283,14 +283,16 @@ async fn open(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> i
     let handshake = http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).handshake(TokioIo::new(stream));
     let (requests, connection) = handshake.await.map_err(io::Error::other)?;
     let driver = tokio::spawn(async move {
-        // Whoever waits for an answer hears of it, too.
+        // The pending request also receives any connection error.
         let _ = connection.await;
     });
     Ok(Connection { requests, since: Instant::now(), _driver: AbortOnDropHandle::new(driver) })
 }
 
+/// Sends a request on a connection, and returns the receiver's result.
+///
 /// # Errors
-/// The connection was of no use: another one may be.
+/// Fails if the connection is broken. The request may succeed on another connection.
 async fn ask(
     mut connection: Connection,
     request: Request<Full<Bytes>>,
@@ -307,7 +309,7 @@ async fn ask(
         Err(_) => return Ok(Err(absent(format!("no answer within {} seconds", ANSWER_MAX.as_secs())))),
     };
     let judged = judge(&answer, time_s);
-    // The status is all that counts. The rest is read so that the connection can be used again, if it comes soon.
+    // Only the status matters. If the body arrives quickly, read it so that the connection can be reused.
     let rest = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect();
     if matches!(timeout(REST_MAX, rest).await, Ok(Ok(_))) {
         idle.keep(connection);
@@ -324,8 +326,8 @@ fn judge(answer: &Response<Incoming>, time_s: u64) -> Result<StatusCode, Failure
         if status.is_redirection() { " (redirects are not followed: register where it leads)" } else { "" };
     Err(Failure {
         error: format!("it answered {status}{hint}"),
-        retry_after: answer.headers().get(RETRY_AFTER).and_then(|value| patience(value, time_s)),
-        // What stands before the receiver says that he is not there.
+        retry_after: answer.headers().get(RETRY_AFTER).and_then(|value| parse_retry_after(value, time_s)),
+        // With these statuses, a reverse proxy or load balancer reports that the receiver is unavailable.
         is_absent: matches!(
             status,
             StatusCode::BAD_GATEWAY
@@ -336,8 +338,8 @@ fn judge(answer: &Response<Incoming>, time_s: u64) -> Result<StatusCode, Failure
     })
 }
 
-/// HTTP has it in seconds or as a date. One that is over asks for none.
-fn patience(retry_after: &HeaderValue, time_s: u64) -> Option<Duration> {
+/// Parses a `Retry-After` header, which holds seconds or a date. Returns `None` for a date in the past.
+fn parse_retry_after(retry_after: &HeaderValue, time_s: u64) -> Option<Duration> {
     let text = retry_after.to_str().ok()?.trim();
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));

@@ -1,36 +1,36 @@
-//! URLs of webhooks.
+//! Parses webhook URLs.
 
 use http::Uri;
 use std::fmt;
 use std::net::IpAddr;
 
-/// Where a webhook goes.
+/// The parsed URL of a webhook.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Target {
-    /// As it is registered.
+    /// The normalized URL, as it is stored.
     url: String,
-    /// `https`.
+    /// Whether the scheme is `https`.
     pub is_encrypted: bool,
-    /// A name or an address, without brackets.
+    /// The host name or IP address, without brackets.
     pub host: String,
-    /// The port.
+    /// The TCP port.
     pub port: u16,
-    /// Host and port as they are in the URL.
+    /// The host and port as written in the URL.
     pub authority: String,
-    /// Path and query.
+    /// The path and query.
     pub path: String,
 }
 
-/// A text is no URL that a webhook can have.
+/// The error for an invalid webhook URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}: write as in https://shop.example/payments")]
+#[error("{0}: use a URL like https://shop.example/payments")]
 pub struct NoTarget(&'static str);
 
 impl Target {
-    /// Reads a URL as people type it: without `https://` it gets that.
+    /// Parses a URL that a user entered. The scheme defaults to `https://`.
     ///
     /// # Errors
-    /// What is wrong with it. The URL is not repeated, for there may be a secret in it.
+    /// Fails if the URL is invalid. The error does not include the URL, which may contain a secret.
     pub fn parse(text: &str) -> Result<Self, NoTarget> {
         let text = text.trim().trim_matches(['<', '>', '"', '\'']);
         if text.is_empty() {
@@ -38,51 +38,51 @@ impl Target {
         }
         if !text.is_ascii() {
             return Err(NoTarget(
-                "the URL has letters that URLs do not have (an international name is written as in xn--caf-dma.example)",
+                "the URL contains non-ASCII characters (write an international domain in Punycode, as in xn--caf-dma.example)",
             ));
         }
         if text.contains('#') {
-            return Err(NoTarget("the part after # is never sent to a server: leave it out"));
+            return Err(NoTarget("the URL must not have a # fragment, which is never sent to the server"));
         }
         let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
         let is_encrypted = match scheme.to_ascii_lowercase().as_str() {
             "https" => true,
             "http" => false,
-            _ => return Err(NoTarget("a webhook goes to https:// or http://")),
+            _ => return Err(NoTarget("the URL must start with https:// or http://")),
         };
         let uri: Uri = format!("{}://{rest}", if is_encrypted { "https" } else { "http" })
             .parse()
-            .map_err(|_| NoTarget("this is no URL"))?;
-        let authority = uri.authority().ok_or(NoTarget("the URL names no host"))?;
+            .map_err(|_| NoTarget("the URL is malformed"))?;
+        let authority = uri.authority().ok_or(NoTarget("the URL has no host"))?;
         if authority.as_str().contains('@') {
             return Err(NoTarget(
-                "a name and password before the host are not sent: deliveries are signed instead",
+                "the URL must not contain a user name or password (deliveries are signed instead)",
             ));
         }
         let host = authority.host().trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
         if host.is_empty() {
-            return Err(NoTarget("the URL names no host"));
+            return Err(NoTarget("the URL has no host"));
         }
-        // http's own reader takes a port that is none for nothing.
+        // Parse the port here, because the `http` crate treats an invalid port as absent.
         let port = match authority.as_str().rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
             None | Some((_, "")) if is_encrypted => 443,
             None | Some((_, "")) => 80,
             Some((_, port)) => match port.parse() {
                 Ok(port) if port > 0 => port,
-                _ => return Err(NoTarget("there is no such port")),
+                _ => return Err(NoTarget("the port must be a number from 1 to 65535")),
             },
         };
         let path = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
         Ok(Self { url: uri.to_string(), is_encrypted, host, port, authority: authority.to_string(), path })
     }
 
-    /// The URL as it is registered.
+    /// Returns the normalized URL, as it is stored.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The host, if it is an address and needs no resolver.
+    /// Returns the host's IP address if the host is an IP literal, which needs no DNS lookup.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.host.parse().ok()
@@ -90,7 +90,7 @@ impl Target {
 }
 
 impl fmt::Debug for Target {
-    /// Without the path: many receivers have a secret in it.
+    /// Omits the path, which often contains a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Target({}:{})", self.host, self.port)
     }

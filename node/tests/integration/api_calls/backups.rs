@@ -7,11 +7,11 @@ use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use tonic::Code;
 
-/// More than gRPC and the queue take ahead of who reads: 30 pieces.
+/// Enough records for 30 backup chunks, which is more than gRPC and the queue buffer ahead of the client.
 const RECORDS: u8 = 120;
 const TEXT: usize = 256 << 10;
 
-/// Cancelled invoices, which are archived.
+/// Fills the archive with cancelled invoices.
 fn archive_much(server: &Server) {
     for number in 0..RECORDS {
         let terms = InvoiceTerms {
@@ -45,7 +45,7 @@ async fn a_backup_from_which_retention_deletes_ends_with_the_word_to_save_it_aga
     let mut pieces =
         server.cluster().await.save_backup(SaveBackupRequest::default()).await.unwrap().into_inner();
     let mut bytes = soon(pieces.message()).await.unwrap().unwrap().data.to_vec();
-    // As a snapshot does after log time has passed.
+    // Prune the archive, as installing a snapshot does after log time has passed.
     let mut forgotten = tip;
     (forgotten.first, forgotten.first_hash) = (tip.next, tip.hash);
     archive.forget(&forgotten).unwrap();
@@ -72,5 +72,5 @@ async fn a_replica_that_has_nothing_gives_no_backup() {
     let request = SaveBackupRequest { without_quorum: true };
     let refused = server.cluster().await.save_backup(request).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("ask one that has the cluster's data"), "{refused}");
+    assert!(refused.message().contains("use a replica that has the cluster's data"), "{refused}");
 }

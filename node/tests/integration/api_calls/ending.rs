@@ -1,7 +1,7 @@
 use super::server::{Server, Setup, soon};
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::consensus::Consensus as _;
-use mux_raft::local::Weather;
+use mux_raft::local::SimulatedOutcome;
 use std::error::Error as _;
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -9,7 +9,7 @@ use tonic::Code;
 #[tokio::test]
 async fn a_call_that_hangs_when_the_replica_stops_hears_that_its_outcome_is_unknown() {
     let server = Server::start(Setup::default()).await;
-    server.consensus.set_weather(Weather::AnswerLate);
+    server.consensus.set_weather(SimulatedOutcome::AnswerLate);
     let mut client = server.invoices().await;
     let waiting = tokio::spawn(async move { client.add_invoice(AddInvoiceRequest::default()).await });
     let mut applied = server.consensus.state().watch();
@@ -27,10 +27,10 @@ async fn a_call_that_hangs_when_the_replica_stops_hears_that_its_outcome_is_unkn
     assert!(error.source().is_none(), "the server said so, not the connection: {error:?}");
 }
 
-/// He may have sent his call before he hears that the replica stops.
+/// A client may send its call before it learns that the replica is shutting down.
 #[tokio::test]
 async fn who_has_connected_when_the_replica_stops_gets_an_answer() {
-    // On a busy machine the handshake may come too late: then it is tried again.
+    // Retry, because the handshake may complete too late on a busy machine.
     soon(async { while !is_answered_at_the_end().await {} }).await;
 }
 

@@ -51,7 +51,7 @@ async fn a_subscriber_ahead_of_the_cluster_is_told_so() {
     let ahead = SubscribeEventsRequest { after_sequence: 2, ..Default::default() };
     let refused = server.invoices().await.subscribe_events(ahead).await.unwrap_err();
     assert_eq!(refused.code(), Code::OutOfRange);
-    assert!(refused.message().contains("still to come, the last one is 1"), "{refused}");
+    assert!(refused.message().contains("does not exist yet, the latest event is 1"), "{refused}");
     server.add(2).await;
     assert_eq!(next(&mut events).await.sequence, 2);
 }
@@ -85,7 +85,7 @@ async fn streams_end_with_a_word_when_the_replica_stops() {
 #[tokio::test]
 async fn many_events_arrive_complete() {
     let server = Server::start(Setup::default()).await;
-    // More than a batch and more than the queue.
+    // Produce more events than fit into one batch or the subscriber's queue.
     for _ in 0..700 {
         server.add(1).await;
     }

@@ -4,7 +4,7 @@ use mux_proto::mux::v1::{
     ResolveHtlcRequest, Settings, SettleInvoiceRequest, TransferLeaderRequest, UpdateSettingsRequest,
 };
 use mux_raft::consensus::Consensus as _;
-use mux_raft::local::Weather;
+use mux_raft::local::SimulatedOutcome;
 use std::time::Duration;
 use tonic::Code;
 
@@ -12,7 +12,7 @@ use tonic::Code;
 async fn without_a_quorum_writes_and_fresh_reads_are_unavailable() {
     let server = Server::start(Setup::default()).await;
     let made = server.add(1_000).await;
-    server.consensus.set_weather(Weather::NoQuorum);
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let mut client = server.invoices().await;
     let error = client.add_invoice(AddInvoiceRequest::default()).await.unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
@@ -30,7 +30,7 @@ async fn without_a_quorum_writes_and_fresh_reads_are_unavailable() {
 #[tokio::test]
 async fn a_stateless_invoice_needs_no_quorum() {
     let server = Server::start(Setup::default()).await;
-    server.consensus.set_weather(Weather::NoQuorum);
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let request = AddInvoiceRequest { amount_msat: 1_000, stateless: true, ..Default::default() };
     let made = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
     assert!(made.payment_request.starts_with("lnbcrt"));
@@ -42,7 +42,7 @@ async fn a_lost_answer_is_reported_as_unknown_and_the_same_key_finds_out() {
     let asked =
         AddInvoiceRequest { amount_msat: 1_000, idempotency_key: "order 7".into(), ..Default::default() };
     let mut client = server.invoices().await;
-    server.consensus.set_weather(Weather::AnswerLost);
+    server.consensus.set_weather(SimulatedOutcome::AnswerLost);
     let error = told(Duration::from_millis(800), &asked, |request| {
         let mut client = client.clone();
         async move { client.add_invoice(request).await }
@@ -50,7 +50,7 @@ async fn a_lost_answer_is_reported_as_unknown_and_the_same_key_finds_out() {
     .await;
     assert_eq!(error.code(), Code::Aborted, "{error}");
     assert!(error.message().starts_with("outcome unknown"), "{error}");
-    server.consensus.set_weather(Weather::Fair);
+    server.consensus.set_weather(SimulatedOutcome::Fair);
     let found = client.add_invoice(asked).await.unwrap().into_inner();
     assert_eq!(found.add_index, 1, "it was the first call that made it");
     let list = client.list_invoices(ListInvoicesRequest::default()).await.unwrap().into_inner();
@@ -60,7 +60,7 @@ async fn a_lost_answer_is_reported_as_unknown_and_the_same_key_finds_out() {
 #[tokio::test]
 async fn an_add_without_a_key_finds_out_by_itself_once_answers_arrive_again() {
     let server = Server::start(Setup::default()).await;
-    server.consensus.set_weather(Weather::AnswerLost);
+    server.consensus.set_weather(SimulatedOutcome::AnswerLost);
     let mut client = server.invoices().await;
     let waiting = tokio::spawn(async move { client.add_invoice(AddInvoiceRequest::default()).await });
     let mut applied = server.consensus.state().watch();
@@ -71,7 +71,7 @@ async fn an_add_without_a_key_finds_out_by_itself_once_answers_arrive_again() {
         }
     })
     .await;
-    server.consensus.set_weather(Weather::Fair);
+    server.consensus.set_weather(SimulatedOutcome::Fair);
     let made = soon(waiting).await.unwrap().unwrap().into_inner();
     assert_eq!((made.add_index, added()), (1, 1), "once, although proposed more than once");
 }
@@ -81,7 +81,7 @@ async fn a_settle_whose_answer_was_lost_may_be_repeated() {
     let server = Server::start(Setup::default()).await;
     let made = server.add(1_000).await;
     server.offer(1, 1, &made.payment_request, 1_000, 1_000);
-    server.consensus.set_weather(Weather::AnswerLost);
+    server.consensus.set_weather(SimulatedOutcome::AnswerLost);
     let mut client = server.invoices().await;
     let asked = SettleInvoiceRequest { hash: made.hash.clone(), ..Default::default() };
     let error = told(Duration::from_millis(800), &asked, |request| {
@@ -90,7 +90,7 @@ async fn a_settle_whose_answer_was_lost_may_be_repeated() {
     })
     .await;
     assert_eq!(error.code(), Code::Aborted, "{error}");
-    server.consensus.set_weather(Weather::Fair);
+    server.consensus.set_weather(SimulatedOutcome::Fair);
     assert_eq!(client.settle_invoice(asked).await.unwrap().into_inner().decision_index, 1);
 }
 
@@ -163,11 +163,11 @@ async fn a_replica_that_has_not_heard_of_any_front_node_says_so_and_does_not_bla
     let mut client = server.invoices().await;
     for stateless in [false, true] {
         let request = AddInvoiceRequest { amount_msat: 1_000, stateless, ..Default::default() };
-        server.consensus.set_weather(Weather::NoQuorum);
+        server.consensus.set_weather(SimulatedOutcome::NoQuorum);
         let error = client.add_invoice(request.clone()).await.unwrap_err();
         assert_eq!(error.code(), Code::Unavailable, "{error}");
-        assert!(error.message().contains("ask another replica"), "{error}");
-        server.consensus.set_weather(Weather::Fair);
+        assert!(error.message().contains("use another replica"), "{error}");
+        server.consensus.set_weather(SimulatedOutcome::Fair);
         let error = client.add_invoice(request).await.unwrap_err();
         assert_eq!(error.code(), Code::FailedPrecondition, "{error}");
         assert!(error.message().contains("no front node is registered"), "{error}");

@@ -136,7 +136,7 @@ async fn hints_take_turns_and_prefer_healthy_front_nodes() {
         first_ones.insert(hints[0].clone());
     }
     assert_eq!(first_ones.len(), 5, "every front node has its turn");
-    // All but two are not heard from any more, and nobody takes them over.
+    // All links except two stop reporting, and no replica takes them over.
     server.consensus.advance(INTERRUPTION_MS + 1);
     server.report(2, Vec::new());
     server.report(4, Vec::new());
@@ -231,7 +231,7 @@ async fn cancelling_is_final_for_an_invoice_and_not_for_a_set() {
     assert_eq!(server.get(&made.hash).await.state(), InvoiceState::Canceled);
 }
 
-/// Front nodes that an invoice names.
+/// Returns the front nodes in an invoice's route hints.
 fn named(payment_request: &str) -> BTreeSet<[u8; 33]> {
     let invoice: Bolt11Invoice = payment_request.parse().unwrap();
     invoice.route_hints().into_iter().map(|hint| hint.0[0].src_node_id.serialize()).collect()

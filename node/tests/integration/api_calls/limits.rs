@@ -1,4 +1,4 @@
-//! What is too much, or cannot be read, is refused at once, with the reason.
+//! Requests that exceed a limit or cannot be decoded are rejected immediately, with the reason.
 
 use super::server::{Server, Setup, soon};
 use futures::future::join_all;
@@ -27,13 +27,13 @@ async fn a_call_too_many_on_one_connection_is_refused_and_hangs_not() {
     assert!(refused.message().contains("open another connection"), "{refused}");
     server.add(1_000).await;
     streams.pop();
-    // The replica hears a little later that nobody wants it any more.
+    // The replica notices the cancelled call only after a short delay.
     while client.clone().add_invoice(about("one less")).await.is_err() {}
 }
 
-/// As [`AddInvoiceRequest`] is on the wire, with whatever bytes for its text.
+/// A message with the wire format of [`AddInvoiceRequest`], but with arbitrary bytes as its description.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Raw {
+struct RawAddInvoiceRequest {
     #[prost(bytes, tag = "2")]
     description: Vec<u8>,
 }
@@ -41,9 +41,9 @@ struct Raw {
 async fn add_raw(server: &Server, description: Vec<u8>) -> Status {
     let mut client = tonic::client::Grpc::new(server.link().await);
     client.ready().await.unwrap();
-    let codec = tonic_prost::ProstCodec::<Raw, AddInvoiceResponse>::default();
+    let codec = tonic_prost::ProstCodec::<RawAddInvoiceRequest, AddInvoiceResponse>::default();
     let path = http::uri::PathAndQuery::from_static("/mux.v1.InvoiceService/AddInvoice");
-    client.unary(Request::new(Raw { description }), path, codec).await.unwrap_err()
+    client.unary(Request::new(RawAddInvoiceRequest { description }), path, codec).await.unwrap_err()
 }
 
 #[tokio::test]

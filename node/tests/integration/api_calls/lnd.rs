@@ -1,4 +1,4 @@
-//! LND's API, as its clients call it.
+//! Tests the LND-compatible API as LND clients call it.
 
 use super::server::{HEIGHT, Link, NOW_MS, Server, Setup, front_node, pays, soon};
 use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
@@ -183,7 +183,8 @@ async fn a_cancelled_invoice_is_gone_for_good_and_can_be_deleted() {
     assert_eq!((told(delete().await), told(cancel(&server, &hash).await)), (missing.clone(), missing));
 }
 
-/// One settles by itself, the other waits for its shop: who asked for one must never get the other.
+/// An invoice with a supplied preimage settles automatically, but a hold invoice waits for the application. A request
+/// for one kind must never return the other.
 #[tokio::test]
 async fn a_key_never_takes_a_hold_invoice_for_one_with_the_callers_preimage() {
     let r_preimage = PREIMAGE.0.to_vec().into();
@@ -258,7 +259,7 @@ async fn look_up_by_index(server: &Server, index: u64) -> Invoice {
     server.lightning().await.list_invoices(request).await.unwrap().into_inner().invoices.remove(0)
 }
 
-/// What comes next, by add_index and state.
+/// Returns the `add_index` and state of the next message.
 async fn next(stream: &mut Streaming<Invoice>) -> (u64, InvoiceState) {
     let invoice = soon(stream.message()).await.unwrap().unwrap();
     (invoice.add_index, invoice.state())
@@ -324,13 +325,13 @@ async fn who_has_seen_nothing_settled_misses_no_payment_when_he_resumes() {
     }
 }
 
-/// What he has seen is all that he knows when his stream breaks, wherever that is.
+/// A client can resume from the indexes that it has seen, wherever its stream breaks.
 #[tokio::test]
 async fn a_stream_that_breaks_anywhere_costs_no_payment() {
     use InvoiceState::Settled;
     let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
     let mut made = Vec::new();
-    // Numbers of invoices: the next one is added, or this one is paid.
+    // `None` adds the next invoice, and `Some(n)` pays invoice `n`.
     for (id, paid) in (1..).zip([None, None, None, Some(2), None, Some(0), None, Some(4), Some(1)]) {
         server.consensus.advance(10);
         match paid {
@@ -344,7 +345,7 @@ async fn a_stream_that_breaks_anywhere_costs_no_payment() {
     }
     let mut client = server.lightning().await;
     for breaks_after in 0..8 {
-        // The first invoice, and nothing else.
+        // The client starts with only the first invoice seen.
         let (mut seen, mut paid) = ((1, 0), Vec::new());
         let mut stream = follow(&mut client, seen.0, seen.1).await;
         for message in 0.. {
@@ -368,7 +369,7 @@ async fn a_stream_that_breaks_anywhere_costs_no_payment() {
 
 #[tokio::test]
 async fn a_subscriber_who_reads_late_or_comes_late_misses_nothing() {
-    // More than are queued for a subscriber, and more than are kept ready.
+    // More invoices than fit into a subscriber's queue or the shared cache.
     const MANY: u64 = 300;
     let server = Server::start(Setup::default()).await;
     let mut client = server.lightning().await;
@@ -392,7 +393,7 @@ async fn the_subscriber_of_one_invoice_hears_every_change_until_its_end() {
     let mut client = server.lnd_invoices().await;
     let hash = PREIMAGE.payment_hash().0.to_vec();
     let request = SubscribeSingleInvoiceRequest { r_hash: hash.into() };
-    // Before there is one.
+    // Subscribe before the invoice exists.
     let mut early = client.subscribe_single_invoice(request.clone()).await.unwrap().into_inner();
     let made = client.add_hold_invoice(hold(1)).await.unwrap().into_inner();
     let mut late = client.subscribe_single_invoice(request).await.unwrap().into_inner();
@@ -462,7 +463,7 @@ async fn the_virtual_node_describes_itself() {
     assert_eq!(info.identity_pubkey, server.keys.node_pubkey().to_string());
     assert_eq!((info.block_height, info.synced_to_chain), (HEIGHT, true));
     assert_eq!((info.chains[0].network.as_str(), info.block_hash.len()), ("regtest", 64));
-    // Before a client has a macaroon.
+    // The state service works without a macaroon.
     let mut state = StateClient::new(server.channel().await);
     let state = state.get_state(GetStateRequest {}).await.unwrap().into_inner();
     assert_eq!(state.state(), WalletState::ServerActive);

@@ -5,14 +5,14 @@ use super::server::{Server, Setup};
 use base64::Engine as _;
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::lndapi::{lnrpc, routerrpc};
-use mux_raft::local::Weather;
+use mux_raft::local::SimulatedOutcome;
 use serde_json::json;
 
 #[tokio::test]
 async fn sends_fail_over_rest() {
     let server = Server::start(Setup::default()).await;
     let invoice = server.add(21_000).await;
-    server.consensus.set_weather(Weather::NoQuorum);
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let body =
         json!({ "payment_request": invoice.payment_request, "timeout_seconds": 30, "route": { "hops": [] } });
     let body = body.to_string();

@@ -24,7 +24,7 @@ async fn next(
     soon(accepted.message()).await.unwrap().unwrap()
 }
 
-/// Of an invoice that nobody stored.
+/// Returns an HTLC that pays a stateless invoice.
 fn stateless_payment(number: u64) -> HtlcOffer {
     let mut hash = [0; 32];
     hash[..8].copy_from_slice(&number.to_be_bytes());
@@ -188,7 +188,7 @@ async fn lists_know_decided_invoices_only_by_the_number_of_their_decision() {
     assert_eq!(list(3, 10).await.invoice.len(), 0);
 }
 
-/// An application that settles whatever is accepted need not know of the setting.
+/// An application that settles every accepted set works regardless of `auto_settle`.
 #[tokio::test]
 async fn with_auto_settle_a_decided_set_is_settled_and_another_is_unknown() {
     let server = Server::start(Setup { auto_settle: true, front_nodes: 2, ..Setup::default() }).await;
@@ -205,7 +205,8 @@ async fn with_auto_settle_a_decided_set_is_settled_and_another_is_unknown() {
     let other = SettleInvoiceRequest { set_id: vec![1; 32].into(), ..settle };
     assert_eq!(client.settle_invoice(other).await.unwrap_err().code(), Code::NotFound);
 
-    // Accepted, and the gate is closed: it is settled when the cluster does.
+    // The set is accepted but its settlement preconditions are not met. The call returns when the cluster settles the
+    // set.
     let made = add(&server, 2_000).await;
     server.report(2, vec![7]);
     server.offer(1, 2, &made.payment_request, 1_000, 2_000);

@@ -1,4 +1,4 @@
-//! From a Lightning address to an invoice that the cluster takes, and that tells its application who was paid.
+//! Tests the path from a Lightning address to a paid invoice that reports the address to the application.
 
 use super::server::{Server, Setup, soon};
 use super::webhooks::{receiver, webhooks};
@@ -26,7 +26,7 @@ async fn start() -> Server {
     Server::start(Setup { auto_settle: true, lnurl, ..Setup::default() }).await
 }
 
-/// What a wallet does; `comment` as it stands in a URL. Returns the invoice's text.
+/// Requests an invoice as a wallet does, and returns the payment request. `comment` must be URL-encoded.
 async fn ask(server: &Server, name: &str, comment: &str) -> String {
     let described = server.lnurl(&format!("/.well-known/lnurlp/{name}")).await;
     let callback = described["callback"].as_str().unwrap().strip_prefix("https://pay.example").unwrap();
@@ -54,7 +54,7 @@ async fn an_invoice_tells_its_application_which_address_was_paid() {
         ("shop", "for%20me", "shop@pay.example", "for me", "for me"),
         ("shop+table5", "", "shop+table5@pay.example", "", "shop+table5@pay.example"),
         ("Shop+Table5", "for%20me", "shop+table5@pay.example", "for me", "for me"),
-        // What payers write is no address.
+        // A payer's comment is never mistaken for the address.
         ("shop", "bar%2Bx@pay.example", "shop@pay.example", "bar+x@pay.example", "bar+x@pay.example"),
         ("shop", "shop@pay.example", "shop@pay.example", "shop@pay.example", "shop@pay.example"),
     ]) {
@@ -67,7 +67,7 @@ async fn an_invoice_tells_its_application_which_address_was_paid() {
         );
         server.offer(1, at as u64, &text, 5_000, 5_000);
         if at % 2 == 0 {
-            // In the archive from now on.
+            // Finishing the invoice moves it to the archive.
             server.finish(1, at as u64, FinalOutcome::Settled);
         }
 

@@ -1,4 +1,4 @@
-//! Macaroons over real connections.
+//! Tests macaroon authentication over real connections.
 
 use super::server::{NOW_MS, REVOKED_KEY, Server, Setup};
 use mux_proto::lndapi::lnrpc::GetInfoRequest;
@@ -69,7 +69,7 @@ async fn lnds_services_refuse_as_lnd_does() {
         let refusal = lnd.get_info(request).await.unwrap_err();
         assert_eq!((refusal.code(), refusal.message()), (Code::Unknown, text));
     }
-    // The token of older versions opens them, too.
+    // The admin token of older versions also authorizes these calls.
     let token = std::fs::read(&server.files.admin_macaroon).unwrap();
     let answer = lnd.get_info(with(GetInfoRequest {}, &token)).await;
     assert_ne!(answer.map_err(|status| status.code()).err(), Some(Code::Unknown));

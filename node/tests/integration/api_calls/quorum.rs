@@ -7,7 +7,7 @@ use mux_proto::lndapi::lnrpc::InvoiceSubscription;
 use mux_proto::lndapi::routerrpc::{TrackPaymentsRequest, router_client::RouterClient};
 use mux_proto::lnmux::{SubscribeInvoiceAcceptedRequest, WaitForInvoiceFinalStatusRequest};
 use mux_proto::mux::v1::SubscribeEventsRequest;
-use mux_raft::local::Weather;
+use mux_raft::local::SimulatedOutcome;
 use tonic::{Code, Response, Status, Streaming};
 use tower::ServiceExt as _;
 
@@ -43,7 +43,7 @@ async fn every_subscription_ends_with_unavailable() {
     let rest = http::Request::get("/v1/invoices/subscribe").header("grpc-metadata-macaroon", macaroon);
     let rest = server.channel().await.oneshot(rest.body(tonic::body::Body::empty()).unwrap()).await.unwrap();
 
-    server.consensus.set_weather(Weather::NoQuorum);
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     assert!(ends_unavailable(all).await.ends_with("add_index=1 and settle_index=0"));
     ends_unavailable(single).await;
     ends_unavailable(events).await;

@@ -18,13 +18,13 @@ async fn ask_over_http1(server: &Server, protocols: &[&str], request: &str) -> S
 async fn rest_and_grpc_share_a_port_whatever_http_is_spoken() {
     let server = Server::start(Setup::default()).await;
     let request = "GET /openapi.json HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    // Some clients offer no protocol at all.
+    // Some clients offer no ALPN protocol.
     for protocols in [&["http/1.1"][..], &[]] {
         let answer = ask_over_http1(&server, protocols, request).await;
         assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer:.200}");
         assert!(answer.contains("application/json") && answer.contains("/v1/invoices"), "{answer:.200}");
     }
-    // Who offers both gets HTTP/2.
+    // A client that offers both protocols gets HTTP/2.
     let both = server.connect(&["http/1.1", "h2"]).await;
     assert_eq!(both.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
 
@@ -59,7 +59,7 @@ pub(crate) async fn only_line(server: &Server, method: &str, path: &str, body: &
     serde_json::from_slice(&soon(response.into_body().collect()).await.unwrap().to_bytes()).unwrap()
 }
 
-/// A request as LND's clients send it, and the answer's status and JSON.
+/// Sends a request as LND's REST clients do. Returns the response's status and JSON body.
 async fn call(server: &Server, method: &str, path: &str, headers: &str, body: &str) -> (u16, Value) {
     let length = body.len();
     let request = format!(

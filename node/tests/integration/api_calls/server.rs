@@ -1,6 +1,6 @@
-//! A replica's API with everything real but consensus and LND.
+//! A test server with a replica's real API, but without Raft and LND.
 
-#![allow(dead_code)] // Not every test program needs all of it.
+#![allow(dead_code)] // Not every test binary uses all helpers.
 
 use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
@@ -49,12 +49,12 @@ pub(crate) const NOW_MS: u64 = 1_700_000_000_000;
 pub(crate) const HEIGHT: BlockHeight = 800_000;
 pub(crate) const EXPIRY: BlockHeight = HEIGHT + 160;
 
-/// Nothing here takes that long unless it hangs.
+/// A timeout that only a hanging test reaches.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 struct FixedClock;
 
-/// A root key whose macaroons open nothing any more.
+/// The id of a revoked root key.
 pub(crate) const REVOKED_KEY: u64 = 13;
 
 impl Clock for FixedClock {
@@ -67,7 +67,7 @@ impl Clock for FixedClock {
     }
 }
 
-/// Sends the macaroon.
+/// A gRPC interceptor that adds the macaroon to each request.
 #[derive(Clone)]
 pub(crate) struct Bearer(MetadataValue<Ascii>);
 
@@ -94,12 +94,12 @@ pub(crate) struct Server {
     _dir: tempfile::TempDir,
 }
 
-/// What differs between tests.
+/// The options of the test server.
 pub(crate) struct Setup {
     pub(crate) front_nodes: u8,
     pub(crate) auto_settle: bool,
     pub(crate) return_preimage: bool,
-    /// The log has no entry yet.
+    /// Whether the server starts with an empty Raft log.
     pub(crate) is_new: bool,
     pub(crate) lnurl: Lnurl,
 }
@@ -177,7 +177,7 @@ impl Server {
         server
     }
 
-    /// A page of Lightning addresses, as their domain has it.
+    /// Requests an LNURL endpoint and returns its JSON response.
     pub(crate) async fn lnurl(&self, path: &str) -> serde_json::Value {
         let issuer = Arc::clone(&self.context) as Arc<dyn Issuer>;
         let pages = lnurl::router(self.payees.clone(), issuer, Arc::new(FixedClock));
@@ -186,7 +186,7 @@ impl Server {
         serde_json::from_slice(&answer.into_body().collect().await.unwrap().to_bytes()).unwrap()
     }
 
-    /// Takes one order to drain, answers it, and returns how long it was to take.
+    /// Responds to one drain request with `report`, and returns the requested timeout.
     pub(crate) fn drains(&self, report: DrainReport) -> impl Future<Output = Duration> + use<> {
         let mut orders = self.context.drain_orders();
         async move {
@@ -196,7 +196,7 @@ impl Server {
         }
     }
 
-    /// A TLS connection for which these protocols were offered.
+    /// Opens a TLS connection that offers these ALPN protocols.
     pub(crate) async fn connect(&self, protocols: &[&str]) -> TlsStream<TcpStream> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(&self.files.api_cert).unwrap()).unwrap();
@@ -209,7 +209,7 @@ impl Server {
         TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap()
     }
 
-    /// Over TLS, trusting what `muxd init` wrote.
+    /// Returns a TLS endpoint that trusts the certificate from `muxd init`.
     fn endpoint(&self) -> Endpoint {
         let cert = Certificate::from_pem(std::fs::read(&self.files.api_cert).unwrap());
         let endpoint = Endpoint::from_shared(format!("https://{}", self.address)).unwrap();
@@ -220,7 +220,7 @@ impl Server {
         self.endpoint().connect().await.unwrap()
     }
 
-    /// Over a connection that is there already; its handshake begins with the first call.
+    /// Returns a client on an existing TCP connection. The TLS handshake starts with the first call.
     pub(crate) fn invoices_over(&self, tcp: TcpStream) -> InvoiceServiceClient<Link> {
         let mut tcp = Some(tcp);
         let connector = tower::service_fn(move |_: http::Uri| {
@@ -231,7 +231,7 @@ impl Server {
         InvoiceServiceClient::with_interceptor(channel, self.bearer.clone())
     }
 
-    /// For calls that no client makes.
+    /// Returns an authenticated channel, for requests that the generated clients cannot send.
     pub(crate) async fn link(&self) -> Link {
         InterceptedService::new(self.channel().await, self.bearer.clone())
     }
@@ -248,12 +248,12 @@ impl Server {
         ServiceClient::with_interceptor(self.channel().await, self.bearer.clone())
     }
 
-    /// LND's API.
+    /// Returns a client for `lnrpc.Lightning`.
     pub(crate) async fn lightning(&self) -> LightningClient<Link> {
         LightningClient::with_interceptor(self.channel().await, self.bearer.clone())
     }
 
-    /// The same, for hold invoices.
+    /// Returns a client for `invoicesrpc.Invoices`, which handles hold invoices.
     pub(crate) async fn lnd_invoices(&self) -> InvoicesClient<Link> {
         InvoicesClient::with_interceptor(self.channel().await, self.bearer.clone())
     }
@@ -268,7 +268,7 @@ impl Server {
         self.invoices().await.get_invoice(request).await.unwrap().into_inner().invoice.unwrap()
     }
 
-    /// Commits a command, as links would.
+    /// Commits a command directly, as a link would.
     pub(crate) fn run(&self, command: Command) -> Reply {
         self.consensus.commit(command, None).reply
     }
@@ -283,13 +283,13 @@ impl Server {
         self.report(number, Vec::new());
     }
 
-    /// The link is alive; channel 7 is active unless it is named.
+    /// Commits a link report. Channel 7 is active unless it is in `inactive_channels`.
     pub(crate) fn report(&self, number: u8, inactive_channels: Vec<u64>) {
         let tip = Some(ChainTip { height: HEIGHT, hash: [1; 32], synced: true });
         self.run(Command::LinkReport { node: front_node(number), session: 1, tip, inactive_channels });
     }
 
-    /// An HTLC arrives that pays a part of an invoice.
+    /// Commits an intercepted HTLC that pays part of an invoice.
     pub(crate) fn offer(
         &self,
         number: u8,
@@ -302,7 +302,7 @@ impl Server {
         self.run(Command::OfferHtlcs { node: front_node(number), session: 1, offers })
     }
 
-    /// An HTLC on channel 7 for this payment request.
+    /// Builds an HTLC on channel 7 for this payment request.
     pub(crate) fn part(&self, htlc_id: u64, text: &str, part_msat: u64, total_msat: u64) -> HtlcOffer {
         let own = invoice::parse(&self.keys, Network::Regtest, text).unwrap();
         HtlcOffer {
@@ -321,14 +321,14 @@ impl Server {
         }
     }
 
-    /// LND says how an HTLC of channel 7 ended.
+    /// Commits the final resolution of an HTLC on channel 7.
     pub(crate) fn finish(&self, number: u8, htlc_id: u64, outcome: FinalOutcome) {
         let finals = vec![HtlcFinal { chan_id: 7, htlc_id, outcome }];
         self.run(Command::HtlcFinals { node: front_node(number), finals });
     }
 }
 
-/// Webhooks of tests go nowhere else.
+/// Returns a webhook setup that allows loopback, where the test receivers listen.
 fn to_loopback() -> webhook::Setup {
     let allowed = Allowed(vec!["127.0.0.1".parse().unwrap()]);
     let sender = Sender::new(allowed, None, Arc::new(SystemNetwork)).unwrap();
@@ -340,19 +340,19 @@ pub(crate) fn front_node(number: u8) -> NodePubkey {
     NodePubkey(key.public_key(secp256k1::SECP256K1).serialize())
 }
 
-/// What a payer holds after a payment.
+/// Returns whether the preimage matches the payment hash.
 pub(crate) fn pays(preimage: &[u8], hash: &[u8]) -> bool {
     let preimage = mux_raft::types::Preimage(preimage.try_into().unwrap());
     preimage.payment_hash() == PaymentHash::try_from(hash).unwrap()
 }
 
-/// Fails the test rather than to hang.
+/// Awaits a future, and fails the test if it hangs.
 pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, what).await.expect("it takes too long")
 }
 
-/// What the server says shortly before the caller's deadline, which is so far away. On a busy machine the transport may be
-/// the first to notice the deadline: then it is asked again.
+/// Returns the error that the server sends shortly before the client's `deadline`. Retries if the transport times out
+/// first, which can happen on a busy machine.
 pub(crate) async fn told<Q: Clone, A: std::fmt::Debug, F>(
     deadline: Duration,
     asked: &Q,

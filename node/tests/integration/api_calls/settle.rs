@@ -3,7 +3,7 @@ use mux_proto::mux::v1::{
     CancelInvoiceRequest, InvoiceState, ListInvoicesRequest, RemoveFrontNodeRequest, SettleInvoiceRequest,
 };
 use mux_raft::consensus::Consensus as _;
-use mux_raft::local::Weather;
+use mux_raft::local::SimulatedOutcome;
 use mux_raft::machine::command::{Command, FinalOutcome};
 use mux_raft::types::PaymentHash;
 use std::time::Duration;
@@ -13,7 +13,7 @@ fn settle(hash: &[u8]) -> SettleInvoiceRequest {
     SettleInvoiceRequest { hash: hash.to_vec().into(), ..Default::default() }
 }
 
-/// A set of two parts over two front nodes, complete, its gate closed by an inactive channel.
+/// Creates a complete two-part set on two front nodes. An inactive channel prevents its settlement.
 async fn with_a_closed_gate(server: &Server) -> prost::bytes::Bytes {
     let made = server.add(2_000).await;
     server.offer(1, 1, &made.payment_request, 1_000, 2_000);
@@ -23,7 +23,7 @@ async fn with_a_closed_gate(server: &Server) -> prost::bytes::Bytes {
     made.hash
 }
 
-/// The intent has reached the log.
+/// Waits until the settle intent is in the replicated state.
 pub(crate) async fn intent_is_kept(server: &Server, hash: &[u8]) {
     let hash = PaymentHash::try_from(hash).unwrap();
     let mut applied = server.consensus.state().watch();
@@ -168,18 +168,18 @@ async fn a_removal_before_the_call_looked_at_its_set_is_told_as_the_reason_too()
     let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
     let hash = with_a_closed_gate(&server).await;
     let mut client = server.invoices().await;
-    server.consensus.set_weather(Weather::AnswerLate);
+    server.consensus.set_weather(SimulatedOutcome::AnswerLate);
     let waiting = tokio::spawn({
         let hash = hash.clone();
         async move { client.settle_invoice(settle(&hash)).await }
     });
     intent_is_kept(&server, &hash).await;
     server.run(Command::RemoveFrontNode { node: front_node(2), force: true });
-    // Only now the call hears that its wish was kept: it never sees the set.
-    server.consensus.set_weather(Weather::Fair);
+    // The call learns only now that its intent was recorded, so it never sees the set.
+    server.consensus.set_weather(SimulatedOutcome::Fair);
     let error = soon(waiting).await.unwrap().unwrap_err();
     assert_eq!(error.code(), Code::FailedPrecondition);
-    assert!(error.message().contains("a front node that held a part of it was removed"), "{error}");
+    assert!(error.message().contains("a front node that held one of its parts was removed"), "{error}");
 }
 
 #[tokio::test]
@@ -197,6 +197,6 @@ async fn removing_a_front_node_by_force_ends_a_waiting_settle_and_says_why() {
     server.cluster().await.remove_front_node(request).await.unwrap();
     let error = soon(waiting).await.unwrap().unwrap_err();
     assert_eq!(error.code(), Code::FailedPrecondition);
-    assert!(error.message().contains("a front node that held a part of it was removed"), "{error}");
+    assert!(error.message().contains("a front node that held one of its parts was removed"), "{error}");
     assert_eq!(server.get(&hash).await.state(), InvoiceState::Open, "payable over the other node");
 }

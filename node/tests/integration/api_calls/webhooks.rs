@@ -1,4 +1,4 @@
-//! Registering webhooks. What is sent goes to receivers of these tests on loopback.
+//! Tests webhook registration. All deliveries go to test receivers on loopback.
 
 use super::server::{Link, NOW_MS, Server, Setup, soon};
 use axum::Router;
@@ -8,8 +8,8 @@ use mux_proto::mux::v1::{
     AddWebhookRequest, GetWebhookSecretRequest, ListWebhooksRequest, RedeliverEventRequest,
     RemoveWebhookRequest, TestWebhookRequest, UpdateWebhookRequest,
 };
-use mux_raft::local::Weather;
-use mux_raft::machine::{Command, DeadLetter, Told};
+use mux_raft::local::SimulatedOutcome;
+use mux_raft::machine::{Command, DeadLetter, DeliveryCursor};
 use mux_raft::types::PaymentHash;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
@@ -23,7 +23,7 @@ pub(crate) async fn receiver() -> (String, mpsc::Receiver<String>) {
     receiver_that(|| {}).await
 }
 
-/// `does`: something before it answers.
+/// Starts a receiver that calls `does` before each response.
 async fn receiver_that(does: impl Fn() + Clone + Send + Sync + 'static) -> (String, mpsc::Receiver<String>) {
     let (to, got) = mpsc::channel(16);
     let hook = async move |body: String| {
@@ -67,14 +67,14 @@ async fn a_webhook_is_registered_tried_changed_and_removed() {
 async fn a_dead_letter_that_is_delivered_leaves_the_list_if_the_log_can_be_written() {
     let server = Server::start(Setup::default()).await;
     let consensus = Arc::clone(&server.consensus);
-    let weather = Arc::new(Mutex::new(Weather::NoQuorum));
+    let weather = Arc::new(Mutex::new(SimulatedOutcome::NoQuorum));
     let sky = Arc::clone(&weather);
     let (mut api, (url, mut got)) =
         (webhooks(&server).await, receiver_that(move || consensus.set_weather(*sky.lock().unwrap())).await);
     api.add_webhook(AddWebhookRequest { url, ..Default::default() }).await.unwrap();
     let hash = PaymentHash(server.add(1_000).await.hash.as_ref().try_into().unwrap());
     let letter = DeadLetter { sequence: 1, hash, attempts: 9, error: "503".into(), time_ms: NOW_MS };
-    server.run(Command::NoteDeliveries { id: 1, told: Told::all_until(1), dead: vec![letter] });
+    server.run(Command::NoteDeliveries { id: 1, told: DeliveryCursor::all_until(1), dead: vec![letter] });
     let request = RedeliverEventRequest { id: 1, sequence: 1 };
 
     let answer = api.redeliver_event(request).await.unwrap().into_inner();
@@ -86,8 +86,8 @@ async fn a_dead_letter_that_is_delivered_leaves_the_list_if_the_log_can_be_writt
         answer.warnings
     );
 
-    *weather.lock().unwrap() = Weather::Fair;
-    server.consensus.set_weather(Weather::Fair);
+    *weather.lock().unwrap() = SimulatedOutcome::Fair;
+    server.consensus.set_weather(SimulatedOutcome::Fair);
     let listed = api.list_webhooks(ListWebhooksRequest {}).await.unwrap().into_inner().webhooks;
     assert_eq!(listed[0].dead_letters.len(), 1);
     let answer = api.redeliver_event(request).await.unwrap().into_inner();
@@ -96,7 +96,7 @@ async fn a_dead_letter_that_is_delivered_leaves_the_list_if_the_log_can_be_writt
     assert_eq!((listed[0].dead_letters.len(), listed[0].dead_letters_total), (0, 1));
 }
 
-/// All of it is found out without connecting anywhere.
+/// These requests are rejected without opening a connection.
 #[tokio::test]
 async fn what_makes_no_sense_or_is_not_allowed_is_refused() {
     let server = Server::start(Setup::default()).await;

@@ -1,7 +1,8 @@
-//! Making invoices as LND does: its limits, its texts. The route hints are always the cluster's own.
+//! Creates invoices with LND's limits and error texts. Route hints always come from the cluster, never from the
+//! request.
 
 use super::error::{LndError, bytes_32};
-use crate::api::add_invoice::{Made, Origin, Wanted};
+use crate::api::add_invoice::{CreatedInvoice, InvoiceParams, PreimageSource};
 use crate::api::context::{Context, deadline};
 use crate::api::view::bytes;
 use bytes::Bytes;
@@ -13,21 +14,21 @@ use muxd_lightning::invoice::{
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-/// gRPC metadata: the same key and the same request give the same invoice.
+/// The gRPC metadata key for idempotency. The same value with the same request returns the same invoice.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
-/// Bytes of a memo. One that is shown to payers is shorter: [`DESCRIPTION_BYTES_MAX`].
+/// Maximum length of a memo, in bytes. A memo that payers see is limited to [`DESCRIPTION_BYTES_MAX`].
 const MEMO_BYTES_MAX: usize = 1_024;
 
 const MSAT_PER_SAT: i64 = 1_000;
 const SAT_PER_BTC: i64 = 100_000_000;
 
-/// LND's highest amount, in bitcoin.
+/// LND's maximum invoice amount, in bitcoin.
 const BTC_MAX: i64 = 100_000;
 
-/// What both calls ask for.
-struct Asked {
-    origin: Origin,
+/// The request fields that `AddInvoice` and `AddHoldInvoice` have in common.
+struct AddRequest {
+    origin: PreimageSource,
     memo: String,
     description_hash: Bytes,
     value: i64,
@@ -51,14 +52,14 @@ pub(super) async fn add_invoice(
         return Err(refused("invoices with blinded paths are not supported by this cluster").into());
     }
     let origin = match invoice.r_preimage.as_ref() {
-        [] => Origin::Own,
+        [] => PreimageSource::Own,
         preimage => given(bytes_32("preimage", preimage)?)?,
     };
     let (metadata, _, invoice) = request.into_parts();
     let made = make(
         context,
         &metadata,
-        Asked {
+        AddRequest {
             origin,
             memo: invoice.memo,
             description_hash: invoice.description_hash,
@@ -92,8 +93,8 @@ pub(super) async fn add_hold_invoice(
     let made = make(
         context,
         &metadata,
-        Asked {
-            origin: Origin::Hold(hash),
+        AddRequest {
+            origin: PreimageSource::Hold(hash),
             memo: invoice.memo,
             description_hash: invoice.description_hash,
             value: invoice.value,
@@ -112,25 +113,33 @@ pub(super) async fn add_hold_invoice(
     }))
 }
 
-/// An invoice whose preimage the caller tells in advance.
-fn given(preimage: [u8; 32]) -> Result<Origin, LndError> {
+/// Validates a preimage that the client supplied with the invoice.
+fn given(preimage: [u8; 32]) -> Result<PreimageSource, LndError> {
     if preimage == [0; 32] {
         return Err(refused("cannot use hash of all-zeroes preimage"));
     }
-    Ok(Origin::Given(Preimage(preimage)))
+    Ok(PreimageSource::Given(Preimage(preimage)))
 }
 
-async fn make(context: &Context, metadata: &MetadataMap, asked: Asked) -> Result<Made, LndError> {
+async fn make(
+    context: &Context,
+    metadata: &MetadataMap,
+    asked: AddRequest,
+) -> Result<CreatedInvoice, LndError> {
     let key = match metadata.get(IDEMPOTENCY_KEY).map(|key| key.to_str()) {
         None => "",
         Some(Ok(key)) => key,
-        Some(Err(_)) => return Err(LndError::Invalid("idempotency-key: use visible ASCII".into())),
+        Some(Err(_)) => {
+            return Err(LndError::Invalid(
+                "idempotency-key: only printable ASCII characters are allowed".into(),
+            ));
+        }
     };
-    let wanted = Wanted { idempotency_key: key.to_owned(), ..wanted(context, asked)? };
+    let wanted = InvoiceParams { idempotency_key: key.to_owned(), ..wanted(context, asked)? };
     Ok(context.make(&wanted, deadline(metadata)).await?)
 }
 
-fn wanted(context: &Context, asked: Asked) -> Result<Wanted, LndError> {
+fn wanted(context: &Context, asked: AddRequest) -> Result<InvoiceParams, LndError> {
     let amount_msat = amount(asked.value, asked.value_msat)?;
     let (description, memo) = description(asked.memo, &asked.description_hash)?;
     let fallback = match asked.fallback_addr.as_str() {
@@ -146,7 +155,7 @@ fn wanted(context: &Context, asked: Asked) -> Result<Wanted, LndError> {
     if asked.route_hints.iter().any(|hint| hint.hop_hints.is_empty()) {
         return Err(refused("number of hop hint within a route must be positive"));
     }
-    Ok(Wanted {
+    Ok(InvoiceParams {
         origin: asked.origin,
         amount_msat,
         description,
@@ -154,7 +163,7 @@ fn wanted(context: &Context, asked: Asked) -> Result<Wanted, LndError> {
         expiry_secs: expiry(asked.expiry)?,
         min_final_cltv: min_final_cltv(asked.cltv_expiry)?,
         fallback,
-        ..Wanted::default()
+        ..InvoiceParams::default()
     })
 }
 
@@ -162,7 +171,7 @@ fn refused(why: &str) -> LndError {
     LndError::Refused(why.to_owned())
 }
 
-/// In satoshi or in thousandths.
+/// Validates an amount that is given in either satoshis or millisatoshis.
 fn amount(sat: i64, msat: i64) -> Result<Msat, LndError> {
     if sat != 0 && msat != 0 {
         return Err(refused("sat and msat arguments are mutually exclusive"));
@@ -177,12 +186,12 @@ fn amount(sat: i64, msat: i64) -> Result<Msat, LndError> {
             "invoice amount {btc} BTC is too large, max is {BTC_MAX} BTC"
         )));
     }
-    // Cannot overflow: it is below the limit.
+    // This cannot overflow, because the amount is within the limit.
     let msat = if sat == 0 { msat } else { sat * MSAT_PER_SAT };
     Ok(Msat(msat.unsigned_abs()))
 }
 
-/// What payers see, and the memo that is kept beside a hash.
+/// Returns the description that payers see, and the memo to store if that description is a hash.
 fn description(memo: String, hash: &[u8]) -> Result<(InvoiceDescription, String), LndError> {
     if memo.len() > MEMO_BYTES_MAX {
         let text = format!("memo too large: {} bytes (maxsize={MEMO_BYTES_MAX})", memo.len());
@@ -193,14 +202,14 @@ fn description(memo: String, hash: &[u8]) -> Result<(InvoiceDescription, String)
         return Ok((InvoiceDescription::Hash(hash.try_into().map_err(wrong)?), memo));
     }
     if memo.len() > DESCRIPTION_BYTES_MAX {
-        // What LND counts are groups of five bits.
+        // LND's error text counts 5-bit groups.
         let groups = (memo.len() * 8).div_ceil(5);
         return Err(LndError::Refused(format!("data length too big to fit within 10 bits: {groups}")));
     }
     Ok((InvoiceDescription::Plain(memo), String::new()))
 }
 
-/// 0: the default, as with LND for negative ones, too.
+/// Validates the expiry. Returns 0, which selects the default, for zero and (like LND) for negative values.
 fn expiry(seconds: i64) -> Result<u64, LndError> {
     let seconds = u64::try_from(seconds).unwrap_or(0);
     if seconds > EXPIRY_S_MAX {
@@ -211,7 +220,7 @@ fn expiry(seconds: i64) -> Result<u64, LndError> {
     Ok(seconds)
 }
 
-/// A large number as Go prints it.
+/// Formats a large number as Go formats a float.
 fn go_float(number: u64) -> String {
     let text = format!("{:e}", number as f64);
     match text.split_once('e') {
@@ -220,7 +229,7 @@ fn go_float(number: u64) -> String {
     }
 }
 
-/// 0: the default.
+/// Validates the final CLTV delta. 0 selects the default.
 fn min_final_cltv(blocks: u64) -> Result<u32, LndError> {
     let (least, most) = (*MIN_FINAL_CLTV_RANGE.start(), *MIN_FINAL_CLTV_RANGE.end());
     match u16::try_from(blocks) {

@@ -1,22 +1,23 @@
-//! What the front nodes' channels hold.
+//! Reports the total channel balance of the front nodes.
 
 use crate::api::context::Context;
 use crate::link::ChannelSums;
 use mux_proto::lndapi::lnrpc;
 use tonic::{Response, Status};
 
-/// Header of the answer: front nodes whose channels this replica does not know, by name.
+/// The response header that lists the aliases of front nodes whose channels this replica does not know.
 const MISSING: &str = "mux-missing-front-nodes";
 
 const MSAT_PER_SAT: u64 = 1_000;
 
-/// `lnrpc.Lightning/ChannelBalance`: by what the links know, which is half a minute old at most while LND answers.
+/// `lnrpc.Lightning/ChannelBalance`: uses the links' cached balances, which are at most 30 s old while LND is
+/// reachable.
 pub(super) fn channel_balance(context: &Context) -> Result<Response<lnrpc::ChannelBalanceResponse>, Status> {
     let links = (context.links)();
     let known: Vec<ChannelSums> = links.iter().filter_map(|link| link.channels).collect();
     if known.is_empty() {
         return Err(Status::unavailable(
-            "this replica does not know the channels of any front node yet: ask again, or another replica",
+            "this replica does not know the channels of any front node yet: retry, or use another replica",
         ));
     }
     let sum = |part: fn(&ChannelSums) -> u64| known.iter().map(part).fold(0, u64::saturating_add);
@@ -36,7 +37,7 @@ pub(super) fn channel_balance(context: &Context) -> Result<Response<lnrpc::Chann
     let mut response = Response::new(balance);
     let missing = links.iter().filter(|link| link.channels.is_none()).map(|link| link.alias.as_str());
     let missing = missing.collect::<Vec<_>>().join(", ");
-    // A name that fits into no header is missing here, too.
+    // Omit the header if an alias is not a valid header value.
     if !missing.is_empty()
         && let Ok(missing) = missing.parse()
     {
@@ -45,7 +46,7 @@ pub(super) fn channel_balance(context: &Context) -> Result<Response<lnrpc::Chann
     Ok(response)
 }
 
-/// `lnrpc.Lightning/WalletBalance`: the cluster has no wallet on the chain.
+/// `lnrpc.Lightning/WalletBalance`: returns zero, because the cluster has no on-chain wallet.
 pub(super) fn wallet_balance() -> lnrpc::WalletBalanceResponse {
     lnrpc::WalletBalanceResponse::default()
 }

@@ -1,4 +1,4 @@
-//! What a BOLT 11 text says, in LND's messages.
+//! Decodes BOLT 11 payment requests into LND's messages.
 
 use super::error::LndError;
 use crate::api::view::bytes;
@@ -9,16 +9,16 @@ use muxd_lightning::invoice::{fallback_text, network_of};
 use muxd_lightning::keys::Network;
 use std::collections::HashMap;
 
-/// BOLT 11's own, where a text names none.
+/// BOLT 11's default expiry, in seconds.
 const EXPIRY_S_DEFAULT: u64 = 3_600;
 
-/// LND's, where a text names none.
+/// LND's default final CLTV delta, in blocks.
 const CLTV_DEFAULT: u64 = 24;
 
 const PICO_BTC_PER_MSAT: u64 = 10;
 const MSAT_PER_SAT: i64 = 1_000;
 
-/// Names of features, by the greater number of each pair, as LND has them. Others are not known.
+/// LND's feature names, keyed by the odd (optional) bit of each pair. Other features are reported as unknown.
 const FEATURES: [(u32, &str); 14] = [
     (9, "tlv-onion"),
     (13, "static-remote-key"),
@@ -36,7 +36,7 @@ const FEATURES: [(u32, &str); 14] = [
     (263, "bolt-11-blinded-paths"),
 ];
 
-/// Answers `lnrpc.Lightning/DecodePayReq`, whoever made the invoice.
+/// Implements `lnrpc.Lightning/DecodePayReq` for an invoice from any node.
 pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndError> {
     let text = text.trim();
     let text = text.strip_prefix("lightning:").unwrap_or(text);
@@ -92,13 +92,13 @@ pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndE
     })
 }
 
-/// Seconds from its making.
+/// Returns the invoice's expiry, in seconds after its creation.
 pub(super) fn expiry_s(raw: &RawBolt11Invoice) -> i64 {
     let expiry = raw.expiry_time().map_or(EXPIRY_S_DEFAULT, |expiry| expiry.as_seconds());
     i64::try_from(expiry).unwrap_or(i64::MAX)
 }
 
-/// The first one; empty: none.
+/// Returns the first fallback address, or an empty string if there is none.
 pub(super) fn fallback_addr(network: Network, raw: &RawBolt11Invoice) -> String {
     raw.fallbacks().into_iter().find_map(|fallback| fallback_text(network, fallback)).unwrap_or_default()
 }
@@ -128,7 +128,7 @@ pub(super) fn features(raw: &RawBolt11Invoice) -> HashMap<u32, lnrpc::Feature> {
     bits.map(|bit| (bit, feature(bit))).collect()
 }
 
-/// A feature by its number; even ones are required.
+/// Describes a feature bit. Even bits are required features.
 pub(super) fn feature(bit: u32) -> lnrpc::Feature {
     let name = FEATURES.iter().find(|(odd, _)| *odd == bit | 1).map(|(_, name)| *name);
     lnrpc::Feature {
@@ -142,7 +142,7 @@ pub(super) fn feature(bit: u32) -> lnrpc::Feature {
 mod tests {
     use super::*;
 
-    /// From BOLT 11: a donation, and one with an amount, hints and an address.
+    /// The donation example from BOLT 11.
     const DONATION: &str = "lnbc1pvjluezsp5zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zygspp5qqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqypqdpl2pkx2ctnv5sxxmmwwd5kgetjypeh2ursdae8g6twvus8g6rfwvs8qun0dfjkxaq9qrsgq357wnc5r2ueh7ck6q93dj32dlqnls087fxdwk8qakdyafkq3yap9us6v52vjjsrvywa6rt52cm9r9zqt8r2t7mlcwspyetp5h2tztugp9lfyql";
 
     #[test]
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(told(Network::Testnet, DONATION), "invoice not for current active network 'testnet3'");
         assert!(told(Network::Mainnet, &DONATION.replace("pvjl", "pvjq")).starts_with("checksum failed"));
         assert!(!told(Network::Mainnet, "").is_empty());
-        // Half a millisatoshi too much.
+        // An amount of 1.5 msat, which is not a whole number of millisatoshis.
         let signed = |build: fn(RawBolt11Invoice) -> RawBolt11Invoice| {
             let raw = DONATION.parse::<SignedRawBolt11Invoice>().unwrap().raw_invoice().clone();
             let key = secp256k1::SecretKey::from_slice(&[7; 32]).unwrap();

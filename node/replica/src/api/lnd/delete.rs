@@ -1,4 +1,4 @@
-//! Forgetting an invoice that was cancelled.
+//! Deletes a cancelled invoice.
 
 use super::error::LndError;
 use crate::api::context::{Context, deadline};

@@ -1,6 +1,6 @@
-//! What LND says when a call fails. Its clients test for these texts; nearly all of them come with the code UNKNOWN.
+//! LND's error texts. Clients match on these texts, and LND returns nearly all of them with the code UNKNOWN.
 //!
-//! What cannot happen at an LND node (no quorum, an unknown outcome, a key that was used for something else) keeps the codes of
+//! Errors that LND does not have (no quorum, an unknown outcome, a reused idempotency key) keep the codes of
 //! [`ApiError`].
 
 use crate::api::error::ApiError;
@@ -8,43 +8,43 @@ use mux_raft::machine::Rejection;
 use mux_raft::machine::model::InvoiceState;
 use tonic::{Code, Status};
 
-/// Why a call of LND's API failed.
+/// The reason why a call of the LND-compatible API failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum LndError {
-    /// The hash is in use.
+    /// An invoice with this payment hash already exists.
     #[error("invoice with payment hash already exists")]
     Duplicate,
-    /// There is none, and the call is a look-up.
+    /// A lookup did not find the invoice.
     #[error("unable to locate invoice")]
     NotFound,
-    /// There is none, and the call is to change it.
+    /// A call that modifies an invoice did not find it. LND uses a different status code than for a lookup.
     #[error("unable to locate invoice")]
     Missing,
-    /// Nothing is held that could be settled.
+    /// The invoice has no held payment to settle.
     #[error("invoice still open")]
     StillOpen,
-    /// Cancelled, or expired.
+    /// The invoice is cancelled or expired.
     #[error("invoice already canceled")]
     Canceled,
-    /// The decision to settle was taken.
+    /// The cluster has already decided to settle the invoice.
     #[error("invoice already settled")]
     Settled,
-    /// Only a cancelled one can be deleted.
+    /// The invoice cannot be deleted, because it is not cancelled.
     #[error("invoice not canceled")]
     NotCanceled,
-    /// No hash was sent.
+    /// The request has no payment hash.
     #[error("invoice hash must be provided")]
     NoHash,
-    /// The request makes no sense. The text is LND's.
+    /// The request is invalid. Returned with LND's text and the code UNKNOWN.
     #[error("{0}")]
     Refused(String),
-    /// The same, where LND gives a code.
+    /// The request is invalid. Returned with the code INVALID_ARGUMENT, for the cases in which LND uses that code.
     #[error("{0}")]
     Invalid(String),
-    /// It cannot be settled now, and will be as soon as it can.
+    /// The invoice cannot be settled yet. The cluster settles it as soon as the preconditions are met.
     #[error("outcome unknown: {0}")]
     Undecided(String),
-    /// A failure that LND does not know.
+    /// An error that has no equivalent in LND.
     #[error(transparent)]
     Api(ApiError),
 }
@@ -84,7 +84,7 @@ impl From<LndError> for Status {
     }
 }
 
-/// 32 bytes. `what`: hash or preimage.
+/// Converts a slice to 32 bytes. `what` names the field in the error: "hash" or "preimage".
 pub(super) fn bytes_32(what: &str, bytes: &[u8]) -> Result<[u8; 32], LndError> {
     let wrong = |_| LndError::Refused(format!("invalid {what} length of {}, want 32", bytes.len()));
     bytes.try_into().map_err(wrong)

@@ -1,14 +1,16 @@
-//! What all subscriptions of a replica share: one reader of the log's events, however many listen. It reads while anybody does.
+//! A single event reader that all LND-compatible subscriptions on a replica share. It runs only while there are
+//! subscribers.
 //!
-//! Whoever follows one invoice is told its changes. Whoever follows all of them hears how far the numbers have come, and reads the
-//! invoices himself: the latest from here, made ready once for everybody, older ones from state and archive.
+//! A subscription to one invoice receives that invoice's changes. A subscription to all invoices receives the latest
+//! add and settle indexes and fetches the invoices itself: recent ones from a shared cache in this module, older ones
+//! from the state and the archive.
 
 use super::view;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::events::{BATCH, next_events};
 use mux_proto::lndapi::lnrpc;
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState as Shown;
+use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::State;
 use mux_raft::machine::model::{Event, Invoice, InvoiceState};
@@ -19,19 +21,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Invoices of each kind that are kept ready.
+/// Number of cached invoices for each of the two indexes.
 const RECENT_MAX: usize = 256;
 
-/// Invoices that a subscription reads at a time.
+/// Number of invoices that a subscription reads at a time.
 const PAGE: usize = 64;
 
-/// Changes of one invoice that may wait for a follower.
+/// Maximum number of queued changes for a single-invoice subscription.
 const CHANGES_QUEUED_MAX: usize = 32;
 
-/// Before events that could not be read are asked for again.
+/// Delay before a failed read of events is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Numbers of invoices, given when they are added and when they end.
+/// A pair of `add_index` and `settle_index` values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Indexes {
     pub(super) added: u64,
@@ -39,21 +41,21 @@ pub(super) struct Indexes {
 }
 
 impl Indexes {
-    /// The greatest that were given.
+    /// Returns the highest indexes assigned so far.
     pub(super) fn of(state: &State) -> Self {
         let (added, settled) = state.last_indexes();
         Self { added, settled }
     }
 }
 
-/// Which of the two numbers.
+/// Selects the add index or the settle index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum IndexKind {
     Added,
     Settled,
 }
 
-impl Kind {
+impl IndexKind {
     fn number(self, found: &FoundInvoice) -> u64 {
         match self {
             Self::Added => found.invoice.add_index,
@@ -66,18 +68,19 @@ impl Kind {
         context: &Context,
         found: &FoundInvoice,
         invoice: Option<Arc<lnrpc::Invoice>>,
-    ) -> Numbered {
+    ) -> IndexedInvoice {
         let since_ms = match self {
             Self::Added => found.invoice.created_at_ms,
             Self::Settled => context.read(|state| indexed_at_ms(state, &found.invoice)),
         };
-        Numbered { number: self.number(found), since_ms, invoice }
+        IndexedInvoice { number: self.number(found), since_ms, invoice }
     }
 
-    /// The invoice as it was when it got its number. `None` for a PARTIAL invoice that is not shown as SETTLED.
+    /// Returns the invoice as it was when it got this index, or `None` for a PARTIAL invoice that is not shown as
+    /// SETTLED.
     fn show(self, context: &Context, found: &FoundInvoice) -> Option<Arc<lnrpc::Invoice>> {
         match self {
-            Self::Added => Some(Arc::new(view::invoice_in_state(context, found, Shown::Open))),
+            Self::Added => Some(Arc::new(view::invoice_in_state(context, found, LndState::Open))),
             Self::Settled => {
                 view::settled_at_ms(context, &found.invoice).map(|_| Arc::new(view::invoice(context, found)))
             }
@@ -90,48 +93,49 @@ pub(super) fn indexed_at_ms(state: &State, invoice: &Invoice) -> u64 {
     state.settled_early_at_ms(invoice).unwrap_or(invoice.finalized_at_ms)
 }
 
-/// An invoice that got a number.
+/// An invoice with its position in the add index or the settle index.
 #[derive(Clone, Debug)]
-pub(super) struct Numbered {
+pub(super) struct IndexedInvoice {
     pub(super) number: u64,
-    /// Log time.
+    /// The log time at which the invoice got its index.
     pub(super) since_ms: u64,
-    /// What there is to tell of it.
+    /// The message for subscribers, or `None` if they skip this invoice.
     pub(super) invoice: Option<Arc<lnrpc::Invoice>>,
 }
 
-/// A change of one invoice.
+/// A state change of one invoice.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Change {
+pub(super) struct InvoiceChange {
     pub(super) sequence: u64,
     pub(super) state: InvoiceState,
 }
 
-/// See the module.
+/// The subscribers, latest indexes and invoice caches of the shared event reader.
 #[derive(Default)]
 pub(in crate::api) struct Feed {
-    listeners: Mutex<Listeners>,
+    listeners: Mutex<Subscribers>,
     reached: watch::Sender<Indexes>,
-    added: RwLock<Recent>,
-    settled: RwLock<Recent>,
+    added: RwLock<InvoiceCache>,
+    settled: RwLock<InvoiceCache>,
 }
 
 #[derive(Default)]
-struct Listeners {
+struct Subscribers {
     is_reading: bool,
-    single: HashMap<PaymentHash, Vec<mpsc::Sender<Change>>>,
+    single: HashMap<PaymentHash, Vec<mpsc::Sender<InvoiceChange>>>,
 }
 
-/// All invoices whose number is greater than `after`.
+/// A cache of all invoices whose index is greater than `after`.
 #[derive(Default)]
-struct Recent {
+struct InvoiceCache {
     after: u64,
-    invoices: VecDeque<Numbered>,
+    invoices: VecDeque<IndexedInvoice>,
 }
 
-impl Recent {
-    /// The first of those after a number; `None`: some of them are not here.
-    fn between(&self, after: u64, until: u64) -> Option<Vec<Numbered>> {
+impl InvoiceCache {
+    /// Returns the first page of invoices with indexes in `after + 1 ..= until`, or `None` if the cache does not reach
+    /// back that far.
+    fn between(&self, after: u64, until: u64) -> Option<Vec<IndexedInvoice>> {
         let wanted = self.invoices.iter().skip_while(|invoice| invoice.number <= after);
         let wanted = wanted.take_while(|invoice| invoice.number <= until).take(PAGE);
         (after >= self.after).then(|| wanted.cloned().collect())
@@ -141,8 +145,8 @@ impl Recent {
         (self.after, self.invoices) = (after, VecDeque::new());
     }
 
-    fn extend(&mut self, more: Vec<Numbered>) {
-        // After a failure some are read twice.
+    fn extend(&mut self, more: Vec<IndexedInvoice>) {
+        // Skip duplicates: after a failed read, some invoices are read twice.
         let last = self.invoices.back().map_or(self.after, |invoice| invoice.number);
         self.invoices.extend(more.into_iter().filter(|invoice| invoice.number > last));
         while self.invoices.len() > RECENT_MAX {
@@ -151,21 +155,21 @@ impl Recent {
     }
 }
 
-/// Hears of one invoice until it is dropped.
-pub(super) struct Follower {
+/// A subscription to the changes of one invoice. Dropping it unsubscribes.
+pub(super) struct InvoiceSubscriber {
     context: Arc<Context>,
     hash: PaymentHash,
-    changes: mpsc::Receiver<Change>,
+    changes: mpsc::Receiver<InvoiceChange>,
 }
 
-impl Follower {
-    /// The next change. `None`: too many waited, and some were not told.
-    pub(super) async fn next(&mut self) -> Option<Change> {
+impl InvoiceSubscriber {
+    /// Returns the next change, or `None` if the subscriber fell behind and missed changes.
+    pub(super) async fn next(&mut self) -> Option<InvoiceChange> {
         self.changes.recv().await
     }
 }
 
-impl Drop for Follower {
+impl Drop for InvoiceSubscriber {
     fn drop(&mut self) {
         self.changes.close();
         let mut listeners = self.context.feed.listeners.lock();
@@ -179,7 +183,7 @@ impl Drop for Follower {
 }
 
 impl Feed {
-    /// How far the numbers have come, from now on.
+    /// Subscribes to the latest add and settle indexes.
     pub(super) fn follow_all(context: &Arc<Context>) -> watch::Receiver<Indexes> {
         let mut listeners = context.feed.listeners.lock();
         let reached = context.feed.reached.subscribe();
@@ -187,22 +191,23 @@ impl Feed {
         reached
     }
 
-    /// The changes of one invoice, from now on.
-    pub(super) fn follow_one(context: &Arc<Context>, hash: PaymentHash) -> Follower {
+    /// Subscribes to future changes of one invoice.
+    pub(super) fn follow_one(context: &Arc<Context>, hash: PaymentHash) -> InvoiceSubscriber {
         let (sender, changes) = mpsc::channel(CHANGES_QUEUED_MAX);
         let mut listeners = context.feed.listeners.lock();
         listeners.single.entry(hash).or_default().push(sender);
         begin(context, &mut listeners);
         drop(listeners);
-        Follower { context: Arc::clone(context), hash, changes }
+        InvoiceSubscriber { context: Arc::clone(context), hash, changes }
     }
 
-    /// The next invoices with numbers in `after + 1 ..= until`; none: there are no more.
+    /// Returns the next page of invoices with indexes in `after + 1 ..= until`. An empty page means that there are no
+    /// more.
     pub(super) async fn page(
         context: &Arc<Context>,
-        kind: Kind,
+        kind: IndexKind,
         (after, until): (u64, u64),
-    ) -> Result<Vec<Numbered>, ApiError> {
+    ) -> Result<Vec<IndexedInvoice>, ApiError> {
         let recent = context.feed.recent(kind).read().between(after, until);
         match recent {
             Some(recent) => Ok(recent),
@@ -210,12 +215,13 @@ impl Feed {
         }
     }
 
-    /// The same of what there was before somebody came: he does not hear of invoices that nobody can pay any more.
+    /// Like [`Self::page`], but for invoices that predate the subscription. Cancelled and expired invoices get no
+    /// message.
     pub(super) async fn backlog(
         context: &Arc<Context>,
-        kind: Kind,
+        kind: IndexKind,
         range: (u64, u64),
-    ) -> Result<Vec<Numbered>, ApiError> {
+    ) -> Result<Vec<IndexedInvoice>, ApiError> {
         let found = find(context, kind, range, PAGE).await?;
         let is_over = |found: &FoundInvoice| {
             matches!(found.invoice.state, InvoiceState::Canceled | InvoiceState::Expired)
@@ -224,14 +230,15 @@ impl Feed {
         Ok(found.iter().map(|found| kind.numbered(context, found, shown(found))).collect())
     }
 
-    fn recent(&self, kind: Kind) -> &RwLock<Recent> {
+    fn recent(&self, kind: IndexKind) -> &RwLock<InvoiceCache> {
         match kind {
-            Kind::Added => &self.added,
-            Kind::Settled => &self.settled,
+            IndexKind::Added => &self.added,
+            IndexKind::Settled => &self.settled,
         }
     }
 
-    /// Nobody listens any more: whoever comes next begins anew.
+    /// Returns whether the reader must exit because there are no subscribers. The next subscriber then starts a new
+    /// reader.
     fn ends(&self) -> bool {
         let mut listeners = self.listeners.lock();
         let is_over = listeners.single.is_empty() && self.reached.receiver_count() == 0;
@@ -239,24 +246,25 @@ impl Feed {
         is_over
     }
 
-    fn tell(&self, event: &Event) {
+    fn notify(&self, event: &Event) {
         let mut listeners = self.listeners.lock();
         let Some(followers) = listeners.single.get_mut(&event.hash) else { return };
-        let change = Change { sequence: event.sequence, state: event.state };
-        // Who has no room for it learns that he was left behind.
+        let change = InvoiceChange { sequence: event.sequence, state: event.state };
+        // Drop a subscriber whose queue is full. The closed channel signals that it fell behind.
         followers.retain(|follower| follower.try_send(change).is_ok());
     }
 
-    /// Events were missed: everybody has to look for himself.
+    /// Closes all single-invoice subscriptions after events were missed, so that their clients read the invoices again.
     fn leave_behind(&self) {
         self.listeners.lock().single.clear();
     }
 
-    /// Tells how far the numbers have come, with the invoices ready.
+    /// Caches the new invoices, then publishes the latest indexes.
     async fn advance(context: &Arc<Context>) -> Result<(), ApiError> {
         let feed = &context.feed;
         let (before, now) = (*feed.reached.borrow(), context.read(Indexes::of));
-        let ranges = [(Kind::Added, before.added, now.added), (Kind::Settled, before.settled, now.settled)];
+        let ranges =
+            [(IndexKind::Added, before.added, now.added), (IndexKind::Settled, before.settled, now.settled)];
         for (kind, before, now) in ranges.into_iter().filter(|(_, before, now)| before != now) {
             let many = usize::try_from(now.saturating_sub(before)).unwrap_or(usize::MAX) > RECENT_MAX;
             if many || feed.reached.receiver_count() == 0 {
@@ -271,8 +279,8 @@ impl Feed {
     }
 }
 
-/// Starts the reader, if there is none.
-fn begin(context: &Arc<Context>, listeners: &mut Listeners) {
+/// Starts the reader unless it is already running.
+fn begin(context: &Arc<Context>, listeners: &mut Subscribers) {
     if std::mem::replace(&mut listeners.is_reading, true) {
         return;
     }
@@ -287,7 +295,7 @@ fn begin(context: &Arc<Context>, listeners: &mut Listeners) {
 async fn read(context: Arc<Context>, mut after: u64) {
     let mut applied = context.consensus.state().watch();
     loop {
-        // Marked as seen before it is read, so that no change is missed.
+        // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
         if context.feed.ends() {
             return;
@@ -295,7 +303,7 @@ async fn read(context: Arc<Context>, mut after: u64) {
         let is_full = match pass_on(&context, &mut after).await {
             Ok(is_full) => is_full,
             Err(error) => {
-                tracing::warn!(%error, "events for subscribers cannot be read");
+                tracing::warn!(%error, "could not read events for subscribers; retrying");
                 tokio::time::sleep(RETRY_PAUSE).await;
                 true
             }
@@ -309,14 +317,15 @@ async fn read(context: Arc<Context>, mut after: u64) {
     }
 }
 
-/// Whether there may be more at once.
+/// Forwards the next batch of events to the subscribers. Returns whether the batch was full, so that more events may be
+/// ready.
 async fn pass_on(context: &Arc<Context>, after: &mut u64) -> Result<bool, ApiError> {
     let events = next_events(context, *after).await?;
     if events.first().is_some_and(|first| first.sequence > after.saturating_add(1)) {
         context.feed.leave_behind();
     }
     for event in &events {
-        context.feed.tell(event);
+        context.feed.notify(event);
         *after = event.sequence;
     }
     Feed::advance(context).await?;
@@ -325,24 +334,24 @@ async fn pass_on(context: &Arc<Context>, after: &mut u64) -> Result<bool, ApiErr
 
 async fn load(
     context: &Arc<Context>,
-    kind: Kind,
+    kind: IndexKind,
     range: (u64, u64),
     limit: usize,
-) -> Result<Vec<Numbered>, ApiError> {
+) -> Result<Vec<IndexedInvoice>, ApiError> {
     let found = find(context, kind, range, limit).await?;
     Ok(found.iter().map(|found| kind.numbered(context, found, kind.show(context, found))).collect())
 }
 
-/// From state and archive.
+/// Reads a range of invoices from the state and the archive.
 async fn find(
     context: &Arc<Context>,
-    kind: Kind,
+    kind: IndexKind,
     (after, until): (u64, u64),
     limit: usize,
 ) -> Result<Vec<FoundInvoice>, ApiError> {
     let order = match kind {
-        Kind::Added => InvoiceOrder::Added,
-        Kind::Settled => InvoiceOrder::Settled,
+        IndexKind::Added => InvoiceOrder::Added,
+        IndexKind::Settled => InvoiceOrder::Settled,
     };
     let page = InvoicePage { order, first: after.saturating_add(1), last: until, newest_first: false, limit };
     context.look_up(move |cell| cell.list_invoices(page)).await

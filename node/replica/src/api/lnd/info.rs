@@ -1,4 +1,4 @@
-//! The virtual node, as an LND node would describe itself.
+//! Describes the virtual node in the format of LND's `GetInfo`.
 
 use super::decode::feature;
 use super::version;
@@ -8,14 +8,14 @@ use mux_proto::lndapi::lnrpc;
 use mux_raft::machine::State;
 use muxd_lightning::keys::Network;
 
-/// Of the virtual node, as of every LND that was not given another one.
+/// The virtual node's color, which is LND's default.
 const COLOR: &str = "#3399ff";
 
-/// What invoices announce: variable onions, payment secrets, payments in parts.
+/// The feature bits in invoices: variable-length onions, payment secrets and multi-part payments.
 const FEATURES: [u32; 3] = [8, 14, 17];
 
-/// `lnrpc.Lightning/GetInfo`: what the asked replica knows, quorum or not. Channels are those of the front nodes, which are the
-/// virtual node's peers.
+/// `lnrpc.Lightning/GetInfo`: reads this replica's local state and needs no quorum. Reports the front nodes as peers,
+/// and their channels as the virtual node's channels.
 pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
     let network = context.config.network;
     let links = (context.links)();
@@ -47,11 +47,11 @@ pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
         block_hash,
         best_header_timestamp: i64::try_from(block_at_s).unwrap_or(i64::MAX),
         synced_to_chain: is_synced,
-        // There is no graph to wait for.
+        // The virtual node has no channel graph to sync.
         synced_to_graph: is_synced,
         testnet: matches!(network, Network::Testnet | Network::Testnet4),
         chains: vec![lnrpc::Chain { chain: "bitcoin".into(), network: network.name().into() }],
-        // Nobody connects to the virtual node.
+        // The virtual node accepts no peer connections.
         uris: Vec::new(),
         features: FEATURES.into_iter().map(|bit| (bit, feature(bit))).collect(),
         require_htlc_interceptor: false,

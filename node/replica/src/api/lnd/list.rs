@@ -1,5 +1,5 @@
-//! Pages of invoices, by LND's rules: `index_offset` is exclusive, a page that is read backwards is in ascending order all the
-//! same, and the answer's offsets are those of its first and last invoice.
+//! Lists invoices with LND's paging rules: `index_offset` is exclusive, a reversed page is still in ascending order,
+//! and the response's offsets are those of its first and last invoice.
 
 use super::error::LndError;
 use super::view;
@@ -10,14 +10,14 @@ use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::model::InvoiceState;
 use tonic::{Response, Status};
 
-/// For a caller who does not say how many he wants.
+/// The page size if the request has none.
 const COUNT_DEFAULT: u64 = 100;
 
-/// Most invoices of one answer: some 50 MB. More are refused rather than cut off: a caller who gets fewer than he asked for takes
-/// them for all.
+/// Maximum number of invoices in one response (about 50 MB). A larger result is rejected instead of truncated, because
+/// clients treat a short page as the last page.
 const COUNT_MAX: usize = 50_000;
 
-/// Invoices read at a time.
+/// Number of invoices per read.
 const BATCH: usize = 1_000;
 
 /// `lnrpc.Lightning/ListInvoices`
@@ -41,7 +41,7 @@ pub(super) async fn list_invoices(
         invoices.extend(wanted.take(count - invoices.len()).map(|found| view::invoice(context, found)));
         if invoices.len() > COUNT_MAX {
             let why =
-                format!("there are more than {COUNT_MAX} invoices: ask for {COUNT_MAX} at a time at most");
+                format!("there are more than {COUNT_MAX} invoices: request at most {COUNT_MAX} per call");
             return Err(ApiError::TooMany(why).into());
         }
         if invoices.len() == count {
@@ -72,7 +72,7 @@ fn first_page(request: &lnrpc::ListInvoiceRequest, count: usize) -> Option<Invoi
     (first <= last).then_some(page)
 }
 
-/// What follows the page that ended with this invoice.
+/// Returns the page that follows the invoice with this `add_index`.
 fn page_after(page: InvoicePage, add_index: u64) -> Option<InvoicePage> {
     let next = if page.newest_first {
         InvoicePage { last: add_index.checked_sub(1)?, ..page }

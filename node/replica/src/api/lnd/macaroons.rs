@@ -1,4 +1,4 @@
-//! LND's calls about macaroons, as far as they read and write the log; [`calls`] has the rest.
+//! The parts of LND's macaroon calls that read and write the replicated state. The remaining logic is in [`calls`].
 
 use super::error::LndError;
 use crate::api::context::{Context, deadline};
@@ -6,18 +6,18 @@ use crate::api::error::ApiError;
 use crate::macaroon::{Bakery, Caller, CallerAddress, REVOCATION_LEASE, RootKeys, calls};
 use mux_proto::lndapi::lnrpc;
 use mux_raft::machine::Command;
-use mux_raft::network::GuestInfo;
+use mux_raft::network::InboundConnectionInfo;
 use tokio::time::Instant;
 use tonic::transport::server::TlsConnectInfo;
 use tonic::{Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-/// `lnrpc.Lightning/BakeMacaroon`: its root key is in the log before anybody has the macaroon, so that it can be revoked.
+/// `lnrpc.Lightning/BakeMacaroon`: commits the root key id first, so that the returned macaroon can be revoked.
 pub(super) async fn bake_macaroon(
     context: &Context,
     request: Request<lnrpc::BakeMacaroonRequest>,
-) -> Answer<lnrpc::BakeMacaroonResponse> {
+) -> RpcResult<lnrpc::BakeMacaroonResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     fresh(context).await?;
@@ -31,7 +31,7 @@ pub(super) async fn bake_macaroon(
 }
 
 /// `lnrpc.Lightning/ListMacaroonIDs`
-pub(super) async fn list_macaroon_ids(context: &Context) -> Answer<lnrpc::ListMacaroonIDsResponse> {
+pub(super) async fn list_macaroon_ids(context: &Context) -> RpcResult<lnrpc::ListMacaroonIDsResponse> {
     fresh(context).await?;
     Ok(Response::new(calls::list_ids(logged(context), &revoked(context))))
 }
@@ -40,7 +40,7 @@ pub(super) async fn list_macaroon_ids(context: &Context) -> Answer<lnrpc::ListMa
 pub(super) async fn delete_macaroon_id(
     context: &Context,
     request: Request<lnrpc::DeleteMacaroonIdRequest>,
-) -> Answer<lnrpc::DeleteMacaroonIdResponse> {
+) -> RpcResult<lnrpc::DeleteMacaroonIdResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     fresh(context).await?;
@@ -55,10 +55,10 @@ pub(super) async fn delete_macaroon_id(
 pub(super) async fn check_macaroon_permissions(
     context: &Context,
     request: Request<lnrpc::CheckMacPermRequest>,
-) -> Answer<lnrpc::CheckMacPermResponse> {
+) -> RpcResult<lnrpc::CheckMacPermResponse> {
     fresh(context).await?;
     let passed_on = request.extensions().get::<CallerAddress>().map(|caller| caller.0);
-    let connection = request.extensions().get::<TlsConnectInfo<GuestInfo>>();
+    let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
     let connected = connection.and_then(|connection| connection.get_ref().address).map(|at| at.ip());
     let caller = Caller { address: passed_on.or(connected), now_ms: context.wiring.clock.wall_ms() };
     let bakery = Bakery::new(&context.keys);

@@ -1,4 +1,4 @@
-//! Deciding what is held for an invoice.
+//! Settles and cancels invoices.
 
 use super::error::{LndError, bytes_32};
 use super::resolution;
@@ -20,7 +20,7 @@ pub(super) async fn settle_invoice(
     let preimage = Preimage(bytes_32("preimage", &request.get_ref().preimage)?);
     let hash = preimage.payment_hash();
     let settled = match context.settle(hash, None, Some(preimage), deadline).await {
-        // It belongs to the hash, so the invoice is one whose preimage the cluster has.
+        // The preimage matches the hash, so this is not a hold invoice: the cluster already has its preimage.
         Err(ApiError::Rejected(Rejection::WrongPreimage(_))) => {
             context.settle(hash, None, None, deadline).await
         }
@@ -31,21 +31,21 @@ pub(super) async fn settle_invoice(
             resolution::wait_briefly(context, hash, deadline).await;
             Ok(Response::new(invoicesrpc::SettleInvoiceResp {}))
         }
-        // The wish stays, and may be granted: whoever gives up now must cancel.
+        // The settle intent stays recorded and may still succeed. A client that gives up now must cancel the invoice.
         Err(ApiError::Unavailable(why)) => Err(LndError::Undecided(why).into()),
         Err(ApiError::Precondition(_)) if is_canceled(context, hash).await? => Err(LndError::Canceled.into()),
         Err(error) => Err(LndError::from(error).into()),
     }
 }
 
-/// By somebody else, while this call waited.
+/// Returns whether the invoice was cancelled or expired while this call waited.
 async fn is_canceled(context: &Context, hash: PaymentHash) -> Result<bool, ApiError> {
     let found = context.find_invoice(hash).await?;
     Ok(found
         .is_some_and(|found| matches!(found.invoice.state, InvoiceState::Canceled | InvoiceState::Expired)))
 }
 
-/// `invoicesrpc.Invoices/CancelInvoice`: of one that is cancelled already, nothing.
+/// `invoicesrpc.Invoices/CancelInvoice`: succeeds without effect if the invoice is already cancelled.
 pub(super) async fn cancel_invoice(
     context: &Context,
     request: Request<invoicesrpc::CancelInvoiceMsg>,

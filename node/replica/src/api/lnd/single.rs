@@ -1,36 +1,36 @@
-//! The stream of one invoice: how it is now, then every change, until it is settled or cancelled.
+//! The stream for one invoice: its current state, then every change until it is settled or cancelled.
 
 use super::error::bytes_32;
-use super::feed::{Feed, Follower};
-use super::follow::{End, InvoiceStream, Outlet};
+use super::feed::{Feed, InvoiceSubscriber};
+use super::invoice_stream::{InvoiceSender, InvoiceStream, StreamEnd};
 use super::{resolution, view};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::invoicesrpc;
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState as Shown;
+use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::types::PaymentHash;
 use std::sync::Arc;
 use tonic::{Response, Status};
 
-/// `invoicesrpc.Invoices/SubscribeSingleInvoice`. One that does not exist yet is waited for.
+/// `invoicesrpc.Invoices/SubscribeSingleInvoice`: if the invoice does not exist yet, the stream waits for it.
 pub(super) async fn subscribe_single_invoice(
     context: &Arc<Context>,
     request: &invoicesrpc::SubscribeSingleInvoiceRequest,
 ) -> Result<Response<InvoiceStream>, Status> {
     let hash = PaymentHash(bytes_32("hash", &request.r_hash)?);
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let (outlet, stream) = Outlet::new(&context.stop);
+    let (outlet, stream) = InvoiceSender::new(&context.stop);
     let context = Arc::clone(context);
     tokio::spawn(async move {
-        // Before the invoice is read, so that no change falls between.
+        // Subscribe before reading the invoice, so that no change is missed.
         let follower = Feed::follow_one(&context, hash);
         let delivered = tokio::select! {
             biased;
             delivered = deliver(&context, hash, follower, &outlet) => delivered,
-            error = context.quorum_lost() => Err(End::Failed(error)),
+            error = context.quorum_lost() => Err(StreamEnd::Failed(error)),
         };
         if let Err(end) = delivered {
-            outlet.end(end, "subscribe again, the invoice as it is then comes first");
+            outlet.end(end, "subscribe again to receive the invoice's current state");
         }
     });
     Ok(Response::new(stream))
@@ -39,9 +39,9 @@ pub(super) async fn subscribe_single_invoice(
 async fn deliver(
     context: &Context,
     hash: PaymentHash,
-    mut follower: Follower,
-    outlet: &Outlet,
-) -> Result<(), End> {
+    mut follower: InvoiceSubscriber,
+    outlet: &InvoiceSender,
+) -> Result<(), StreamEnd> {
     let seen = context.read(mux_raft::machine::State::event_sequence);
     let (mut sent, mut is_decided) = (None, false);
     if let Some(found) = context.find_invoice(hash).await? {
@@ -49,12 +49,12 @@ async fn deliver(
         (sent, is_decided) = (Some(invoice.state()), found.invoice.state.is_decided());
         outlet.send(Arc::new(invoice)).await?;
     }
-    while !matches!(sent, Some(Shown::Settled | Shown::Canceled)) {
+    while !matches!(sent, Some(LndState::Settled | LndState::Canceled)) {
         if is_decided {
             drop(follower);
             return deliver_settled(context, hash, outlet).await;
         }
-        let change = outlet.wait(follower.next()).await?.ok_or(End::Slow)?;
+        let change = outlet.wait(follower.next()).await?.ok_or(StreamEnd::Slow)?;
         is_decided = change.state.is_decided();
         let state = view::shown(change.state);
         if change.sequence <= seen || sent == Some(state) {
@@ -68,10 +68,14 @@ async fn deliver(
 }
 
 /// Sends the last update of a decided invoice. It watches the state, because enabling `lnd_settled_at_decision` emits no event.
-async fn deliver_settled(context: &Context, hash: PaymentHash, outlet: &Outlet) -> Result<(), End> {
+async fn deliver_settled(
+    context: &Context,
+    hash: PaymentHash,
+    outlet: &InvoiceSender,
+) -> Result<(), StreamEnd> {
     outlet.wait(resolution::until_indexed(context, hash)).await?;
     let invoice = context.find_invoice(hash).await?.map(|found| view::invoice(context, &found));
-    match invoice.filter(|invoice| invoice.state() == Shown::Settled) {
+    match invoice.filter(|invoice| invoice.state() == LndState::Settled) {
         Some(invoice) => outlet.send(Arc::new(invoice)).await,
         // A PARTIAL invoice stays ACCEPTED, and LND does not end the stream in that state.
         None => outlet.wait(std::future::pending()).await,

@@ -1,4 +1,4 @@
-//! Whether there is anybody to ask. Clients of LND wait for SERVER_ACTIVE before they call anything else.
+//! Reports whether the replica is ready. LND clients wait for SERVER_ACTIVE before they make other calls.
 
 use crate::api::context::Context;
 use mux_proto::lndapi::lnrpc;
@@ -8,7 +8,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-/// Changes that wait for a slow subscriber. When it is full the latest one is told when there is room again.
+/// Number of state changes that are queued for a slow subscriber. After a full queue drains, only the latest state is
+/// sent.
 const QUEUE: usize = 1;
 
 pub(super) type StateStream = ReceiverStream<Result<lnrpc::SubscribeStateResponse, Status>>;
@@ -19,7 +20,7 @@ pub(super) fn get_state(context: &Context) -> Response<lnrpc::GetStateResponse> 
     Response::new(lnrpc::GetStateResponse { state: state.into() })
 }
 
-/// `lnrpc.State/SubscribeState`: the state now, then each change.
+/// `lnrpc.State/SubscribeState`: sends the current state, then each change.
 pub(super) fn subscribe_state(context: &Arc<Context>) -> Response<StateStream> {
     let (sender, receiver) = mpsc::channel(QUEUE);
     let context = Arc::clone(context);
@@ -45,7 +46,7 @@ pub(super) fn subscribe_state(context: &Arc<Context>) -> Response<StateStream> {
     Response::new(ReceiverStream::new(receiver))
 }
 
-/// Without a quorum there is nothing that a merchant could do.
+/// Returns SERVER_ACTIVE only with a quorum, because an application cannot receive payments without one.
 fn state(status: &RaftStatus) -> lnrpc::WalletState {
     if status.quorum { lnrpc::WalletState::ServerActive } else { lnrpc::WalletState::RpcActive }
 }

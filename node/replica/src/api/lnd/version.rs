@@ -1,12 +1,12 @@
-//! Which LND this is, for clients that go by it.
+//! Reports an LND version, for clients that check it.
 
 use mux_proto::lndapi::verrpc;
 
-/// The LND whose API this is: clients decide by it which fields and calls there are.
+/// The LND version whose API the replica implements. Clients use it to decide which fields and calls are available.
 pub(super) const LND: &str = "0.21.2-beta";
 const PARTS: [u32; 3] = [0, 21, 2];
 
-/// What `GetInfo` and `GetVersion` call the commit.
+/// Returns the commit string for `GetInfo` and `GetVersion`.
 pub(super) fn commit() -> String {
     format!("muxd-{}", env!("CARGO_PKG_VERSION"))
 }
@@ -16,14 +16,14 @@ pub(super) fn get_version() -> verrpc::Version {
     let [app_major, app_minor, app_patch] = PARTS;
     verrpc::Version {
         commit: commit(),
-        // Clients look LND's own up in a list of theirs.
+        // Left empty, because clients look the hash up in their own list of LND commits.
         commit_hash: String::new(),
         version: LND.into(),
         app_major,
         app_minor,
         app_patch,
         app_pre_release: "beta".into(),
-        // The services beside the main one, as LND's builds name them.
+        // LND's build tags for the subservers that a replica implements.
         build_tags: vec!["invoicesrpc".into()],
         go_version: String::new(),
     }

@@ -1,16 +1,16 @@
-//! An invoice as LND's clients see it.
+//! Converts invoices to LND's `Invoice` message.
 //!
-//! | state here | shown as |
+//! | state in the cluster | shown as |
 //! |---|---|
 //! | OPEN | OPEN |
 //! | ACCEPTED | ACCEPTED |
-//! | SETTLING | ACCEPTED: decided, and the money has not arrived for good |
+//! | SETTLING | ACCEPTED, because the payment is decided but not final |
 //! | SETTLED | SETTLED |
-//! | PARTIAL | ACCEPTED, for ever: the payer has his receipt, and a part of the money was lost. Neither "paid" nor "not paid" would be true, and an operator has been told |
+//! | PARTIAL | ACCEPTED, permanently. The payer has the preimage, but part of the payment was lost, so neither "paid" nor "unpaid" is true. An alarm notifies the operator |
 //! | CANCELED, EXPIRED | CANCELED |
 //!
-//! With the setting `lnd_settled_at_decision`, SETTLING and PARTIAL are shown as SETTLED. An invoice that was shown as SETTLED
-//! stays so when the setting is disabled.
+//! With the setting `lnd_settled_at_decision`, SETTLING and PARTIAL are shown as SETTLED. An invoice that was shown as
+//! SETTLED stays SETTLED when the setting is disabled.
 
 use super::decode;
 use crate::api::context::Context;
@@ -18,7 +18,7 @@ use crate::api::view::{self, bytes};
 use bytes::Bytes;
 use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::lndapi::lnrpc;
-use mux_proto::lndapi::lnrpc::invoice::InvoiceState as Shown;
+use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::archive::FoundInvoice;
 use mux_raft::machine::model::{FinalState, Htlc, Invoice, InvoiceKind, InvoiceState, Verdict};
 use mux_raft::mutant::{Mutant, planted};
@@ -34,13 +34,13 @@ const EXPIRY_MARGIN_S: i64 = 300;
 /// The reported expiry grows in steps of this size, so that repeated lookups and other replicas return the same value.
 const EXPIRY_STEP_S: i64 = 86_400;
 
-/// The default mapping of states; see the module.
-pub(super) fn shown(state: InvoiceState) -> Shown {
+/// Maps an invoice state to LND's state, for the case that `lnd_settled_at_decision` is disabled.
+pub(super) fn shown(state: InvoiceState) -> LndState {
     match state {
-        InvoiceState::Open => Shown::Open,
-        InvoiceState::Accepted | InvoiceState::Settling | InvoiceState::Partial => Shown::Accepted,
-        InvoiceState::Settled => Shown::Settled,
-        InvoiceState::Canceled | InvoiceState::Expired => Shown::Canceled,
+        InvoiceState::Open => LndState::Open,
+        InvoiceState::Accepted | InvoiceState::Settling | InvoiceState::Partial => LndState::Accepted,
+        InvoiceState::Settled => LndState::Settled,
+        InvoiceState::Canceled | InvoiceState::Expired => LndState::Canceled,
     }
 }
 
@@ -50,13 +50,13 @@ pub(super) fn settled_at_ms(context: &Context, invoice: &Invoice) -> Option<LogT
     early.or_else(|| (invoice.state == InvoiceState::Settled).then_some(invoice.finalized_at_ms))
 }
 
-/// An invoice with the HTLCs of its set.
+/// Converts an invoice and the HTLCs of its set to LND's message.
 pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
     keep_unexpired(context, &found.invoice, current(context, found))
 }
 
 /// The invoice as it was in an earlier state, for subscribers that have not seen that state yet.
-pub(super) fn invoice_in_state(context: &Context, found: &FoundInvoice, state: Shown) -> lnrpc::Invoice {
+pub(super) fn invoice_in_state(context: &Context, found: &FoundInvoice, state: LndState) -> lnrpc::Invoice {
     keep_unexpired(context, &found.invoice, back_to(current(context, found), state))
 }
 
@@ -65,7 +65,7 @@ pub(super) fn invoice_in_state(context: &Context, found: &FoundInvoice, state: S
 fn keep_unexpired(context: &Context, invoice: &Invoice, mut message: lnrpc::Invoice) -> lnrpc::Invoice {
     let is_paid =
         invoice.state.is_decided() || (invoice.state == InvoiceState::Accepted && !invoice.needs_preimage());
-    if is_paid && message.state() != Shown::Settled {
+    if is_paid && message.state() != LndState::Settled {
         let now_ms = context.read(mux_raft::machine::State::time_ms).max(context.wiring.clock.wall_ms());
         let missing_s =
             seconds(now_ms) + EXPIRY_MARGIN_S - message.creation_date.saturating_add(message.expiry);
@@ -80,8 +80,8 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
     let invoice = &found.invoice;
     let (address, description) = context.addresses.read(invoice);
     let settled_at_ms = settled_at_ms(context, invoice);
-    let state = if settled_at_ms.is_some() { Shown::Settled } else { shown(invoice.state) };
-    // Its signature is ours.
+    let state = if settled_at_ms.is_some() { LndState::Settled } else { shown(invoice.state) };
+    // The cluster signed this payment request, so the signature is not verified.
     let text: Option<SignedRawBolt11Invoice> = invoice.payment_request.parse().ok();
     let raw = text.as_ref().map(SignedRawBolt11Invoice::raw_invoice);
     let route_hints = raw.map(decode::route_hints).unwrap_or_default();
@@ -93,10 +93,10 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
         InvoiceState::Open | InvoiceState::Canceled | InvoiceState::Expired => Msat::ZERO,
     });
     let preimage = view::preimage(&context.keys, invoice);
-    let is_settled = state == Shown::Settled;
+    let is_settled = state == LndState::Settled;
     #[allow(deprecated, reason = "clients still read `settled` and `amt_paid`")]
     lnrpc::Invoice {
-        // There is no field for the address.
+        // LND's message has no field for a Lightning address, so an empty memo is replaced by the address.
         memo: if description.is_empty() { address } else { description }.to_owned(),
         r_preimage: preimage.map_or_else(Bytes::new, |preimage| bytes(&preimage.0)),
         r_hash: bytes(&invoice.hash.0),
@@ -120,7 +120,8 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
         state: state.into(),
         htlcs: htlcs(context, found, is_settled),
         features: raw.map(decode::features).unwrap_or_default(),
-        // What LND calls an invoice that came into being with its payment: the only ones without a text.
+        // LND uses keysend for an invoice that is created by its payment. Only such invoices have no stored payment
+        // request.
         is_keysend: invoice.payment_request.is_empty(),
         payment_addr: bytes(&invoice.secret.0),
         is_amp: false,
@@ -130,8 +131,8 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
     }
 }
 
-/// The invoice as it was in an earlier state: without what came after it.
-fn back_to(mut invoice: lnrpc::Invoice, state: Shown) -> lnrpc::Invoice {
+/// Reverts the message to an earlier state by clearing the fields that were set later.
+fn back_to(mut invoice: lnrpc::Invoice, state: LndState) -> lnrpc::Invoice {
     if invoice.state() == state {
         return invoice;
     }
@@ -139,12 +140,12 @@ fn back_to(mut invoice: lnrpc::Invoice, state: Shown) -> lnrpc::Invoice {
     #[allow(deprecated, reason = "clients still read `settled` and `amt_paid`")]
     {
         invoice.settled = false;
-        if state == Shown::Open {
+        if state == LndState::Open {
             invoice.amt_paid = 0;
         }
     }
     (invoice.settle_date, invoice.settle_index, invoice.r_preimage) = (0, 0, Bytes::new());
-    if state == Shown::Open {
+    if state == LndState::Open {
         (invoice.amt_paid_sat, invoice.amt_paid_msat) = (0, 0);
         invoice.htlcs.clear();
     }
@@ -197,8 +198,8 @@ fn expiry_height(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> i32 {
     i32::try_from(height).unwrap_or(i32::MAX)
 }
 
-/// Estimated, because it is not kept: what the payer left to the invoice counts from about there. Clients take 0 for a broken
-/// answer.
+/// Estimates the accept height, which is not stored, by subtracting the required CLTV deltas from the HTLC's expiry.
+/// Never returns 0, which clients treat as an invalid response.
 fn accept_height(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> i32 {
     let (delta, tip) = context.read(|state| {
         let tips = state.front_nodes().filter_map(|front| front.tip.map(|tip| tip.height));
@@ -221,8 +222,8 @@ fn htlc_state(htlc: &Htlc) -> lnrpc::InvoiceHtlcState {
     }
 }
 
-/// Where the part is, and until when an application can decide. JSON, which is what LND's own extensions put here, and what
-/// `lncli` prints as such; other clients pass it by.
+/// Returns JSON with the HTLC's front node and the application's settle deadline. LND's own extensions also put JSON in
+/// this field, and `lncli` prints it as JSON. Other clients ignore the field.
 fn custom_channel_data(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> Bytes {
     let node = htlc.key.node;
     let alias = context.read(|state| state.front_node(&node).map(|front| front.alias.clone()));
@@ -251,7 +252,7 @@ mod tests {
     fn only_what_is_final_is_settled() {
         use InvoiceState as S;
         for state in [S::Open, S::Accepted, S::Settling, S::Settled, S::Partial, S::Canceled, S::Expired] {
-            assert_eq!(shown(state) == Shown::Settled, state == S::Settled, "{state:?}");
+            assert_eq!(shown(state) == LndState::Settled, state == S::Settled, "{state:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The stream of accepted sets: those that wait at the moment, then each new one.
+//! The stream of accepted HTLC sets: first the sets that are currently waiting, then each new one.
 
 use crate::api::context::Context;
 use crate::api::error::ApiError;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-/// Sets that wait for a slow subscriber. When it is full the reading stops, nothing is lost.
+/// Number of sets that are queued for a slow subscriber. Reading pauses while the queue is full, so no set is lost.
 const QUEUE: usize = 256;
 
 type Item = Result<SubscribeInvoiceAcceptedResponse, Status>;
@@ -21,7 +21,7 @@ pub(super) type AcceptedStream = ReceiverStream<Item>;
 
 pub(super) async fn subscribe(context: &Arc<Context>) -> Result<Response<AcceptedStream>, Status> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    // In one read, so that nothing falls between the sets of now and the events to come.
+    // Read both from the same state, so that no set is missed between the current sets and the later events.
     let (waiting, sequence) = context.read(|state| (accepted(state), state.event_sequence()));
     let (sender, receiver) = mpsc::channel(QUEUE);
     let context = Arc::clone(context);
@@ -49,20 +49,21 @@ async fn deliver(
     }
     let mut applied = context.consensus.state().watch();
     loop {
-        // Marked as seen before it is read, so that no change is missed.
+        // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
         let batch = match next_events(context, after).await {
             Ok(batch) => batch,
             Err(error) => {
-                // The subscriber may be gone.
+                // Sending fails if the subscriber has disconnected.
                 let _ = sender.send(Err(error.into())).await;
                 return;
             }
         };
         let first = batch.first().map(|event| event.sequence);
         if first.is_some_and(|first| first > after.saturating_add(1)) {
-            let why = "too slow: sets were accepted that are no longer listed; subscribe again";
-            // The subscriber may be gone.
+            let why =
+                "the subscriber was too slow and missed events that are no longer kept; subscribe again";
+            // Sending fails if the subscriber has disconnected.
             let _ = sender.send(Err(ApiError::OutOfRange(why.into()).into())).await;
             return;
         }

@@ -1,4 +1,4 @@
-//! Decided invoices: this API knows no others.
+//! Lists and waits for decided invoices. The lnmux API does not expose undecided invoices.
 
 use crate::api::cancel_invoice::payment_hash;
 use crate::api::context::Context;
@@ -10,13 +10,14 @@ use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::Msat;
 use tonic::{Response, Status};
 
-/// For a caller who does not say how many he wants.
+/// The page size if the request has none.
 const COUNT_DEFAULT: u64 = 100;
 
-/// Most invoices of one answer: some 10 MB. Clients of gRPC take 4 MB unless they are told to take more.
+/// Maximum number of invoices in one response (about 10 MB). By default, gRPC clients accept only 4 MB.
 const COUNT_MAX: usize = 100_000;
 
-/// Invoices read at a time: as they are in memory and archive they are much larger than what is answered.
+/// Number of invoices per read. This bounds memory use, because stored invoices are much larger than their API
+/// messages.
 const BATCH: usize = 1_000;
 
 /// Waits until every HTLC of a decided invoice is final.
@@ -29,7 +30,7 @@ pub(super) async fn wait_for_final(
     let mut applied = context.consensus.state().watch();
     let mut quorum_lost = std::pin::pin!(context.quorum_lost());
     loop {
-        // Marked as seen before it is read, so that no change is missed.
+        // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
         match context.state_of(hash).await?.and_then(status) {
             None => return Err(ApiError::NotFound(format!("no decided invoice {hash}")).into()),
@@ -39,18 +40,18 @@ pub(super) async fn wait_for_final(
                 return Ok(Response::new(response));
             }
         }
-        // The caller's own deadline ends the call; without one he waits for as long as it takes.
+        // Only the client's deadline limits the wait. Without a deadline, the call waits indefinitely.
         tokio::select! {
             biased;
-            () = context.stop.cancelled() => return Err(Status::unavailable("this replica stops; ask another one")),
+            () = context.stop.cancelled() => return Err(Status::unavailable("this replica is shutting down; use another replica")),
             error = &mut quorum_lost => return Err(error.into()),
-            // The sender lives as long as the state that the context holds.
+            // This cannot fail: the sender lives as long as the state that the context holds.
             _ = applied.changed() => {}
         }
     }
 }
 
-/// By decision_index, from a number on.
+/// Lists invoices in `decision_index` order, starting at `sequence_start`.
 pub(super) async fn list(
     context: &Context,
     request: &proto::ListInvoicesRequest,
@@ -69,8 +70,8 @@ pub(super) async fn list(
     }))
 }
 
-/// Reads on from the number `start` until there are `count`, or no more. More than `most` are refused rather than cut off:
-/// a caller who gets fewer than he asked for takes them for all.
+/// Reads up to `count` invoices, starting at sequence number `start`. A result with more than `most` invoices is
+/// rejected instead of truncated, because clients treat a short page as the last page.
 async fn gather<Reading>(
     start: u64,
     count: u64,
@@ -90,8 +91,8 @@ where
         first = last.sequence_number.saturating_add(1);
         if all.len() + more.len() > most {
             return Err(ApiError::TooMany(format!(
-                "there are more than {most} invoices from number {start} on: ask for {most} at a time at most, and go on from \
-                 last_sequence_number + 1"
+                "there are more than {most} invoices from sequence number {start}: request at most {most} per call, \
+                 and continue from last_sequence_number + 1"
             )));
         }
         all.extend(more);
@@ -99,7 +100,7 @@ where
     Ok(all)
 }
 
-/// `None` for what this API does not know.
+/// Maps an invoice state to lnmux's status. Returns `None` for states that lnmux does not have.
 fn status(state: InvoiceState) -> Option<proto::InvoiceStatus> {
     match state {
         InvoiceState::Settling => Some(proto::InvoiceStatus::SettleRequested),
@@ -129,7 +130,7 @@ fn render(context: &Context, invoice: &Invoice) -> Option<proto::Invoice> {
 mod tests {
     use super::*;
 
-    /// Of a cluster with so many decided invoices.
+    /// Lists invoices from a simulated cluster that has `there_are` decided invoices.
     async fn ask(there_are: u64, start: u64, count: u64, most: usize) -> Result<Vec<u64>, ApiError> {
         let read = async |page: InvoicePage| {
             assert!(page.limit <= BATCH, "memory for a batch, whatever is asked for");

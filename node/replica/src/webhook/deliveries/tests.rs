@@ -17,15 +17,15 @@ fn change(sequence: u64, invoice: u64) -> Change {
     }
 }
 
-fn offered(rules: Rules, invoices: &[u64]) -> Deliveries {
-    let mut deliveries = Deliveries::new(rules, &Told::default());
+fn offered(rules: DeliveryPolicy, invoices: &[u64]) -> Deliveries {
+    let mut deliveries = Deliveries::new(rules, &DeliveryCursor::default());
     (1..)
         .zip(invoices)
         .for_each(|(sequence, invoice)| deliveries.offer(sequence, Some(change(sequence, *invoice))));
     deliveries
 }
 
-/// Everything that goes now.
+/// Starts all deliveries that are due, and returns their sequence numbers.
 fn all(deliveries: &mut Deliveries, now: Duration) -> Vec<u64> {
     std::iter::from_fn(|| deliveries.next(now)).map(|change| change.sequence).collect()
 }
@@ -36,7 +36,7 @@ fn refused() -> Failure {
 
 #[test]
 fn an_invoices_changes_go_one_after_the_other_and_others_do_not_wait() {
-    let mut deliveries = offered(Rules::default(), &[1, 1, 2, 1]);
+    let mut deliveries = offered(DeliveryPolicy::default(), &[1, 1, 2, 1]);
     assert_eq!(all(&mut deliveries, SECOND), [1, 3]);
     assert!(!deliveries.failed(1, refused(), SECOND, 0.0));
     deliveries.delivered(3, SECOND);
@@ -47,13 +47,13 @@ fn an_invoices_changes_go_one_after_the_other_and_others_do_not_wait() {
     assert_eq!(all(&mut deliveries, 3 * SECOND), [2]);
 }
 
-fn told(until: u64, open: impl IntoIterator<Item = u64>) -> Told {
-    Told { until, open: open.into_iter().collect() }
+fn told(until: u64, open: impl IntoIterator<Item = u64>) -> DeliveryCursor {
+    DeliveryCursor { until, open: open.into_iter().collect() }
 }
 
 #[test]
 fn the_log_hears_exactly_what_is_done() {
-    let mut deliveries = offered(Rules::default(), &[1, 2, 3, 4]);
+    let mut deliveries = offered(DeliveryPolicy::default(), &[1, 2, 3, 4]);
     assert_eq!(deliveries.progress(), None);
     all(&mut deliveries, SECOND);
     deliveries.delivered(2, SECOND);
@@ -70,7 +70,7 @@ fn the_log_hears_exactly_what_is_done() {
 
 #[test]
 fn a_next_leader_sends_what_is_open_before_what_is_new_and_nothing_else() {
-    let mut deliveries = Deliveries::new(Rules::default(), &told(9, [3, 7]));
+    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &told(9, [3, 7]));
     let offer = |deliveries: &mut Deliveries, events: std::ops::RangeInclusive<u64>| {
         events.for_each(|sequence| deliveries.offer(sequence, Some(change(sequence, sequence))));
     };
@@ -86,7 +86,7 @@ fn a_next_leader_sends_what_is_open_before_what_is_new_and_nothing_else() {
 
 #[test]
 fn what_is_no_longer_kept_is_left_out_and_done() {
-    let mut deliveries = Deliveries::new(Rules::default(), &told(9, [3, 7, 8]));
+    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &told(9, [3, 7, 8]));
     assert_eq!(deliveries.skip_to(3), None);
     assert_eq!(deliveries.skip_to(5), Some((3, 3)));
     assert_eq!(deliveries.wants(), Some(6));
@@ -98,8 +98,8 @@ fn what_is_no_longer_kept_is_left_out_and_done() {
 
 #[test]
 fn a_note_names_so_many_open_events_and_the_rest_comes_again() {
-    let rules = Rules { parallel: 1, ..Rules::default() };
-    let mut deliveries = Deliveries::new(rules, &Told::default());
+    let rules = DeliveryPolicy { parallel: 1, ..DeliveryPolicy::default() };
+    let mut deliveries = Deliveries::new(rules, &DeliveryCursor::default());
     let events = 3 * OPEN_EVENTS_MAX as u64;
     (1..=events).for_each(|sequence| deliveries.offer(sequence, Some(change(sequence, sequence))));
     while let Some(next) = deliveries.next(SECOND) {
@@ -116,7 +116,7 @@ fn a_note_names_so_many_open_events_and_the_rest_comes_again() {
 #[test]
 fn nothing_is_given_up_before_the_log_can_hear_of_it() {
     let last = OPEN_EVENTS_MAX as u64 + 1;
-    let rules = Rules { parallel: 2 * OPEN_EVENTS_MAX, ..Rules::default() };
+    let rules = DeliveryPolicy { parallel: 2 * OPEN_EVENTS_MAX, ..DeliveryPolicy::default() };
     let mut deliveries = offered(rules, &(1..=last).collect::<Vec<_>>());
     assert_eq!(all(&mut deliveries, SECOND).len() as u64, last);
     let mut now = SECOND + rules.give_up_after;
@@ -134,7 +134,7 @@ fn nothing_is_given_up_before_the_log_can_hear_of_it() {
 
 #[test]
 fn events_of_no_interest_are_noted_when_they_are_many() {
-    let mut deliveries = Deliveries::new(Rules::default(), &Told::default());
+    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &DeliveryCursor::default());
     (1..IDLE_STEP).for_each(|sequence| deliveries.offer(sequence, None));
     assert_eq!(deliveries.progress(), None);
     deliveries.offer(IDLE_STEP, None);
@@ -143,7 +143,7 @@ fn events_of_no_interest_are_noted_when_they_are_many() {
 
 #[test]
 fn pauses_grow_and_after_some_days_it_is_a_dead_letter() {
-    let rules = Rules::default();
+    let rules = DeliveryPolicy::default();
     let mut deliveries = offered(rules, &[1, 1]);
     let (mut now, mut pauses) = (SECOND, Vec::new());
     loop {
@@ -170,7 +170,7 @@ fn pauses_grow_and_after_some_days_it_is_a_dead_letter() {
 
 #[test]
 fn failures_leave_room_for_what_is_new() {
-    let mut deliveries = offered(Rules::default(), &[1, 2, 3, 4, 5, 6, 7, 8]);
+    let mut deliveries = offered(DeliveryPolicy::default(), &[1, 2, 3, 4, 5, 6, 7, 8]);
     for sequence in all(&mut deliveries, SECOND) {
         deliveries.failed(sequence, refused(), SECOND, 0.0);
     }
@@ -181,7 +181,7 @@ fn failures_leave_room_for_what_is_new() {
 
 #[test]
 fn who_is_back_gets_what_he_missed_without_waiting_for_an_hour() {
-    let mut deliveries = offered(Rules::default(), &[1, 2]);
+    let mut deliveries = offered(DeliveryPolicy::default(), &[1, 2]);
     let mut now = SECOND;
     let away = || Failure { is_absent: true, ..refused() };
     for _ in 0..12 {
@@ -199,7 +199,7 @@ fn who_is_back_gets_what_he_missed_without_waiting_for_an_hour() {
 
 #[test]
 fn who_is_resumed_after_a_week_is_not_given_up_at_the_first_failure() {
-    let mut deliveries = offered(Rules::default(), &[1]);
+    let mut deliveries = offered(DeliveryPolicy::default(), &[1]);
     all(&mut deliveries, SECOND);
     deliveries.failed(1, refused(), SECOND, 0.0);
     let later = Duration::from_secs(7 * 24 * 3_600);
@@ -210,7 +210,7 @@ fn who_is_resumed_after_a_week_is_not_given_up_at_the_first_failure() {
 
 #[test]
 fn who_is_resumed_often_is_still_tried_again() {
-    let mut deliveries = offered(Rules::default(), &[1, 2, 3, 4]);
+    let mut deliveries = offered(DeliveryPolicy::default(), &[1, 2, 3, 4]);
     for turn in 1..10 {
         assert_eq!(all(&mut deliveries, turn * SECOND).len(), 4, "{turn}");
         (1..=4).for_each(|sequence| {
@@ -222,19 +222,24 @@ fn who_is_resumed_often_is_still_tried_again() {
 
 #[test]
 fn a_receiver_that_asks_for_patience_gets_it_within_reason() {
-    let mut deliveries = offered(Rules::default(), &[1]);
+    let mut deliveries = offered(DeliveryPolicy::default(), &[1]);
     all(&mut deliveries, SECOND);
     let busy = |seconds| Failure { retry_after: Some(Duration::from_secs(seconds)), ..refused() };
     deliveries.failed(1, busy(100), SECOND, 0.0);
     assert_eq!(deliveries.next_at(), Some(101 * SECOND));
     all(&mut deliveries, 101 * SECOND);
     deliveries.failed(1, busy(u64::MAX), 101 * SECOND, 0.0);
-    assert_eq!(deliveries.next_at(), Some(101 * SECOND + Rules::default().longest_pause));
+    assert_eq!(deliveries.next_at(), Some(101 * SECOND + DeliveryPolicy::default().longest_pause));
 }
 
-/// Offers what there is room for, and lets the receiver refuse some of it. Returns what was given up, and the last event read.
-fn with_refused(rules: Rules, is_refused: impl Fn(u64) -> bool, failure: &Failure) -> (Vec<u64>, u64) {
-    let mut deliveries = Deliveries::new(rules, &Told::default());
+/// Keeps the window full while the receiver rejects the events selected by `is_refused`. Returns the dead letters and
+/// the last sequence number read.
+fn with_refused(
+    rules: DeliveryPolicy,
+    is_refused: impl Fn(u64) -> bool,
+    failure: &Failure,
+) -> (Vec<u64>, u64) {
+    let mut deliveries = Deliveries::new(rules, &DeliveryCursor::default());
     let (mut now, mut sequence, mut dead) = (SECOND, 0, Vec::new());
     for _ in 0..1_000 {
         while deliveries.wants().is_some() {
@@ -259,7 +264,7 @@ fn with_refused(rules: Rules, is_refused: impl Fn(u64) -> bool, failure: &Failur
 
 #[test]
 fn memory_is_bounded_and_bad_messages_do_not_stop_the_rest() {
-    let rules = Rules { window: 10, overtaken: 20, ..Rules::default() };
+    let rules = DeliveryPolicy { window: 10, overtaken: 20, ..DeliveryPolicy::default() };
     let (dead, read) = with_refused(rules, |sequence| sequence == 1, &refused());
     assert!(dead.is_empty() && read > 1_000, "there is room beside one: {dead:?} of {read}");
     let (dead, read) = with_refused(rules, |sequence| sequence % 5 == 1, &refused());
@@ -273,7 +278,7 @@ fn memory_is_bounded_and_bad_messages_do_not_stop_the_rest() {
 
 #[test]
 fn a_failure_is_not_given_up_early_while_others_only_wait_for_their_turn() {
-    let rules = Rules { window: 10, overtaken: 0, ..Rules::default() };
+    let rules = DeliveryPolicy { window: 10, overtaken: 0, ..DeliveryPolicy::default() };
     let mut deliveries = offered(rules, &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
     assert_eq!(all(&mut deliveries, SECOND).len(), 8);
     deliveries.failed(1, refused(), SECOND, 0.0);

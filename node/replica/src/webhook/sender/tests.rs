@@ -1,4 +1,4 @@
-//! Everything here stays on loopback: the names are made up, and the servers are the tests' own.
+//! Tests the sender on loopback only, with fictitious host names and servers that the tests start.
 
 use super::*;
 use axum::Router;
@@ -9,12 +9,12 @@ use axum::routing::post;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-/// Every name is this address.
+/// A network that resolves every host name to this address.
 #[derive(Debug)]
-struct One(SocketAddr);
+struct FixedResolver(SocketAddr);
 
 #[async_trait::async_trait]
-impl Outside for One {
+impl Outside for FixedResolver {
     async fn resolve(&self, _host: &str, _port: u16) -> io::Result<Vec<SocketAddr>> {
         Ok(vec![self.0])
     }
@@ -24,17 +24,17 @@ impl Outside for One {
     }
 }
 
-/// A minute after what [`post_to`] says that it is.
+/// One minute after the current time that [`post_to`] uses.
 const UNTIL: &str = "Tue, 14 Nov 2023 22:14:20 GMT";
 
-type Got = (HeaderMap, Posted);
+type ReceivedRequest = (HeaderMap, Posted);
 
-/// A body that has no end.
+/// Returns a response body that never ends.
 fn silence() -> futures::stream::Pending<io::Result<Bytes>> {
     futures::stream::pending()
 }
 
-async fn receiver() -> (SocketAddr, mpsc::Receiver<Got>) {
+async fn receiver() -> (SocketAddr, mpsc::Receiver<ReceivedRequest>) {
     let (to, got) = mpsc::channel(16);
     let hook = move |headers: HeaderMap, body: Posted| {
         let to = to.clone();
@@ -55,7 +55,7 @@ async fn receiver() -> (SocketAddr, mpsc::Receiver<Got>) {
 
 fn sender(address: SocketAddr, allow: &[&str]) -> Sender {
     let allowed = Allowed(allow.iter().map(|network| network.parse().unwrap()).collect());
-    Sender::new(allowed, None, Arc::new(One(address))).unwrap()
+    Sender::new(allowed, None, Arc::new(FixedResolver(address))).unwrap()
 }
 
 async fn post_to(sender: &Sender, url: &str, idle: &Idle) -> Result<StatusCode, Failure> {
@@ -103,7 +103,7 @@ async fn only_success_counts_and_redirects_are_not_followed() {
 #[test]
 fn patience_is_asked_for_in_seconds_or_until_a_date() {
     let noon = 1_767_268_800; // 2026-01-01 12:00
-    let asked = |text| patience(&HeaderValue::from_static(text), noon).map(|patience| patience.as_secs());
+    let asked = |text| parse_retry_after(&HeaderValue::from_static(text), noon).map(|delay| delay.as_secs());
     assert_eq!(asked(" 120 "), Some(120));
     for date in
         ["Thu, 01 Jan 2026 12:02:00 GMT", "Thursday, 01-Jan-26 12:02:00 GMT", "Thu Jan  1 12:02:00 2026"]
@@ -116,7 +116,7 @@ fn patience_is_asked_for_in_seconds_or_until_a_date() {
     }
 }
 
-/// Judged before anything is connected: there is nothing at the other end of these.
+/// Addresses are validated before connecting, so this test needs no server.
 #[tokio::test]
 async fn a_name_is_judged_by_its_address() {
     let inside: SocketAddr = "127.0.0.1:9".parse().unwrap();
@@ -144,7 +144,7 @@ async fn a_receiver_that_restarts_gets_the_next_message_over_a_new_connection() 
             tcp.read_buf(&mut read).await.unwrap();
         }
         tcp.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
-        // It closes here, which HTTP does not announce.
+        // The connection closes here without a `Connection: close` header.
     };
     for _ in 0..3 {
         let (sent, ()) = tokio::join!(post_to(&sender, "http://shop.example/", &idle), answer_once());

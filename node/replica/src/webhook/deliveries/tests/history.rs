@@ -1,30 +1,30 @@
-//! Leaders that come, go and overlap, and notes that come late or never: whatever happens, no event is left out, and those of an
-//! invoice come in order.
+//! A property test with changing and overlapping leaders, and with delayed or lost checkpoints. No event may be
+//! skipped, and the events of each invoice must arrive in order.
 
 use super::*;
 use proptest::prelude::*;
 
-/// Every leader looks at so many events at a time.
+/// Number of events that a leader reads at a time.
 const BATCH: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Read,
     Send,
-    /// An attempt ends, by its number among those under way: the receiver has it, and the leader hears so or not …
+    /// The receiver accepts the in-flight attempt with this index. The flag is whether the leader gets the response.
     Take(usize, bool),
-    /// … or he refuses it.
+    /// The receiver rejects the in-flight attempt with this index.
     Refuse(usize, f64),
-    /// A note is in the log, and the leader hears so.
+    /// A checkpoint is committed, and the leader gets the confirmation.
     Note,
-    /// Nobody hears what becomes of a note.
-    Whisper,
-    /// One of these is in the log after all, or is lost.
+    /// A checkpoint is proposed, and the leader never learns the outcome.
+    ProposeUnconfirmed,
+    /// A checkpoint with an unknown outcome is committed late (`Arrive`) or dropped (`Lose`).
     Arrive(usize),
     Lose(usize),
-    /// Another leader begins. The last one does not know yet.
+    /// A new leader starts while the previous one still acts as the leader.
     Elect,
-    /// Only the newest is left.
+    /// All leaders except the newest step down.
     Resign,
     Wait(u64),
 }
@@ -36,7 +36,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(which, is_heard)| Step::Take(which, is_heard)),
         5 => (any::<usize>(), 0.0..1.0).prop_map(|(which, chance)| Step::Refuse(which, chance)),
         3 => Just(Step::Note),
-        1 => Just(Step::Whisper),
+        1 => Just(Step::ProposeUnconfirmed),
         1 => any::<usize>().prop_map(Step::Arrive),
         1 => any::<usize>().prop_map(Step::Lose),
         1 => Just(Step::Elect),
@@ -52,31 +52,36 @@ struct Leader {
 
 struct World {
     events: Vec<Option<Change>>,
-    rules: Rules,
+    rules: DeliveryPolicy,
     now: Duration,
-    log: Told,
-    /// Given up, for the log.
+    log: DeliveryCursor,
+    /// The dead letters in the Raft log.
     dead: BTreeSet<u64>,
-    /// The newest is the last.
+    /// The acting leaders, oldest first.
     leaders: Vec<Leader>,
-    whispered: Vec<Progress>,
-    /// What the receiver took, in this order.
+    unconfirmed: Vec<Progress>,
+    /// The events that the receiver accepted, in order of arrival.
     got: Vec<u64>,
 }
 
 impl World {
     fn new(invoices: &[Option<u64>]) -> Self {
-        let rules =
-            Rules { window: 7, parallel: 4, overtaken: 3, give_up_after: 30 * SECOND, ..Rules::default() };
+        let rules = DeliveryPolicy {
+            window: 7,
+            parallel: 4,
+            overtaken: 3,
+            give_up_after: 30 * SECOND,
+            ..DeliveryPolicy::default()
+        };
         let events = (1..).zip(invoices).map(|(at, invoice)| invoice.map(|of| change(at, of))).collect();
         let mut world = Self {
             events,
             rules,
             now: SECOND,
-            log: Told::default(),
+            log: DeliveryCursor::default(),
             dead: BTreeSet::new(),
             leaders: Vec::new(),
-            whispered: Vec::new(),
+            unconfirmed: Vec::new(),
             got: Vec::new(),
         };
         world.elect();
@@ -88,14 +93,14 @@ impl World {
         self.leaders.push(Leader { deliveries, under_way: Vec::new() });
     }
 
-    /// What the state machine does with a note.
+    /// Applies a checkpoint as the state machine would.
     fn enter(&mut self, progress: &Progress) {
         let dead = progress.dead.iter().map(|dead| dead.sequence);
         self.dead.extend(dead.filter(|sequence| !self.log.has(*sequence)));
         self.log.add(&progress.told);
     }
 
-    /// `leader`: counted from the newest.
+    /// Runs one step. `leader` is an index that counts from the newest leader.
     fn take(&mut self, leader: usize, step: Step) {
         let at = self.leaders.len() - 1 - leader % self.leaders.len();
         let Leader { deliveries, under_way } = &mut self.leaders[at];
@@ -129,16 +134,16 @@ impl World {
                 deliveries.noted(&progress);
                 self.enter(&progress);
             }
-            Step::Whisper => self.whispered.extend(deliveries.progress()),
+            Step::ProposeUnconfirmed => self.unconfirmed.extend(deliveries.progress()),
             Step::Arrive(which) => {
-                if let Some(at) = which.checked_rem(self.whispered.len()) {
-                    let progress = self.whispered.remove(at);
+                if let Some(at) = which.checked_rem(self.unconfirmed.len()) {
+                    let progress = self.unconfirmed.remove(at);
                     self.enter(&progress);
                 }
             }
             Step::Lose(which) => {
-                if let Some(at) = which.checked_rem(self.whispered.len()) {
-                    self.whispered.remove(at);
+                if let Some(at) = which.checked_rem(self.unconfirmed.len()) {
+                    self.unconfirmed.remove(at);
                 }
             }
             Step::Elect => self.elect(),
@@ -147,7 +152,7 @@ impl World {
         }
     }
 
-    /// Nothing goes wrong any more.
+    /// Runs without faults until all events are done.
     fn end(&mut self) -> Result<(), TestCaseError> {
         self.elect();
         for _ in 0..1_000 {
@@ -202,7 +207,7 @@ proptest! {
             }
         }
         world.end()?;
-        for progress in std::mem::take(&mut world.whispered) {
+        for progress in std::mem::take(&mut world.unconfirmed) {
             world.enter(&progress);
         }
         world.check_log()?;

@@ -1,11 +1,13 @@
-//! The stream of invoices that were added, and of those that were settled.
+//! The stream of added and settled invoices.
 //!
-//! A subscriber names the last `add_index` and `settle_index` that he has seen, and gets everything after them, at any replica: one
-//! message for each invoice as it was added (OPEN), one when it is shown as SETTLED. Who names an `add_index` alone has
-//! seen nothing settled yet: he gets what was settled since that invoice was added. (LND tells him of payments for later invoices
-//! alone, and one for an earlier invoice would be lost.)
+//! A subscriber passes the last `add_index` and `settle_index` that it has seen, and receives everything after them
+//! from any replica. Each invoice produces one message when it is added (OPEN) and one when it is shown as SETTLED.
+//!
+//! A subscriber that passes only an `add_index` has not seen a settlement yet, so it receives every settlement since
+//! that invoice was added. (LND reports only the payments of later invoices, so the subscriber would miss the payment
+//! of an earlier invoice.)
 
-use super::feed::{Feed, Indexes, Kind, Numbered, indexed_at_ms};
+use super::feed::{Feed, IndexKind, IndexedInvoice, Indexes, indexed_at_ms};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::lnrpc;
@@ -20,16 +22,17 @@ use tokio_stream::Stream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response, Status};
 
-/// Invoices that wait for a slow subscriber. When it is full the reading stops, nothing is lost.
+/// Number of invoices that are queued for a slow subscriber. Reading pauses while the queue is full, so no invoice is
+/// lost.
 const QUEUE: usize = 64;
 
-/// A subscriber who takes nothing for so long is gone, or as good as gone.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The server disconnects a subscriber that stops reading for this long.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a subscriber gets: what was queued, then the reason why there is no more.
+/// The response stream of a subscription: the queued invoices, then the status that ended the stream.
 pub struct InvoiceStream {
     invoices: mpsc::Receiver<Arc<lnrpc::Invoice>>,
-    last_word: Arc<OnceLock<Status>>,
+    final_status: Arc<OnceLock<Status>>,
     is_over: bool,
 }
 
@@ -44,76 +47,80 @@ impl Stream for InvoiceStream {
             self.is_over = invoice.is_none();
             match invoice {
                 Some(invoice) => Some(Ok(Arc::unwrap_or_clone(invoice))),
-                None => self.last_word.get().cloned().map(Err),
+                None => self.final_status.get().cloned().map(Err),
             }
         })
     }
 }
 
-/// The other end of an [`InvoiceStream`].
-pub(super) struct Outlet {
+/// The sending half of an [`InvoiceStream`].
+pub(super) struct InvoiceSender {
     invoices: mpsc::Sender<Arc<lnrpc::Invoice>>,
-    last_word: Arc<OnceLock<Status>>,
+    final_status: Arc<OnceLock<Status>>,
     stop: CancellationToken,
 }
 
-/// Why a stream ends before it is over.
+/// The reason why a stream ends early.
 #[derive(Debug)]
-pub(super) enum End {
-    /// The subscriber is gone.
+pub(super) enum StreamEnd {
+    /// The subscriber disconnected.
     Gone,
-    /// He takes nothing.
+    /// The subscriber does not read fast enough.
     Slow,
-    /// The replica stops.
+    /// The replica is shutting down.
     Stopping,
     Failed(ApiError),
 }
 
-impl From<ApiError> for End {
+impl From<ApiError> for StreamEnd {
     fn from(error: ApiError) -> Self {
         Self::Failed(error)
     }
 }
 
-impl Outlet {
-    /// `stop`: the replica's end.
+impl InvoiceSender {
+    /// Creates both halves of a stream. `stop` is cancelled when the replica shuts down.
     pub(super) fn new(stop: &CancellationToken) -> (Self, InvoiceStream) {
         let (sender, receiver) = mpsc::channel(QUEUE);
-        let last_word = Arc::<OnceLock<Status>>::default();
-        let outlet = Self { invoices: sender, last_word: Arc::clone(&last_word), stop: stop.clone() };
-        (outlet, InvoiceStream { invoices: receiver, last_word, is_over: false })
+        let final_status = Arc::<OnceLock<Status>>::default();
+        let outlet = Self { invoices: sender, final_status: Arc::clone(&final_status), stop: stop.clone() };
+        (outlet, InvoiceStream { invoices: receiver, final_status, is_over: false })
     }
 
-    pub(super) async fn send(&self, invoice: Arc<lnrpc::Invoice>) -> Result<(), End> {
+    pub(super) async fn send(&self, invoice: Arc<lnrpc::Invoice>) -> Result<(), StreamEnd> {
         use mpsc::error::SendTimeoutError;
-        let sent = self.invoices.send_timeout(invoice, PATIENCE);
-        let Some(sent) = self.stop.run_until_cancelled(sent).await else { return Err(End::Stopping) };
+        let sent = self.invoices.send_timeout(invoice, SEND_TIMEOUT);
+        let Some(sent) = self.stop.run_until_cancelled(sent).await else { return Err(StreamEnd::Stopping) };
         sent.map_err(|error| match error {
-            SendTimeoutError::Timeout(_) => End::Slow,
-            SendTimeoutError::Closed(_) => End::Gone,
+            SendTimeoutError::Timeout(_) => StreamEnd::Slow,
+            SendTimeoutError::Closed(_) => StreamEnd::Gone,
         })
     }
 
-    /// Waits for something to tell, for as long as there is somebody to tell it to.
-    pub(super) async fn wait<T>(&self, news: impl Future<Output = T>) -> Result<T, End> {
+    /// Waits for `news`, unless the subscriber disconnects or the replica shuts down first.
+    pub(super) async fn wait<T>(&self, news: impl Future<Output = T>) -> Result<T, StreamEnd> {
         tokio::select! {
             biased;
-            () = self.stop.cancelled() => Err(End::Stopping),
-            () = self.invoices.closed() => Err(End::Gone),
+            () = self.stop.cancelled() => Err(StreamEnd::Stopping),
+            () = self.invoices.closed() => Err(StreamEnd::Gone),
             news = news => Ok(news),
         }
     }
 
-    /// Ends the stream. `resume`: how to go on.
-    pub(super) fn end(self, end: End, resume: &str) {
+    /// Ends the stream with an error status. `resume` describes how the client can resume.
+    pub(super) fn end(self, end: StreamEnd, resume: &str) {
         let (code, why) = match end {
-            End::Gone => return,
-            End::Slow => (Code::ResourceExhausted, "nothing was taken from this stream for a minute".into()),
-            End::Stopping => (Code::Unavailable, "this replica stops; go on at another one".into()),
-            End::Failed(error) => (error.code(), error.to_string()),
+            StreamEnd::Gone => return,
+            StreamEnd::Slow => {
+                (Code::ResourceExhausted, "the client did not read from this stream for one minute".into())
+            }
+            StreamEnd::Stopping => {
+                (Code::Unavailable, "this replica is shutting down; use another replica".into())
+            }
+            StreamEnd::Failed(error) => (error.code(), error.to_string()),
         };
-        // Nobody else says it.
-        let _ = self.last_word.set(Status::new(code, format!("{why}: {resume}")));
+        // This cannot fail, because no other code sets the status.
+        let _ = self.final_status.set(Status::new(code, format!("{why}: {resume}")));
     }
 }
 
@@ -134,8 +141,8 @@ pub(super) async fn subscribe_invoices(
     {
         if *at > last {
             return Err(ApiError::OutOfRange(format!(
-                "{name} {at} is still to come, the last one is {last}: it is from another node, or from before this cluster was \
-                 restored from a backup; list the invoices, and subscribe with the indexes found there"
+                "{name} {at} does not exist yet, the latest is {last}: the index is from another node or from before \
+                 this cluster was restored from a backup; list the invoices, and subscribe with their indexes"
             ))
             .into());
         }
@@ -143,19 +150,19 @@ pub(super) async fn subscribe_invoices(
     if at.settled == 0 && at.added > 0 {
         at.settled = settled_before(context, at.added, last.settled).await?;
     } else if at.settled == 0 {
-        // Without a number only what is new is told.
+        // Without an index, the subscriber receives only new updates.
         at.settled = last.settled;
     }
     if at.added == 0 {
         at.added = last.added;
     }
-    let (outlet, stream) = Outlet::new(&context.stop);
+    let (outlet, stream) = InvoiceSender::new(&context.stop);
     let context = Arc::clone(context);
     tokio::spawn(async move {
         let end = tokio::select! {
             biased;
             end = deliver(&context, &mut at, last, &outlet) => end,
-            error = context.quorum_lost() => End::Failed(error),
+            error = context.quorum_lost() => StreamEnd::Failed(error),
         };
         let resume = format!("subscribe with add_index={} and settle_index={}", at.added, at.settled);
         outlet.end(end, &resume);
@@ -163,15 +170,15 @@ pub(super) async fn subscribe_invoices(
     Ok(Response::new(stream))
 }
 
-/// The last `settle_index` that was given before this invoice was added.
+/// Returns the last `settle_index` that was assigned before the invoice with add index `added` was created.
 async fn settled_before(context: &Arc<Context>, added: u64, last: u64) -> Result<u64, ApiError> {
     let page = |order, first, last, newest_first| InvoicePage { order, first, last, newest_first, limit: 1 };
     context
         .look_up(move |cell| {
-            // It may have been deleted: then the one before it.
+            // If the invoice was deleted, use the previous one.
             let seen = cell.list_invoices(page(InvoiceOrder::Added, 1, added, true))?;
             let Some(since) = seen.first().map(|seen| seen.invoice.created_at_ms) else { return Ok(0) };
-            // All up to `before` were settled earlier, and none after `until`.
+            // Binary search. All invoices up to `before` were settled earlier, and none after `until` was.
             let (mut before, mut until) = (0, last);
             while before < until {
                 let middle = before + (until - before).div_ceil(2);
@@ -188,21 +195,27 @@ async fn settled_before(context: &Arc<Context>, added: u64, last: u64) -> Result
         .await
 }
 
-/// Goes on until there is a reason not to. `at`: what was handed over last. `old`: what there was when he came.
-async fn deliver(context: &Arc<Context>, at: &mut Indexes, old: Indexes, outlet: &Outlet) -> End {
+/// Sends invoices until the stream ends. `at` tracks the last indexes sent, and `old` holds the latest indexes at the
+/// start of the subscription.
+async fn deliver(
+    context: &Arc<Context>,
+    at: &mut Indexes,
+    old: Indexes,
+    outlet: &InvoiceSender,
+) -> StreamEnd {
     let mut reached = Feed::follow_all(context);
-    let mut added = Line::new(Kind::Added, at.added, old.added);
-    let mut settled = Line::new(Kind::Settled, at.settled, old.settled);
+    let mut added = IndexCursor::new(IndexKind::Added, at.added, old.added);
+    let mut settled = IndexCursor::new(IndexKind::Settled, at.settled, old.settled);
     loop {
-        // Both as of one moment.
+        // Read both indexes from the same snapshot.
         let now = *reached.borrow_and_update();
         loop {
             let heads =
                 (added.next_at(context, now.added).await, settled.next_at(context, now.settled).await);
             *at = Indexes { added: added.at, settled: settled.at };
-            // In the order in which it happened: whoever resumes after any of them misses nothing that came before.
+            // Send in chronological order, so that a client that resumes after any message misses no earlier update.
             let line = match heads {
-                (Err(error), _) | (_, Err(error)) => return End::Failed(error),
+                (Err(error), _) | (_, Err(error)) => return StreamEnd::Failed(error),
                 (Ok(None), Ok(None)) => break,
                 (Ok(Some(added_at)), Ok(Some(settled_at))) if settled_at < added_at => &mut settled,
                 (Ok(Some(_)), _) => &mut added,
@@ -214,29 +227,29 @@ async fn deliver(context: &Arc<Context>, at: &mut Indexes, old: Indexes, outlet:
         }
         match outlet.wait(reached.changed()).await {
             Ok(Ok(())) => {}
-            // The sender lives as long as the context.
-            Ok(Err(_)) => return End::Stopping,
+            // The sender lives as long as the context, so this happens only at shutdown.
+            Ok(Err(_)) => return StreamEnd::Stopping,
             Err(end) => return end,
         }
     }
 }
 
-/// Invoices of one kind that a subscriber is still to hear of.
-struct Line {
-    kind: Kind,
-    /// The last one that he has.
+/// A subscriber's position in the add index or the settle index, with the invoices that are ready to send.
+struct IndexCursor {
+    kind: IndexKind,
+    /// The last index that was sent to the subscriber.
     at: u64,
-    /// The last one that there was when he came.
+    /// The latest index at the start of the subscription.
     old: u64,
-    ready: VecDeque<Numbered>,
+    ready: VecDeque<IndexedInvoice>,
 }
 
-impl Line {
-    fn new(kind: Kind, at: u64, old: u64) -> Self {
+impl IndexCursor {
+    fn new(kind: IndexKind, at: u64, old: u64) -> Self {
         Self { kind, at, old, ready: VecDeque::new() }
     }
 
-    /// Since when the next one has its number, in log time. None: there is none up to `until`.
+    /// Returns the log time at which the next invoice got its index, or `None` if there is no invoice up to `until`.
     async fn next_at(&mut self, context: &Arc<Context>, until: u64) -> Result<Option<u64>, ApiError> {
         while self.ready.is_empty() && self.at < until {
             let range = (self.at, if self.at < self.old { until.min(self.old) } else { until });
@@ -246,14 +259,14 @@ impl Line {
                 Feed::page(context, self.kind, range).await?.into()
             };
             if self.ready.is_empty() {
-                // What was forgotten has no number any more.
+                // Skip the indexes of invoices that are no longer stored.
                 self.at = range.1;
             }
         }
         Ok(self.ready.front().map(|next| next.since_ms))
     }
 
-    async fn hand_over(&mut self, outlet: &Outlet) -> Result<(), End> {
+    async fn hand_over(&mut self, outlet: &InvoiceSender) -> Result<(), StreamEnd> {
         if let Some(next) = self.ready.pop_front() {
             if let Some(invoice) = next.invoice {
                 outlet.send(invoice).await?;
@@ -271,14 +284,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn whoever_takes_nothing_gets_what_was_queued_and_hears_how_to_go_on() {
-        let (outlet, mut stream) = Outlet::new(&CancellationToken::new());
+        let (outlet, mut stream) = InvoiceSender::new(&CancellationToken::new());
         let queued = u64::try_from(QUEUE).unwrap();
         let numbered = |add_index| Arc::new(lnrpc::Invoice { add_index, ..Default::default() });
         for add_index in 1..=queued {
             outlet.send(numbered(add_index)).await.unwrap();
         }
         let end = outlet.send(numbered(queued + 1)).await.unwrap_err();
-        assert!(matches!(end, End::Slow), "{end:?}");
+        assert!(matches!(end, StreamEnd::Slow), "{end:?}");
         outlet.end(end, "go on after 64");
         for add_index in 1..=queued {
             assert_eq!(stream.next().await.unwrap().unwrap().add_index, add_index);

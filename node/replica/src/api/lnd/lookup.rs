@@ -1,4 +1,4 @@
-//! Finding one invoice.
+//! Looks up one invoice.
 
 use super::error::{LndError, bytes_32};
 use super::{resolution, view};
@@ -35,8 +35,8 @@ pub(super) async fn lookup_invoice(
 
 /// `invoicesrpc.Invoices/LookupInvoiceV2`
 ///
-/// The payment address of an invoice with the cluster's own preimage leads to its hash. That of a hold invoice does not, and there
-/// is no list of them.
+/// If the cluster derived the preimage, the payment hash can be computed from the payment address. This is not possible
+/// for a hold invoice, and there is no index by payment address.
 pub(super) async fn lookup_invoice_v2(
     context: &Context,
     request: invoicesrpc::LookupInvoiceMsg,
@@ -53,17 +53,17 @@ pub(super) async fn lookup_invoice_v2(
             let secret = PaymentSecret(address.as_ref().try_into().map_err(|_| LndError::NotFound)?);
             let Some(hash) = context.keys.secrets().own_hash(&secret) else {
                 return Err(Status::unimplemented(
-                    "an invoice for a caller's hash is not found by its payment address: look it up by its hash",
+                    "an invoice with a client-supplied hash or preimage cannot be found by its payment address: look it up by its hash",
                 ));
             };
             let invoice = find(context, hash, deadline).await?;
-            // A secret that is not the cluster's leads nowhere.
+            // Reject a payment address that the cluster did not issue.
             if invoice.payment_addr != address {
                 return Err(LndError::NotFound.into());
             }
             invoice
         }
-        // Only AMP payments have one, and there are none.
+        // Only AMP payments have a set id in LND, and the cluster does not support AMP.
         Some(InvoiceRef::SetId(_)) => return Err(LndError::NotFound.into()),
         None => return Err(LndError::Invalid("invoice ref must be set".into()).into()),
     };

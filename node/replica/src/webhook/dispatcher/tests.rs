@@ -1,6 +1,6 @@
-//! The real log and state without other replicas, and receivers of the tests' own on loopback.
+//! Tests the dispatcher with the real state machine, no other replicas, and test receivers on loopback.
 
-use super::super::{Allowed, Rules, Sender, SystemNetwork};
+use super::super::{Allowed, DeliveryPolicy, Sender, SystemNetwork};
 use super::*;
 use crate::lnurl::Payees;
 use axum::Router;
@@ -19,18 +19,18 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use tokio::task::JoinHandle;
 
-/// Nothing here takes that long unless it hangs.
+/// A timeout that only a hanging test reaches.
 const SOON: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 struct Receiver {
-    /// What he took: invoice and state.
+    /// The payment hash and state of each accepted delivery.
     got: Mutex<Vec<(String, String)>>,
-    /// Whom the invoices were for.
+    /// The Lightning address in each accepted delivery.
     addresses: Mutex<Vec<Value>>,
-    /// How many he refuses first.
+    /// Number of deliveries to reject before accepting any.
     refuses: Mutex<u32>,
-    /// What he always refuses, of this invoice.
+    /// The payment hash of an invoice whose deliveries are always rejected.
     dislikes: Mutex<Option<String>>,
 }
 
@@ -83,15 +83,15 @@ fn payees() -> Payees {
     Payees::of(&serde_json::from_value(config).unwrap()).0
 }
 
-/// A leader, until the task is ended.
+/// Starts a leader's dispatcher, which runs until its task is aborted.
 fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
     let allowed = Allowed(vec!["127.0.0.1".parse().unwrap()]);
     let sender = Sender::new(allowed, None, Arc::new(SystemNetwork)).unwrap();
-    let rules = Rules {
+    let rules = DeliveryPolicy {
         first_pause: Duration::from_millis(5),
         longest_pause: Duration::from_millis(50),
         give_up_after: SOON,
-        ..Rules::default()
+        ..DeliveryPolicy::default()
     };
     let courier = Courier {
         setup: Setup { sender: Arc::new(sender), rules },
@@ -119,7 +119,7 @@ fn add(consensus: &LocalConsensus, hash: PaymentHash, secret: PaymentSecret) {
     assert!(matches!(reply, Reply::InvoiceAdded { .. }), "{reply:?}");
 }
 
-/// Two changes of each: OPEN, CANCELED.
+/// Produces two state changes for each invoice: OPEN and CANCELED.
 fn add_and_cancel(consensus: &LocalConsensus, invoices: std::ops::Range<u8>) {
     for number in invoices.clone() {
         add(consensus, PaymentHash([number; 32]), PaymentSecret([number; 32]));
@@ -143,7 +143,7 @@ fn is_all_noted(consensus: &LocalConsensus, id: u64) -> bool {
     consensus.state().read(|state| state.webhook(id).unwrap().told.without_gap() == state.event_sequence())
 }
 
-/// For each invoice what came, in order, without repetitions.
+/// Returns the states received for each invoice, in order and without duplicates.
 fn orders(receiver: &Receiver) -> BTreeMap<String, Vec<String>> {
     let mut orders: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (hash, state) in receiver.got.lock().iter() {
@@ -223,7 +223,7 @@ async fn what_is_delivered_beside_a_failure_is_not_sent_again_by_the_next_leader
 #[tokio::test]
 async fn a_paused_or_dead_receiver_costs_the_others_nothing_and_misses_nothing() {
     let (consensus, (address, receiver)) = (cluster(), receiver(0).await);
-    // Bound and never served: it takes connections and says nothing.
+    // This listener accepts connections but never responds.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dead = register(&consensus, silent.local_addr().unwrap());
     let id = register(&consensus, address);

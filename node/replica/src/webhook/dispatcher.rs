@@ -1,7 +1,8 @@
-//! The leader's task: reads events, has them sent, and notes in the log how far each webhook is.
+//! The webhook dispatcher, which runs on the leader. It reads events, sends them, and checkpoints each webhook's
+//! delivery cursor in the Raft log.
 //!
-//! It only ever reads and proposes. A receiver that does not answer costs its own few connections and nothing else; a webhook that
-//! is paused keeps its place in the log.
+//! The dispatcher only reads state and proposes commands. An unresponsive receiver ties up only its own few
+//! connections. A paused webhook keeps its delivery cursor.
 
 use super::Setup;
 use super::deliveries::{Deliveries, Failure, Progress};
@@ -25,19 +26,20 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Events read at a time: apply waits meanwhile.
+/// Number of events per read. The state machine cannot apply entries during a read.
 const BATCH: usize = 256;
 
-/// Between two looks whether there are webhooks at all.
+/// The interval at which an idle dispatcher checks for webhooks.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two notes of one webhook: what is delivered within this time is delivered again if the leader is lost.
-const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between two checkpoints of one webhook. If the leader fails, events that were delivered since the
+/// last checkpoint are delivered again.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long one note may take; whatever is still to be told is proposed again.
-const NOTE_DEADLINE: Duration = Duration::from_secs(2);
+/// The timeout for proposing a checkpoint. After a timeout, the progress is proposed again.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the task works with.
+/// The dispatcher's configuration and dependencies.
 pub(crate) struct Courier {
     pub(crate) setup: Setup,
     pub(crate) keys: Arc<ClusterKeys>,
@@ -47,7 +49,7 @@ pub(crate) struct Courier {
     pub(crate) blocking: Blocking,
 }
 
-/// Runs until stopped; does nothing unless this replica leads.
+/// Runs the dispatcher until `stop` is cancelled. It is idle unless this replica is the leader.
 pub(crate) async fn run(courier: Courier, stop: CancellationToken) {
     let mut status = courier.consensus.status();
     loop {
@@ -57,7 +59,7 @@ pub(crate) async fn run(courier: Courier, stop: CancellationToken) {
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            // Somebody else goes on. What is under way is cut off, and comes from him again.
+            // Losing leadership aborts the deliveries in flight. The next leader sends them again.
             _ = status.wait_for(|status| !status.leads) => {}
             () = courier.lead() => {}
         }
@@ -65,11 +67,11 @@ pub(crate) async fn run(courier: Courier, stop: CancellationToken) {
     }
 }
 
-/// One webhook as the leader serves it.
-struct Route {
+/// The leader's in-memory state for one webhook.
+struct WebhookState {
     url: String,
     active: bool,
-    /// `None`: an older version registered what this one cannot read.
+    /// The parsed URL, or `None` if an older version registered a URL that this version cannot parse.
     target: Option<Arc<Target>>,
     key: SigningKey,
     idle: Arc<Idle>,
@@ -77,8 +79,8 @@ struct Route {
     noted_at: Duration,
 }
 
-/// How an attempt ended.
-struct Ended {
+/// The result of one delivery attempt.
+struct AttemptResult {
     webhook: u64,
     sequence: u64,
     outcome: Result<(), Failure>,
@@ -86,13 +88,14 @@ struct Ended {
 
 impl Courier {
     async fn lead(&self) {
-        // The last leader's notes are applied here, too, after this. Without it some events come twice.
+        // Wait until the previous leader's checkpoints are applied. If the barrier fails, some events are delivered
+        // twice.
         let _ = self.consensus.read_barrier().await;
         let mut applied = self.consensus.state().watch();
-        let mut routes: BTreeMap<u64, Route> = BTreeMap::new();
-        let mut sent: JoinSet<Ended> = JoinSet::new();
+        let mut routes: BTreeMap<u64, WebhookState> = BTreeMap::new();
+        let mut sent: JoinSet<AttemptResult> = JoinSet::new();
         loop {
-            // Marked as seen before it is read, so that no change is missed.
+            // Mark the state as seen before reading it, so that no change is missed.
             applied.mark_unchanged();
             while let Some(ended) = sent.try_join_next() {
                 self.take(&mut routes, ended);
@@ -106,7 +109,7 @@ impl Courier {
             self.note(&mut routes).await;
             self.show_oldest(&routes);
             if is_behind {
-                // More to read: others have their turn in between.
+                // There are more events to read. Let other tasks run first.
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -114,21 +117,22 @@ impl Courier {
             tokio::select! {
                 Some(ended) = sent.join_next() => self.take(&mut routes, ended),
                 () = sleep(pause) => {}
-                // While there are none, an event is nobody's business.
+                // Without webhooks, state changes do not need to wake this task.
                 Ok(()) = applied.changed(), if !routes.is_empty() => {}
             }
         }
     }
 
-    /// Brings the routes to what the log says.
-    fn follow(&self, routes: &mut BTreeMap<u64, Route>) {
+    /// Updates `routes` to match the webhooks in the replicated state.
+    fn follow(&self, routes: &mut BTreeMap<u64, WebhookState>) {
         self.consensus.state().read(|state| {
             routes.retain(|id, _| state.webhook(*id).is_some());
             for webhook in state.webhooks() {
                 let route = routes.entry(webhook.id).or_insert_with(|| self.route(webhook));
                 let is_new = route.url != webhook.url;
                 if is_new || (webhook.active && !route.active) {
-                    // Somebody has seen to it: nobody waits for an hour to find out.
+                    // An operator changed the URL or resumed the webhook. Retry now, because the backoff can last an
+                    // hour.
                     route.deliveries.hurry(self.clock.monotonic());
                 }
                 if is_new {
@@ -140,8 +144,8 @@ impl Courier {
         });
     }
 
-    fn route(&self, webhook: &Webhook) -> Route {
-        Route {
+    fn route(&self, webhook: &Webhook) -> WebhookState {
+        WebhookState {
             url: webhook.url.clone(),
             active: webhook.active,
             target: Target::parse(&webhook.url).ok().map(Arc::new),
@@ -152,13 +156,13 @@ impl Courier {
         }
     }
 
-    /// Reads on, if there is room. Returns whether there is more.
-    async fn read(&self, id: u64, route: &mut Route) -> bool {
+    /// Reads the next batch of events if the webhook's window has space. Returns whether more events may be ready.
+    async fn read(&self, id: u64, route: &mut WebhookState) -> bool {
         let Some(after) = route.deliveries.wants() else { return false };
         let (events, addresses) = match self.events_with_addresses(after).await {
             Ok(read) => read,
             Err(why) => {
-                tracing::warn!(webhook = id, %why, "events cannot be read: they are delivered later");
+                tracing::warn!(webhook = id, %why, "could not read events for a webhook: delivery is delayed");
                 return false;
             }
         };
@@ -168,8 +172,8 @@ impl Courier {
                 webhook = id,
                 from,
                 to,
-                "events were no longer kept when the receiver was there again: what he did not have of them is not delivered \
-                 (muxcli settings --keep-finished)"
+                "skipping undelivered webhook events: they were deleted before the receiver recovered (see the \
+                 retention period, muxcli settings --keep-finished)"
             );
         }
         for event in &events {
@@ -187,7 +191,7 @@ impl Courier {
         Ok((events, addresses))
     }
 
-    /// Those in memory without leaving the thread.
+    /// Returns the next batch of events. Uses a blocking thread only for archived events.
     async fn events(&self, after: u64) -> Result<Vec<Event>, String> {
         let recent = self.consensus.state().read(|state| {
             let is_recent = after.saturating_add(1) >= state.first_event_in_memory();
@@ -202,7 +206,7 @@ impl Courier {
         read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
-    fn start(&self, webhook: u64, route: &mut Route, sent: &mut JoinSet<Ended>) {
+    fn start(&self, webhook: u64, route: &mut WebhookState, sent: &mut JoinSet<AttemptResult>) {
         while let Some(change) = route.deliveries.next(self.clock.monotonic()) {
             let (setup, clock) = (self.setup.clone(), Arc::clone(&self.clock));
             let (target, key, idle) = (route.target.clone(), route.key.clone(), Arc::clone(&route.idle));
@@ -215,14 +219,18 @@ impl Courier {
                     }
                     None => Err(Failure { error: "its URL cannot be read".into(), ..Failure::default() }),
                 };
-                Ended { webhook, sequence, outcome }
+                AttemptResult { webhook, sequence, outcome }
             });
         }
     }
 
-    fn take(&self, routes: &mut BTreeMap<u64, Route>, ended: Result<Ended, tokio::task::JoinError>) {
-        // A panic ends the process; nothing else cancels them.
-        let Ok(Ended { webhook, sequence, outcome }) = ended else { return };
+    fn take(
+        &self,
+        routes: &mut BTreeMap<u64, WebhookState>,
+        ended: Result<AttemptResult, tokio::task::JoinError>,
+    ) {
+        // A join error cannot occur: a panic exits the process, and nothing else cancels these tasks.
+        let Ok(AttemptResult { webhook, sequence, outcome }) = ended else { return };
         let Some(route) = routes.get_mut(&webhook) else { return };
         let now = self.clock.monotonic();
         let result = match outcome {
@@ -237,11 +245,11 @@ impl Courier {
                         webhook,
                         sequence,
                         error,
-                        "an event is given up: see muxcli webhook dead-letters"
+                        "stopped retrying a webhook event, which is now a dead letter: see muxcli webhook dead-letters"
                     );
                     "dead"
                 } else {
-                    tracing::debug!(webhook, sequence, error, "a webhook's receiver does not take an event");
+                    tracing::debug!(webhook, sequence, error, "webhook delivery failed; it will be retried");
                     "failed"
                 }
             }
@@ -249,19 +257,19 @@ impl Courier {
         metrics::counter!("mux_webhook_deliveries_total", "result" => result).increment(1);
     }
 
-    async fn note(&self, routes: &mut BTreeMap<u64, Route>) {
+    async fn note(&self, routes: &mut BTreeMap<u64, WebhookState>) {
         let now = self.clock.monotonic();
         for (id, route) in routes {
-            if now.saturating_sub(route.noted_at) < NOTE_INTERVAL {
+            if now.saturating_sub(route.noted_at) < CHECKPOINT_INTERVAL {
                 continue;
             }
             let Some(progress) = route.deliveries.progress() else { continue };
             route.noted_at = now;
             let command = self.told(*id, &progress);
-            match timeout(NOTE_DEADLINE, self.consensus.propose(command, None)).await {
+            match timeout(CHECKPOINT_TIMEOUT, self.consensus.propose(command, None)).await {
                 Ok(Ok(_)) => route.deliveries.noted(&progress),
-                Ok(Err(error)) => tracing::debug!(%error, "progress of a webhook was not noted"),
-                Err(_) => tracing::debug!("progress of a webhook was not noted in time"),
+                Ok(Err(error)) => tracing::debug!(%error, "could not checkpoint a webhook's delivery cursor"),
+                Err(_) => tracing::debug!("timed out checkpointing a webhook's delivery cursor"),
             }
         }
     }
@@ -278,11 +286,12 @@ impl Courier {
         Command::NoteDeliveries { id, told: progress.told.clone(), dead: dead.collect() }
     }
 
-    /// How long nothing happens by itself.
-    fn pause(&self, routes: &BTreeMap<u64, Route>) -> Duration {
+    /// Returns the time until the next retry or checkpoint is due, at most [`IDLE_INTERVAL`].
+    fn pause(&self, routes: &BTreeMap<u64, WebhookState>) -> Duration {
         let now = self.clock.monotonic();
         let due = routes.values().filter(|route| route.active).flat_map(|route| {
-            let note = route.deliveries.has_news().then(|| route.noted_at.saturating_add(NOTE_INTERVAL));
+            let note =
+                route.deliveries.has_news().then(|| route.noted_at.saturating_add(CHECKPOINT_INTERVAL));
             [route.deliveries.next_at(), note]
         });
         due.flatten()
@@ -291,7 +300,7 @@ impl Courier {
             .map_or(IDLE_INTERVAL, |due| due.min(IDLE_INTERVAL))
     }
 
-    fn show_oldest(&self, routes: &BTreeMap<u64, Route>) {
+    fn show_oldest(&self, routes: &BTreeMap<u64, WebhookState>) {
         let oldest =
             routes.values().filter(|route| route.active).filter_map(|route| route.deliveries.oldest());
         let oldest = oldest.map(|change| self.clock.wall_ms().saturating_sub(change.time_ms)).max();
@@ -301,7 +310,7 @@ impl Courier {
     }
 }
 
-/// The log takes no more.
+/// Truncates an error message to the length that the state machine accepts.
 fn short(error: &str) -> String {
     error[..error.floor_char_boundary(WEBHOOK_TEXT_BYTES_MAX)].to_owned()
 }

@@ -1,8 +1,9 @@
-//! What wallets ask for. Every answer is JSON that a browser may read, too (LUD-01).
+//! The HTTP endpoints that wallets call. Every response is JSON with a CORS header, so that browsers can read it
+//! (LUD-01).
 
 use super::addresses::memo;
 use super::payees::{PATH, Payees};
-use super::rate::Rate;
+use super::rate::RateLimiter;
 use axum::extract::{Path, Query, State};
 use axum::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CACHE_CONTROL};
 use axum::http::{StatusCode, Uri};
@@ -16,89 +17,91 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Invoices a second: a tenth of what a core can sign.
+/// Maximum number of invoices per second. This is a tenth of what one CPU core can sign.
 const INVOICES_PER_SECOND: u32 = 200;
 
-/// Of those, the ones with a comment or a tag: each is an entry in the log of every replica.
+/// Maximum number of invoices with a comment or a tag per second. Each of them adds an entry to the Raft log.
 const STORED_PER_SECOND: u32 = 10;
 
-/// Longest request that is read: a name, an amount and a comment in other scripts fit in.
+/// Maximum length of a query string, in bytes. This is enough for an amount and a percent-encoded comment in a
+/// non-Latin script.
 const URL_BYTES_MAX: usize = 4_096;
 
-/// An invoice for a payer.
+/// A payer's request for an invoice.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
-    /// How much.
+pub struct InvoiceRequest {
+    /// The amount to pay.
     pub amount: Msat,
-    /// Of the metadata that his wallet has.
+    /// The SHA-256 hash of the metadata that the wallet received.
     pub description_hash: [u8; 32],
-    /// Whom he pays: `shop@pay.example`, or `shop+table5@pay.example`.
+    /// The Lightning address to pay, such as `shop@pay.example` or `shop+table5@pay.example`.
     pub address: String,
-    /// What has to be kept: his comment and the tag. Empty: nothing, and then nothing is stored.
+    /// The payer's comment and the tagged address, to store with the invoice. If this is empty, the invoice is
+    /// stateless.
     pub memo: String,
 }
 
-/// Why there is no invoice. Payers are told which, but nothing of the cluster.
+/// The reason why no invoice was issued. Payers see this reason, but no details about the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotIssued {
-    /// Not of this amount.
+pub enum IssueError {
+    /// No invoice can be issued for this amount.
     Amount,
-    /// Not now.
+    /// Invoices are temporarily unavailable.
     Now,
 }
 
-/// Makes invoices.
+/// Creates invoices for Lightning addresses.
 #[async_trait::async_trait]
 pub trait Issuer: Send + Sync + 'static {
-    /// Returns the BOLT 11 text.
+    /// Creates an invoice and returns its BOLT 11 payment request.
     ///
     /// # Errors
-    /// [`NotIssued`]
-    async fn issue(&self, order: Order) -> Result<String, NotIssued>;
+    /// Returns [`IssueError`] if the amount is invalid or the cluster cannot issue an invoice now.
+    async fn issue(&self, order: InvoiceRequest) -> Result<String, IssueError>;
 }
 
-struct Shared {
+struct EndpointState {
     payees: Payees,
     issuer: Arc<dyn Issuer>,
     clock: Arc<dyn Clock>,
-    invoices: Mutex<Rate>,
-    stored: Mutex<Rate>,
+    invoices: Mutex<RateLimiter>,
+    stored: Mutex<RateLimiter>,
 }
 
-/// The pages of these payees.
+/// Returns the HTTP routes for these payees.
 pub fn router(payees: Payees, issuer: Arc<dyn Issuer>, clock: Arc<dyn Clock>) -> Router {
-    let rate = |per_second| Mutex::new(Rate::new(per_second));
+    let rate = |per_second| Mutex::new(RateLimiter::new(per_second));
     let (invoices, stored) = (rate(INVOICES_PER_SECOND), rate(STORED_PER_SECOND));
     Router::new()
         .route(&format!("{PATH}/{{name}}"), get(describe))
         .route(&format!("{PATH}/{{name}}/invoice"), get(invoice))
-        .fallback(async || refused("unknown", StatusCode::NOT_FOUND, "there is no such page"))
-        .with_state(Arc::new(Shared { payees, issuer, clock, invoices, stored }))
+        .fallback(async || refused("unknown", StatusCode::NOT_FOUND, "page not found"))
+        .with_state(Arc::new(EndpointState { payees, issuer, clock, invoices, stored }))
 }
 
-async fn describe(State(shared): State<Arc<Shared>>, Path(name): Path<String>) -> Response {
+async fn describe(State(shared): State<Arc<EndpointState>>, Path(name): Path<String>) -> Response {
     match shared.payees.find(&name) {
         Some(payee) => answer("described", StatusCode::OK, payee.described()),
-        None => nobody(),
+        None => unknown_address(),
     }
 }
 
-/// Of the query.
+/// The query parameters of an invoice request.
 #[derive(Deserialize)]
-struct Asked {
+struct InvoiceQuery {
     amount: Option<String>,
     comment: Option<String>,
 }
 
 async fn invoice(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<EndpointState>>,
     Path(name): Path<String>,
     uri: Uri,
-    asked: Result<Query<Asked>, axum::extract::rejection::QueryRejection>,
+    asked: Result<Query<InvoiceQuery>, axum::extract::rejection::QueryRejection>,
 ) -> Response {
-    let Some(payee) = shared.payees.find(&name) else { return nobody() };
+    let Some(payee) = shared.payees.find(&name) else { return unknown_address() };
     let Ok(Query(asked)) = asked else {
-        return refused("refused", StatusCode::OK, "the request cannot be read");
+        return refused("refused", StatusCode::OK, "the query parameters are invalid");
     };
     if uri.query().is_some_and(|query| query.len() > URL_BYTES_MAX) {
         return refused("refused", StatusCode::OK, "the request is too long");
@@ -110,24 +113,24 @@ async fn invoice(
     let memo = memo(&payee.address, comment);
     let now = shared.clock.monotonic();
     if !shared.invoices.lock().take(now) || (!memo.is_empty() && !shared.stored.lock().take(now)) {
-        return refused("limited", StatusCode::TOO_MANY_REQUESTS, "too many ask at the moment: try again");
+        return refused("limited", StatusCode::TOO_MANY_REQUESTS, "too many requests: try again later");
     }
     let (description_hash, address) = (payee.description_hash(), payee.address.clone());
-    match shared.issuer.issue(Order { amount, description_hash, address, memo }).await {
+    match shared.issuer.issue(InvoiceRequest { amount, description_hash, address, memo }).await {
         Ok(text) => answer("invoice", StatusCode::OK, payee.answered(&text)),
-        Err(NotIssued::Amount) => {
-            refused("refused", StatusCode::OK, "this amount cannot be received: try another one")
+        Err(IssueError::Amount) => {
+            refused("refused", StatusCode::OK, "this amount cannot be received: try a different amount")
         }
-        Err(NotIssued::Now) => refused(
+        Err(IssueError::Now) => refused(
             "failed",
             StatusCode::SERVICE_UNAVAILABLE,
-            "payments cannot be taken at the moment: try again",
+            "payments are temporarily unavailable: try again later",
         ),
     }
 }
 
-fn nobody() -> Response {
-    refused("unknown", StatusCode::NOT_FOUND, "there is nobody of this name")
+fn unknown_address() -> Response {
+    refused("unknown", StatusCode::NOT_FOUND, "unknown Lightning address")
 }
 
 fn refused(result: &'static str, status: StatusCode, reason: &str) -> Response {
@@ -150,14 +153,14 @@ mod tests {
     use mux_raft::clock::SystemClock;
     use tower::ServiceExt as _;
 
-    struct Book(Mutex<Vec<Order>>);
+    struct RecordingIssuer(Mutex<Vec<InvoiceRequest>>);
 
     #[async_trait::async_trait]
-    impl Issuer for Book {
-        async fn issue(&self, order: Order) -> Result<String, NotIssued> {
+    impl Issuer for RecordingIssuer {
+        async fn issue(&self, order: InvoiceRequest) -> Result<String, IssueError> {
             let outcome = match order.amount.0 {
-                2_000 => Err(NotIssued::Amount),
-                3_000 => Err(NotIssued::Now),
+                2_000 => Err(IssueError::Amount),
+                3_000 => Err(IssueError::Now),
                 _ => Ok("lnbc1".to_owned()),
             };
             self.0.lock().push(order);
@@ -174,10 +177,10 @@ mod tests {
         (status, serde_json::from_slice(&body).unwrap())
     }
 
-    fn pages() -> (Router, Arc<Book>) {
+    fn pages() -> (Router, Arc<RecordingIssuer>) {
         let (payees, _) =
             Payees::of(&Lnurl { domain: "pay.example".into(), names: vec![shop()], ..Lnurl::default() });
-        let book = Arc::new(Book(Mutex::default()));
+        let book = Arc::new(RecordingIssuer(Mutex::default()));
         (router(payees, Arc::clone(&book) as Arc<dyn Issuer>, Arc::new(SystemClock::new())), book)
     }
 
