@@ -1,5 +1,5 @@
-//! Tells `src/version.rs` where git notes what was checked out. That place does not depend on the commit, so that a new commit
-//! compiles no library anew.
+//! Passes the path of git's `HEAD` reflog to `src/version.rs`. The path does not depend on the commit, so a new commit
+//! does not rebuild any library.
 
 use std::path::{Path, PathBuf};
 
@@ -10,13 +10,14 @@ fn main() {
     if let Some(journal) = journal(git).as_deref().and_then(Path::to_str) {
         println!("cargo::rustc-cfg=checkout");
         println!("cargo::rustc-env=MUX_GIT_JOURNAL={journal}");
-        // Not touched by commits, and gone with the checkout.
+        // Watch a file that commits do not change and that disappears with the checkout.
         let constant = if git.is_dir() { "../.git/config" } else { "../.git" };
         println!("cargo::rerun-if-changed={constant}");
     }
 }
 
-/// Of a checkout, or of a further work tree, where `.git` is a file that names a directory.
+/// Returns the path of the `HEAD` reflog. Supports linked work trees, where `.git` is a file that points to the git
+/// directory.
 fn journal(git: &Path) -> Option<PathBuf> {
     let dir = match std::fs::read_to_string(git) {
         Ok(text) => git.parent()?.join(text.trim().strip_prefix("gitdir: ")?),

@@ -1,11 +1,11 @@
-//! What the programs answer to `--version`: `0.6.0 (0123456789ab)`, with the commit if it was known when they were built.
+//! The output of `--version`, such as `0.6.0 (0123456789ab)`. Includes the commit if it was known at build time.
 //!
-//! It comes from the variable `MUX_COMMIT` of the build, or else from the checkout. This file belongs to the programs and not to
-//! the library: after a commit they alone are made anew.
+//! The commit comes from the build's `MUX_COMMIT` variable, or else from the git checkout. This file is part of the
+//! binaries and not the library, so that a new commit rebuilds only the binaries.
 
 use std::sync::LazyLock;
 
-/// As many digits as are told.
+/// Number of hexadecimal digits of the commit hash to show.
 const DIGITS: usize = 12;
 
 type Commit = [u8; DIGITS];
@@ -23,18 +23,19 @@ const COMMIT: Option<Commit> = match option_env!("MUX_COMMIT") {
     _ => CHECKED_OUT,
 };
 
-/// Git's journal of what was checked out. A constant: the journal itself is not in the program.
+/// The checked-out commit, from git's `HEAD` reflog. Evaluated at compile time, so the reflog is not embedded in the
+/// binary.
 #[cfg(checkout)]
 const CHECKED_OUT: Option<Commit> = last_in_journal(include_bytes!(env!("MUX_GIT_JOURNAL")));
 #[cfg(not(checkout))]
 const CHECKED_OUT: Option<Commit> = None;
 
-/// Version of this program.
+/// Returns the version of this program.
 pub(crate) fn version() -> &'static str {
     &VERSION
 }
 
-/// The last line's second word; the first one is the commit before.
+/// Returns the new commit of the last reflog line, which is its second field. The first field is the previous commit.
 #[cfg_attr(not(checkout), allow(dead_code))]
 const fn last_in_journal(journal: &[u8]) -> Option<Commit> {
     let mut start = journal.len().saturating_sub(1);

@@ -1,11 +1,11 @@
 //! BOLT 11 invoices of the virtual node.
 //!
-//! [`create`] issues a payment secret that carries the terms ([`crate::secrets`]), adds one route hint per
-//! chosen front node, and signs as the virtual node; it needs no quorum and no state. [`parse`] takes an
-//! invoice of ours back, for callers that cancel one which the cluster has never seen.
+//! [`create`] issues a payment secret that carries the invoice terms ([`crate::secrets`]), adds one route hint per
+//! chosen front node, and signs as the virtual node. It needs no quorum and no state. [`parse`] decodes an invoice that
+//! this cluster issued, so that a client can cancel an invoice that was never stored.
 //!
-//! An invoice announces exactly variable onions, payment secrets (both required) and basic multi-path
-//! payments; the terms in the secret and the fields in the text say the same.
+//! An invoice sets exactly three features: variable-length onions, payment secrets (both required) and basic multi-path
+//! payments. The terms in the secret match the fields of the payment request.
 
 mod create;
 mod fallback;
@@ -25,7 +25,7 @@ pub use payable::{FEE_REMEDY, LND_HOLD_EXPIRY_DELTA, blocks_needed, dear_hop, ke
 use crate::keys::Network;
 use lightning_invoice::Currency;
 
-/// The human-readable prefix; testnet4 has the third test network's, as in LND.
+/// Returns the BOLT 11 prefix of a network. Testnet4 uses the testnet3 prefix, as in LND.
 fn currency(network: Network) -> Currency {
     match network {
         Network::Mainnet => Currency::Bitcoin,
@@ -36,7 +36,7 @@ fn currency(network: Network) -> Currency {
     }
 }
 
-/// The network of a prefix; `ours` where several share it.
+/// Returns the network for a BOLT 11 prefix. Prefers `ours` if several networks share the prefix.
 pub fn network_of(prefix: Currency, ours: Network) -> Option<Network> {
     let all = [Network::Mainnet, Network::Testnet, Network::Signet, Network::Regtest, Network::Simnet];
     if currency(ours) == prefix {

@@ -1,13 +1,12 @@
-//! The cluster's secrets at rest and in memory.
+//! The cluster's secrets, on disk and in memory.
 //!
-//! One 32-byte [`ClusterSeed`], the same on every replica, is all there is to keep safe and to back up.
-//! Everything else is derived from it by HKDF-SHA256 under a label of its own ([`ClusterKeys`]), so that
-//! no sub-key says anything about another one or about the seed: the virtual node's identity, the
-//! preimages of own invoices, encryption and authentication of payment secrets, virtual short channel
-//! ids, the macaroon root.
+//! All replicas share one 32-byte [`ClusterSeed`], the only secret to protect and back up. Every other key
+//! ([`ClusterKeys`]) is derived from it with HKDF-SHA256 under a separate label, so a sub-key reveals nothing about the
+//! seed or another sub-key. The sub-keys cover the virtual node's identity, invoice preimages, encryption and
+//! authentication of payment secrets, virtual short channel ids, and the macaroon root key.
 //!
-//! Invariants: nothing in here prints itself; derivation is a function of the seed alone and never
-//! changes (a changed label would orphan every invoice that was handed out).
+//! Invariants: secrets never appear in `Debug` output. Derivation depends only on the seed and must never change,
+//! because a changed label would invalidate every issued invoice.
 
 mod cluster;
 mod network;

@@ -1,14 +1,14 @@
-//! Onions (Sphinx, BOLT 4) as the virtual node meets them: the last layer of a payment's onion, and the
-//! failure packets that travel back.
+//! Onion processing (Sphinx, BOLT 4) for the virtual node: the final layer of a payment onion, and the failure packets
+//! that return to the payer.
 //!
-//! * [`peel`] opens the 1366 bytes that LND hands over for the next hop, with the virtual node's key and
-//!   the payment hash as associated data, and reads the payload under BOLT 1's strict rules.
-//! * [`FailureKey`] (kept from the peel) turns a [`FailureMessage`] into the 292 bytes that LND accepts,
-//!   so that the payer sees the virtual node as the source.
-//! * [`forwarder`] and [`payer`] are the other two parties' halves, for simulations and tests.
+//! * [`peel`] decrypts the 1366-byte packet that LND provides for the next hop, using the virtual node's key and the
+//!   payment hash as associated data. It parses the payload under BOLT 1's strict TLV rules.
+//! * [`FailureKey`], which `peel` returns, encrypts a [`FailureMessage`] into the 292 bytes that LND accepts, so that
+//!   the payer sees the virtual node as the source of the failure.
+//! * [`forwarder`] and [`payer`] implement the other two roles, for simulations and tests.
 //!
-//! Everything in here is fed by strangers: no input panics, errors say what BOLT 4 wants said, HMACs are
-//! compared in constant time and before anything is decrypted, shared secrets do not print.
+//! All input is untrusted. No input causes a panic, and errors map to BOLT 4 failure codes. HMACs are compared in
+//! constant time before anything is decrypted. Shared secrets are never printed.
 
 mod cipher;
 mod failure;

@@ -1,18 +1,17 @@
-//! Payment secrets that carry their invoice's terms, and the preimages of own invoices.
+//! Payment secrets that carry their invoice's terms, and the preimages that the cluster derives from them.
 //!
-//! A payment secret is 16 bytes of IV followed by 16 bytes of encrypted
-//! [terms](mux_raft::machine::model::InvoiceTerms). Whoever has the cluster's seed can open it without any
-//! state, so every replica judges an HTLC alone:
+//! A payment secret is a 16-byte IV followed by 16 bytes of encrypted [terms](mux_raft::machine::model::InvoiceTerms).
+//! Decrypting it needs only the cluster seed and no state, so every replica can validate an HTLC on its own:
 //!
-//! * **Own hash** (stored and stateless invoices): the IV is random, the preimage is an HMAC over the
-//!   secret, the hash is SHA-256 of the preimage. A secret is genuine for a hash if its preimage gives it.
-//!   A part of the IV may be a [`Label`] instead, which looks as random to everybody else.
-//! * **Caller's hash** (hold invoices): the IV is a truncated HMAC over terms and hash. A secret is
-//!   genuine for a hash if its IV is that HMAC.
+//! * **Cluster-derived hash** (stored and stateless invoices): the IV is random, the preimage is an HMAC of the secret,
+//!   and the hash is the SHA-256 of the preimage. A secret is valid for a hash if its preimage matches that hash. Part
+//!   of the IV can be a masked [`Label`], which looks random without the seed.
+//! * **Client-supplied hash** (hold invoices): the IV is a truncated HMAC of the terms and the hash. A secret is valid
+//!   for a hash if its IV equals that HMAC.
 //!
-//! Either way a change of any bit of hash, IV, amount, expiry, `min_final_cltv`, kind or key epoch makes
-//! the secret worthless. Opening does the same work whatever is wrong, and says only yes or no: it is
-//! what strangers' probes run into.
+//! In both cases, changing any bit of the hash, IV, amount, expiry, `min_final_cltv`, kind or key epoch invalidates the
+//! secret. Verification does the same work for every kind of error and does not report the cause, so probes learn
+//! nothing from it.
 
 mod codec;
 mod terms;

@@ -1,24 +1,24 @@
-//! The configuration of one replica: TOML file, overridden by the environment, overridden by flags.
+//! The configuration of one replica. Environment variables override the TOML file, and flags override both.
 //!
 //! * Environment: `MUX__SECTION__KEY`, e.g. `MUX__API__LISTEN=0.0.0.0:10009`.
 //! * Flags: `--set section.key=value`.
 //!
-//! Unknown keys are errors, and every mistake is reported at once with its key, where it was read and what
-//! to do about it: a replica that starts with half a configuration is worse than one that does not start.
-//! Relative paths are relative to the file's directory. [`EXAMPLE`] documents every key.
+//! Unknown keys are errors, because starting with a partial configuration is worse than not starting. All errors are
+//! reported together, each with its key, its source and a suggested fix. Relative paths are resolved against the file's
+//! directory. [`EXAMPLE`] documents every key.
 
 mod check;
+mod external;
+mod host;
 mod load;
-mod machine;
 mod names;
-mod outside;
 mod print;
 mod read;
 mod sections;
 
 pub use check::{FEW_OR_EVEN_REMEDY, few_or_even};
+pub(crate) use host::Owner;
 pub use load::Examined;
-pub(crate) use machine::Owner;
 pub(crate) use muxd_common::config::{ALIAS_LEN_MAX, wrong_alias};
 pub use muxd_common::config::{ConfigError, Problem};
 pub use muxd_common::logs::{Log, LogFormat};
@@ -28,10 +28,10 @@ pub use sections::{
     Otlp, Raft, Shutdown, Telemetry, Webhooks,
 };
 
-/// A commented configuration with every key. `muxd init` writes it filled in; a test parses it.
+/// A commented example configuration with every key. `muxd init` uses it as a template, and a test parses it.
 pub const EXAMPLE: &str = include_str!("config/example.toml");
 
-/// The example with its commented-out blocks switched on: a sound value of every key there is.
+/// Returns the example with its commented-out blocks enabled, so that every key has a valid value.
 #[cfg(test)]
 fn full_example() -> String {
     muxd_common::config::in_full(EXAMPLE)

@@ -1,15 +1,15 @@
-//! The named moments of a node around its consensus at which a simulation may step in: see [`mux_raft::fault`], whose list
-//! these continue. Nothing at all in production.
+//! The fault injection points outside consensus, at which a simulation can intervene. They extend the list in
+//! [`mux_raft::fault`] and are no-ops in production.
 
-/// Every point of this crate, with what has happened when it is met.
+/// The name of each fault point in this crate, and the state when it is reached.
 pub const POINTS: [(&str, &str); 4] = [
     (
         "offer.screened",
-        "offers of a link are judged as far as that goes without consensus; nothing is proposed",
+        "a link's intercepted HTLCs have been through stateless validation; nothing is proposed yet",
     ),
-    ("proposal.ended", "what a link proposed is applied, or not; the link does not know"),
-    ("answer.worded", "an answer to LND has its words; LND has not got it"),
-    ("answer.given", "an answer was given to the stream to LND"),
+    ("proposal.ended", "a link's proposal was applied or failed; the link has not seen the result yet"),
+    ("answer.worded", "a response to LND is built but not sent yet"),
+    ("answer.given", "a response was passed to LND's interceptor stream"),
 ];
 
 #[cfg(test)]

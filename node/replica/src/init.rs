@@ -1,8 +1,8 @@
-//! Makes a new cluster: its seed, its certificates, the clients' macaroons and a configuration per replica.
+//! Creates the files of a new cluster: the seed, certificates, client macaroons and one configuration per replica.
 //!
-//! Everything a replica needs lies in one directory, `replica-<id>`, which can be carried to its machine as
-//! it is. Nothing is ever overwritten: a seed that is gone takes every outstanding invoice with it.
-//! [`write_cluster`] is what `muxd init` calls; the demo and the chaos harness call it too.
+//! Each replica's files are in one directory, `replica-<id>`, which can be copied to its machine unchanged. No file is
+//! ever overwritten, because losing the seed invalidates every outstanding invoice. `muxd init`, the demo and the chaos
+//! harness call [`write_cluster`].
 
 mod add_replica;
 mod contents;
@@ -20,76 +20,76 @@ use crate::macaroon::Standard;
 use muxd_lightning::keys::SeedError;
 use std::path::{Path, PathBuf};
 
-/// Why a cluster could not be made.
+/// The reason why the files of a cluster or replica could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// There is something already.
-    #[error("{} is not empty: muxd init never overwrites; choose another --dir", .0.display())]
+    /// The target directory is not empty.
+    #[error("{} is not empty: muxd init never overwrites files; choose another --dir", .0.display())]
     NotEmpty(PathBuf),
-    /// The added replica's directory is there already.
+    /// The directory of the replica to add is not empty.
     #[error(
-        "{} is not empty: a replica's files are never overwritten; give the new replica a number that was never used \
+        "{} is not empty: a replica's files are never overwritten; give the new replica an id that was never used \
          (--id), or remove that directory if the replica in it was never started",
         .0.display()
     )]
     Taken(PathBuf),
-    /// The plan cannot be carried out.
+    /// The plan is invalid.
     #[error("{0}")]
     Plan(String),
-    /// A file could not be written.
+    /// A file could not be read or written.
     #[error("{}: {error}", path.display())]
     File {
-        /// Which.
+        /// Path of the file.
         path: PathBuf,
-        /// Why.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// A certificate could not be made.
-    #[error("certificate: {0}")]
+    /// A certificate could not be created.
+    #[error("cannot create a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
-    /// There is no seed in the file of that name.
+    /// The seed file does not contain a valid seed.
     #[error(transparent)]
     Seed(#[from] SeedError),
 }
 
-/// What [`write_cluster`] wrote.
+/// The paths of the files that [`write_cluster`] wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterFiles {
-    /// Where.
+    /// The cluster directory.
     pub dir: PathBuf,
-    /// The cluster's seed; a copy is in every replica's directory.
+    /// The cluster's seed. Each replica's directory has a copy.
     pub seed: PathBuf,
-    /// Certificate authority of the replicas.
+    /// Certificate of the CA that issues the replicas' certificates.
     pub ca_cert: PathBuf,
-    /// Its key: needed to add replicas, by no running replica.
+    /// Private key of the CA. Needed only to add replicas, not to run them.
     pub ca_key: PathBuf,
-    /// What clients trust (`--tls-cert`).
+    /// The API certificate that clients trust (`--tls-cert`).
     pub api_cert: PathBuf,
-    /// What clients send (`--macaroon`).
+    /// The admin macaroon that clients send (`--macaroon`).
     pub admin_macaroon: PathBuf,
-    /// What applications written for LND send, as on LND: for everything, for invoices, to read.
+    /// LND-compatible macaroons for applications: admin, invoice and read-only.
     pub lnd_macaroons: [PathBuf; 3],
-    /// By replica.
+    /// The files of each replica.
     pub replicas: Vec<ReplicaFiles>,
 }
 
-/// One replica's share.
+/// The paths of one replica's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaFiles {
-    /// Its number.
+    /// The replica id.
     pub id: u64,
-    /// All it needs.
+    /// The directory with all of the replica's files.
     pub dir: PathBuf,
-    /// For `muxd run --config`.
+    /// The configuration file, for `muxd run --config`.
     pub config: PathBuf,
-    /// Its data, made at the first start.
+    /// The data directory, which is created at the first start.
     pub data_dir: PathBuf,
 }
 
 /// Writes a new cluster's files.
 ///
 /// # Errors
-/// [`InitError`]. What was written before an error stays, and the next call refuses the directory.
+/// [`InitError`]. Files written before an error remain, so the next call rejects the directory.
 pub fn write_cluster(plan: &ClusterPlan) -> Result<ClusterFiles, InitError> {
     plan.check()?;
     let dir = &plan.dir;
@@ -120,12 +120,12 @@ pub fn write_cluster(plan: &ClusterPlan) -> Result<ClusterFiles, InitError> {
     })
 }
 
-/// What to do next, for people.
+/// Returns the instructions that `muxd init` prints for the operator.
 #[must_use]
 pub fn next_steps(plan: &ClusterPlan, written: &ClusterFiles) -> String {
     let mut text = format!(
         "Cluster {:?} ({} replicas, {}) is in {}\n\n\
-         1. Back up {} somewhere safe: it is the node key and every preimage.\n\
+         1. Back up {} somewhere safe: the node key and every preimage are derived from it.\n\
          2. Keep {} off the replicas' machines; it is only needed to add replicas.\n\
          3. Add your LND nodes ([[front_nodes]]) to each configuration, then start the replicas within a day:\n",
         plan.name,
@@ -140,7 +140,7 @@ pub fn next_steps(plan: &ClusterPlan, written: &ClusterFiles) -> String {
     }
     let rpc = plan.replicas.first().map_or_else(String::new, ReplicaPlan::api_address);
     text.push_str(&format!(
-        "4. Look at it:\n     muxcli --rpc {rpc} --tls-cert {} --macaroon {} status\n",
+        "4. Check the cluster:\n     muxcli --rpc {rpc} --tls-cert {} --macaroon {} status\n",
         written.api_cert.display(),
         written.admin_macaroon.display(),
     ));

@@ -1,4 +1,4 @@
-//! `muxd restore --new-cluster`: the data directory of a new cluster's first replica, from a backup.
+//! `muxd restore --new-cluster`: creates the data directory of a new cluster's first replica from a backup.
 
 use crate::config::Config;
 use mux_raft::backup::{Restoration, RestorePlan, inspect, restore_new_cluster};
@@ -9,11 +9,11 @@ use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-/// Restores a backup into this configuration's data directory, and says what to do next. `void_open`: see
-/// [`RestorePlan::void_open`].
+/// Restores a backup into the configured data directory, and returns the next steps for the operator. For `void_open`,
+/// see [`RestorePlan::void_open`].
 ///
 /// # Errors
-/// What is wrong, and what to do about it. Nothing was changed.
+/// A message with the cause and the fix. Nothing has been changed in that case.
 pub fn restore(
     config_path: &Path,
     config: &Config,
@@ -26,16 +26,16 @@ pub fn restore(
     drop(seed);
     let address = cluster.initial_members.get(&cluster.replica_id).ok_or_else(|| {
         format!(
-            "{}: cluster.initial_members does not name replica {}: it will be the new cluster's first member",
+            "{}: cluster.initial_members does not list replica {}: add it, because it will be the new cluster's first member",
             config_path.display(),
             cluster.replica_id
         )
     })?;
     if cluster.initial_members.len() > 1 {
-        // Started with an empty directory, the others would found a second cluster of this name.
+        // Any other initial members would start with empty directories and bootstrap a second cluster with this name.
         return Err(format!(
-            "{}: cluster.initial_members must name replica {} alone: the new cluster begins with it, and the others \
-             are added under ids that the old one never had",
+            "{}: cluster.initial_members must list only replica {}: the new cluster starts with one member, and the others \
+             are added later with ids that the old cluster never used",
             config_path.display(),
             cluster.replica_id
         ));
@@ -43,7 +43,7 @@ pub fn restore(
     let header = inspect(&backup).map_err(|error| error.to_string())?.header;
     if header.at.index == 0 {
         return Err(format!(
-            "{} is empty: it was saved at replica {}, which had nothing then. Take one of another replica",
+            "{} is empty: replica {} had no data when it was saved. Use a backup from another replica",
             backup.display(),
             header.replica
         ));
@@ -52,7 +52,7 @@ pub fn restore(
     let own = keys.node_pubkey().to_string();
     if found.node_pubkey != own {
         return Err(format!(
-            "{} is of the virtual node {}, but the seed {} is that of {own}: take the seed of the cluster that made \
+            "{} is a backup of virtual node {}, but the seed {} belongs to {own}: use the seed of the cluster that made \
              the backup",
             backup.display(),
             found.node_pubkey,
@@ -61,7 +61,7 @@ pub fn restore(
     }
     if found.network != cluster.network.name() {
         return Err(format!(
-            "the backup is of network {}, the configuration of {}",
+            "the backup is for network {}, but cluster.network is {}",
             found.network,
             cluster.network.name()
         ));
@@ -82,10 +82,10 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &Restoration) ->
     let (header, cluster) = (&restoration.backup.header, &config.cluster);
     let mut text = format!(
         "restored entry {} of cluster {:?} into {} as replica {} of the new cluster {:?}\n\n\
-         1. Make sure that no replica of {:?} runs any more.\n\
+         1. Make sure that no replica of {:?} is still running.\n\
          2. muxd run --config {}\n\
-         3. muxcli --config {} status\n     HTLCs in doubt: {}; nothing is decided until LND has said how each of them ended.\n\
-         4. Add others under ids that the old cluster never had, as any new member, where ca.key is:\n     \
+         3. muxcli --config {} status\n     HTLCs in doubt: {}; no payment is decided until LND has reported the final resolution of each.\n\
+         4. On the machine that has ca.key, add more replicas with ids that the old cluster never used:\n     \
          muxd add-replica --dir DIR --id ID --like {}\n",
         header.at.index,
         header.label.cluster_name,
@@ -102,7 +102,7 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &Restoration) ->
     let _ = match (restoration.open, restoration.voided) {
         (_, voided) if voided > 0 => writeln!(
             text,
-            "\nCancelled invoices that were open: {voided}, each with an event that says so: what was paid after the backup is not \
+            "\nCancelled invoices that were open: {voided}, each with a cancel event. An invoice paid after the backup cannot be \
              paid again. Every replica of the new cluster must be muxd {} or later.",
             version_of(VOIDED)
         ),
@@ -115,9 +115,9 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &Restoration) ->
     };
     let _ = writeln!(
         text,
-        "\nNot in the backup, and not found by asking: invoices made and payments begun after {}. \
-         Compare with the front nodes' own records. Numbers (add, decision, settle, event) given after it are \
-         given again.",
+        "\nThe backup does not include invoices created or payments started after {}, and LND cannot supply them. \
+         Compare with the front nodes' own records. Indexes (add, decision, settle, event) assigned after that time will be \
+         reused.",
         format_ms(header.log_time_ms)
     );
     text + &revocation_warning(&restoration.backup.state)

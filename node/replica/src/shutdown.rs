@@ -1,13 +1,13 @@
-//! Ending in order: told to stop, hand over, leave; and no later than promised.
+//! Graceful shutdown: signal handlers and the time limits for the shutdown steps.
 
 use std::future::Future;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Waits for SIGTERM or SIGINT and says which.
+/// Returns a future that waits for SIGTERM or SIGINT and yields the signal's name.
 ///
 /// # Errors
-/// The operating system lets no handler be installed.
+/// The signal handler cannot be installed.
 pub fn on_signal() -> std::io::Result<impl Future<Output = &'static str>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -19,27 +19,31 @@ pub fn on_signal() -> std::io::Result<impl Future<Output = &'static str>> {
     })
 }
 
-/// SIGHUP, which would otherwise end the process.
+/// Installs a handler for SIGHUP, which would otherwise terminate the process.
 ///
 /// # Errors
-/// The operating system lets no handler be installed.
+/// The signal handler cannot be installed.
 pub fn on_hangup() -> std::io::Result<Signal> {
     signal(SignalKind::hangup())
 }
 
-/// From now on the process ends within `limit`, whatever hangs: a thread of its own does not depend on the
-/// runtime. Abrupt ends are safe, only slower for the others: nothing is acknowledged that is not durable.
+/// Starts a timer that exits the process after `limit`. The timer has its own thread, so it fires even if the runtime
+/// hangs. An abrupt exit is safe, because only durable writes are acknowledged; it only makes failover slower.
 pub fn arm_hard_limit(limit: Duration, exit_code: i32) {
     std::thread::spawn(move || {
         std::thread::sleep(limit);
-        tracing::error!(limit_ms = limit.as_millis(), "shutdown took too long: ending without order");
+        tracing::error!(limit_ms = limit.as_millis(), "graceful shutdown took too long: exiting immediately");
         std::process::exit(exit_code);
     });
 }
 
-/// Gives a step its time and goes on, finished or not.
+/// Runs a shutdown step for at most `limit`, and logs a warning if it times out.
 pub async fn step(name: &str, limit: Duration, step: impl Future<Output = ()>) {
     if tokio::time::timeout(limit, step).await.is_err() {
-        tracing::warn!(step = name, limit_ms = limit.as_millis(), "shutdown goes on without this step");
+        tracing::warn!(
+            step = name,
+            limit_ms = limit.as_millis(),
+            "shutdown step timed out: continuing without it"
+        );
     }
 }

@@ -1,11 +1,12 @@
-//! What a replica says about itself: logs, metrics, and the last words of a panic.
+//! A replica's log output, metrics, traces and panic handling.
 //!
-//! * [`init_logs`]: text or JSON lines on standard error, and spans for a collector.
-//! * [`install_metrics`]: the Prometheus recorder; [`Sampler`] keeps the gauges that follow from the state.
-//! * [`exit_on_panic`]: a panic anywhere is logged and ends the process: a replica that lost one of its
-//!   tasks must not go on pretending.
+//! * [`init_logs`] writes text or JSON lines to standard error and exports spans to a collector.
+//! * [`install_metrics`] installs the Prometheus recorder. [`Sampler`] updates the gauges that are derived from the
+//!   state.
+//! * [`exit_on_panic`] logs any panic and exits, because a replica that has lost a task must not keep running.
 //!
-//! Labels are bounded: states, codes, configured aliases. No hashes, no peers, never a secret.
+//! Labels have bounded cardinality: states, codes and configured aliases. They never contain hashes, peer keys or
+//! secrets.
 
 mod catalogue;
 mod certificates;
@@ -24,5 +25,5 @@ pub use sampler::Sampler;
 pub(crate) use sampler::invoices_by_state;
 pub use subscriber::{Telemetry, init_logs};
 
-/// Exit code of a replica that cannot go on (`EX_SOFTWARE` of sysexits.h).
+/// Exit code after a fatal error (`EX_SOFTWARE` in sysexits.h).
 pub const EXIT_FATAL: i32 = 70;

@@ -4,18 +4,18 @@ use mux_raft::clock::{Clock, SystemClock};
 use muxd_front_node::{Acquaintances, LndNet, TlsNet};
 use std::sync::Arc;
 
-/// What a replica meets besides consensus: front nodes, time, threads. Simulations bring their own.
+/// A replica's external dependencies other than consensus: front nodes, time and threads. Simulations supply their own.
 #[derive(Clone)]
 pub struct NodeWiring {
-    /// How front nodes are reached.
+    /// The transport to the front nodes.
     pub lnd: Arc<dyn LndNet>,
-    /// Which of them are known already.
+    /// The front nodes that have already been verified.
     pub met: Acquaintances,
-    /// How what blocks is run. Never waits for a network.
+    /// The executor for blocking work, which must never wait for the network.
     pub blocking: Blocking,
-    /// The wall clock that invoices are dated by.
+    /// The wall clock for invoice timestamps.
     pub clock: Arc<dyn Clock>,
-    /// How webhooks are delivered.
+    /// The setup for delivering webhooks.
     pub webhooks: webhook::Setup,
 }
 

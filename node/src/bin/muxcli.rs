@@ -1,4 +1,4 @@
-//! `muxcli`: see [`muxd::muxcli`].
+//! `muxcli`, the command-line client. See [`muxd::muxcli`].
 
 #[path = "../version.rs"]
 mod version;

@@ -1,6 +1,7 @@
-//! `muxd`: makes clusters and runs replicas. See [`muxd::cli`].
+//! `muxd` creates clusters and runs replicas. See [`muxd::cli`].
 //!
-//! Called `muxcli` it is that: the image has one program under both names, and is half as large.
+//! When invoked under the name `muxcli`, it runs the client instead. The container image ships one binary under both
+//! names, which halves its size.
 
 #[path = "../version.rs"]
 mod version;

@@ -15,152 +15,153 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Bytes of a description that BOLT 11 can carry.
+/// Maximum length of a BOLT 11 description, in bytes.
 pub const DESCRIPTION_BYTES_MAX: usize = 639;
 
-/// Longest expiry: a year.
+/// Maximum invoice expiry in seconds: one year.
 pub const EXPIRY_S_MAX: u64 = 365 * 24 * 3600;
 
-/// Expiry if the caller names none: BOLT 11's own default.
+/// Default invoice expiry in seconds, as in BOLT 11.
 pub const DEFAULT_EXPIRY_S: u64 = 3600;
 
-/// Blocks that the payer leaves for the last hop if the caller names no number.
+/// Default `min_final_cltv_expiry_delta`, in blocks.
 pub const DEFAULT_MIN_FINAL_CLTV: u16 = 80;
 
-/// From what LND takes itself, to what leaves payers room for a route.
+/// Allowed `min_final_cltv` values, in blocks. The minimum is LND's own; the maximum still leaves payers enough blocks
+/// for a route.
 pub const MIN_FINAL_CLTV_RANGE: RangeInclusive<u16> = 24..=1008;
 
-/// Blocks that the last two hops may take together. Payers' wallets that are built with LDK look for no route of more than
-/// that, unless they are told to.
+/// Maximum combined CLTV delta of the last two hops, in blocks. By default, LDK-based wallets do not use routes with a
+/// larger total.
 pub const PAYABLE_BLOCKS_MAX: u32 = 1008;
 
-/// Most hints: LND's limit. Three or four are what fits into a code that phones can scan.
+/// Maximum number of route hints (LND's limit). Only three or four fit into a QR code that phones can scan.
 pub const HINTS_MAX: usize = 20;
 
-/// All bitcoin there will ever be.
+/// Total bitcoin supply, in msat.
 const SUPPLY_MSAT: u64 = 21_000_000 * 100_000_000 * 1000;
 
-/// Whose preimage it is, and whether the cluster knows the invoice before it is paid.
+/// The source of an invoice's payment hash, and whether the cluster stores the invoice before it is paid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvoiceHash {
-    /// Our preimage; the invoice is put into the log before it is handed out.
+    /// The cluster derives the preimage. The invoice is written to the Raft log before it is returned.
     Stored,
-    /// Our preimage; the log hears of it with its first HTLC.
+    /// The cluster derives the preimage. The invoice reaches the Raft log only with its first HTLC.
     Stateless,
-    /// The caller's hash (hold invoice); put into the log.
+    /// A hold invoice for a hash that the client supplies. The invoice is written to the Raft log.
     Hold(PaymentHash),
 }
 
-/// What an invoice is for.
+/// The description of an invoice, as text or as a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvoiceDescription {
-    /// Text, at most [`DESCRIPTION_BYTES_MAX`] bytes, possibly none.
+    /// Text of at most [`DESCRIPTION_BYTES_MAX`] bytes. May be empty.
     Plain(String),
-    /// SHA-256 of a text that is found elsewhere.
+    /// SHA-256 of a description that the payer obtains separately.
     Hash([u8; 32]),
 }
 
-/// A way to the virtual node.
+/// A route hint: the hop from a front node to the virtual node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hint {
-    /// The front node.
+    /// Public key of the front node.
     pub node: NodePubkey,
-    /// Virtual scid, fee and expiry delta of the hop.
+    /// Virtual scid, fee and CLTV delta of the hop.
     pub policy: FrontNodePolicy,
 }
 
-/// An invoice to make.
+/// The parameters of a new invoice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvoiceSpec {
-    /// Whose hash.
+    /// Source of the payment hash.
     pub hash: InvoiceHash,
-    /// Zero: the payer chooses.
+    /// Amount in msat. Zero lets the payer choose.
     pub amount_msat: Msat,
-    /// What for.
+    /// Description that the payer sees.
     pub description: InvoiceDescription,
-    /// The same for the cluster alone. Not in hold invoices.
+    /// Label in the payment secret, readable only by the cluster. Ignored for hold invoices.
     pub label: Option<Label>,
-    /// How long it can be paid, from now; 1..=[`EXPIRY_S_MAX`].
+    /// Seconds from now until the invoice expires, in 1..=[`EXPIRY_S_MAX`].
     pub expiry_s: u64,
-    /// Within [`MIN_FINAL_CLTV_RANGE`].
+    /// Minimum CLTV delta of the final hop in blocks, within [`MIN_FINAL_CLTV_RANGE`].
     pub min_final_cltv: u16,
-    /// Where the payer may pay on the chain instead. The cluster does not watch it.
+    /// On-chain fallback address. The cluster does not watch it for payments.
     pub fallback: Option<FallbackAddress>,
-    /// Most preferred first; at least one, at most [`HINTS_MAX`], no node and no scid twice.
+    /// Route hints, most preferred first. There must be 1 to [`HINTS_MAX`], with no duplicate node or scid.
     pub hints: Vec<Hint>,
 }
 
-/// An invoice that was made. Nobody has stored it yet.
+/// A signed invoice that has not been stored yet.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuedInvoice {
-    /// The BOLT 11 text.
+    /// The BOLT 11 payment request.
     pub payment_request: String,
-    /// Its hash.
+    /// The payment hash.
     pub hash: PaymentHash,
-    /// Its payment secret.
+    /// The payment secret.
     pub secret: PaymentSecret,
-    /// What the secret says.
+    /// The terms encoded in the payment secret.
     pub terms: InvoiceTerms,
 }
 
 impl fmt::Debug for IssuedInvoice {
-    /// Without the text: it has the payment secret in it.
+    /// Omits the payment request, because it contains the payment secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "IssuedInvoice({}, {:?})", self.hash, self.terms)
     }
 }
 
-/// Why an invoice cannot be made. The caller asked for something impossible.
+/// The reason why an invoice cannot be created from the given parameters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvoiceError {
-    /// Below zero.
+    /// The amount is negative.
     #[error("the amount is negative: {0} msat")]
     NegativeAmount(i64),
-    /// More than can exist.
-    #[error("the amount is more than there are bitcoin: {0} msat")]
+    /// The amount exceeds 21 million bitcoin.
+    #[error("the amount exceeds the total bitcoin supply: {0} msat")]
     AmountTooLarge(u64),
-    /// Longer than [`DESCRIPTION_BYTES_MAX`].
-    #[error("the description has {0} bytes, at most 639 are possible: use a description hash")]
+    /// The description is longer than [`DESCRIPTION_BYTES_MAX`].
+    #[error("the description has {0} bytes, but the maximum is 639: use a description hash")]
     DescriptionTooLong(usize),
-    /// A character that ends texts in many programs.
-    #[error("the description has a NUL character at byte {0}: leave it out")]
+    /// The description contains NUL, which many programs treat as the end of a string.
+    #[error("the description has a NUL character at byte {0}: remove it")]
     NulInDescription(usize),
-    /// Zero, or longer than a year.
+    /// The expiry is zero or longer than a year.
     #[error("the expiry is {0} s: it must be from 1 s to a year (31536000 s)")]
     Expiry(u64),
-    /// Out of [`MIN_FINAL_CLTV_RANGE`].
+    /// `min_final_cltv` is outside [`MIN_FINAL_CLTV_RANGE`].
     #[error("min_final_cltv_expiry is {0}: it must be from 24 to 1008 blocks")]
     MinFinalCltv(u16),
-    /// Nobody could find the virtual node.
-    #[error("no front node can be announced: none is known, healthy and chosen")]
+    /// There are no route hints, so payers could not reach the virtual node.
+    #[error("no front node is available for a route hint: none is registered, healthy and selected")]
     NoHints,
-    /// More than [`HINTS_MAX`].
-    #[error("{0} route hints: at most 20 are possible")]
+    /// There are more than [`HINTS_MAX`] route hints.
+    #[error("{0} route hints: the maximum is 20")]
     TooManyHints(usize),
-    /// Payers drop such hints.
+    /// Two route hints share a node or scid. Payers drop such hints.
     #[error("front node {0} or its scid appears twice among the route hints")]
     DuplicateHint(NodePubkey),
-    /// Its public key is not one.
+    /// A route hint has an invalid public key.
     #[error("front node {0} has no valid public key")]
     InvalidHint(NodePubkey),
-    /// The clock is off by millennia.
-    #[error("the time {0} s since the epoch does not fit into an invoice")]
+    /// The timestamp is out of range, which means that the clock is wrong by millennia.
+    #[error("the Unix time {0} s is out of range for an invoice: check the system clock")]
     Timestamp(u64),
 }
 
-/// An amount as protobuf's signed integers give it.
+/// Converts a signed protobuf amount to [`Msat`].
 ///
 /// # Errors
-/// Negative ones, and ones above 21 million bitcoin.
+/// The amount is negative or above 21 million bitcoin.
 pub fn amount_msat(value: i64) -> Result<Msat, InvoiceError> {
     let value = u64::try_from(value).map_err(|_| InvoiceError::NegativeAmount(value))?;
     if value > SUPPLY_MSAT { Err(InvoiceError::AmountTooLarge(value)) } else { Ok(Msat(value)) }
 }
 
-/// Makes and signs an invoice. `now_s` is in seconds since the Unix epoch.
+/// Creates and signs an invoice. `now_s` is in seconds since the Unix epoch.
 ///
 /// # Errors
-/// [`InvoiceError`] says what is wrong with the request.
+/// [`InvoiceError`] if `spec` is invalid.
 pub fn create(
     keys: &ClusterKeys,
     network: Network,
@@ -272,7 +273,7 @@ fn sign(
     signed.map_err(|error| match error {
         CreationError::InvalidAmount => InvoiceError::AmountTooLarge(spec.amount_msat.0),
         CreationError::DescriptionTooLong => InvoiceError::DescriptionTooLong(0),
-        // Lengths of routes and deltas were checked; what is left is the time.
+        // Route lengths and CLTV deltas are already validated, so only the timestamp can be wrong.
         CreationError::TimestampOutOfBounds
         | CreationError::RouteTooLong
         | CreationError::MissingRouteHints

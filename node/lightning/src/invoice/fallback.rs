@@ -1,30 +1,30 @@
-//! The address on the chain that an invoice may name for payers who cannot pay it over Lightning.
+//! On-chain fallback addresses, which an invoice can include for payers that cannot pay over Lightning.
 
 use crate::keys::Network;
 use bitcoin::address::NetworkUnchecked;
 use bitcoin::{Address, WitnessProgram};
 use lightning_invoice::Fallback;
 
-/// An address as BOLT 11 carries it.
+/// An on-chain address in its BOLT 11 representation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FallbackAddress(pub(super) Fallback);
 
-/// Why a text is no address for an invoice. The caller has to correct it.
+/// The reason why a string is not a valid fallback address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FallbackError {
-    /// No address, or of a kind that invoices cannot name.
+    /// The string is not an address, or BOLT 11 does not support its address type.
     #[error("invalid fallback address: {0}")]
     Invalid(String),
-    /// Of another chain.
+    /// The address is for another network.
     #[error("fallback address is not for {0}")]
     OtherNetwork(Network),
 }
 
 impl FallbackAddress {
-    /// Reads an address of this network.
+    /// Parses an address for the given network.
     ///
     /// # Errors
-    /// [`FallbackError`]
+    /// [`FallbackError`] if the address is invalid or for another network.
     pub fn parse(network: Network, text: &str) -> Result<Self, FallbackError> {
         let address: Address<NetworkUnchecked> =
             text.parse().map_err(|error| FallbackError::Invalid(format!("{error}")))?;
@@ -42,7 +42,7 @@ impl FallbackAddress {
     }
 }
 
-/// The address as people write it. `None`: it is none of this program's kinds.
+/// Formats a fallback address in its usual text form. Returns `None` for an invalid witness program.
 #[must_use]
 pub fn fallback_text(network: Network, fallback: &Fallback) -> Option<String> {
     let chain = chain(network);
@@ -56,7 +56,8 @@ pub fn fallback_text(network: Network, fallback: &Fallback) -> Option<String> {
     Some(address.to_string())
 }
 
-/// Whose addresses count. Those of btcd's simnet have prefixes of their own, which nobody else reads.
+/// Returns the network whose address format applies. Simnet maps to regtest, because only btcd supports the simnet
+/// prefixes.
 fn chain(network: Network) -> bitcoin::Network {
     match network {
         Network::Mainnet => bitcoin::Network::Bitcoin,

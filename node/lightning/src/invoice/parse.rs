@@ -7,39 +7,40 @@ use lightning_invoice::{
 use mux_raft::machine::model::InvoiceTerms;
 use mux_raft::types::{PaymentHash, PaymentSecret};
 
-/// An invoice that this cluster made.
+/// A decoded invoice that this cluster issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnInvoice {
-    /// Its hash.
+    /// The payment hash.
     pub hash: PaymentHash,
-    /// Its payment secret.
+    /// The payment secret.
     pub secret: PaymentSecret,
-    /// What the secret says; this is what counts, not the text.
+    /// The terms encoded in the payment secret. They take precedence over the fields of the payment request.
     pub terms: InvoiceTerms,
-    /// Plain description, or empty.
+    /// The plain description. Empty if the invoice has a description hash.
     pub description: String,
-    /// Or its hash.
+    /// The description hash, if the invoice has one.
     pub description_hash: Option<[u8; 32]>,
 }
 
-/// Why a text is not an invoice of this cluster. The caller has to correct it.
+/// The reason why a string is not an invoice of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// Not BOLT 11.
+    /// The string is not a valid BOLT 11 payment request.
     #[error("not a payment request: {0}")]
     Malformed(String),
-    /// For another chain.
+    /// The invoice is for another network.
     #[error("the payment request is not for {0}")]
     OtherNetwork(Network),
-    /// Signed by somebody else.
-    #[error("the payment request was not made by this cluster")]
+    /// Another node signed the invoice.
+    #[error("the payment request was not issued by this cluster")]
     NotOurs,
-    /// Ours by signature, but its secret does not open: made with other keys, or not by [`super::create`].
-    #[error("the payment request's secret was not made by this cluster")]
+    /// The virtual node signed the invoice, but its payment secret is invalid: it was created with other keys, or not
+    /// by [`super::create`].
+    #[error("the payment request's secret was not issued by this cluster")]
     SecretNotOurs,
 }
 
-/// Whether two invoices of ours give the payer the same time and the same address on the chain.
+/// Returns whether two invoices of this cluster have the same expiry and fallback addresses.
 #[must_use]
 pub fn offers_alike(one: &str, other: &str) -> bool {
     let offer = |text: &str| {
@@ -59,16 +60,17 @@ fn read(text: &str) -> Result<Bolt11Invoice, ParseOrSemanticError> {
     text.parse()
 }
 
-/// Reads an invoice of ours. Upper case and a leading `lightning:` are fine.
+/// Parses an invoice that this cluster issued. Accepts upper case and a `lightning:` prefix.
 ///
 /// # Errors
-/// [`ParseError`]; also for invoices that expired long ago it is `Ok`: expiry is the log's to judge.
+/// [`ParseError`]. An expired invoice is not an error here, because the state machine checks expiry.
 pub fn parse(keys: &ClusterKeys, network: Network, text: &str) -> Result<OwnInvoice, ParseError> {
     let invoice = read(text).map_err(|error| ParseError::Malformed(format!("{error}")))?;
     if invoice.currency() != currency(network) {
         return Err(ParseError::OtherNetwork(network));
     }
-    // Decoding has verified the signature against this key: the payee field, or the recovered one.
+    // Decoding has already verified the signature against this key, which is either the payee field or recovered from
+    // the signature.
     if invoice.get_payee_pub_key() != *keys.node_public() {
         return Err(ParseError::NotOurs);
     }

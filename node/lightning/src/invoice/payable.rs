@@ -1,42 +1,45 @@
-//! Whether somebody can pay an invoice, before it is handed out.
+//! Checks that an invoice is payable before it is returned to the client.
 //!
-//! What is impossible is corrected where that is possible; what keeps some wallets away is told. Nobody learns of it otherwise:
-//! a payment that fails at its payer leaves no trace here.
+//! Parameters that make payment impossible are corrected where possible. Parameters that exclude some wallets produce a
+//! warning. The operator would not notice otherwise, because a payment that fails at the payer never reaches the
+//! cluster.
 
 use super::{Hint, InvoiceSpec, MIN_FINAL_CLTV_RANGE, PAYABLE_BLOCKS_MAX};
 use mux_raft::machine::model::{ACCEPT_SLACK_BLOCKS, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS};
 use mux_raft::types::Msat;
 use muxd_common::input::amount::format_amount;
 
-/// Somebody has to see the invoice, decide, and wait for a route.
+/// Shortest expiry without a warning, in seconds. The payer needs time to read the invoice, confirm it and find a
+/// route.
 const EXPIRY_S_MIN: u64 = 60;
 
 const MSAT_PER_SAT: u64 = 1_000;
 
-/// Up to this amount LND's payers pay as much again in fees, and above it the share below, unless they say otherwise. Other wallets
-/// pay less.
+/// Amount in msat up to which LND's default fee limit is 100%. Above it, the limit is `FEE_PERCENT_MAX`. Other wallets
+/// have lower limits.
 const FULL_FEE_UP_TO_MSAT: u64 = 1_000_000;
 const FEE_PERCENT_MAX: u64 = 5;
 
-/// By this one fees are judged where the payer chooses the amount.
+/// Amount in msat that the fee check assumes for an invoice without an amount.
 const USUAL_MSAT: u64 = 100_000_000;
 
 /// LND cancels an accepted hold invoice this many blocks before its HTLC expires (`invoices.holdexpirydelta`). This is the
 /// default up to LND 0.20; an application that assumes the 18 blocks of later versions acts earlier.
 pub const LND_HOLD_EXPIRY_DELTA: u32 = 12;
 
-/// What to do about [`dear_hop`].
-pub const FEE_REMEDY: &str = "use a smaller fee: fee_base_msat counts thousandths of a satoshi, fee_ppm millionths of the \
-                                     amount; 0 is the default of both";
+/// The suggested fix for a [`dear_hop`] warning.
+pub const FEE_REMEDY: &str = "use a smaller fee: fee_base_msat is in thousandths of a satoshi and fee_ppm in millionths of the \
+                                     amount; both default to 0";
 
-/// The fewest blocks that a payer may leave in the last two hops together, so that the HTLC is not refused on arrival. A few
-/// may be found while it is on its way.
+/// Returns the minimum combined CLTV delta of the last two hops at which an HTLC is not rejected on arrival. Allows for
+/// a few blocks being mined while the HTLC is in flight.
 pub fn blocks_needed(margin_blocks: u32) -> u32 {
     let needed = LND_INTERCEPT_DELTA.saturating_add(margin_blocks).saturating_add(ACCEPT_SLACK_BLOCKS);
     needed.saturating_add(MIN_FINAL_SLACK_BLOCKS.saturating_mul(2))
 }
 
-/// What is wrong with a hop that costs so much that payers' wallets find no route over it. 0 msat: the payer chooses.
+/// Returns a warning if a hop's fee exceeds the default fee limit of payers' wallets. An amount of 0 means that the
+/// payer chooses the amount.
 pub fn dear_hop(fee_base_msat: u32, fee_ppm: u32, amount_msat: Msat) -> Option<String> {
     let amount = if amount_msat.0 == 0 { USUAL_MSAT } else { amount_msat.0 };
     let share = u128::from(amount) * u128::from(fee_ppm) / 1_000_000;
@@ -44,7 +47,7 @@ pub fn dear_hop(fee_base_msat: u32, fee_ppm: u32, amount_msat: Msat) -> Option<S
     let most = if amount <= FULL_FEE_UP_TO_MSAT { amount } else { amount / 100 * FEE_PERCENT_MAX };
     (fee > most).then(|| {
         format!(
-            "the hop to this cluster costs {} for a payment of {}: hardly any wallet pays that",
+            "the hop to this cluster costs {} for a payment of {}: this exceeds the fee limit of most wallets",
             format_amount(fee),
             format_amount(amount)
         )
@@ -70,42 +73,45 @@ pub fn keep_hold_time(spec: &mut InvoiceSpec, margin_blocks: u32) -> Option<Stri
     ))
 }
 
-/// Corrects what nobody could pay, and says that and everything else that payers may stumble over. `margin_blocks`: the
-/// cluster's setting.
+/// Corrects parameters that would make the invoice unpayable. Returns a warning for each correction and for anything
+/// else that may stop some payers. `margin_blocks` is the cluster setting of that name.
 pub fn make_payable(spec: &mut InvoiceSpec, margin_blocks: u32) -> Vec<String> {
     let mut warnings = Vec::new();
     let deltas = spec.hints.iter().map(|hint| hint.policy.cltv_delta);
     let (least, most) = (deltas.clone().min().unwrap_or(0), deltas.max().unwrap_or(0));
     let wanted = spec.min_final_cltv;
     let needed = blocks_needed(margin_blocks).saturating_sub(least.into());
-    // What is out of range is refused, not corrected.
+    // Leave an out-of-range value unchanged, so that `create` rejects it.
     if MIN_FINAL_CLTV_RANGE.contains(&wanted) && u32::from(wanted) < needed {
         spec.min_final_cltv = u16::try_from(needed).unwrap_or(u16::MAX);
         warnings.push(format!(
-            "min_final_cltv is {needed} instead of {wanted} blocks: the hop to this cluster has only {least} (cltv_delta of a front \
-             node), and a payment that left fewer would be refused"
+            "min_final_cltv is {needed} instead of {wanted} blocks: a front node's cltv_delta is only {least}, so a payment \
+             with a lower min_final_cltv would be rejected"
         ));
     }
     let blocks = u32::from(spec.min_final_cltv) + u32::from(most);
     if blocks > PAYABLE_BLOCKS_MAX {
         warnings.push(format!(
-            "min_final_cltv and the cltv_delta of a front node are {blocks} blocks together: wallets that are built with LDK find no \
+            "min_final_cltv and the cltv_delta of a front node are {blocks} blocks together: LDK-based wallets do not use a \
              route above {PAYABLE_BLOCKS_MAX}"
         ));
     }
-    // Payers take the cheapest one that works.
+    // Warn only if every hint is too expensive, because payers use the cheapest route that works.
     let dear = |hint: &Hint| dear_hop(hint.policy.fee_base_msat, hint.policy.fee_ppm, spec.amount_msat);
     let dear: Option<Vec<String>> = spec.hints.iter().map(dear).collect();
     if let Some(wrong) = dear.and_then(|all| all.into_iter().next()) {
-        warnings.push(format!("{wrong} (fee_base_msat and fee_ppm of every front node that it names)"));
+        warnings.push(format!(
+            "{wrong} (check fee_base_msat and fee_ppm of every front node in the route hints)"
+        ));
     }
     if spec.expiry_s < EXPIRY_S_MIN {
-        warnings.push(format!("it expires after {} s: hardly anybody pays that fast", spec.expiry_s));
+        warnings.push(format!("the invoice expires after {} s: most payers need longer", spec.expiry_s));
     }
     if !spec.amount_msat.0.is_multiple_of(MSAT_PER_SAT) {
         let msat = spec.amount_msat.0;
-        warnings
-            .push(format!("{msat} msat are no whole number of satoshi: many wallets cannot pay fractions"));
+        warnings.push(format!(
+            "{msat} msat is not a whole number of satoshis: many wallets cannot pay fractions"
+        ));
     }
     warnings
 }

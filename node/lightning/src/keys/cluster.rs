@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use std::fmt;
 use zeroize::{Zeroize as _, Zeroizing};
 
-/// Names a seed without saying anything about it.
+/// A public identifier of a seed, which reveals nothing about the seed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint(pub [u8; 8]);
 
@@ -24,7 +24,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// Everything that is derived from a cluster's seed. Wiped from memory when dropped; never printed.
+/// The keys derived from a cluster's seed. They are zeroized on drop and never printed.
 #[derive(Clone)]
 pub struct ClusterKeys {
     node: SecretKey,
@@ -37,10 +37,10 @@ pub struct ClusterKeys {
 }
 
 impl ClusterKeys {
-    /// Derives the keys. The same seed gives the same keys for ever.
+    /// Derives the keys. The same seed always gives the same keys.
     #[must_use]
     pub fn derive(seed: &ClusterSeed) -> Self {
-        // The salt makes this derivation ours even if the seed is used elsewhere too.
+        // The salt separates this derivation from any other use of the same seed.
         let hkdf = Hkdf::<Sha256>::new(Some(b"replicated lightning multiplexer seed v1"), seed.bytes());
         let node = node_key(&hkdf);
         let mut fingerprint = [0; 8];
@@ -60,56 +60,56 @@ impl ClusterKeys {
         }
     }
 
-    /// The virtual node's private key: signs invoices, peels onions.
+    /// Returns the virtual node's private key, which signs invoices and decrypts onions.
     #[must_use]
     pub fn node_secret(&self) -> &SecretKey {
         &self.node
     }
 
-    /// The virtual node's key pair, for signing.
+    /// Returns the virtual node's key pair, for signing.
     #[must_use]
     pub fn node_keypair(&self) -> Keypair {
         Keypair::from_secret_key(SECP256K1, &self.node)
     }
 
-    /// The virtual node's public key.
+    /// Returns the virtual node's public key.
     #[must_use]
     pub fn node_public(&self) -> &PublicKey {
         &self.node_id
     }
 
-    /// The virtual node's public key as a word of the domain.
+    /// Returns the virtual node's public key as a [`NodePubkey`].
     #[must_use]
     pub fn node_pubkey(&self) -> NodePubkey {
         NodePubkey(self.node_id.serialize())
     }
 
-    /// Makes and opens payment secrets, and knows the preimages of own invoices.
+    /// Returns the codec that creates and verifies payment secrets and derives invoice preimages.
     #[must_use]
     pub fn secrets(&self) -> &SecretCodec {
         &self.codec
     }
 
-    /// Root key of the client API's macaroons.
+    /// Returns the root key of the client API's macaroons.
     #[must_use]
     pub fn macaroon_root(&self) -> &[u8; 32] {
         &self.macaroon_root
     }
 
-    /// What deliveries to a webhook are signed with. Ids are never used again, and so no key is.
+    /// Returns the key that signs a webhook's deliveries. Webhook ids are never reused, so each key is unique.
     #[must_use]
     pub fn webhook_key(&self, id: u64) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(hmac(&self.webhooks, &[&id.to_be_bytes()]))
     }
 
-    /// Names the seed. Replicas compare it before they talk.
+    /// Returns the seed's fingerprint. Replicas compare fingerprints when they connect.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 
-    /// The cluster's identity: the seed's fingerprint (8 bytes), then a hash of name and network. A
-    /// replica with another seed, name or network belongs to another cluster.
+    /// Returns the cluster id: the seed's fingerprint (8 bytes) followed by a hash of the name and network. A replica
+    /// with a different seed, name or network belongs to a different cluster.
     #[must_use]
     pub fn cluster_id(&self, name: &str, network: Network) -> [u8; 32] {
         let digest = Sha256::new()
@@ -125,9 +125,9 @@ impl ClusterKeys {
         id
     }
 
-    /// The virtual scid of a front node's policy: stable, never 0, its block height in
-    /// [`super::SCID_BLOCK_MIN`]..=[`super::SCID_BLOCK_MAX`], and not one that is `taken` (by another
-    /// front node, a former policy, or a real alias).
+    /// Derives the virtual scid for a front node's policy. The scid is deterministic, never 0, and has a block height
+    /// in [`super::SCID_BLOCK_MIN`]..=[`super::SCID_BLOCK_MAX`]. Skips scids that are `taken` (by another front node,
+    /// an earlier policy or a real alias).
     #[must_use]
     pub fn virtual_scid(&self, node: &NodePubkey, policy_version: u32, taken: &dyn Fn(u64) -> bool) -> u64 {
         scid::derive(&self.scid, node, policy_version, taken)
@@ -146,7 +146,7 @@ impl fmt::Debug for ClusterKeys {
     }
 }
 
-/// HMAC-SHA256 over the concatenation of the parts. Callers keep the parts unambiguous.
+/// Computes HMAC-SHA256 over the concatenated parts. The caller must ensure that the concatenation is unambiguous.
 pub(super) fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> [u8; 32] {
     let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
     for part in parts {
@@ -161,7 +161,7 @@ fn sub_key(hkdf: &Hkdf<Sha256>, label: &[u8]) -> Zeroizing<[u8; 32]> {
     key
 }
 
-/// Not every 32 bytes are a key (one in 2^127 is not): the next label is tried then.
+/// Derives the node key. Retries with the next label if the bytes are not a valid secp256k1 key (probability 2^-127).
 fn node_key(hkdf: &Hkdf<Sha256>) -> SecretKey {
     let mut attempt: u8 = 0;
     loop {
@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn derivation_never_changes() {
-        // Computed by another program from the labels: a different value here orphans every invoice ever
-        // issued.
+        // An independent program computed these values from the labels. Changing one would invalidate every issued
+        // invoice.
         let keys = keys(1);
         assert_eq!(
             keys.node_pubkey().to_string(),
@@ -198,7 +198,7 @@ mod tests {
             hex::encode(keys.macaroon_root()),
             "b95983abe95938b75c8a1bd18802f822530ebd911de76e3359c87f1dce7fce0e"
         );
-        // Receivers have it: it must outlive every upgrade.
+        // Webhook receivers store this key, so it must not change in an upgrade.
         assert_eq!(
             hex::encode(keys.webhook_key(1).as_slice()),
             "f3737e5486babfded1d2596892466965fd037f19953973bd412d6d6c4f25a5ab"

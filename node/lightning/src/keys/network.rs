@@ -1,29 +1,29 @@
 use std::{fmt, str::FromStr};
 
-/// The chain that the cluster's channels live on.
+/// The Bitcoin network that the cluster runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Network {
-    /// Real money.
+    /// Bitcoin mainnet.
     Mainnet,
-    /// The third test network.
+    /// Testnet3.
     Testnet,
-    /// The fourth; its invoices carry the third one's prefix.
+    /// Testnet4. Its invoices use the testnet3 prefix.
     Testnet4,
-    /// Test network with signed blocks.
+    /// Signet, the test network with signed blocks.
     Signet,
-    /// Local test chain.
+    /// Regtest, a local test chain.
     Regtest,
     /// btcd's local test chain.
     Simnet,
 }
 
-/// A name that is none of a network.
+/// The error for an unrecognized network name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown network {0:?}: one of mainnet, testnet, testnet4, signet, regtest, simnet")]
+#[error("unknown network {0:?}: use one of mainnet, testnet, testnet4, signet, regtest, simnet")]
 pub struct UnknownNetwork(pub String);
 
 impl Network {
-    /// Its name as LND's `GetInfo.chains[].network` says it.
+    /// Returns the name that LND reports in `GetInfo.chains[].network`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -46,7 +46,7 @@ impl fmt::Display for Network {
 impl FromStr for Network {
     type Err = UnknownNetwork;
 
-    /// In any case. The `bitcoin` tools say "bitcoin" or "main" where LND says "mainnet".
+    /// Parses a network name, ignoring case. Also accepts "bitcoin" and "main", which Bitcoin tools use for mainnet.
     fn from_str(text: &str) -> Result<Self, UnknownNetwork> {
         if ["bitcoin", "main"].iter().any(|name| name.eq_ignore_ascii_case(text.trim())) {
             return Ok(Self::Mainnet);

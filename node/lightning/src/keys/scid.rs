@@ -1,8 +1,8 @@
-//! Virtual short channel ids: the names of the hops from front nodes to the virtual node.
+//! Virtual short channel ids (scids), which identify the hops from the front nodes to the virtual node.
 //!
-//! Payers remember failures by scid and drop hints that share one, so each front node has its own for
-//! each policy. The block height keeps clear of 0 (read as "final hop"), of any channel that could exist
-//! for a century, and of the range that LND hands out as aliases (16,000,000 and up).
+//! Payers track failures by scid and drop route hints that share one, so each front node has a separate scid for each
+//! policy. The block height avoids 0 (which means "final hop"), the heights of real channels for the next century, and
+//! LND's alias range (16,000,000 and up).
 
 use super::cluster::hmac;
 use mux_raft::types::NodePubkey;
@@ -14,7 +14,7 @@ pub const SCID_BLOCK_MIN: u32 = 8_388_608;
 /// Highest block height of a virtual scid; LND's aliases begin at the next one.
 pub const SCID_BLOCK_MAX: u32 = 15_999_999;
 
-/// Whether a scid is in the range that virtual ones are taken from.
+/// Returns whether a scid is in the range of virtual scids.
 #[must_use]
 pub fn is_virtual_scid(scid: u64) -> bool {
     (u64::from(SCID_BLOCK_MIN)..=u64::from(SCID_BLOCK_MAX)).contains(&(scid >> 40))
@@ -40,8 +40,9 @@ pub(super) fn derive(
     }
 }
 
-/// A scid names one policy for ever, so another fee or delta needs another scid: its version follows from
-/// the policy, and every replica finds the same without asking.
+/// Returns the version number of a routing policy. A scid always refers to one policy, so a different fee or CLTV delta
+/// needs a different scid. The version is a hash of the policy, so all replicas compute the same value without
+/// coordination.
 #[must_use]
 pub fn policy_version(fee_base_msat: u32, fee_ppm: u32, cltv_delta: u16) -> u32 {
     let digest = sha2::Sha256::new()

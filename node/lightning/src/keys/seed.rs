@@ -11,69 +11,69 @@ use std::path::{Path, PathBuf};
 use std::{fmt, str::FromStr};
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
-/// Longest seed file that is read: 64 hexadecimal digits and some white space.
+/// Maximum number of bytes read from a seed file: enough for 64 hexadecimal digits and some whitespace.
 const SEED_FILE_BYTES_MAX: u64 = 256;
 
-/// The secret that makes a cluster this cluster. Wiped from memory when dropped.
+/// The root secret of a cluster. It is zeroized on drop.
 #[derive(Clone, ZeroizeOnDrop)]
 pub struct ClusterSeed([u8; 32]);
 
-/// Why there is no seed. All of these are for the operator to mend.
+/// The reason why a seed could not be loaded. Each case needs operator action.
 #[derive(Debug, thiserror::Error)]
 pub enum SeedError {
-    /// The file is not there, or cannot be read.
+    /// The file does not exist or cannot be read.
     #[error("cannot {action} the seed file {}: {source}", mask::path(.path))]
     Io {
-        /// "open", "read" …
+        /// The operation that failed, such as "open" or "read".
         action: &'static str,
-        /// The file.
+        /// Path of the seed file.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// It is a directory.
+    /// The path is a directory.
     #[error("the seed file {} is a directory: {}", mask::path(.0), NO_FILE_REMEDY)]
     Directory(PathBuf),
-    /// Every user can get at it.
+    /// The file is accessible to all users.
     #[error(
-        "the seed file {shown} has mode {mode:04o}, so that every user of this machine can read it, and whoever reads it can \
+        "the seed file {shown} has mode {mode:04o}, so every user of this machine can read it and use it to \
          spend the cluster's money: {remedy}",
         shown = mask::path(.path),
         remedy = closing(.path)
     )]
     Mode {
-        /// The file.
+        /// Path of the seed file.
         path: PathBuf,
-        /// Its permission bits.
+        /// Permission bits of the file.
         mode: u32,
     },
-    /// Not 32 bytes as text.
-    #[error("{0} holds no seed: that is 32 bytes in hexadecimal (64 digits) or Base64, and not all zero")]
+    /// The text does not encode a valid 32-byte seed.
+    #[error("{0} is not a valid seed: expected 32 bytes in hexadecimal (64 digits) or Base64, not all zero")]
     Format(String),
 }
 
 impl ClusterSeed {
-    /// A fresh seed.
+    /// Generates a random seed.
     pub fn generate(rng: &mut (impl CryptoRng + ?Sized)) -> Self {
         let mut bytes = [0; 32];
         rng.fill_bytes(&mut bytes);
         Self(bytes)
     }
 
-    /// From its bytes; for tests and for seeds that come from elsewhere than a file.
+    /// Creates a seed from raw bytes, for tests and for seeds that do not come from a file.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// Reads a seed file, in whichever form it was saved.
+    /// Reads a seed file in any supported encoding.
     ///
     /// # Errors
-    /// [`SeedError::Mode`] if others may read it; [`SeedError::Format`] if it is not a seed.
+    /// [`SeedError::Mode`] if all users can access the file; [`SeedError::Format`] if it does not contain a seed.
     pub fn load(path: &Path) -> Result<Self, SeedError> {
         let failed = |action| move |source| SeedError::Io { action, path: path.to_path_buf(), source };
         let file = fs::File::open(path).map_err(failed("open"))?;
-        // Of the open file, not of the path: what is checked is what is read.
+        // Check the open file instead of the path, so that the file cannot be replaced between the check and the read.
         let metadata = file.metadata().map_err(failed("examine"))?;
         if metadata.is_dir() {
             return Err(SeedError::Directory(path.to_path_buf()));
@@ -82,7 +82,7 @@ impl ClusterSeed {
         if is_open_to_all(mode) {
             return Err(SeedError::Mode { path: path.to_path_buf(), mode });
         }
-        // As large as it can get, so that no stale copy is left behind by a reallocation.
+        // Allocate the maximum size up front, so that a reallocation cannot leave a copy of the seed in memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(SEED_FILE_BYTES_MAX as usize + 1));
         file.take(SEED_FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(failed("read"))?;
         let text = text_file::text(&bytes).map(|text| Zeroizing::new(text.into_owned()));
@@ -90,14 +90,15 @@ impl ClusterSeed {
         seed.ok_or_else(|| SeedError::Format(format!("the seed file {}", mask::path(path))))
     }
 
-    /// The content of a seed file.
+    /// Returns the seed as it is written to a seed file.
     #[must_use]
     pub fn to_file_text(&self) -> Zeroizing<String> {
         let digits = Zeroizing::new(hex::encode(self.0));
         Zeroizing::new(format!("{}\n", *digits))
     }
 
-    /// The password of the backups that the chart makes: 64 hexadecimal digits. It opens them and nothing else.
+    /// Derives the password for the backups that the Helm chart creates: 64 hexadecimal digits. It is used for nothing
+    /// else.
     #[must_use]
     pub fn backup_key(&self) -> Zeroizing<String> {
         let (key, _) = Hkdf::<Sha256>::extract(Some(&self.0), b"mux backup");
@@ -114,11 +115,12 @@ impl FromStr for ClusterSeed {
 
     fn from_str(text: &str) -> Result<Self, SeedError> {
         let once = encoded::decode(text);
-        // Kubernetes shows a file in Base64, whatever it holds.
+        // Kubernetes displays Secrets in Base64, so a copied seed may be encoded twice.
         let twice = once.as_deref().and_then(|bytes| encoded::decode(std::str::from_utf8(bytes).ok()?));
         let mut decoded = [once, twice].into_iter().flatten();
         let seed = decoded.find_map(|bytes| <[u8; 32]>::try_from(bytes.as_slice()).ok());
-        // The digits themselves, or half of them: what was to be decoded twice was cut.
+        // Reject 32 bytes that are all hexadecimal digits: they are the first half of a doubly encoded seed that was
+        // truncated.
         let is_cut = |seed: &[u8; 32]| seed.iter().all(u8::is_ascii_hexdigit);
         let seed = seed.filter(|seed| *seed != [0; 32] && !is_cut(seed)).map(Self);
         seed.ok_or_else(|| SeedError::Format("this text".into()))
@@ -156,7 +158,8 @@ mod tests {
         assert_eq!(ClusterSeed::load(&path).unwrap().0, seed.0);
     }
 
-    /// HMAC-SHA256 with the seed as key, of "mux backup": another value would open no backup that is there.
+    /// The key is HMAC-SHA256 of "mux backup", keyed with the seed. A different value could not decrypt existing
+    /// backups.
     #[test]
     fn the_key_of_backups_never_changes() {
         let key = "c7e79a2eb0e402cdb3aa43e74b9e78b6de68b89c1773ae57b5f51defcb679f42";
@@ -174,7 +177,7 @@ mod tests {
         }
     }
 
-    /// Kubernetes gives it to the group of `fsGroup`, whoever owns it, and the pod cannot change that.
+    /// Kubernetes makes a mounted Secret readable by the `fsGroup` group, and the pod cannot change that.
     #[test]
     fn a_mounted_secret_is_taken_although_a_group_reads_it() {
         let (_folder, path) = scratch();

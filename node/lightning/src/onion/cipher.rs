@@ -9,21 +9,21 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
-/// A 32-byte secret, wiped when dropped.
+/// A 32-byte secret that is zeroized on drop.
 pub(super) type Secret = Zeroizing<[u8; 32]>;
 
-/// What a derived key is for ("Key Generation").
+/// The purpose of a derived key (BOLT 4, "Key Generation").
 #[derive(Clone, Copy)]
 pub(super) enum KeyType {
-    /// Stream that hides the hop payloads.
+    /// Key of the stream that encrypts the hop payloads.
     Rho,
-    /// HMAC over the onion.
+    /// Key of the onion's HMAC.
     Mu,
-    /// HMAC over a failure.
+    /// Key of a failure packet's HMAC.
     Um,
-    /// Stream that hides a failure.
+    /// Key of the stream that encrypts a failure packet.
     Ammag,
-    /// Stream that fills an onion's unused end; the payer's only.
+    /// Key of the stream that pads the unused end of an onion. Only the payer uses it.
     Pad,
 }
 
@@ -38,18 +38,18 @@ pub(super) fn derive(key_type: KeyType, secret: &[u8; 32]) -> Secret {
     Zeroizing::new(mac(label, &[secret]))
 }
 
-/// SHA-256 of the compressed ECDH point.
+/// Returns the SHA-256 of the compressed ECDH point.
 pub(super) fn shared_secret(public: &PublicKey, secret: &SecretKey) -> Secret {
     Zeroizing::new(ecdh::SharedSecret::new(public, secret).secret_bytes())
 }
 
-/// What the next hop's ephemeral key is multiplied by.
+/// Returns the factor that turns this hop's ephemeral key into the next hop's.
 pub(super) fn blinding_factor(ephemeral: &PublicKey, shared: &[u8; 32]) -> Secret {
     let digest = Sha256::new().chain_update(ephemeral.serialize()).chain_update(shared).finalize();
     Zeroizing::new(digest.into())
 }
 
-/// Exclusive-or with the key's stream (nonce of zeros: every key is used once).
+/// XORs `data` with the ChaCha20 stream for `key`. The nonce is zero because each key is used once.
 pub(super) fn xor_stream(key: &[u8; 32], data: &mut [u8]) {
     ChaCha20::new(key.into(), &[0; 12].into()).apply_keystream(data);
 }
@@ -58,7 +58,7 @@ pub(super) fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     hmac(key, parts).finalize().into_bytes().into()
 }
 
-/// Whether `expected` is the HMAC of the parts, in constant time.
+/// Checks in constant time whether `expected` is the HMAC of the parts.
 pub(super) fn mac_matches(key: &[u8], parts: &[&[u8]], expected: &[u8]) -> bool {
     mac(key, parts).as_slice().ct_eq(expected).into()
 }

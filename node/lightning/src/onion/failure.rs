@@ -4,43 +4,44 @@ use mux_raft::types::{BlockHeight, Msat};
 const PERM: u16 = 0x4000;
 const NODE: u16 = 0x2000;
 
-/// What the virtual node tells a payer (BOLT 4, "Failure Messages").
+/// A failure that the virtual node returns to a payer (BOLT 4, "Failure Messages").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureMessage {
-    /// Unknown hash, wrong secret, wrong amount, expired, paid, too few blocks: payers cannot tell which.
+    /// The hash is unknown, the secret or amount is wrong, the invoice is expired or paid, or the HTLC expires too
+    /// soon. The payer cannot distinguish these cases.
     IncorrectOrUnknownPaymentDetails {
         /// Amount of the HTLC.
         htlc_msat: Msat,
-        /// Our height; payers with a lower one wait.
+        /// The receiver's block height. A payer that is at a lower height waits to catch up.
         height: BlockHeight,
     },
     /// The rest of the payment did not arrive in time.
     MppTimeout,
-    /// The HTLC's expiry is below what the onion says.
+    /// The HTLC's CLTV expiry is below the value in the onion.
     FinalIncorrectCltvExpiry {
         /// Expiry of the HTLC.
         cltv_expiry: BlockHeight,
     },
-    /// The HTLC's amount is below what the onion says.
+    /// The HTLC's amount is below the value in the onion.
     FinalIncorrectHtlcAmount {
         /// Amount of the HTLC.
         htlc_msat: Msat,
     },
-    /// The payload cannot be understood.
+    /// The onion payload is invalid.
     InvalidOnionPayload {
-        /// Type of the offending record.
+        /// TLV type of the invalid record.
         tlv_type: u64,
-        /// Where it begins.
+        /// Byte offset of the invalid record.
         offset: u16,
     },
-    /// We are asked to forward, and have nobody to forward to.
+    /// The onion requests a forward, but the virtual node has no channels.
     UnknownNextPeer,
-    /// Something is wrong here, for now.
+    /// The node has a temporary problem.
     TemporaryNodeFailure,
 }
 
 impl FailureMessage {
-    /// BOLT 4's code with its flags.
+    /// Returns the BOLT 4 failure code, including its flags.
     #[must_use]
     pub fn code(&self) -> u16 {
         match self {
@@ -54,7 +55,7 @@ impl FailureMessage {
         }
     }
 
-    /// Code and data, as they are put into the packet. At most [`Self::BYTES_MAX`].
+    /// Encodes the failure code and data for the failure packet. The result has at most [`Self::BYTES_MAX`] bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.code().to_be_bytes().to_vec();
@@ -78,7 +79,7 @@ impl FailureMessage {
         out
     }
 
-    /// Longest encoding: code, amount and height.
+    /// Maximum encoded length in bytes: code, amount and height.
     pub const BYTES_MAX: usize = 2 + 8 + 4;
 }
 

@@ -2,14 +2,14 @@ use super::cipher::{self, KeyType, Secret};
 use super::failure::FailureMessage;
 use std::fmt;
 
-/// Length of a failure packet: HMAC, message and padding (256 together) with their lengths. LND's
-/// interceptor takes no other.
+/// Length of a failure packet in bytes: the HMAC, the message and padding (256 bytes together), and their two length
+/// fields. LND's interceptor accepts only this length.
 pub const FAILURE_PACKET_BYTES: usize = 32 + 2 + MESSAGE_AND_PAD_BYTES + 2;
 
 const MESSAGE_AND_PAD_BYTES: usize = 256;
 
-/// The secret shared with a payer: encrypts failures on their way back to it (BOLT 4, "Returning
-/// Errors"). Wiped when dropped; never printed.
+/// The secret shared with a payer, which encrypts the failures returned to that payer (BOLT 4, "Returning Errors"). It
+/// is zeroized on drop and never printed.
 #[derive(Clone)]
 pub struct FailureKey(Secret);
 
@@ -18,8 +18,7 @@ impl FailureKey {
         Self(shared)
     }
 
-    /// The failure packet of the hop that fails: `hmac ‖ len ‖ message ‖ padlen ‖ pad`, then this hop's
-    /// layer.
+    /// Builds the failing hop's packet, `hmac ‖ len ‖ message ‖ padlen ‖ pad`, and applies this hop's encryption layer.
     #[must_use]
     pub fn encrypt(&self, message: &FailureMessage) -> [u8; FAILURE_PACKET_BYTES] {
         let message = message.encode();
@@ -33,7 +32,7 @@ impl FailureKey {
         packet
     }
 
-    /// Adds (or takes off, which is the same) one hop's layer.
+    /// Adds or removes one hop's encryption layer. Both are the same XOR operation.
     pub fn wrap(&self, packet: &mut [u8]) {
         cipher::xor_stream(&cipher::derive(KeyType::Ammag, &self.0), packet);
     }
@@ -43,7 +42,7 @@ fn put(target: &mut [u8], at: usize, bytes: &[u8]) {
     target[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-/// At most 256.
+/// Encodes a length of at most 256 as two big-endian bytes.
 fn length(bytes: usize) -> [u8; 2] {
     let [.., high, low] = bytes.to_be_bytes();
     [high, low]

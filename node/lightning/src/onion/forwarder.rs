@@ -1,5 +1,5 @@
-//! The half of a node that forwards: what LND does with an onion and a failure before and after us. For
-//! simulations and tests.
+//! The forwarding node's side of BOLT 4: how LND processes an onion for the virtual node and the failure that comes
+//! back. Used only in simulations and tests.
 
 use super::failure_key::FailureKey;
 use super::packet::{Layer, ONION_PACKET_BYTES, PeelError};
@@ -8,32 +8,32 @@ use super::tlv::Records;
 use mux_raft::types::{BlockHeight, Msat, PaymentHash};
 use secp256k1::SecretKey;
 
-/// One layer taken off.
+/// The result of decrypting one onion layer.
 #[derive(Debug)]
 pub struct Hop {
-    /// This hop's payload without its length.
+    /// This hop's payload, without the length prefix.
     pub payload: Vec<u8>,
-    /// The packet for the next hop; `None` if there is none.
+    /// The packet for the next hop, or `None` at the final hop.
     pub next: Option<[u8; ONION_PACKET_BYTES]>,
-    /// Encrypts this hop's failures and wraps those from further on.
+    /// The key that encrypts this hop's failures and wraps failures from later hops.
     pub failure_key: FailureKey,
 }
 
-/// What a payer tells a forwarding hop.
+/// The onion payload for a forwarding hop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardPayload {
-    /// What to pass on.
+    /// Amount of the outgoing HTLC.
     pub amt_to_forward: Msat,
-    /// Expiry of what is passed on.
+    /// CLTV expiry of the outgoing HTLC.
     pub outgoing_cltv: BlockHeight,
-    /// Over which channel.
+    /// Short channel id of the outgoing channel.
     pub scid: u64,
 }
 
-/// Takes one layer off an onion.
+/// Decrypts one layer of an onion.
 ///
 /// # Errors
-/// As [`super::peel`]; a payload whose length makes no sense gives [`PeelError::Length`].
+/// The errors of [`super::peel`]. An invalid payload length gives [`PeelError::Length`].
 pub fn take_layer(secret: &SecretKey, hash: &PaymentHash, onion: &[u8]) -> Result<Hop, PeelError> {
     let layer = Layer::open(secret, &hash.0, onion)?;
     let frame = layer.frame().map_err(|_| PeelError::Length(onion.len()))?;
@@ -42,10 +42,10 @@ pub fn take_layer(secret: &SecretKey, hash: &PaymentHash, onion: &[u8]) -> Resul
 }
 
 impl Hop {
-    /// Reads the payload of a hop that forwards over a channel.
+    /// Parses the payload of a forwarding hop.
     ///
     /// # Errors
-    /// What BOLT 1 and BOLT 4 do not allow.
+    /// The payload violates BOLT 1 or BOLT 4.
     pub fn forward_payload(&self) -> Result<ForwardPayload, PayloadError> {
         let (mut amount, mut cltv, mut scid) = (None, None, None);
         let mut records = Records::new(&self.payload, 1);

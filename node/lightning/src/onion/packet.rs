@@ -5,49 +5,49 @@ use super::payload::{PayloadError, PayloadFault};
 use super::tlv::read_bigsize;
 use secp256k1::{PublicKey, SECP256K1, Scalar, SecretKey};
 
-/// Length of an onion packet.
+/// Length of an onion packet, in bytes.
 pub const ONION_PACKET_BYTES: usize = 1 + 33 + HOP_PAYLOADS_BYTES + HMAC_BYTES;
 
 pub(super) const HOP_PAYLOADS_BYTES: usize = 1300;
 pub(super) const HMAC_BYTES: usize = 32;
 
-/// Why an onion cannot be opened at all: there is no shared secret that a failure could be encrypted with,
-/// so the front node has to speak.
+/// The reason why an onion cannot be decrypted. There is then no shared secret to encrypt a failure with, so the front
+/// node must generate the failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeelError {
-    /// Not [`ONION_PACKET_BYTES`] long.
-    #[error("an onion of {0} bytes")]
+    /// The packet is not [`ONION_PACKET_BYTES`] long.
+    #[error("invalid onion length: {0} bytes")]
     Length(usize),
-    /// A version other than 0: `invalid_onion_version`.
-    #[error("onion version {0}")]
+    /// The version is not 0: `invalid_onion_version`.
+    #[error("unsupported onion version {0}")]
     Version(u8),
-    /// The ephemeral key is no point of the curve: `invalid_onion_key`.
+    /// The ephemeral key is not a valid curve point: `invalid_onion_key`.
     #[error("the onion's key is not valid")]
     Key,
-    /// Altered, or for another node or payment hash: `invalid_onion_hmac`.
+    /// The packet was altered, or is for another node or payment hash: `invalid_onion_hmac`.
     #[error("the onion's HMAC does not match")]
     Hmac,
 }
 
-/// A layer that was opened and found genuine.
+/// An onion layer that has been authenticated and decrypted.
 pub(super) struct Layer {
     pub(super) shared: Secret,
     ephemeral: PublicKey,
-    /// Decrypted hop payloads, with as much of the stream behind as the next packet is filled up with.
+    /// The decrypted hop payloads, followed by the keystream that pads the next packet.
     stream: Vec<u8>,
 }
 
-/// Where this hop's payload is in the stream.
+/// The location of this hop's payload in the decrypted stream.
 pub(super) struct Frame<'a> {
     pub(super) payload: &'a [u8],
-    /// Of the payload, in the decrypted stream.
+    /// Byte offset of the payload in the decrypted stream.
     pub(super) offset: usize,
     pub(super) next_hmac: &'a [u8],
 }
 
 impl Layer {
     pub(super) fn open(secret: &SecretKey, associated_data: &[u8], onion: &[u8]) -> Result<Self, PeelError> {
-        // The version before the length: another version may well have another length.
+        // Check the version first, because another version may have a different length.
         match onion.first() {
             None => return Err(PeelError::Length(0)),
             Some(0) => {}
@@ -70,13 +70,13 @@ impl Layer {
         Ok(Self { shared, ephemeral, stream })
     }
 
-    /// This hop's payload.
+    /// Locates this hop's payload.
     pub(super) fn frame(&self) -> Result<Frame<'_>, PayloadError> {
         let fault = |fault| PayloadError { tlv_type: 0, offset: 0, fault };
         let decrypted = &self.stream[..HOP_PAYLOADS_BYTES];
         let mut rest = decrypted;
         let length = read_bigsize(&mut rest).map_err(fault)?;
-        // 0 is the old fixed format, 1 is reserved.
+        // Length 0 marks the legacy fixed-size format, and 1 is reserved.
         if length < 2 {
             return Err(fault(PayloadFault::Length));
         }
@@ -87,8 +87,8 @@ impl Layer {
         Ok(Frame { payload, offset, next_hmac })
     }
 
-    /// The packet for the next hop, padded up to its full length; `None` for the last hop, and if the
-    /// payer chose its keys so that there is none (probability 2^-128).
+    /// Returns the packet for the next hop, padded to its full length. Returns `None` at the final hop, or if the next
+    /// ephemeral key is invalid (probability 2^-128).
     pub(super) fn next_packet(&self, frame: &Frame<'_>) -> Option<[u8; ONION_PACKET_BYTES]> {
         if frame.is_last() {
             return None;
@@ -103,13 +103,13 @@ impl Layer {
 }
 
 impl Frame<'_> {
-    /// An HMAC of zeros says that nobody comes after.
+    /// Returns whether this is the final hop, which an all-zero HMAC indicates.
     pub(super) fn is_last(&self) -> bool {
         self.next_hmac.iter().all(|byte| *byte == 0)
     }
 }
 
-/// `hop_payloads` and `hmac` must have their fixed lengths.
+/// Builds an onion packet. `hop_payloads` and `hmac` must have their fixed lengths.
 pub(super) fn assemble(ephemeral: &PublicKey, hop_payloads: &[u8], hmac: &[u8]) -> [u8; ONION_PACKET_BYTES] {
     let mut packet = [0; ONION_PACKET_BYTES];
     let (head, tail) = packet.split_at_mut(1 + 33);

@@ -1,5 +1,5 @@
-//! The payer's half of BOLT 4: makes onions, reads failures. For simulations and tests; nothing that a
-//! replica does needs it. Payloads are taken as they come, so that bad ones can be sent.
+//! The payer's side of BOLT 4: builds onions and decodes failures. Used only in simulations and tests. Payloads are not
+//! validated, so tests can send invalid ones.
 
 use super::cipher::{self, KeyType};
 use super::failure_key::FailureKey;
@@ -9,75 +9,75 @@ use mux_raft::types::{BlockHeight, Msat, PaymentHash, PaymentSecret};
 use secp256k1::{PublicKey, SECP256K1, Scalar, SecretKey};
 use zeroize::Zeroizing;
 
-/// An onion and what its payer keeps to read failures.
+/// An onion packet and the secrets that the payer needs to decode failures.
 #[derive(Clone, Debug)]
 pub struct Onion {
-    /// For the first hop.
+    /// The packet for the first hop.
     pub packet: [u8; ONION_PACKET_BYTES],
-    /// One for each hop, in order.
+    /// The shared secret of each hop, in route order.
     pub shared_secrets: Vec<[u8; 32]>,
 }
 
-/// Why there is no onion.
+/// The reason why an onion cannot be built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OnionError {
-    /// No hops, or more payload than fits.
+    /// The route is empty, or its payloads are too large.
     #[error("the route does not fit into an onion")]
     DoesNotFit,
-    /// A key of the derivation does not exist (probability 2^-128).
+    /// A derived ephemeral key is invalid (probability 2^-128).
     #[error("session key cannot be used")]
     SessionKey,
 }
 
-/// A failure as its payer reads it.
+/// A failure that the payer has decrypted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedFailure {
-    /// Which hop of the route sent it, from 0.
+    /// Zero-based index of the hop that sent the failure.
     pub source_index: usize,
-    /// BOLT 4's code with its flags.
+    /// The BOLT 4 failure code, including its flags.
     pub code: u16,
-    /// What follows the code.
+    /// The failure data that follows the code.
     pub data: Vec<u8>,
 }
 
-/// Collects a payload's records. They are written in the order they are added, right or wrong.
+/// Builds a hop payload. Records are written in the order in which they are added, even if that order is invalid.
 #[derive(Clone, Debug, Default)]
 pub struct PayloadBuilder(Vec<u8>);
 
 impl PayloadBuilder {
-    /// Amount and expiry, which every payload has.
+    /// Starts a payload with the required amount and CLTV expiry.
     #[must_use]
     pub fn new(amount: Msat, cltv: BlockHeight) -> Self {
         Self::default().record(2, &truncated_bytes(amount.0)).record(4, &truncated_bytes(u64::from(cltv)))
     }
 
-    /// For a hop that forwards: over which channel.
+    /// Adds the outgoing channel of a forwarding hop.
     #[must_use]
     pub fn scid(self, scid: u64) -> Self {
         self.record(6, &scid.to_be_bytes())
     }
 
-    /// For the last hop: secret and total.
+    /// Adds the payment secret and total amount for the final hop.
     #[must_use]
     pub fn payment_data(self, secret: &PaymentSecret, total: Msat) -> Self {
         self.record(8, &[secret.0.as_slice(), &truncated_bytes(total.0)].concat())
     }
 
-    /// Any record.
+    /// Adds an arbitrary record.
     #[must_use]
     pub fn record(mut self, tlv_type: u64, value: &[u8]) -> Self {
         write_record(&mut self.0, tlv_type, value);
         self
     }
 
-    /// The payload with its length in front, as [`build_onion`] takes it.
+    /// Returns the length-prefixed payload that [`build_onion`] expects.
     #[must_use]
     pub fn framed(self) -> Vec<u8> {
         frame(&self.0)
     }
 }
 
-/// Puts its length in front of a payload.
+/// Prefixes a payload with its length.
 #[must_use]
 pub fn frame(payload: &[u8]) -> Vec<u8> {
     let mut framed = Vec::with_capacity(payload.len() + 3);
@@ -86,10 +86,10 @@ pub fn frame(payload: &[u8]) -> Vec<u8> {
     framed
 }
 
-/// Makes the onion for a route of (key, payload with its length in front).
+/// Builds the onion for a route. Each hop is a public key and a length-prefixed payload.
 ///
 /// # Errors
-/// [`OnionError::DoesNotFit`] for an empty or too long route.
+/// [`OnionError::DoesNotFit`] if the route is empty or too long.
 pub fn build_onion(
     session_key: &SecretKey,
     hops: &[(PublicKey, Vec<u8>)],
@@ -121,10 +121,10 @@ pub fn build_onion(
     Ok(Onion { packet, shared_secrets })
 }
 
-/// The secrets that a payer shares with each hop.
+/// Derives the secret that the payer shares with each hop.
 ///
 /// # Errors
-/// [`OnionError::SessionKey`], practically never.
+/// [`OnionError::SessionKey`], with negligible probability.
 pub fn shared_secrets<'a>(
     session_key: &SecretKey,
     route: impl IntoIterator<Item = &'a PublicKey>,
@@ -141,8 +141,8 @@ pub fn shared_secrets<'a>(
     Ok(secrets)
 }
 
-/// Takes the hops' layers off a failure packet, one by one, until its HMAC says whose it is. `None` if it
-/// is nobody's, or says nothing.
+/// Removes the layers of a failure packet one by one until the HMAC identifies the source hop. Returns `None` if no hop
+/// matches or the message is malformed.
 #[must_use]
 pub fn read_failure(shared_secrets: &[[u8; 32]], packet: &[u8]) -> Option<ReceivedFailure> {
     let mut packet = packet.to_vec();
@@ -160,7 +160,8 @@ pub fn read_failure(shared_secrets: &[[u8; 32]], packet: &[u8]) -> Option<Receiv
     None
 }
 
-/// What the last hop will see behind its payload: what every hop before it shifted in.
+/// Computes the BOLT 4 filler: the padding that the forwarding hops append and that the final hop sees after its
+/// payload.
 fn filler(hops: &[(PublicKey, Vec<u8>)], shared_secrets: &[[u8; 32]]) -> Vec<u8> {
     let mut filler: Vec<u8> = Vec::new();
     let forwarding = hops.len().saturating_sub(1);

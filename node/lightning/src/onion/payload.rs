@@ -1,4 +1,4 @@
-//! The payload that a payer leaves for the last hop.
+//! The onion payload for the final hop.
 
 use super::tlv::{Record, Records, truncated};
 use mux_raft::types::{BlockHeight, Msat, PaymentSecret};
@@ -10,74 +10,74 @@ const AMP: u64 = 14;
 const PAYMENT_METADATA: u64 = 16;
 const KEYSEND_PREIMAGE: u64 = 5_482_373_484;
 
-/// Types from here on are anybody's to use.
+/// First TLV type of the custom record range.
 const CUSTOM_TYPES_FROM: u64 = 65_536;
 
-/// What the onion says to the last hop.
+/// The decoded onion payload for the final hop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinalPayload {
-    /// `amt_to_forward`: the least that this HTLC shall bring.
+    /// `amt_to_forward`: the minimum amount of this HTLC.
     pub amt_to_forward: Msat,
-    /// `outgoing_cltv_value`: the lowest expiry that this HTLC shall have.
+    /// `outgoing_cltv_value`: the minimum CLTV expiry of this HTLC.
     pub outgoing_cltv: BlockHeight,
-    /// Secret and total; every payment to an invoice of ours has it.
+    /// The payment secret and total amount. Required for every invoice of this cluster.
     pub payment_data: Option<PaymentData>,
-    /// Echo of the invoice's metadata; ours have none.
+    /// The invoice's payment metadata, echoed by the payer. This cluster's invoices have none.
     pub payment_metadata: Option<Vec<u8>>,
-    /// The payer brings the preimage along (spontaneous payment).
+    /// Whether the payload contains a keysend preimage (a spontaneous payment).
     pub has_keysend_preimage: bool,
-    /// A part of an atomic multi-path payment.
+    /// Whether the HTLC is part of an atomic multi-path (AMP) payment.
     pub has_amp: bool,
-    /// Odd records of other types.
+    /// Custom records with odd types.
     pub custom: Vec<(u64, Vec<u8>)>,
 }
 
 /// BOLT 4 `payment_data`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PaymentData {
-    /// From the invoice, if it is genuine.
+    /// The payment secret that the payer sent, not yet verified.
     pub secret: PaymentSecret,
-    /// Sum of all parts, as the payer says.
+    /// The total amount of all parts, as stated by the payer.
     pub total_msat: Msat,
 }
 
 /// A payload that BOLT 1 or BOLT 4 does not allow: `invalid_onion_payload`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("onion payload: {fault}, type {tlv_type} at offset {offset}")]
+#[error("invalid onion payload: {fault}, type {tlv_type} at offset {offset}")]
 pub struct PayloadError {
-    /// Type of the offending record, 0 if it has none.
+    /// TLV type of the invalid record, or 0 if the type is unknown.
     pub tlv_type: u64,
-    /// Offset in the decrypted hop payloads at which it begins (the length prefix is at 0).
+    /// Byte offset of the record in the decrypted hop payloads. The length prefix is at offset 0.
     pub offset: u16,
-    /// What is wrong.
+    /// The kind of violation.
     pub fault: PayloadFault,
 }
 
-/// What is wrong with a payload.
+/// The ways in which a payload can be invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadFault {
-    /// Something ends too early, or says that it is longer than what is there.
+    /// The data is truncated, or a length field exceeds the remaining data.
     #[error("wrong length")]
     Length,
-    /// A BigSize that is not in its shortest form.
+    /// A BigSize integer is not minimally encoded.
     #[error("integer not minimally encoded")]
     Encoding,
-    /// Types must increase strictly.
+    /// The record types are not strictly increasing.
     #[error("types out of order")]
     Order,
-    /// An even type that we do not know, or not at this place.
+    /// An even (required) type is unknown, or not allowed for this hop.
     #[error("required record not understood")]
     UnknownEven,
-    /// The value is not of its type's form.
+    /// A value does not have the format that its type requires.
     #[error("malformed value")]
     Value,
-    /// A record that must be there is not.
+    /// A required record is missing.
     #[error("record missing")]
     Missing,
 }
 
 impl FinalPayload {
-    /// Reads a payload. `base` is its offset in the decrypted hop payloads.
+    /// Parses a payload. `base` is its offset in the decrypted hop payloads.
     pub(super) fn parse(payload: &[u8], base: usize) -> Result<Self, PayloadError> {
         let mut amt_to_forward = None;
         let mut outgoing_cltv = None;
@@ -99,7 +99,8 @@ impl FinalPayload {
                 AMP => read.has_amp = true,
                 PAYMENT_METADATA => read.payment_metadata = Some(record.value.to_vec()),
                 KEYSEND_PREIMAGE => read.has_keysend_preimage = true,
-                // Blinded paths (10, 12, 18) are among these: the virtual node never hands one out.
+                // This also rejects the blinded path records (10, 12, 18), because the virtual node never issues a
+                // blinded path.
                 even if even % 2 == 0 => return Err(record.error(PayloadFault::UnknownEven)),
                 custom if custom >= CUSTOM_TYPES_FROM => {
                     read.custom.push((custom, record.value.to_vec()));

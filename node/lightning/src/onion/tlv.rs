@@ -1,12 +1,12 @@
-//! TLV streams, strictly as BOLT 1 has them.
+//! Strict parsing and encoding of BOLT 1 TLV streams.
 
 use super::payload::{PayloadError, PayloadFault};
 
-/// One record.
+/// A TLV record.
 pub(super) struct Record<'a> {
     pub(super) tlv_type: u64,
     pub(super) value: &'a [u8],
-    /// Of the record's first byte, as failures report it.
+    /// Offset of the record's first byte, as reported in failure messages.
     pub(super) offset: u16,
 }
 
@@ -15,22 +15,22 @@ impl Record<'_> {
         PayloadError { tlv_type: self.tlv_type, offset: self.offset, fault }
     }
 
-    /// A truncated integer of at most `size` bytes that is the whole value.
+    /// Parses the whole value as a truncated integer of at most `size` bytes.
     pub(super) fn truncated(&self, size: usize) -> Result<u64, PayloadError> {
         truncated(self.value, size).ok_or_else(|| self.error(PayloadFault::Value))
     }
 }
 
-/// Reads records one by one: types strictly increasing, everything minimally encoded.
+/// A reader of TLV records that requires strictly increasing types and minimal encodings.
 pub(super) struct Records<'a> {
     rest: &'a [u8],
-    /// Of the end of the stream.
+    /// Offset of the end of the stream.
     end: usize,
     last_type: Option<u64>,
 }
 
 impl<'a> Records<'a> {
-    /// `base` is the offset of the stream's first byte.
+    /// Creates a reader. `base` is the offset of the stream's first byte.
     pub(super) fn new(stream: &'a [u8], base: usize) -> Self {
         Self { rest: stream, end: base.saturating_add(stream.len()), last_type: None }
     }
@@ -58,7 +58,7 @@ impl<'a> Records<'a> {
     }
 }
 
-/// A minimally encoded BigSize, taken off the front.
+/// Reads a minimally encoded BigSize and advances `input` past it.
 pub(super) fn read_bigsize(input: &mut &[u8]) -> Result<u64, PayloadFault> {
     let (first, rest) = input.split_first().ok_or(PayloadFault::Length)?;
     let (size, least) = match first {
@@ -109,17 +109,17 @@ pub(super) fn write_record(out: &mut Vec<u8>, tlv_type: u64, value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// The bytes of a truncated integer: big-endian without leading zeros.
+/// Encodes a truncated integer: big-endian without leading zeros.
 pub(super) fn truncated_bytes(value: u64) -> Vec<u8> {
     value.to_be_bytes().into_iter().skip_while(|byte| *byte == 0).collect()
 }
 
-/// A truncated integer: at most `size` bytes, no leading zeros, empty for 0.
+/// Parses a truncated integer: at most `size` bytes, no leading zeros, empty for 0.
 pub(super) fn truncated(bytes: &[u8], size: usize) -> Option<u64> {
     (bytes.len() <= size.min(8) && bytes.first() != Some(&0)).then(|| big_endian(bytes))
 }
 
-/// At most eight bytes.
+/// Decodes a big-endian integer of at most eight bytes.
 fn big_endian(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |value, byte| value << 8 | u64::from(*byte))
 }

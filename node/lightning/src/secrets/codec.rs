@@ -11,15 +11,16 @@ use zeroize::Zeroizing;
 type Key = Zeroizing<[u8; 32]>;
 type Packed = Zeroizing<[u8; 16]>;
 
-/// Enough that no secret without a label seems to have a known one. The other 9 bytes of the IV are random: enough to keep apart
-/// invoices of the same second and amount.
+/// Length of a label in bytes: long enough that an unlabelled secret does not match a known label by chance. The other
+/// 9 bytes of the IV are random, which is enough to distinguish invoices with the same expiry second and amount.
 const LABEL_BYTES: usize = 7;
 
-/// What an invoice was made for, in its secret: the cluster knows it again without having stored anything.
+/// A tag in the payment secret that identifies an invoice's purpose, such as a Lightning address, without any stored
+/// state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Label([u8; LABEL_BYTES]);
 
-/// Makes and opens payment secrets. Holds three independent keys; wiped from memory when dropped.
+/// Creates and verifies payment secrets. Holds three independent keys, which are zeroized on drop.
 #[derive(Clone)]
 pub struct SecretCodec {
     preimage: Key,
@@ -28,14 +29,15 @@ pub struct SecretCodec {
 }
 
 impl SecretCodec {
+    /// Creates a codec from its three independent keys.
     pub fn new(preimage: Key, encryption: Key, authentication: Key) -> Self {
         Self { preimage, encryption, authentication }
     }
 
-    /// A new secret with its own hash, for a stored or stateless invoice.
+    /// Issues a new secret and the hash derived from it, for a stored or stateless invoice.
     ///
     /// # Errors
-    /// Terms that no secret can say, and hold invoices: those are for a caller's hash.
+    /// The terms do not fit into a secret, or they are for a hold invoice (use [`Self::issue_for_hash`]).
     pub fn issue(
         &self,
         terms: &InvoiceTerms,
@@ -44,10 +46,10 @@ impl SecretCodec {
         self.issue_labelled(terms, None, rng)
     }
 
-    /// The same, for something that [`Self::label_of`] tells again.
+    /// Issues a secret like [`Self::issue`], with an optional label that [`Self::label_of`] can recover.
     ///
     /// # Errors
-    /// As above.
+    /// The errors of [`Self::issue`].
     pub fn issue_labelled(
         &self,
         terms: &InvoiceTerms,
@@ -69,10 +71,10 @@ impl SecretCodec {
         Ok((secret, hash))
     }
 
-    /// The secret of a hold invoice for a caller's hash. The same terms and hash give the same secret.
+    /// Issues the secret of a hold invoice for a client-supplied hash. The same terms and hash give the same secret.
     ///
     /// # Errors
-    /// Terms that no secret can say, and other kinds of invoices.
+    /// The terms do not fit into a secret, or they are not for a hold invoice.
     pub fn issue_for_hash(
         &self,
         terms: &InvoiceTerms,
@@ -85,12 +87,12 @@ impl SecretCodec {
         Ok(self.seal(&self.external_iv(&packed, hash), &packed))
     }
 
-    /// What a secret says, if it is genuine and belongs to this hash; else `None`, whatever is wrong.
+    /// Returns the terms in a secret if the secret is valid for this hash. Returns `None` for every kind of error.
     #[must_use]
     pub fn open(&self, hash: &PaymentHash, secret: &PaymentSecret) -> Option<InvoiceTerms> {
         let packed = self.packed_terms(secret);
         let terms = unpack(&packed);
-        // Both ways are always computed, and the answer is picked at the very end.
+        // Always compute both checks and select the result last, so that timing does not reveal the kind.
         let own = self.own_preimage(secret).payment_hash().0.ct_eq(&hash.0);
         let external = self.external_iv(&packed, hash).ct_eq(&secret.0[..16]);
         let is_external = Choice::from(u8::from(terms.is_some_and(|t| t.kind == InvoiceKind::Hold)));
@@ -98,15 +100,15 @@ impl SecretCodec {
         terms.filter(|_| genuine.into())
     }
 
-    /// The preimage of an own invoice; `None` if the secret is not genuine for this hash, or the hash is a
-    /// caller's. Only to be asked for once the settle decision is committed and applied.
+    /// Returns the preimage of a stored or stateless invoice. Returns `None` for a hold invoice, or if the secret is
+    /// not valid for this hash. Call this only after the settle decision is committed and applied.
     #[must_use]
     pub fn preimage(&self, hash: &PaymentHash, secret: &PaymentSecret) -> Option<Preimage> {
         let terms = self.open(hash, secret)?;
         (terms.kind != InvoiceKind::Hold).then(|| self.own_preimage(secret))
     }
 
-    /// Of a text. Without the cluster's seed nobody finds another text that has the same.
+    /// Derives the label for a string. Finding another string with the same label requires the cluster seed.
     #[must_use]
     pub fn label(&self, text: &str) -> Label {
         let mut label = Label([0; LABEL_BYTES]);
@@ -115,7 +117,7 @@ impl SecretCodec {
         label
     }
 
-    /// What a genuine secret of an own invoice was labelled with. Of one without a label it is nobody's.
+    /// Returns the label in a valid secret of a stored or stateless invoice. An unlabelled secret gives a random label.
     #[must_use]
     pub fn label_of(&self, secret: &PaymentSecret) -> Label {
         let (random, end) = secret.0[..16].split_at(16 - LABEL_BYTES);
@@ -124,8 +126,8 @@ impl SecretCodec {
         self.mask(random, masked)
     }
 
-    /// The hash of an own invoice with this secret. For a secret that is not the cluster's it is nobody's; `None` for one that says
-    /// that the hash is a caller's.
+    /// Returns the payment hash that is derived from this secret, or `None` if the secret is for a hold invoice. A
+    /// secret that the cluster did not issue gives a hash that matches no invoice.
     #[must_use]
     pub fn own_hash(&self, secret: &PaymentSecret) -> Option<PaymentHash> {
         let is_external =
@@ -133,8 +135,8 @@ impl SecretCodec {
         (!is_external).then(|| self.own_preimage(secret).payment_hash())
     }
 
-    /// A caller's preimage as the log keeps it before the decision: without the cluster's seed it is worth nothing, in data
-    /// directories and backups alike.
+    /// Encrypts a client's preimage for storage in the Raft log before the settle decision. Without the cluster seed,
+    /// the result is useless to a reader of data directories or backups.
     #[must_use]
     pub fn seal_preimage(&self, hash: &PaymentHash, preimage: &Preimage) -> Preimage {
         let pad = mac(&self.encryption, &[b"caller's preimage v1", &hash.0]);
@@ -143,19 +145,19 @@ impl SecretCodec {
         sealed
     }
 
-    /// The preimage of a hold invoice from what the log has: sealed, or plain if it came with the settle. Only to be asked for once
-    /// the settle decision is committed and applied.
+    /// Recovers a hold invoice's preimage from the value in the Raft log. That value is encrypted, or in plaintext if
+    /// it arrived with the settle request. Call this only after the settle decision is committed and applied.
     #[must_use]
     pub fn open_preimage(&self, hash: &PaymentHash, kept: &Preimage) -> Preimage {
         if kept.payment_hash() == *hash { kept.clone() } else { self.seal_preimage(hash, kept) }
     }
 
     fn own_preimage(&self, secret: &PaymentSecret) -> Preimage {
-        // Over the ciphertext: one to one with the terms, so it binds them just as well.
+        // The ciphertext maps one-to-one to the terms, so an HMAC of the ciphertext binds the terms too.
         Preimage(*mac(&self.preimage, &[b"own preimage v1", &secret.0]))
     }
 
-    /// There and back.
+    /// Masks or unmasks a label. Both are the same XOR operation.
     fn mask(&self, random: &[u8], mut label: Label) -> Label {
         let pad = mac(&self.encryption, &[b"label pad v1", random]);
         label.0.iter_mut().zip(pad.iter()).for_each(|(byte, pad)| *byte ^= pad);
@@ -189,8 +191,8 @@ impl SecretCodec {
         packed
     }
 
-    /// One-time pad for an IV. HMAC is the pseudo-random function here because the IV is longer than a
-    /// stream cipher's nonce; only 16 bytes are needed.
+    /// Returns the one-time pad for an IV. Uses HMAC as the pseudo-random function because the IV is longer than a
+    /// stream cipher's nonce. Only 16 bytes are needed.
     fn pad(&self, iv: &[u8]) -> Key {
         mac(&self.encryption, &[b"terms pad v1", iv])
     }
@@ -239,8 +241,7 @@ mod tests {
         }
     }
 
-    /// A secret that says "hold" must be genuine as a hold invoice's, and the other way round, even if the
-    /// other kind's check would pass.
+    /// A secret must pass the check for the kind in its terms. Passing the other kind's check is not enough.
     #[test]
     fn the_kind_decides_which_check_counts() {
         let codec = SecretCodec::new([1; 32].into(), [2; 32].into(), [3; 32].into());

@@ -1,38 +1,40 @@
-//! The 16 bytes that terms are packed into.
+//! The 16-byte encoding of invoice terms.
 
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_raft::types::Msat;
 use zeroize::Zeroizing;
 
-/// Greatest amount that fits: 61 bits.
+/// Maximum amount that a payment secret can encode, in msat (61 bits).
 pub const SECRET_AMOUNT_MSAT_MAX: u64 = (1 << AMOUNT_BITS) - 1;
 
-/// Latest expiry that fits, in seconds since the Unix epoch: 40 bits.
+/// Latest expiry that a payment secret can encode, in seconds since the Unix epoch (40 bits).
 pub const EXPIRY_S_MAX: u64 = (1 << 40) - 1;
 
-/// Generation of the keys that new secrets are made with, and the only one that is understood yet.
+/// The key generation that new secrets use. No other generation is supported yet.
 pub const KEY_EPOCH: u8 = 0;
 
 const AMOUNT_BITS: u32 = 61;
 
-/// Terms that no secret can say. The caller asked for something impossible.
+/// The reason why invoice terms cannot be encoded in a payment secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TermsError {
-    /// Beyond [`SECRET_AMOUNT_MSAT_MAX`].
+    /// The amount exceeds [`SECRET_AMOUNT_MSAT_MAX`].
     #[error("an amount of {0} msat does not fit into a payment secret")]
     Amount(u64),
-    /// Beyond [`EXPIRY_S_MAX`], or not whole seconds.
+    /// The expiry exceeds [`EXPIRY_S_MAX`], or is not a whole number of seconds.
     #[error("an expiry of {0} ms since the epoch does not fit into a payment secret")]
     Expiry(u64),
-    /// Not [`KEY_EPOCH`].
+    /// The key epoch is not [`KEY_EPOCH`].
     #[error("key epoch {0} is not in use")]
     KeyEpoch(u8),
-    /// A hold invoice is for a caller's hash, every other one is for its own.
-    #[error("a secret for {0:?} invoices is not made this way")]
+    /// The wrong function was called for this invoice kind: only hold invoices use a client-supplied hash.
+    #[error(
+        "cannot issue a payment secret for a {0:?} invoice: only hold invoices use a client-supplied hash, and they require one"
+    )]
     Kind(InvoiceKind),
 }
 
-/// kind (3 bits) ‖ amount (61) ‖ expiry in seconds (40) ‖ min_final_cltv (16) ‖ key epoch (8).
+/// Packs terms as kind (3 bits) ‖ amount (61) ‖ expiry in seconds (40) ‖ min_final_cltv (16) ‖ key epoch (8).
 pub(super) fn pack(terms: &InvoiceTerms) -> Result<Zeroizing<[u8; 16]>, TermsError> {
     let amount = terms.amount_msat.0;
     if amount > SECRET_AMOUNT_MSAT_MAX {
@@ -54,8 +56,8 @@ pub(super) fn pack(terms: &InvoiceTerms) -> Result<Zeroizing<[u8; 16]>, TermsErr
     Ok(packed)
 }
 
-/// The terms, or `None` for a kind or an epoch that does not exist. Only tells something of a secret that
-/// is known to be genuine.
+/// Unpacks terms. Returns `None` for an unknown kind or key epoch. The result is meaningful only if the secret has been
+/// verified.
 pub(super) fn unpack(packed: &[u8; 16]) -> Option<InvoiceTerms> {
     let [a, b, c, d, e, f, g, h, expiry @ .., cltv_high, cltv_low, key_epoch] = *packed;
     let first = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
@@ -78,7 +80,7 @@ pub(super) fn unpack(packed: &[u8; 16]) -> Option<InvoiceTerms> {
     })
 }
 
-/// Zero is nobody's, so that a secret of zeros is never right by accident.
+/// Returns the code of an invoice kind. Zero is unused, so that an all-zero secret is never valid by accident.
 fn kind_code(kind: InvoiceKind) -> u64 {
     match kind {
         InvoiceKind::Stored => 1,

@@ -19,7 +19,7 @@ fn terms(kind: InvoiceKind) -> InvoiceTerms {
     }
 }
 
-/// Every kind, with a genuine secret and its hash.
+/// Returns a valid secret and its hash for each invoice kind.
 fn genuine() -> Vec<(InvoiceTerms, PaymentHash, PaymentSecret)> {
     let codec = codec(1);
     let mut all = Vec::new();
@@ -40,7 +40,7 @@ fn a_genuine_secret_gives_back_its_terms() {
     }
 }
 
-/// Computed by another program from the seed and the labels.
+/// An independent program computed these values from the seed and the derivation labels.
 #[test]
 fn secrets_of_earlier_versions_still_open() {
     let parse = |text: &str| PaymentSecret(hex::decode(text).unwrap().try_into().unwrap());
@@ -79,7 +79,7 @@ fn every_term_is_bound_to_the_hash() {
     for other in changed {
         let other_secret = codec(1).issue_for_hash(&other, &hash).unwrap();
         assert_ne!(secret, other_secret);
-        // The sealed terms of one under the IV of the other.
+        // Combine the IV of one secret with the encrypted terms of the other.
         let mut mixed = secret.clone();
         mixed.0[16..].copy_from_slice(&other_secret.0[16..]);
         assert_eq!(codec(1).open(&hash, &mixed), None);

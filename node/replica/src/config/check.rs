@@ -1,4 +1,4 @@
-//! What can be found wrong before anything is started.
+//! Validation of a configuration before the replica starts.
 
 use super::names::cluster_name;
 use super::sections::{Config, FrontNode};
@@ -8,8 +8,8 @@ use mux_raft::machine::model::Settings;
 use mux_raft::types::Msat;
 use muxd_common::config::Problem;
 use muxd_common::config::{ALIAS_LEN_MAX, wrong_alias};
-use muxd_common::config::{Files, TILDE_REMEDY, is_in_tilde, wrong_issuer};
-use muxd_common::input::address::{Address, NoAddress};
+use muxd_common::config::{FileChecker, TILDE_REMEDY, is_in_tilde, wrong_issuer};
+use muxd_common::input::address::{Address, AddressError};
 use muxd_common::input::mask;
 use muxd_common::logs;
 use muxd_lightning::invoice::{
@@ -21,37 +21,39 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Most hints in an invoice: more do not fit a QR code that phones can still read.
+/// Maximum number of route hints per invoice. More do not fit into a QR code that phones can scan.
 const HINTS_MAX: usize = 10;
 
-/// Below, there would be no time to close the stores.
+/// Allowed shutdown grace periods, in seconds. A shorter one leaves no time to close the stores.
 const GRACE_SECS: std::ops::RangeInclusive<u64> = 5..=3_600;
 
-/// More than any network needs; beyond, nobody would call it a fail-over.
+/// Maximum election timeout, in milliseconds. No network needs more, and failover would be too slow to be useful.
 const ELECTION_MS_MAX: u64 = 60_000;
 
-/// Below, LND is told "gone" and "here again" faster than it takes streams; above, its HTLCs wait for nothing.
+/// Allowed values of `links.degraded_after_ms`. With less, a replica would drop and reopen the stream faster than LND
+/// accepts streams. With more, LND's HTLCs would wait needlessly.
 const DEGRADED_AFTER_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 
-/// The maximum closes a channel when half of a default HTLC's 160 blocks are left.
+/// Allowed values of `links.rescue_margin_blocks`. At the maximum, a channel is closed when half of a default HTLC's
+/// 160 blocks are left.
 const RESCUE_MARGIN_BLOCKS: std::ops::RangeInclusive<u32> = 1..=64;
 
-/// Payers' nodes take no route whose time locks add up to more (LND's `max-cltv-expiry`).
+/// Maximum total time lock that payers accept for a route, in blocks (LND's `max-cltv-expiry`).
 const CLTV_BLOCKS_MAX: u32 = 2_016;
 
-/// What to do about [`few_or_even`].
+/// The suggested fix for a [`few_or_even`] warning.
 pub const FEW_OR_EVEN_REMEDY: &str = "use 3 or 5 replicas";
 
-const FILTER_REMEDY: &str = "write as in \"info,muxd=debug,openraft=warn\"";
+const FILTER_REMEDY: &str = "write a filter such as \"info,muxd=debug,openraft=warn\"";
 
 impl Config {
-    /// Everything that is wrong, and what works but is probably not meant, each with its remedy. Looks at files, but
-    /// not at what else there is on the machine.
+    /// Returns the errors and the warnings, each with a suggested fix. Reads the referenced files, but does not check
+    /// ports or the data directory (see `check_machine`).
     #[must_use]
     pub(super) fn check(&self) -> (Vec<Problem>, Vec<Problem>) {
         let mut problems = Vec::new();
         self.check_cluster(&mut problems);
-        let mut files = Files::default();
+        let mut files = FileChecker::default();
         self.check_raft(&mut problems, &mut files);
         problems.append(&mut files.problems);
         self.check_timing(&mut problems);
@@ -59,22 +61,22 @@ impl Config {
         self.check_invoices(&mut problems);
         self.check_telemetry(&mut problems);
         self.check_front_nodes(&mut problems, &mut files);
-        self.check_outside(&mut problems, &mut files);
+        self.check_external(&mut problems, &mut files);
         if !GRACE_SECS.contains(&self.shutdown.grace_secs) {
-            let wrong = format!("{} seconds are out of range", self.shutdown.grace_secs);
-            let remedy = "use 5 to 3600, less than your supervisor waits before it kills";
+            let wrong = format!("{} seconds is out of range", self.shutdown.grace_secs);
+            let remedy = "use 5 to 3600, and less than the time your process supervisor waits before SIGKILL";
             problems.push(Problem::new("shutdown.grace_secs", wrong, remedy));
         }
         for (place, origin) in self.api.rest_cors.iter().enumerate().filter(|(_, origin)| !is_origin(origin))
         {
-            let wrong = format!("{origin:?} is no origin");
+            let wrong = format!("{origin:?} is not a valid origin");
             let remedy = "write it as browsers send it, as in \"https://shop.example\", or \"*\" for all";
             problems.push(Problem::new(format!("api.rest_cors[{place}]"), wrong, remedy));
         }
         files.key_pair(("api.tls_cert", &self.api.tls_cert), ("api.tls_key", &self.api.tls_key));
         problems.append(&mut files.problems);
         let mut warnings = self.warnings();
-        self.doubt_outside(&mut warnings);
+        self.warn_external(&mut warnings);
         warnings.append(&mut files.warnings);
         let runs = self.raft.data_dir.exists();
         let (taken, problems) = problems.into_iter().partition(|problem| runs && problem.was_taken);
@@ -95,7 +97,7 @@ impl Config {
             }
         }
         if self.api.auth == super::ApiAuth::None && !self.api.listen.ip().is_loopback() {
-            let wrong = "\"none\": whoever reaches api.listen controls the cluster";
+            let wrong = "\"none\": any client that can reach api.listen controls the cluster";
             warnings.push(Problem::new("api.auth", wrong, "use \"macaroon\", or listen on loopback"));
         }
         if !self.links.rescue {
@@ -112,24 +114,24 @@ impl Config {
             warnings.push(Problem::new("links.rescue_margin_blocks", wrong, remedy));
         }
         if self.lnmux.return_preimage {
-            let wrong = "whoever sees an AddInvoice answer can take payments on the way";
+            let wrong = "anyone who sees an AddInvoice response learns the preimage and can steal the payment along its route";
             let remedy = "set it to false if no application needs it";
             warnings.push(Problem::new("lnmux.return_preimage", wrong, remedy));
         }
-        if let Some(wrong) = logs::doubt_of_filter(&self.log.filter) {
+        if let Some(wrong) = logs::filter_warning(&self.log.filter) {
             warnings.push(Problem::new("log.filter", wrong, FILTER_REMEDY));
         }
-        if let Some(wrong) = logs::filter_of_environment().as_deref().and_then(logs::doubt_of_filter) {
-            let wrong = format!("environment variable RUST_LOG wins over it, and {wrong}");
+        if let Some(wrong) = logs::filter_of_environment().as_deref().and_then(logs::filter_warning) {
+            let wrong = format!("environment variable RUST_LOG overrides this key, and {wrong}");
             warnings.push(Problem::new("log.filter", wrong, FILTER_REMEDY));
         }
         for (at, node) in self.front_nodes.iter().enumerate() {
-            self.doubt_front_node(&format!("front_nodes[{at}]"), node, &mut warnings);
+            self.warn_front_node(&format!("front_nodes[{at}]"), node, &mut warnings);
         }
         warnings
     }
 
-    fn doubt_front_node(&self, key: &str, node: &FrontNode, warnings: &mut Vec<Problem>) {
+    fn warn_front_node(&self, key: &str, node: &FrontNode, warnings: &mut Vec<Problem>) {
         for (at, endpoint) in node.endpoints.iter().enumerate() {
             let address = Address::parse(&endpoint.address, None).ok();
             if let Some((wrong, remedy)) = address.and_then(|address| address.doubt_as_lnd()) {
@@ -144,34 +146,35 @@ impl Config {
         let blocks = u32::from(node.cltv_delta) + u32::from(self.invoices.min_final_cltv);
         if blocks > PAYABLE_BLOCKS_MAX {
             let wrong = format!(
-                "{blocks} blocks together with invoices.min_final_cltv: wallets that are built with LDK find no route"
+                "{blocks} blocks together with invoices.min_final_cltv: LDK-based wallets will not find a route"
             );
-            let remedy = format!("use {PAYABLE_BLOCKS_MAX} at most together; 80 is the default of each");
+            let remedy = format!("use at most {PAYABLE_BLOCKS_MAX} for the sum; each defaults to 80");
             warnings.push(Problem::new(format!("{key}.cltv_delta"), wrong, remedy));
         }
     }
 
     fn check_telemetry(&self, problems: &mut Vec<Problem>) {
         if let Err(why) = logs::check_filter(&self.log.filter) {
-            let wrong = format!("{:?} is no filter: {why}", self.log.filter);
+            let wrong = format!("{:?} is not a valid filter: {why}", self.log.filter);
             problems.push(Problem::new("log.filter", wrong, FILTER_REMEDY));
         }
         if let Some(filter) = logs::filter_of_environment()
             && let Err(why) = logs::check_filter(&filter)
         {
-            let wrong =
-                format!("environment variable RUST_LOG wins over it, and {filter:?} is no filter: {why}");
+            let wrong = format!(
+                "environment variable RUST_LOG overrides this key, and {filter:?} is not a valid filter: {why}"
+            );
             problems.push(Problem::new("log.filter", wrong, FILTER_REMEDY));
         }
         let otlp = &self.telemetry.otlp;
         let address = otlp.endpoint.strip_prefix("http://").map(|rest| Address::parse(rest, None));
         if !otlp.endpoint.is_empty() && !matches!(address, Some(Ok(_))) {
-            let remedy = "use http://host:4317 of a collector nearby; it may go on over TLS";
-            let wrong = format!("{:?} is no address of a collector's gRPC", mask::text(&otlp.endpoint));
+            let remedy = "use http://host:4317 of a local collector, which can forward the spans over TLS";
+            let wrong = format!("{:?} is not a valid OTLP gRPC endpoint", mask::text(&otlp.endpoint));
             problems.push(Problem::new("telemetry.otlp.endpoint", wrong, remedy));
         }
         if !(0.0..=1.0).contains(&otlp.sample_ratio) {
-            let wrong = format!("{} is no share", otlp.sample_ratio);
+            let wrong = format!("{} is not a valid ratio", otlp.sample_ratio);
             problems.push(Problem::new("telemetry.otlp.sample_ratio", wrong, "use 0.0 to 1.0"));
         }
     }
@@ -183,16 +186,16 @@ impl Config {
             problems.push(Problem::new("cluster.name", wrong, remedy));
         }
         if cluster.initial_members.is_empty() {
-            let remedy = "name every first replica: initial_members = { 1 = \"host:port\", ... }";
-            problems.push(Problem::new("cluster.initial_members", "it is empty", remedy));
+            let remedy = "list every initial member: initial_members = { 1 = \"host:port\", ... }";
+            problems.push(Problem::new("cluster.initial_members", "no members are listed", remedy));
         } else if !cluster.join && !cluster.initial_members.contains_key(&cluster.replica_id) {
             let remedy = "add it, or set cluster.join = true for a replica that joins a running cluster";
-            let wrong = format!("replica {} is not among them", cluster.replica_id);
+            let wrong = format!("replica {} is not one of the initial members", cluster.replica_id);
             problems.push(Problem::new("cluster.initial_members", wrong, remedy));
         } else if cluster.join && cluster.initial_members.contains_key(&cluster.replica_id) {
-            let remedy = "set it to false on a first member; take a replica that is added to a running cluster out of \
+            let remedy = "set it to false on an initial member, or, if this replica joins a running cluster, remove it from \
                           cluster.initial_members";
-            let wrong = format!("replica {} is one of the first members itself", cluster.replica_id);
+            let wrong = format!("true, but replica {} is one of the initial members", cluster.replica_id);
             problems.push(Problem::new("cluster.join", wrong, remedy));
         }
         for (id, address) in &cluster.initial_members {
@@ -208,15 +211,16 @@ impl Config {
         }
         seed_file(problems, &cluster.seed_file);
         if let Err(wrong) = founding(cluster.founding_order.as_deref(), &cluster.seed_file) {
-            let remedy = "put back the file that `muxd init` wrote";
+            let remedy = "restore the file that `muxd init` wrote";
             problems.push(Problem::new("cluster.founding_order", wrong, remedy));
         }
     }
 
-    fn check_raft(&self, problems: &mut Vec<Problem>, files: &mut Files) {
+    fn check_raft(&self, problems: &mut Vec<Problem>, files: &mut FileChecker) {
         let raft = &self.raft;
         if is_in_tilde(&raft.data_dir) {
-            let wrong = format!("{} would be made, with a directory named ~", mask::path(&raft.data_dir));
+            let wrong =
+                format!("{} would create a directory that is literally named ~", mask::path(&raft.data_dir));
             problems.push(Problem::new_one("raft.data_dir", wrong, TILDE_REMEDY));
         }
         let ca = files.certificates("raft.tls_ca", &raft.tls_ca);
@@ -229,21 +233,23 @@ impl Config {
     fn check_timing(&self, problems: &mut Vec<Problem>) {
         let raft = &self.raft;
         if raft.heartbeat_ms < 10 || raft.heartbeat_ms.saturating_mul(3) > raft.election_min_ms {
-            let remedy = "let at least three heartbeats (of 10 ms or more) fit into raft.election_min_ms";
+            let remedy = "use at least 10 ms, and at most a third of raft.election_min_ms";
             let wrong = format!(
-                "{} ms does not go with an election timeout of {} ms",
+                "{} ms is out of range for an election timeout of {} ms",
                 raft.heartbeat_ms, raft.election_min_ms
             );
             problems.push(Problem::new("raft.heartbeat_ms", wrong, remedy));
         }
         if raft.election_min_ms >= raft.election_max_ms {
-            let remedy = "make it greater than raft.election_min_ms, best twice as great";
-            let wrong = format!("{} ms leaves no room for chance", raft.election_max_ms);
+            let remedy = "make it greater than raft.election_min_ms, ideally twice as large";
+            let wrong =
+                format!("{} ms leaves no range for randomizing the election timeout", raft.election_max_ms);
             problems.push(Problem::new("raft.election_max_ms", wrong, remedy));
         }
         if raft.election_max_ms > ELECTION_MS_MAX {
-            let wrong = format!("without a leader for {} ms", raft.election_max_ms);
-            let remedy = format!("use {ELECTION_MS_MAX} at most; ten times the round trip is enough");
+            let wrong =
+                format!("{} ms is too long for the cluster to be without a leader", raft.election_max_ms);
+            let remedy = format!("use at most {ELECTION_MS_MAX}; ten times the round-trip time is enough");
             problems.push(Problem::new("raft.election_max_ms", wrong, remedy));
         }
     }
@@ -252,26 +258,29 @@ impl Config {
         let (links, raft) = (&self.links, &self.raft);
         let least = raft.election_max_ms.saturating_mul(2);
         if links.quorum_lost_after_ms < least {
-            let wrong = format!("{} ms: every election would cost the streams", links.quorum_lost_after_ms);
+            let wrong = format!(
+                "{} ms is too short: every election would close the interceptor streams",
+                links.quorum_lost_after_ms
+            );
             let remedy = format!("use {least} (twice raft.election_max_ms) or more; 3000 is the default");
             problems.push(Problem::new("links.quorum_lost_after_ms", wrong, remedy));
         } else if links.quorum_lost_after_ms > *DEGRADED_AFTER_MS.end() {
             let wrong = format!(
-                "{} ms: so long a replica without a quorum would keep its streams from the others",
+                "{} ms is too long: a replica without a quorum would block its interceptor streams for that time",
                 links.quorum_lost_after_ms
             );
-            let remedy = format!("use {} at most; 3000 is the default", DEGRADED_AFTER_MS.end());
+            let remedy = format!("use at most {}; 3000 is the default", DEGRADED_AFTER_MS.end());
             problems.push(Problem::new("links.quorum_lost_after_ms", wrong, remedy));
         }
         let (least, most) = (DEGRADED_AFTER_MS.start(), DEGRADED_AFTER_MS.end());
         if !DEGRADED_AFTER_MS.contains(&links.degraded_after_ms) {
-            let wrong = format!("{} ms are out of range", links.degraded_after_ms);
+            let wrong = format!("{} ms is out of range", links.degraded_after_ms);
             let remedy = format!("use {least} to {most}; 10000 is the default");
             problems.push(Problem::new("links.degraded_after_ms", wrong, remedy));
         }
         if !RESCUE_MARGIN_BLOCKS.contains(&links.rescue_margin_blocks) {
             let (least, most) = (RESCUE_MARGIN_MIN, RESCUE_MARGIN_BLOCKS.end());
-            let wrong = format!("{} blocks are out of range", links.rescue_margin_blocks);
+            let wrong = format!("{} blocks is out of range", links.rescue_margin_blocks);
             let remedy = format!("use {least} to {most}; {least} is the default");
             problems.push(Problem::new("links.rescue_margin_blocks", wrong, remedy));
         }
@@ -293,14 +302,14 @@ impl Config {
             ));
         }
         if !MIN_FINAL_CLTV_RANGE.contains(&invoices.min_final_cltv) {
-            let wrong = format!("{} blocks are out of range", invoices.min_final_cltv);
+            let wrong = format!("{} blocks is out of range", invoices.min_final_cltv);
             let (least, most) = (MIN_FINAL_CLTV_RANGE.start(), MIN_FINAL_CLTV_RANGE.end());
             let remedy = format!("use {least} to {most}; {DEFAULT_MIN_FINAL_CLTV} is the default");
             problems.push(Problem::new("invoices.min_final_cltv", wrong, remedy));
         }
     }
 
-    fn check_front_nodes(&self, problems: &mut Vec<Problem>, files: &mut Files) {
+    fn check_front_nodes(&self, problems: &mut Vec<Problem>, files: &mut FileChecker) {
         let mut pubkeys = BTreeMap::new();
         let mut aliases = BTreeMap::new();
         let mut addresses = BTreeMap::new();
@@ -308,27 +317,27 @@ impl Config {
             let key = format!("front_nodes[{at}]");
             if secp256k1::PublicKey::from_slice(&node.pubkey.0).is_err() {
                 let remedy = "copy identity_pubkey from `lncli getinfo`";
-                let wrong = "it is no public key (no point of the curve)";
+                let wrong = "not a valid public key (not a point on the secp256k1 curve)";
                 problems.push(Problem::new(format!("{key}.pubkey"), wrong, remedy));
             }
             if let Some(first) = pubkeys.insert(node.pubkey, at) {
-                let remedy = "merge the two; one node may have several endpoints";
-                let wrong = format!("this node is there twice: it is front_nodes[{first}], too");
+                let remedy = "merge the two entries; one node may have several endpoints";
+                let wrong = format!("duplicate node: front_nodes[{first}] has the same public key");
                 problems.push(Problem::new(format!("{key}.pubkey"), wrong, remedy));
             }
             for (number, endpoint) in node.endpoints.iter().enumerate() {
                 let first = *addresses.entry(&endpoint.address).or_insert(at);
                 if first != at {
                     let key = format!("{key}.endpoints[{number}].address");
-                    let wrong = format!("{} is the address of front_nodes[{first}], too", endpoint.address);
-                    let remedy = "one LND is behind an address: give each node its own";
+                    let wrong = format!("{} is also the address of front_nodes[{first}]", endpoint.address);
+                    let remedy = "give each front node its own address";
                     problems.push(Problem::new_one(key, wrong, remedy));
                 }
             }
-            let remedy = format!("give every node its own name of at most {ALIAS_LEN_MAX} bytes");
+            let remedy = format!("give every node a unique alias of at most {ALIAS_LEN_MAX} bytes");
             let key_of_alias = format!("{key}.alias");
             if let Some(first) = aliases.insert(node.alias.clone(), at) {
-                let wrong = format!("{:?} is the alias of front_nodes[{first}], too", node.alias);
+                let wrong = format!("{:?} is also the alias of front_nodes[{first}]", node.alias);
                 problems.push(Problem::new(key_of_alias, wrong, remedy));
             } else if let Some(wrong) = wrong_alias(&node.alias) {
                 let was_taken = (1..=ALIAS_LEN_MAX).contains(&node.alias.len());
@@ -340,7 +349,7 @@ impl Config {
         }
     }
 
-    fn check_front_node_files(&self, key: &str, node: &FrontNode, files: &mut Files) {
+    fn check_front_node_files(&self, key: &str, node: &FrontNode, files: &mut FileChecker) {
         for (at, endpoint) in node.endpoints.iter().enumerate() {
             let key = format!("{key}.endpoints[{at}].tls_cert");
             let certificates = files.certificates(&key, &endpoint.tls_cert);
@@ -350,15 +359,18 @@ impl Config {
     }
 
     fn check_front_node(&self, key: &str, node: &FrontNode, problems: &mut Vec<Problem>) {
-        // Below this the payer's HTLC would be refused on arrival for having too few blocks left.
+        // With fewer blocks, the payer's HTLC would be rejected on arrival because it expires too soon.
         let given = u32::from(node.cltv_delta) + u32::from(self.invoices.min_final_cltv);
         if given < blocks_needed(Settings::default().margin_blocks) {
             let remedy = "raise it; 80 is the default";
-            let wrong = format!("{} blocks are too few with invoices.min_final_cltv", node.cltv_delta);
+            let wrong = format!(
+                "{} blocks plus invoices.min_final_cltv is too low: HTLCs would be rejected on arrival",
+                node.cltv_delta
+            );
             problems.push(Problem::new(format!("{key}.cltv_delta"), wrong, remedy));
         }
         if given > CLTV_BLOCKS_MAX {
-            let wrong = format!("{} blocks: no payer's node takes so long a time lock", node.cltv_delta);
+            let wrong = format!("{} blocks: payers do not accept such a long time lock", node.cltv_delta);
             let remedy = format!(
                 "use at most {CLTV_BLOCKS_MAX} together with invoices.min_final_cltv; 80 is the default"
             );
@@ -366,7 +378,7 @@ impl Config {
         }
         if node.endpoints.is_empty() {
             let remedy = "add [[front_nodes.endpoints]] with address and tls_cert";
-            problems.push(Problem::new(format!("{key}.endpoints"), "there is none", remedy));
+            problems.push(Problem::new(format!("{key}.endpoints"), "the front node has no endpoint", remedy));
         }
         for (at, endpoint) in node.endpoints.iter().enumerate() {
             host_port(problems, &format!("{key}.endpoints[{at}].address"), &endpoint.address);
@@ -374,13 +386,15 @@ impl Config {
     }
 }
 
-/// What is wrong with so many voters.
+/// Returns a warning if the number of voters is one or even.
 pub fn few_or_even(members: usize) -> Option<String> {
     match members {
         0 => None,
-        1 => Some("a single replica survives no failure: when it is down, nothing is decided".into()),
+        1 => Some(
+            "a single replica cannot tolerate a failure: while it is down, no payment is accepted".into(),
+        ),
         even if even.is_multiple_of(2) => Some(format!(
-            "an even number of voters: {even} replicas survive no more failures than {}",
+            "an even number of voters: {even} replicas tolerate no more failures than {}",
             even.saturating_sub(1)
         )),
         _ => None,
@@ -388,30 +402,32 @@ pub fn few_or_even(members: usize) -> Option<String> {
 }
 
 fn host_port(problems: &mut Vec<Problem>, key: &str, address: &str) {
-    if let Err(NoAddress { wrong, remedy, was_taken }) = Address::parse(address, None) {
+    if let Err(AddressError { wrong, remedy, was_taken }) = Address::parse(address, None) {
         problems.push(Problem { was_taken, ..Problem::new(key, mask::text(&wrong), remedy) });
     }
 }
 
 fn seed_file(problems: &mut Vec<Problem>, path: &Path) {
     if let Err(error) = ClusterSeed::load(path) {
-        // Not a word of a new seed: it would be another node, without the money of this one.
+        // Never suggest generating a new seed: that would create a different node, which cannot settle this node's
+        // invoices.
         let remedy = match &error {
             SeedError::Io { source, .. } if source.kind() == ErrorKind::NotFound => {
                 "put your copy of the cluster's seed there, or correct the path"
             }
             SeedError::Directory(_) => "put your copy of the cluster's seed there",
-            SeedError::Io { .. } => "make it readable for this user (Kubernetes: `fsGroup` of the pod)",
-            SeedError::Mode { .. } => "let nobody else read it, as told",
+            SeedError::Io { .. } => "make it readable by this user (Kubernetes: `fsGroup` of the pod)",
+            SeedError::Mode { .. } => "restrict the file's permissions as described above",
             SeedError::Format(_) => {
-                "put back your copy of the cluster's seed: the file was damaged, or is another one"
+                "restore your copy of the cluster's seed: this file is damaged or is the wrong file"
             }
         };
         problems.push(Problem::new("cluster.seed_file", error.to_string(), remedy));
     }
 }
 
-/// Scheme, host and perhaps a port: browsers send no path, and no capitals.
+/// Returns whether `text` is `*` or an origin as browsers send it: lower-case scheme, host and optional port, without a
+/// path.
 fn is_origin(text: &str) -> bool {
     let host = text.split_once("://").map(|(_, host)| host);
     text == "*"

@@ -1,8 +1,8 @@
-//! Reading a configuration and saying everything that is wrong with it.
+//! Loads a configuration and collects all its errors and warnings.
 
 use super::EXAMPLE;
 use super::print::{self, Sources};
-use super::read::{Read, read};
+use super::read::{ParsedConfig, read};
 use super::sections::Config;
 use figment::value::{Dict, Value};
 use muxd_common::config::{ConfigError, Problem, example_of, is_below, placed};
@@ -12,13 +12,13 @@ use muxd_common::logs::filter_of_environment;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// A configuration and everything that was found about it.
+/// A loaded configuration with its errors and warnings.
 pub struct Examined {
-    /// The configuration; not to be used if there are problems.
+    /// The configuration. Do not use it unless `problems` is empty.
     pub config: Config,
-    /// What makes it unusable.
+    /// Errors that make the configuration unusable.
     pub problems: Vec<Problem>,
-    /// What works but is probably not meant.
+    /// Settings that work but are probably unintended.
     pub warnings: Vec<Problem>,
     file: PathBuf,
     layers: Layers,
@@ -26,8 +26,8 @@ pub struct Examined {
 }
 
 impl Examined {
-    /// The configuration in effect as TOML, each value with where it comes from; secrets are masked, and what was not
-    /// understood is told as such.
+    /// Renders the effective configuration as TOML, with the source of each value. Secrets are masked, and invalid
+    /// values are marked in comments.
     #[must_use]
     pub fn print(&self) -> String {
         let filter = filter_of_environment();
@@ -35,17 +35,17 @@ impl Examined {
         print::print(&self.config, &sources)
     }
 
-    /// Also looks at the machine: ports, data directory. `starting`: the replica is about to run, so that nobody else
-    /// may be running it.
+    /// Also checks the host: ports and data directory. If `starting` is true, the replica is about to start, so it is
+    /// an error if another process uses the data directory.
     pub fn examine_machine(&mut self, starting: bool) {
         let (mut problems, warnings) = self.config.check_machine(starting);
-        // What stands in for a wrong value is nobody's mistake.
+        // Ignore errors in the placeholder values that replaced invalid ones.
         problems.retain(|problem| !self.replaced.iter().any(|key| is_below(&problem.key, key)));
         self.problems.extend(placed(problems, &self.layers));
         self.warnings.extend(placed(warnings, &self.layers));
     }
 
-    /// The configuration, if it can be used.
+    /// Returns the configuration if it has no errors.
     ///
     /// # Errors
     /// [`ConfigError`] with every problem.
@@ -58,21 +58,21 @@ impl Examined {
 }
 
 impl Config {
-    /// Reads `file`, the environment and `overrides` (`section.key=value`, as TOML values or bare text),
-    /// resolves relative paths, and checks what can be checked without starting.
+    /// Reads `file`, the environment and `overrides` (`section.key=value`, as TOML values or bare text), resolves
+    /// relative paths, and validates the result without starting the replica.
     ///
     /// # Errors
-    /// [`ConfigError`] with every mistake.
+    /// [`ConfigError`] with every problem.
     pub fn load(file: &Path, overrides: &[String]) -> Result<Self, ConfigError> {
         Self::examine(file, overrides)?.into_config()
     }
 
-    /// Like [`Config::load`], and keeps what was found.
+    /// Loads a configuration like [`Config::load`], but returns it together with its errors and warnings.
     ///
     /// # Errors
-    /// [`ConfigError`], if there is no file, or it is not TOML.
+    /// [`ConfigError`] if the file is missing or is not valid TOML.
     pub fn examine(file: &Path, overrides: &[String]) -> Result<Examined, ConfigError> {
-        let (layers, Read { config, mut problems, replaced }) = Self::layered(file, overrides)?;
+        let (layers, ParsedConfig { config, mut problems, replaced }) = Self::layered(file, overrides)?;
         let sound = |problem: &Problem| !replaced.iter().any(|key| is_below(&problem.key, key));
         let (wrong, warnings) = config.check();
         problems.extend(wrong.into_iter().filter(sound));
@@ -83,10 +83,10 @@ impl Config {
         Ok(Examined { config, problems, warnings, file: file.to_owned(), layers, replaced })
     }
 
-    /// Like [`Config::load`], without looking whether the named files are there and sound.
+    /// Loads a configuration like [`Config::load`], but does not validate the values or the files that it refers to.
     ///
     /// # Errors
-    /// [`ConfigError`].
+    /// [`ConfigError`] if the configuration cannot be read or parsed.
     pub fn parse(file: &Path, overrides: &[String]) -> Result<Self, ConfigError> {
         let (layers, read) = Self::layered(file, overrides)?;
         if read.problems.is_empty() {
@@ -95,17 +95,17 @@ impl Config {
         Err(ConfigError { file: file.to_owned(), problems: placed(read.problems, &layers) })
     }
 
-    fn layered(file: &Path, overrides: &[String]) -> Result<(Layers, Read), ConfigError> {
+    fn layered(file: &Path, overrides: &[String]) -> Result<(Layers, ParsedConfig), ConfigError> {
         let (layers, mut problems) = Layers::read(file, overrides)?;
         let mut read = read(layers.merged()?, &example());
         problems.append(&mut read.problems);
         read.config.settle_addresses();
         read.config.cluster.settle_name(&mut problems);
         read.config.resolve(file.parent().unwrap_or_else(|| Path::new(".")));
-        Ok((layers, Read { problems, ..read }))
+        Ok((layers, ParsedConfig { problems, ..read }))
     }
 
-    /// Makes relative paths relative to `base`.
+    /// Resolves relative paths against `base`.
     fn resolve(&mut self, base: &Path) {
         let own = [
             &mut self.cluster.seed_file,
@@ -128,8 +128,8 @@ impl Config {
         base.clone_into(&mut self.dir);
     }
 
-    /// Puts addresses that were copied from elsewhere into the form in which they are used. What is none stays, for the checks
-    /// to tell.
+    /// Normalizes member and endpoint addresses, such as pasted URLs. Leaves invalid addresses unchanged for validation
+    /// to report.
     fn settle_addresses(&mut self) {
         let members = self.cluster.initial_members.values_mut().map(|address| (address, None));
         let endpoints = self.front_nodes.iter_mut().flat_map(|node| &mut node.endpoints);
@@ -146,7 +146,7 @@ fn example() -> Dict {
     example_of(EXAMPLE)
 }
 
-/// Every `section.key` in a table. Lists are not given by variables.
+/// Lists every `section.key` in a table. Skips arrays, because environment variables do not set them.
 fn keys_of(path: &str, table: &Dict) -> Vec<String> {
     let keys = table.iter().map(|(name, value)| {
         let key = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };

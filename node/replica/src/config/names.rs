@@ -1,39 +1,41 @@
-//! Names of clusters, of front nodes, and of replicas: `mux-0` is what a StatefulSet calls its first pod, and what stays when its
-//! disk is lost.
+//! Cluster and replica names. A replica name such as `mux-0` is a StatefulSet's pod name, which stays the same when the
+//! pod's disk is lost.
 //!
-//! Consensus knows replicas by numbers. The first members' follow from their names, so that all configurations agree on them
-//! without asking anybody: `mux-0` begins as replica 1, `mux-1` as replica 2. The name's own number counts and not its place
-//! in a list, which may grow.
+//! Raft identifies replicas by numeric ids. The initial members' ids are derived from their names, so that all
+//! configurations agree without coordination: `mux-0` starts as replica 1 and `mux-1` as replica 2. The id depends on
+//! the ordinal in the name and not on the position in a list, because the list may grow.
 
 use super::sections::Cluster;
 use mux_raft::types::ReplicaId;
 use muxd_common::config::Problem;
 
-/// The greatest number of a name.
+/// Maximum ordinal in a replica name.
 const ORDINAL_MAX: u64 = 998;
 
-/// As long as a DNS label: pods, and names in certificates.
+/// Maximum length of a replica name. Pod names and names in certificates must fit into a DNS label.
 const LENGTH_MAX: usize = 63;
 
-/// Of a cluster's name: as long as fits into a table of people and a metric label.
+/// Maximum length of a cluster name, short enough for table output and metric labels.
 const CLUSTER_LENGTH_MAX: usize = 32;
 
-/// A cluster's name.
+/// Validates a cluster name.
 ///
 /// # Errors
-/// It is none: what to write.
+/// The name is invalid. The message describes the valid format.
 pub fn cluster_name(name: &str) -> Result<String, String> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if (1..=CLUSTER_LENGTH_MAX).contains(&name.len()) && name.chars().all(plain) {
         return Ok(name.to_owned());
     }
-    Err(format!("{name:?} is no name: use 1 to {CLUSTER_LENGTH_MAX} lower-case letters, digits and '-'"))
+    Err(format!(
+        "{name:?} is not a valid cluster name: use 1 to {CLUSTER_LENGTH_MAX} lower-case letters, digits and '-'"
+    ))
 }
 
-/// The number under which the replica of this name begins.
+/// Returns the initial replica id for a replica name.
 ///
 /// # Errors
-/// It is no name: what to write.
+/// The name is invalid. The message describes the valid format.
 pub fn first_id(name: &str) -> Result<ReplicaId, String> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
@@ -46,12 +48,12 @@ pub fn first_id(name: &str) -> Result<ReplicaId, String> {
     match number.parse::<u64>() {
         Ok(number) if sound && number <= ORDINAL_MAX => Ok(number.saturating_add(1)),
         _ => Err(format!(
-            "{name:?} is no replica's name: write lower-case letters, digits and '-', with its own number at the end, as in mux-0"
+            "{name:?} is not a valid replica name: write lower-case letters, digits and '-', ending in the replica's ordinal, as in mux-0"
         )),
     }
 }
 
-/// A number, or a name.
+/// Parses a table key that is either a replica id or a replica name.
 pub fn id_of_key(key: &str) -> Result<ReplicaId, String> {
     match key.parse::<ReplicaId>() {
         Ok(0) => Err("replica id \"0\" is not a positive number".to_owned()),
@@ -61,7 +63,7 @@ pub fn id_of_key(key: &str) -> Result<ReplicaId, String> {
 }
 
 impl Cluster {
-    /// Finds out which replica this is: by its number, or by its name.
+    /// Sets `replica_id` from the configured id or replica name.
     pub(super) fn settle_name(&mut self, problems: &mut Vec<Problem>) {
         let given = Some(self.replica_id).filter(|id| *id != 0);
         let named = self.replica_name.as_deref().map(first_id);
@@ -72,17 +74,17 @@ impl Cluster {
                 1
             }
             (Some(id), Some(Ok(named))) if id != named => {
-                let wrong = format!("it is replica {named}, but cluster.replica_id says {id}");
+                let wrong = format!("the name belongs to replica {named}, but cluster.replica_id is {id}");
                 problems.push(Problem::new("cluster.replica_name", wrong, "remove one of the two"));
                 id
             }
             (_, Some(Ok(id))) | (Some(id), None) => id,
             (None, None) => {
                 let remedy =
-                    "number replicas from 1, or give this one its name: cluster.replica_name = \"mux-0\"";
+                    "set it to an id of 1 or more, or set a name such as cluster.replica_name = \"mux-0\"";
                 problems.push(Problem::new(
                     "cluster.replica_id",
-                    "nothing says which replica this is",
+                    "neither a replica id nor a replica name is set",
                     remedy,
                 ));
                 1

@@ -1,6 +1,6 @@
-//! The configuration in effect, for people.
+//! Renders the effective configuration for `--print-config`.
 //!
-//! What was not understood stands there as a comment, so that the rest can still be read back.
+//! Invalid values are printed as comments, so that the output is still valid TOML.
 
 use super::sections::Config;
 use muxd_common::config::Layers;
@@ -10,16 +10,16 @@ use std::fmt::Write as _;
 use std::path::Path;
 use toml::{Table, Value};
 
-/// Where values come from.
+/// The sources of the configuration values.
 pub(super) struct Sources<'a> {
     pub(super) layers: &'a Layers,
-    /// Keys that were not understood; what stands there is the example's.
+    /// Keys whose invalid values were replaced by the example's values.
     pub(super) replaced: &'a BTreeSet<String>,
-    /// What `RUST_LOG` says.
+    /// The value of `RUST_LOG`, if set.
     pub(super) filter: Option<&'a str>,
 }
 
-/// TOML that can be read back, each value with where it comes from.
+/// Renders TOML that can be loaded again, with the source of each value in a comment.
 pub(super) fn print(config: &Config, sources: &Sources<'_>) -> String {
     let mut text = String::from("# The configuration in effect. Paths are resolved, secrets are masked.\n");
     let table = Table::try_from(config).expect("a configuration is plain data");
@@ -36,7 +36,8 @@ pub(super) fn print(config: &Config, sources: &Sources<'_>) -> String {
     text
 }
 
-/// `header` as it is written, `path` as it is told in messages.
+/// Appends one element of an array of tables. `header` is the TOML header, and `path` is the key as error messages show
+/// it.
 fn block(text: &mut String, (header, path): (&str, &str), value: &Value, sources: &Sources<'_>) {
     let _ = write!(text, "\n[[{header}]]\n");
     let Some(table) = value.as_table() else { return };
@@ -52,7 +53,7 @@ fn block(text: &mut String, (header, path): (&str, &str), value: &Value, sources
     }
 }
 
-/// `header` as it is written, `path` as it is looked up.
+/// Appends a table. `header` is the TOML header, and `path` is the key used to look up the source of each value.
 fn section(text: &mut String, (header, path): (&str, &str), value: &Value, sources: &Sources<'_>) {
     let Some(table) = value.as_table() else { return };
     let _ = write!(text, "\n[{header}]\n");
@@ -75,18 +76,18 @@ fn section(text: &mut String, (header, path): (&str, &str), value: &Value, sourc
 
 fn line(text: &mut String, (key, path): (&str, &str), value: &Value, sources: &Sources<'_>) {
     if sources.replaced.contains(path) {
-        let _ = writeln!(text, "# {key}: not understood, see below");
+        let _ = writeln!(text, "# {key}: invalid value, see the errors below");
         return;
     }
     let value = match value {
-        // It looks like a secret, and is none.
+        // Do not mask a public key, although it looks like a secret.
         Value::String(_) if key == "pubkey" => value.clone(),
         Value::String(value) => Value::String(mask::path(Path::new(value))),
         other => other.clone(),
     };
     let origin = sources.layers.origin(path);
     let _ = match sources.filter.filter(|_| path == "log.filter") {
-        Some(filter) => writeln!(text, "{key} = {value} # {origin}; RUST_LOG={filter:?} wins over it"),
+        Some(filter) => writeln!(text, "{key} = {value} # {origin}; overridden by RUST_LOG={filter:?}"),
         None => writeln!(text, "{key} = {value} # {origin}"),
     };
 }

@@ -5,16 +5,17 @@ use figment::value::{Dict, Value};
 use muxd_common::config::{Problem, Reader};
 use std::collections::BTreeSet;
 
-/// What was read, and what was wrong on the way.
-pub(super) struct Read {
+/// A deserialized configuration and the errors found while reading it.
+pub(super) struct ParsedConfig {
     pub(super) config: Config,
     pub(super) problems: Vec<Problem>,
-    /// Keys whose value is the example's.
+    /// Keys whose invalid or missing values were replaced by the example's values.
     pub(super) replaced: BTreeSet<String>,
 }
 
-/// See the module.
-pub(super) fn read(mut given: Dict, example: &Dict) -> Read {
+/// Deserializes every section and collects the errors. Values from `example` replace invalid ones, so that reading can
+/// continue.
+pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
     let mut reader = Reader::new(example);
     let nodes = given.remove("front_nodes");
     let config = Config {
@@ -34,7 +35,7 @@ pub(super) fn read(mut given: Dict, example: &Dict) -> Read {
         dir: Default::default(),
     };
     let (problems, replaced) = reader.finish(&given);
-    Read { config, problems, replaced }
+    ParsedConfig { config, problems, replaced }
 }
 
 fn telemetry(reader: &mut Reader<'_>, given: &mut Dict) -> Telemetry {

@@ -1,4 +1,4 @@
-//! The sections and keys themselves, with their defaults. What they mean is in `example.toml`.
+//! The configuration sections and keys, with their defaults. `example.toml` documents them for operators.
 
 use super::names::id_of_key;
 use crate::ip_network::Network;
@@ -21,52 +21,52 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Who this replica is.
+    /// The identity of the cluster and of this replica.
     pub cluster: Cluster,
     /// Replication and storage.
     pub raft: Raft,
     /// The client API.
     pub api: Api,
-    /// HTTP: metrics and probes.
+    /// The HTTP listener for metrics and probes.
     #[serde(default)]
     pub metrics: Metrics,
-    /// Logs.
+    /// The log output.
     #[serde(default)]
     pub log: Log,
     /// The lnmux-compatible API.
     #[serde(default)]
     pub lnmux: Lnmux,
-    /// Defaults of invoices.
+    /// Defaults for new invoices.
     #[serde(default)]
     pub invoices: Invoices,
     /// The LND nodes.
     #[serde(default)]
     pub front_nodes: Vec<FrontNode>,
-    /// How links behave.
+    /// Timeouts and force-close settings of the links to LND.
     #[serde(default)]
     pub links: Links,
-    /// How the replica ends.
+    /// Graceful shutdown.
     #[serde(default)]
     pub shutdown: Shutdown,
-    /// Where webhooks may go, and for how long they are tried.
+    /// Allowed destinations and retry period of webhooks.
     #[serde(default)]
     pub webhooks: Webhooks,
     /// Lightning addresses.
     #[serde(default)]
     pub lnurl: Lnurl,
-    /// The file's directory, to which relative paths are relative.
+    /// The configuration file's directory, against which relative paths are resolved.
     #[serde(skip)]
     pub dir: PathBuf,
-    /// What is told to others about what goes on here.
+    /// Trace export.
     #[serde(default)]
     pub telemetry: Telemetry,
 }
 
-/// `[shutdown]`
+/// The `[shutdown]` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Shutdown {
-    /// Longest time from SIGTERM to the end of the process.
+    /// Maximum time from SIGTERM to process exit, in seconds.
     #[serde(deserialize_with = "seconds_of")]
     pub grace_secs: u64,
 }
@@ -77,17 +77,17 @@ impl Default for Shutdown {
     }
 }
 
-/// `[webhooks]`
+/// The `[webhooks]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Webhooks {
-    /// Networks that are open to them beside public addresses.
+    /// Networks that webhooks may target in addition to public addresses.
     #[serde(deserialize_with = "list_of")]
     pub allow: Vec<Network>,
-    /// A delivery that fails for so long is given up.
+    /// Time in seconds for which a failing delivery is retried before it is dead-lettered.
     #[serde(deserialize_with = "seconds_of")]
     pub give_up_after_secs: u64,
-    /// Authorities that are trusted beside the public ones.
+    /// PEM file with CAs to trust in addition to the public ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_ca: Option<PathBuf>,
 }
@@ -98,16 +98,16 @@ impl Default for Webhooks {
     }
 }
 
-/// `[lnurl]`
+/// The `[lnurl]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Lnurl {
-    /// What stands behind the @; empty: none are served.
+    /// The domain after the @. If empty, no Lightning addresses are served.
     pub domain: String,
-    /// HTTP listener for the proxy that has the domain's certificate.
+    /// HTTP listen address for the reverse proxy that terminates TLS for the domain.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
-    /// Who can be paid.
+    /// The names that can receive payments.
     pub names: Vec<LnurlName>,
 }
 
@@ -117,28 +117,28 @@ impl Default for Lnurl {
     }
 }
 
-/// `[[lnurl.names]]`
+/// A `[[lnurl.names]]` block: one Lightning address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LnurlName {
-    /// What stands before the @.
+    /// The user name before the @.
     pub name: String,
-    /// What payers read; empty: the address.
+    /// The description that payers see. If empty, the Lightning address is used.
     #[serde(default)]
     pub description: String,
-    /// Least amount.
+    /// Minimum payment amount, in satoshis.
     #[serde(default = "default_min_sat")]
     pub min_sat: u64,
-    /// Greatest.
+    /// Maximum payment amount, in satoshis.
     #[serde(default = "default_max_sat")]
     pub max_sat: u64,
-    /// Characters that a payer may write; 0: none.
+    /// Maximum length of a payer's comment, in characters. 0 disables comments.
     #[serde(default)]
     pub comment_max: usize,
-    /// What his wallet shows after the payment.
+    /// The message that the payer's wallet shows after the payment.
     #[serde(default)]
     pub success_message: String,
-    /// And a page that it offers to open.
+    /// The URL that the payer's wallet offers to open after the payment.
     #[serde(default)]
     pub success_url: String,
 }
@@ -151,60 +151,60 @@ fn default_max_sat() -> u64 {
     1_000_000
 }
 
-/// `[cluster]`
+/// The `[cluster]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
-    /// The cluster's name; part of its id.
+    /// The cluster name, which is part of the cluster id.
     pub name: String,
-    /// The chain the front nodes live on.
+    /// The Bitcoin network of the front nodes.
     #[serde(deserialize_with = "network_from_text", serialize_with = "network_to_text")]
     pub network: keys::Network,
     /// File with the cluster's seed.
     pub seed_file: PathBuf,
-    /// File with the word that the cluster is new; `None`: `founding-order` beside the seed, if it is there.
+    /// Path of the bootstrap marker. `None` uses `founding-order` next to the seed, if that file exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founding_order: Option<PathBuf>,
-    /// This replica; 0 until its name says which it is.
+    /// This replica's id. If only `replica_name` is set, it is 0 until loading derives it from the name.
     #[serde(default)]
     pub replica_id: ReplicaId,
-    /// Its name, instead of a number.
+    /// This replica's name, as an alternative to `replica_id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_name: Option<String>,
-    /// The first members: id → `host:port` of their Raft listeners. In files a name may stand for a number, here and in the
-    /// zones.
+    /// The initial members: replica id → `host:port` of the Raft listener. In the file, a replica name can replace the
+    /// id, as in `zones`.
     #[serde(deserialize_with = "by_replica", serialize_with = "by_replica_text")]
     pub initial_members: BTreeMap<ReplicaId, String>,
-    /// This replica is none of the first members and waits to be added.
+    /// Whether this replica is not an initial member and waits to be added to a running cluster.
     #[serde(default)]
     pub join: bool,
-    /// Where the replicas run; one that is not named is nowhere special.
+    /// The zone of each replica. A replica that is not listed has no zone.
     #[serde(default, deserialize_with = "by_replica", serialize_with = "by_replica_text")]
     pub zones: BTreeMap<ReplicaId, String>,
 }
 
-/// `[raft]`
+/// The `[raft]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Raft {
-    /// Listener for the other replicas.
+    /// Listen address for the other replicas.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
-    /// Certificate authority of the replicas.
+    /// Certificate of the CA that issues the replicas' certificates.
     pub tls_ca: PathBuf,
     /// This replica's certificate.
     pub tls_cert: PathBuf,
-    /// Its key.
+    /// Private key for `tls_cert`.
     pub tls_key: PathBuf,
-    /// Where the log and the archive are.
+    /// Directory of the Raft log and the archive.
     pub data_dir: PathBuf,
-    /// Between heartbeats of the leader.
+    /// Interval between the leader's heartbeats, in milliseconds.
     #[serde(default = "default_heartbeat_ms", deserialize_with = "milliseconds_of")]
     pub heartbeat_ms: u64,
-    /// Least time without a leader before an election.
+    /// Minimum election timeout, in milliseconds.
     #[serde(default = "default_election_min_ms", deserialize_with = "milliseconds_of")]
     pub election_min_ms: u64,
-    /// Greatest.
+    /// Maximum election timeout, in milliseconds.
     #[serde(default = "default_election_max_ms", deserialize_with = "milliseconds_of")]
     pub election_max_ms: u64,
 }
@@ -221,41 +221,41 @@ fn default_election_max_ms() -> u64 {
     600
 }
 
-/// `[api]`
+/// The `[api]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Api {
-    /// gRPC listener, TLS.
+    /// Listen address of the client API (TLS).
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
-    /// Its certificate.
+    /// The API's TLS certificate.
     pub tls_cert: PathBuf,
-    /// Its key.
+    /// Private key for `tls_cert`.
     pub tls_key: PathBuf,
-    /// Who may call.
+    /// The authentication mode.
     #[serde(default)]
     pub auth: ApiAuth,
-    /// Origins whose web pages may call over REST.
+    /// Origins that may call the REST API from a browser (CORS).
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list_of")]
     pub rest_cors: Vec<String>,
 }
 
-/// Who may call the API.
+/// The authentication mode of the client API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ApiAuth {
-    /// Whoever sends the cluster's macaroon.
+    /// Clients must send a macaroon of this cluster.
     #[default]
     Macaroon,
-    /// Whoever reaches the port.
+    /// No authentication: any client that reaches the port has full access.
     None,
 }
 
-/// `[metrics]`
+/// The `[metrics]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Metrics {
-    /// HTTP listener of `/metrics`, `/livez`, `/readyz`.
+    /// HTTP listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
 }
@@ -266,21 +266,21 @@ impl Default for Metrics {
     }
 }
 
-/// `[telemetry]`
+/// The `[telemetry]` section.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Telemetry {
-    /// Spans for a collector.
+    /// Span export to an OpenTelemetry collector.
     pub otlp: Otlp,
 }
 
-/// `[telemetry.otlp]`
+/// The `[telemetry.otlp]` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Otlp {
-    /// `http://host:4317` of an OpenTelemetry collector; empty: none.
+    /// Address of an OpenTelemetry collector, as `http://host:4317`. If empty, no spans are exported.
     pub endpoint: String,
-    /// Share of the payments, and of the calls without a trace of their own, whose spans are exported.
+    /// Fraction of payments, and of calls without a trace context, whose spans are exported.
     pub sample_ratio: f64,
 }
 
@@ -290,24 +290,24 @@ impl Default for Otlp {
     }
 }
 
-/// `[lnmux]`
+/// The `[lnmux]` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Lnmux {
-    /// Hand out the preimage with a new invoice, as lnmux does.
+    /// Whether `AddInvoice` returns the preimage, as lnmux does.
     pub return_preimage: bool,
 }
 
-/// `[invoices]`
+/// The `[invoices]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Invoices {
-    /// How long an invoice is payable.
+    /// Default invoice expiry, in seconds.
     #[serde(deserialize_with = "seconds_of")]
     pub expiry_secs: u64,
     /// BOLT 11 `min_final_cltv_expiry_delta`, in blocks.
     pub min_final_cltv: u16,
-    /// Route hints an invoice carries.
+    /// Number of route hints per invoice.
     pub hints: usize,
 }
 
@@ -317,29 +317,29 @@ impl Default for Invoices {
     }
 }
 
-/// `[[front_nodes]]`
+/// A `[[front_nodes]]` block: one LND node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FrontNode {
     /// Identity key of the LND node.
     #[serde(deserialize_with = "identifier_of")]
     pub pubkey: NodePubkey,
-    /// For people and metric labels.
+    /// Short name for output and metric labels.
     pub alias: String,
-    /// Where its gRPC API answers; several with LND's own leader election.
+    /// The node's gRPC endpoints. There are several if it uses LND's leader election.
     pub endpoints: Vec<Endpoint>,
-    /// Where it runs; a replica of the same zone is preferred for its link.
+    /// The node's zone. A replica in the same zone is preferred as its link owner.
     #[serde(default)]
     pub zone: String,
-    /// File with a macaroon that permits what the links call.
+    /// Path of a macaroon that permits the LND calls that a link makes.
     pub macaroon: PathBuf,
-    /// Fee of the hop to the virtual node, in invoices' hints.
+    /// Base fee in msat of the hop to the virtual node, as announced in route hints.
     #[serde(default)]
     pub fee_base_msat: u32,
-    /// Fee of the hop, millionths.
+    /// Proportional fee of the hop to the virtual node, in parts per million.
     #[serde(default)]
     pub fee_ppm: u32,
-    /// Blocks between incoming and outgoing expiry.
+    /// CLTV expiry delta of the hop to the virtual node, in blocks.
     #[serde(default = "default_cltv_delta")]
     pub cltv_delta: u16,
 }
@@ -348,29 +348,30 @@ fn default_cltv_delta() -> u16 {
     80
 }
 
-/// `[[front_nodes.endpoints]]`
+/// A `[[front_nodes.endpoints]]` block: one gRPC endpoint of a front node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Endpoint {
-    /// `host:port`.
+    /// The endpoint's `host:port`.
     pub address: String,
-    /// Its certificate, or that of the authority that issues it.
+    /// The endpoint's TLS certificate, or the certificate of the CA that issued it.
     pub tls_cert: PathBuf,
 }
 
-/// `[links]`
+/// The `[links]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Links {
-    /// Without a quorum for this long, a replica gives up its streams.
+    /// Time in milliseconds without a quorum after which a replica releases its interceptor streams.
     #[serde(deserialize_with = "milliseconds_of")]
     pub quorum_lost_after_ms: u64,
-    /// If nobody took a stream within this time, it is held again, degraded.
+    /// Time in milliseconds after which a replica reopens a released stream in degraded mode, if no other replica has
+    /// taken it.
     #[serde(deserialize_with = "milliseconds_of")]
     pub degraded_after_ms: u64,
-    /// Force-close a channel rather than lose a settled HTLC on it, if the macaroon permits it.
+    /// Whether to force-close a channel instead of losing a settled HTLC on it. The macaroon must permit this.
     pub rescue: bool,
-    /// Blocks before the last moment at which the alarm is raised (and the channel closed).
+    /// Safety margin in blocks: how long before the last possible block the alarm fires and the channel is closed.
     pub rescue_margin_blocks: u32,
 }
 
@@ -393,7 +394,7 @@ fn network_to_text<S: Serializer>(network: &keys::Network, serializer: S) -> Res
     serializer.collect_str(network)
 }
 
-/// A list, or one text with commas between: the environment has nothing else.
+/// Deserializes a list or a comma-separated string. Environment variables can only provide the string.
 fn list_of<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     struct List<T>(PhantomData<T>);
     impl<'de, T: Deserialize<'de>> de::Visitor<'de> for List<T> {

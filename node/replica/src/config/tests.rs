@@ -38,7 +38,7 @@ fn the_example_is_accepted_and_says_the_defaults() {
     let file = write(dir.path(), "muxd.toml", &full_example());
     let config = Config::load(&file, &[]).unwrap();
     assert_eq!(config.front_nodes[0].macaroon, dir.path().join("alice.macaroon"), "relative to the file");
-    // Only what has no default; everything else must come out the same.
+    // Keep only the keys that have no default. The defaults must produce the same configuration.
     const NEEDED: [&str; 18] = [
         "names",
         "name",
@@ -76,8 +76,7 @@ fn the_example_is_accepted_and_says_the_defaults() {
     assert_eq!(Config::load(&file, &[]).unwrap(), config, "the example says the defaults");
 }
 
-/// Until the feature level has risen a replica can be started with the older version again, and that refuses keys that it does
-/// not know.
+/// Until the feature level is raised, a replica can be rolled back to the previous version, which rejects unknown keys.
 #[test]
 fn what_init_writes_is_read_by_earlier_versions() {
     const OF_0_3_0: [&str; 11] = [
@@ -197,7 +196,7 @@ fn a_replica_is_known_by_its_number_or_by_its_name() {
         .replace("\n[cluster.zones]\n", "\n[cluster.zones]\nmux-2 = \"c\"\n");
     let file = write(dir.path(), "muxd.toml", &named);
     let examined = Config::examine(&file, &[]).unwrap();
-    // What is printed can be read back.
+    // The printed configuration can be loaded again.
     let printed = write(dir.path(), "printed.toml", &examined.print());
     let config = examined.into_config().unwrap();
     assert_eq!(Config::load(&printed, &[]).unwrap(), config);
@@ -209,7 +208,7 @@ fn a_replica_is_known_by_its_number_or_by_its_name() {
     let wrong = problems(&named, &["cluster.replica_name=mux"]);
     assert!(wrong[0].key == "cluster.replica_name" && wrong[0].remedy.contains("mux-0"), "{wrong:?}");
     let wrong = problems(EXAMPLE, &["cluster.replica_name=mux-2"]);
-    assert!(wrong[0].wrong.contains("it is replica 3, but cluster.replica_id says 1"), "{wrong:?}");
+    assert!(wrong[0].wrong.contains("belongs to replica 3, but cluster.replica_id is 1"), "{wrong:?}");
     let nobody = EXAMPLE.replace("replica_id = 1", "");
     assert_eq!(problems(&nobody, &[])[0].key, "cluster.replica_id");
 }
@@ -255,7 +254,7 @@ fn nobody_looks_further_after_a_hundred_mistakes() {
     let text = full_example().replace("[invoices]\n", &format!("[invoices]\n{keys}"));
     let wrong = problems(&text, &[]);
     assert_eq!(wrong.len(), 101);
-    assert!(wrong[100].wrong.contains("more mistakes"), "{:?}", wrong[100]);
+    assert!(wrong[100].wrong.contains("too many errors"), "{:?}", wrong[100]);
 }
 
 #[test]
@@ -338,7 +337,7 @@ fn certificates_and_keys_must_be_sound_and_fit() {
     std::fs::copy(dir.path().join("cluster/replica-2/raft.key"), dir.path().join("other.key")).unwrap();
     let other = ["raft.tls_cert=cluster/replica-2/raft.pem".to_owned(), "raft.tls_key=other.key".to_owned()];
     let error = Config::load(&file, &other).unwrap_err();
-    assert!(error.to_string().contains("not replica 1's certificate"), "{error}");
+    assert!(error.to_string().contains("not issued for replica 1"), "{error}");
     write(dir.path(), "alice.cert", "no certificate");
     write(dir.path(), "alice.macaroon", "");
     assert_eq!(found(), ["front_nodes[0].endpoints[0].tls_cert", "front_nodes[0].macaroon"]);
@@ -360,7 +359,7 @@ fn what_works_but_is_probably_not_meant_is_warned_of() {
     let examined = Config::examine(&file, &[]).unwrap();
     let warnings: Vec<_> = examined.warnings.iter().map(ToString::to_string).collect();
     assert_eq!(examined.problems, []);
-    for part in ["even number of voters", "expires in 20 days", "alice.macaroon is open to every user"] {
+    for part in ["even number of voters", "expires in 20 days", "alice.macaroon is accessible to all users"] {
         assert!(warnings.iter().any(|warning| warning.contains(part)), "{part} is not in {warnings:#?}");
     }
 }
@@ -377,7 +376,7 @@ fn a_tilde_is_no_home_directory_here() {
     let wrong = problems(EXAMPLE, &["raft.data_dir=~/data", "api.tls_cert=~/api.pem"]);
     let keys: Vec<_> = wrong.iter().map(|problem| problem.key.as_str()).collect();
     assert_eq!(keys, ["raft.data_dir", "api.tls_cert"], "{wrong:?}");
-    assert!(wrong.iter().all(|problem| problem.remedy.contains("write the whole path")), "{wrong:?}");
+    assert!(wrong.iter().all(|problem| problem.remedy.contains("write the full path")), "{wrong:?}");
     let dir = dir_with_files();
     std::fs::create_dir_all(dir.path().join("~/data")).unwrap();
     let file = write(dir.path(), "muxd.toml", EXAMPLE);

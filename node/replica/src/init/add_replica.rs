@@ -1,5 +1,5 @@
-//! Files for one more replica of a cluster that `muxd init` made: what a replica has that is there already, with its
-//! own number, addresses and certificate.
+//! Creates the files for an additional replica of a cluster that `muxd init` created. They copy an existing replica's
+//! files, with a new id, addresses and certificate.
 
 use super::files::{Secrecy, new_dir, write_new};
 use super::pki::{Authority, api_certificate, covers};
@@ -8,34 +8,34 @@ use mux_raft::text_file;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// A replica to add.
+/// The parameters of `muxd add-replica`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddReplica {
-    /// The cluster's directory, with its `ca.key`.
+    /// The cluster directory, which must contain `ca.key`.
     pub dir: PathBuf,
-    /// The configuration to go by; `None`: that of the first replica in the directory.
+    /// The configuration to use as a template. `None` selects that of the lowest-numbered replica in the directory.
     pub like: Option<PathBuf>,
-    /// The replica.
+    /// The id and addresses of the new replica.
     pub replica: ReplicaPlan,
-    /// Further host names and addresses for its certificates.
+    /// Additional host names and IP addresses for the replica's certificates.
     pub hosts: Vec<String>,
 }
 
-/// What was written.
+/// The result of [`add_replica`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddedReplica {
-    /// Its files.
+    /// The paths of the new replica's files.
     pub files: ReplicaFiles,
-    /// Where the others reach it.
+    /// The address at which the other replicas reach the new one.
     pub raft_address: String,
-    /// Its API has another certificate than the others': their certificate does not name its host.
+    /// Whether the replica got its own API certificate, because the shared one does not cover its host.
     pub own_api_cert: bool,
 }
 
-/// Writes `replica-<id>` into the cluster's directory.
+/// Writes `replica-<id>` into the cluster directory. Never overwrites a file.
 ///
 /// # Errors
-/// [`InitError`]; nothing is ever overwritten.
+/// [`InitError`].
 pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     let AddReplica { dir, replica, hosts, .. } = plan;
     let own = dir.join(replica.dir_name());
@@ -47,7 +47,7 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     let table: toml::Table =
         template.parse().map_err(|error| InitError::Plan(format!("{}: {error}", like.display())))?;
     let name = table.get("cluster").and_then(|cluster| cluster.get("name")).and_then(|name| name.as_str());
-    let name = name.ok_or_else(|| InitError::Plan(format!("{}: it names no cluster", like.display())))?;
+    let name = name.ok_or_else(|| InitError::Plan(format!("{}: cluster.name is not set", like.display())))?;
     check(replica, &table)?;
     let ca_cert = read(&dir.join("ca.pem"))?;
     let authority = Authority::load(&ca_cert, &read(&dir.join("ca.key"))?)?;
@@ -88,14 +88,14 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     Ok(AddedReplica { files, raft_address: replica.raft_address.clone(), own_api_cert })
 }
 
-/// What to do next, for people.
+/// Returns the instructions that `muxd add-replica` prints for the operator.
 #[must_use]
 pub fn next_steps_of_added(added: &AddedReplica) -> String {
     let AddedReplica { files, raft_address, own_api_cert } = added;
     let mut text = format!(
         "Replica {id} is in {dir}\n\n\
-         1. Carry that directory to its machine, and start it there:\n     muxd run --config {config}\n\
-         2. Add it, asking any replica of the cluster: it copies the log, then it votes:\n     \
+         1. Copy that directory to the replica's machine, and start the replica there:\n     muxd run --config {config}\n\
+         2. Add it through any running replica. It catches up on the Raft log and then becomes a voter:\n     \
          muxcli --config .../muxd.toml member add {id} {raft_address}\n",
         id = files.id,
         dir = files.dir.display(),
@@ -103,7 +103,7 @@ pub fn next_steps_of_added(added: &AddedReplica) -> String {
     );
     if *own_api_cert {
         text.push_str(&format!(
-            "3. Its API has a certificate of its own: append {} to the api.pem that your clients trust.\n",
+            "3. The replica has its own API certificate: append {} to the api.pem that your clients trust.\n",
             files.dir.join("api.pem").display()
         ));
     }
@@ -120,8 +120,8 @@ fn check(replica: &ReplicaPlan, like: &toml::Table) -> Result<(), InitError> {
     });
     if replica.id == 0 || taken {
         let text = format!(
-            "replica {number} at {}: the number or the address belongs to one of the first replicas; a number is never \
-             used again",
+            "replica {number} at {}: the id is 0, or an initial member has this id or address; choose another, because \
+             ids are never reused",
             replica.raft_address
         );
         return Err(InitError::Plan(text));
@@ -129,7 +129,7 @@ fn check(replica: &ReplicaPlan, like: &toml::Table) -> Result<(), InitError> {
     Ok(())
 }
 
-/// The text of the new configuration: the other one's, but for what is its own.
+/// Returns the template configuration with the replica-specific values replaced.
 fn config(template: &str, replica: &ReplicaPlan) -> String {
     let quoted = |text: String| render::quoted(&text);
     let file = |name: &str| render::quoted(name);
@@ -153,7 +153,7 @@ fn config(template: &str, replica: &ReplicaPlan) -> String {
     let mut section = "";
     for line in template.lines() {
         if line.starts_with('[') {
-            // What the template leaves to defaults goes to the end of its section.
+            // Append the keys that the template omits to the end of their section.
             push_rest(&mut text, &mut values, section);
             section = line.trim_start_matches('[').split(']').next().unwrap_or_default();
         }
@@ -187,7 +187,7 @@ fn push_rest(text: &mut String, values: &mut BTreeMap<(&str, &str), String>, sec
     });
 }
 
-/// Macaroons and certificates that lie beside the configuration.
+/// Returns the front node macaroons and certificates that are in the same directory as the configuration.
 fn front_node_files(like: &toml::Table) -> Vec<String> {
     let nodes = like.get("front_nodes").and_then(|nodes| nodes.as_array()).into_iter().flatten();
     let mut files = Vec::new();
@@ -222,7 +222,7 @@ fn api_hosts(replica: &ReplicaPlan, further: &[String]) -> Vec<String> {
     hosts
 }
 
-/// Of the replica with the least number.
+/// Returns the configuration path of the replica with the lowest id.
 fn first_config(dir: &Path) -> Result<PathBuf, InitError> {
     let entries = std::fs::read_dir(dir).map_err(file_error(dir))?;
     let number = |path: &PathBuf| {
@@ -235,7 +235,7 @@ fn first_config(dir: &Path) -> Result<PathBuf, InitError> {
     first.ok_or_else(|| {
         let dir = dir.display();
         InitError::Plan(format!(
-            "{dir}: no replica-<number>/muxd.toml is there; name a configuration with --like"
+            "{dir}: no replica-<number>/muxd.toml found; specify a template configuration with --like"
         ))
     })
 }

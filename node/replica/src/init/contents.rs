@@ -1,4 +1,4 @@
-//! What a new cluster consists of, before anything is written.
+//! Generates the files of a new cluster in memory.
 
 use super::files::Secrecy;
 use super::pki::{self, Authority};
@@ -11,15 +11,15 @@ use rand::{RngCore as _, TryRngCore as _};
 use std::time::SystemTime;
 use zeroize::Zeroizing;
 
-/// A file to be.
+/// A generated file that has not been written yet.
 pub(super) struct NewFile {
-    /// Below the cluster's directory.
+    /// Path relative to the cluster directory.
     pub(super) name: String,
     pub(super) content: Zeroizing<Vec<u8>>,
     pub(super) secrecy: Secrecy,
 }
 
-/// Makes seed, keys and certificates, and all files with them.
+/// Generates the seed, keys, certificates and configurations of a new cluster.
 ///
 /// # Errors
 /// [`InitError::Certificate`]

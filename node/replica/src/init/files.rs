@@ -1,23 +1,23 @@
-//! Writing files that were not there before.
+//! Creates files and directories without overwriting existing ones.
 
 use super::{InitError, file_error};
 use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Who may read a file.
+/// The read permissions of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Secrecy {
-    /// Its owner alone: mode 0600.
+    /// Readable only by its owner: mode 0600.
     Secret,
-    /// Everybody: mode 0644.
+    /// Readable by all users: mode 0644.
     Public,
 }
 
-/// `mkfs` leaves it in every new file system.
+/// The directory that `mkfs` creates in every new file system. It does not count as content.
 const FOUND: &str = "lost+found";
 
-/// Makes a directory for its owner alone, or takes an empty one, such as a new volume.
+/// Creates a directory with mode 0700, or accepts an existing empty one, such as a new volume.
 pub(super) fn new_dir(dir: &Path) -> Result<(), InitError> {
     if dir.exists() {
         let mut entries = std::fs::read_dir(dir).map_err(file_error(dir))?;
@@ -28,7 +28,7 @@ pub(super) fn new_dir(dir: &Path) -> Result<(), InitError> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(file_error(dir))
 }
 
-/// Writes `dir/name`, synced, and fails if it exists.
+/// Writes and syncs `dir/name`. Fails if the file exists.
 pub(super) fn write_new(
     dir: &Path,
     name: &str,
@@ -49,7 +49,7 @@ pub(super) fn write_new(
     Ok(path)
 }
 
-/// Makes the names of new files durable.
+/// Syncs a directory, so that its new entries are durable.
 pub(super) fn sync_dir(dir: &Path) -> Result<(), InitError> {
     std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(file_error(dir))
 }

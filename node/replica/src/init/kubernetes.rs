@@ -1,4 +1,4 @@
-//! A cluster's files as the Secret that the chart in `deploy/helm/mux` mounts.
+//! Renders a cluster's files as the Kubernetes Secret that the chart in `deploy/helm/mux` mounts.
 
 use super::contents::contents;
 use super::{ClusterPlan, InitError, file_error};
@@ -10,16 +10,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// What the Secret is called.
+/// The name and namespace of the Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretName {
-    /// `cluster.existingSecret` of the chart's values.
+    /// The Secret's name, as set in the chart value `cluster.existingSecret`.
     pub name: String,
-    /// `None`: that of kubectl's context.
+    /// The Secret's namespace. `None` uses the namespace of the kubectl context.
     pub namespace: Option<String>,
 }
 
-/// Makes a new cluster and writes nothing: the text is all that there is of it, but for the authority's key, which is gone.
+/// Generates a new cluster and returns its Secret manifest without writing any files. The manifest is the only copy of
+/// the cluster's secrets, and the CA key is discarded.
 ///
 /// # Errors
 /// [`InitError`]
@@ -29,10 +30,11 @@ pub fn secret_of_new_cluster(plan: &ClusterPlan, name: &SecretName) -> Result<Ze
     manifest(files.collect(), name)
 }
 
-/// The Secret of a cluster that [`write_cluster`](super::write_cluster) wrote, with what was added or renewed since.
+/// Returns the Secret manifest for a directory that [`write_cluster`](super::write_cluster) wrote, including replicas
+/// added and certificates renewed since.
 ///
 /// # Errors
-/// [`InitError`]: a file is missing or cannot be read.
+/// [`InitError`] if a file is missing or cannot be read.
 pub fn secret_of(dir: &Path, name: &SecretName) -> Result<Zeroizing<String>, InitError> {
     let mut files = Files::new();
     let mut take = |name: String| -> Result<(), InitError> {
@@ -43,7 +45,7 @@ pub fn secret_of(dir: &Path, name: &SecretName) -> Result<Zeroizing<String>, Ini
     for name in ["seed", "admin.macaroon", "ca.pem", "replica-1/api.pem", "replica-1/api.key"] {
         take(name.to_owned())?;
     }
-    // Clusters that older versions made have none.
+    // Clusters created by older versions have no bootstrap marker.
     if dir.join(ORDER_FILE).exists() {
         take(ORDER_FILE.to_owned())?;
     }
@@ -57,7 +59,7 @@ pub fn secret_of(dir: &Path, name: &SecretName) -> Result<Zeroizing<String>, Ini
     manifest(files, name)
 }
 
-/// By their names below the cluster's directory.
+/// File contents, keyed by path relative to the cluster directory.
 type Files = BTreeMap<String, Zeroizing<Vec<u8>>>;
 
 fn manifest(files: Files, name: &SecretName) -> Result<Zeroizing<String>, InitError> {
@@ -82,7 +84,8 @@ fn manifest(files: Files, name: &SecretName) -> Result<Zeroizing<String>, InitEr
     Ok(Zeroizing::new(format!("{secret:#}\n")))
 }
 
-/// What a file is called in the Secret, if pods need it: all of them mount the same one. `ca.key` is for no pod.
+/// Returns a file's key in the Secret, or `None` if pods do not need the file. All pods mount the same Secret, so it
+/// must not contain `ca.key`.
 fn key(file: &str) -> Option<String> {
     match file.split_once('/') {
         None => ["seed", "admin.macaroon", "ca.pem", ORDER_FILE].contains(&file).then(|| file.to_owned()),

@@ -1,8 +1,7 @@
-//! Certificates: an authority for the replicas among themselves, and one certificate for clients to trust.
+//! Certificate generation: a CA for mutual TLS between replicas, and one API certificate for clients to trust.
 //!
-//! The API's certificate is self-signed and *not* an authority: it can be given to any client as the one
-//! thing to trust, whether that client builds on OpenSSL, Go or rustls (which refuses an authority's
-//! certificate as a server's).
+//! The API certificate is self-signed and *not* a CA certificate, so any client can use it as its only trust anchor.
+//! That includes OpenSSL, Go and rustls, which rejects a CA certificate as a server certificate.
 
 use mux_raft::replica::TlsPaths;
 use rcgen::{
@@ -13,13 +12,15 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
-/// Long: the authority only signs replicas of one cluster, and its key is kept apart.
+/// Validity of the CA certificate, in days. It can be long because the CA signs only one cluster's replicas and its key
+/// is stored separately.
 const AUTHORITY_DAYS: u32 = 20 * 365;
-/// Long enough to outlive the hardware; `mux_certificate_expiry_timestamp_seconds` warns.
+/// Validity of a leaf certificate in days, chosen to outlast the hardware. `mux_certificate_expiry_timestamp_seconds`
+/// exposes the expiry.
 const LEAF_DAYS: u32 = 5 * 365;
 
-/// Certificate and key, PEM.
-pub(super) struct Pair {
+/// A certificate and its private key, both PEM-encoded.
+pub(super) struct PemKeyPair {
     pub(super) cert: String,
     pub(super) key: String,
 }
@@ -38,8 +39,8 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params, key), cert })
     }
 
-    /// The one that [`Self::new`] made. It keeps the name that it was given then, whatever the cluster is called now:
-    /// a restored one has another name.
+    /// Loads a CA that [`Self::new`] created. The CA keeps its original subject name even if the cluster was renamed by
+    /// a restore.
     pub(super) fn load(cert: &str, key: &str) -> Result<Self, Error> {
         let issuer = Issuer::from_ca_cert_pem(cert, KeyPair::from_pem(key)?)?;
         Ok(Self { issuer, cert: cert.to_owned() })
@@ -53,9 +54,9 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// A certificate for both ends of a connection between replicas. A replica is believed by its name
-    /// alone ([`TlsPaths::name_of`]); the hosts are for tools.
-    pub(super) fn replica_certificate(&self, id: u64, hosts: Vec<String>) -> Result<Pair, Error> {
+    /// Issues a replica's certificate for both client and server use between replicas. Peers authenticate a replica
+    /// only by its name ([`TlsPaths::name_of`]); `hosts` are included for other tools.
+    pub(super) fn replica_certificate(&self, id: u64, hosts: Vec<String>) -> Result<PemKeyPair, Error> {
         let name = format!("replica-{id}");
         let mut names = vec![name.clone(), format!("{name}.{}", TlsPaths::DEFAULT_DOMAIN)];
         names.extend(hosts);
@@ -67,22 +68,22 @@ impl Authority {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate()?;
         let cert = params.signed_by(&key, &self.issuer)?;
-        Ok(Pair { cert: cert.pem(), key: key.serialize_pem() })
+        Ok(PemKeyPair { cert: cert.pem(), key: key.serialize_pem() })
     }
 }
 
-/// The certificate of every replica's API.
-pub(super) fn api_certificate(cluster: &str, hosts: Vec<String>) -> Result<Pair, Error> {
+/// Creates the self-signed API certificate that the replicas share.
+pub(super) fn api_certificate(cluster: &str, hosts: Vec<String>) -> Result<PemKeyPair, Error> {
     let mut params = params(&format!("{cluster} API"), hosts, LEAF_DAYS)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let key = KeyPair::generate()?;
     let cert = params.self_signed(&key)?;
-    Ok(Pair { cert: cert.pem(), key: key.serialize_pem() })
+    Ok(PemKeyPair { cert: cert.pem(), key: key.serialize_pem() })
 }
 
-/// Whether a certificate names all these hosts.
+/// Returns whether a certificate lists all `hosts` as subject alternative names.
 pub(super) fn covers(cert: &str, hosts: &[String]) -> bool {
     use x509_parser::extensions::GeneralName;
     let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(cert.as_bytes()) else { return false };
@@ -120,7 +121,7 @@ fn params(common_name: &str, mut names: Vec<String>, days: u32) -> Result<Certif
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::CommonName, common_name);
     let now = SystemTime::now();
-    // A day back: the other machine's clock may be behind.
+    // Backdate by a day, in case another machine's clock is behind.
     params.not_before = (now - DAY).into();
     params.not_after = (now + DAY * days).into();
     Ok(params)

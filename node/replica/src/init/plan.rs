@@ -1,4 +1,4 @@
-//! What a new cluster shall look like.
+//! The parameters of a new cluster.
 
 use super::{InitError, render};
 use crate::config::{FrontNode, first_id};
@@ -8,55 +8,55 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// Raft listener; on a machine that runs the whole cluster replica *n* adds *n* − 1, here and below.
+/// Default Raft port. If all replicas run on one machine, replica *n* adds *n* − 1 to each default port.
 const RAFT_PORT: u16 = 7_401;
 
-/// API listener, as LND's.
+/// Default API port, the same as LND's.
 pub const API_PORT: u16 = 10_009;
 
-/// HTTP listener.
+/// Default HTTP port for metrics and probes.
 pub const METRICS_PORT: u16 = 9_101;
 
-/// A cluster to make.
+/// The parameters of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterPlan {
-    /// Where its files go; made if it is not there, must be empty if it is.
+    /// The output directory. It is created if missing, and must otherwise be empty.
     pub dir: PathBuf,
-    /// Its name.
+    /// The cluster name.
     pub name: String,
-    /// Its network.
+    /// The Bitcoin network.
     pub network: Network,
-    /// Its replicas.
+    /// The initial members.
     pub replicas: Vec<ReplicaPlan>,
-    /// Further host names and addresses for every certificate.
+    /// Additional host names and IP addresses for every certificate.
     pub hosts: Vec<String>,
-    /// Its LND nodes; paths are written as they are.
+    /// The front nodes. Their paths are written to the configuration unchanged.
     pub front_nodes: Vec<FrontNode>,
-    /// Further keys to set in every configuration, e.g. `("raft.heartbeat_ms", "50")`; values in TOML.
+    /// Additional keys and TOML values for every configuration, e.g. `("raft.heartbeat_ms", "50")`.
     pub settings: Vec<(String, String)>,
 }
 
-/// A replica to make.
+/// The parameters of a new replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaPlan {
-    /// Its number.
+    /// The replica id.
     pub id: u64,
-    /// Its name, if configurations are to name it instead: the number must be the one that follows from it.
+    /// The replica name, if configurations should use it instead of the id. `id` must be the id derived from this name.
     pub name: Option<String>,
-    /// `host:port` at which the other replicas reach it.
+    /// The `host:port` at which the other replicas reach this one.
     pub raft_address: String,
-    /// Its Raft listener.
+    /// Listen address for Raft.
     pub raft_listen: SocketAddr,
-    /// Its API listener.
+    /// Listen address for the client API.
     pub api_listen: SocketAddr,
-    /// Its metrics listener.
+    /// Listen address for metrics and probes.
     pub metrics_listen: SocketAddr,
-    /// Where it runs.
+    /// The replica's zone. May be empty.
     pub zone: String,
 }
 
 impl ClusterPlan {
-    /// `replicas` replicas on this machine, on consecutive ports.
+    /// Returns a plan for `replicas` replicas on this machine, with consecutive ports.
     #[must_use]
     pub fn loopback(dir: PathBuf, replicas: u16) -> Self {
         let replica = |at: u16| ReplicaPlan {
@@ -79,7 +79,7 @@ impl ClusterPlan {
         }
     }
 
-    /// Whether it can be carried out.
+    /// Validates the plan.
     pub(super) fn check(&self) -> Result<(), InitError> {
         let ids: BTreeSet<_> = self.replicas.iter().map(|replica| replica.id).collect();
         let addresses: BTreeSet<_> = self.replicas.iter().map(|replica| &replica.raft_address).collect();
@@ -87,7 +87,7 @@ impl ClusterPlan {
             return Err(InitError::Plan("a cluster needs at least one replica, numbered from 1".into()));
         }
         if ids.len() != self.replicas.len() || addresses.len() != self.replicas.len() {
-            return Err(InitError::Plan("every replica needs its own number and Raft address".into()));
+            return Err(InitError::Plan("every replica needs a unique id and Raft address".into()));
         }
         for replica in &self.replicas {
             match replica.name.as_deref().map(first_id) {
@@ -105,16 +105,16 @@ impl ClusterPlan {
         let unsound =
             self.replicas.iter().find(|replica| !replica.raft_address.contains(':')).map(|r| &r.raft_address);
         if let Some(address) = unsound {
-            return Err(InitError::Plan(format!("{address:?} is no host:port")));
+            return Err(InitError::Plan(format!("{address:?} is not a valid host:port address")));
         }
         let unknown = self.settings.iter().find(|(key, _)| !render::is_key(key));
         match unknown {
-            Some((key, _)) => Err(InitError::Plan(format!("{key:?} is no key of the configuration"))),
+            Some((key, _)) => Err(InitError::Plan(format!("{key:?} is not a configuration key"))),
             None => Ok(()),
         }
     }
 
-    /// Names that clients may use for any replica.
+    /// Returns the host names that the shared API certificate must cover.
     pub(super) fn api_hosts(&self) -> Vec<String> {
         let mut hosts = self.hosts.clone();
         hosts.extend(["localhost".into(), "127.0.0.1".into(), "::1".into()]);
@@ -130,17 +130,17 @@ impl ClusterPlan {
 }
 
 impl ReplicaPlan {
-    /// The directory of its files, in the cluster's.
+    /// Returns the name of the replica's subdirectory in the cluster directory.
     pub(super) fn dir_name(&self) -> String {
         format!("replica-{}", self.id)
     }
 
-    /// What configurations call it.
+    /// Returns the key for this replica in configuration tables: its name, or else its id.
     pub(super) fn key(&self) -> String {
         self.name.clone().unwrap_or_else(|| self.id.to_string())
     }
 
-    /// Names of this replica for the others.
+    /// Returns the host names for this replica's Raft certificate.
     pub(super) fn raft_hosts(&self, further: &[String]) -> Vec<String> {
         let mut hosts = further.to_vec();
         hosts.push(host(&self.raft_address));
@@ -150,7 +150,7 @@ impl ReplicaPlan {
         hosts
     }
 
-    /// Where clients reach its API, as far as the plan tells.
+    /// Returns the API address for clients. Uses the Raft host if the API listens on all interfaces.
     #[must_use]
     pub fn api_address(&self) -> String {
         let ip = self.api_listen.ip();
@@ -167,7 +167,7 @@ fn loopback(port: u16) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
 }
 
-/// The host of `host:port`, without the brackets of an IPv6 address.
+/// Returns the host of `host:port`, without the brackets of an IPv6 address.
 fn host(address: &str) -> String {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']').to_owned()

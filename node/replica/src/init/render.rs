@@ -1,10 +1,10 @@
-//! A replica's configuration: the commented example with this replica's values.
+//! Renders a replica's configuration by filling its values into the commented example.
 
 use super::plan::{ClusterPlan, ReplicaPlan};
 use crate::config::{EXAMPLE, FrontNode};
 use std::fmt::Write as _;
 
-/// The text of `muxd.toml`.
+/// Returns the content of `muxd.toml`.
 pub(super) fn config(plan: &ClusterPlan, replica: &ReplicaPlan) -> String {
     let mut values: Vec<(String, String)> = [
         ("cluster.name", quoted(&plan.name)),
@@ -48,7 +48,7 @@ pub(super) fn config(plan: &ClusterPlan, replica: &ReplicaPlan) -> String {
                 let name = name.rsplit_once('.').map_or(name.as_str(), |(_, last)| last);
                 push(&mut text, &format!("{name} = {value}"));
             }
-            // The example's own members give way to the plan's.
+            // Drop the example's members, which the plan's members replace.
             ("cluster.initial_members", Some(_), _) => {}
             ("cluster.initial_members", None, _) if line.starts_with('[') => {
                 push(&mut text, line);
@@ -65,7 +65,8 @@ pub(super) fn config(plan: &ClusterPlan, replica: &ReplicaPlan) -> String {
     text
 }
 
-/// The example, in which `values` are no comments: the newest sections are, for versions that do not know them.
+/// Returns the example with the keys in `values`, and their sections, uncommented. The example comments out the newest
+/// sections because older versions reject them.
 fn example_for(values: &[(String, String)]) -> String {
     let mut text = String::new();
     let mut section = "";
@@ -83,12 +84,12 @@ fn example_for(values: &[(String, String)]) -> String {
     text
 }
 
-/// Whether the example has this `section.key`.
+/// Returns whether the example has this `section.key`.
 pub(super) fn is_key(key: &str) -> bool {
     let Ok(example) = example_for(&[(key.to_owned(), String::new())]).parse::<toml::Table>() else {
         return false;
     };
-    // Sections may be within sections.
+    // Sections can be nested.
     let example = toml::Value::Table(example);
     let found = key.split('.').try_fold(&example, |value, name| value.get(name));
     found.is_some_and(|value| !value.is_table())
@@ -122,7 +123,7 @@ fn front_node(node: &FrontNode) -> String {
     text
 }
 
-/// A TOML string.
+/// Quotes `text` as a TOML string.
 pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }

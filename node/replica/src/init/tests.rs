@@ -174,7 +174,7 @@ fn a_replica_for_a_cluster_that_got_another_name_is_issued_by_the_same_authority
     let dir = tempfile::tempdir().unwrap();
     let plan = plan(dir.path());
     let written = write_cluster(&plan).unwrap();
-    // As an operator does it who restores a backup.
+    // Rename the cluster, as an operator does when restoring a backup.
     let like = written.replicas[0].config.clone();
     let text = std::fs::read_to_string(&like).unwrap();
     let renamed = text.replacen(&format!("name = \"{}\"", plan.name), "name = \"restored\"", 1);

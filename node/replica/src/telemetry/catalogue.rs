@@ -1,4 +1,4 @@
-//! The metrics: names, kinds, labels, meanings, and how they are handed out.
+//! The metric catalogue (names, types, labels and help texts) and the Prometheus recorder.
 
 mod entries;
 mod page;
@@ -8,46 +8,47 @@ use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogra
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 pub use page::markdown;
 
-/// Seconds; from a commit on a fast disk to a call that waits for a decision.
+/// Default histogram buckets in seconds. They range from a commit on a fast disk to a call that waits for a decision.
 const DURATION_BUCKETS: [f64; 16] =
     [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 
-/// Seconds; an HTLC waits for the rest of its set, and for an application that holds it.
+/// Buckets for HTLC response times, in seconds. An HTLC can wait for the rest of its set, or for an application to
+/// settle a hold invoice.
 const ANSWER_BUCKETS: [f64; 14] =
     [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0, 60.0, 300.0, 3_600.0];
 
-/// What a metric measures.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows, until the process ends.
+    /// A value that only increases until the process exits.
     Counter,
-    /// A value of now.
+    /// A current value that can go up and down.
     Gauge,
     /// Observations in fixed buckets.
     Histogram,
 }
 
-/// A metric as it is promised to dashboards and alerts.
+/// The definition of a metric. Dashboards and alerts depend on it.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// Begins with `mux_`, or with `process_` where every exporter has the same.
+    /// The metric name. Starts with `mux_`, or with `process_` for the standard process metrics.
     pub name: &'static str,
-    /// What it measures.
+    /// The Prometheus type.
     pub kind: Kind,
-    /// `seconds`, `bytes`; nothing where the name says what is counted.
+    /// The unit, `seconds` or `bytes`. `None` if the name states what is counted.
     pub unit: Option<Unit>,
-    /// Labels, each with a bounded set of values.
+    /// Label names. Each label has a bounded set of values.
     pub labels: &'static [&'static str],
-    /// All values of its only label, where they are known beforehand.
+    /// All values of the metric's only label, if they are known in advance.
     pub values: &'static [&'static str],
-    /// In a sentence.
+    /// The help text.
     pub help: &'static str,
 }
 
-/// Makes the process's recorder.
+/// Installs the global Prometheus recorder.
 ///
 /// # Errors
-/// A text: there is a recorder already.
+/// A recorder is already installed.
 pub fn install_metrics() -> Result<PrometheusHandle, String> {
     let duration = Matcher::Suffix("_seconds".to_owned());
     let answer = Matcher::Full("mux_htlc_answer_duration_seconds".to_owned());
@@ -61,7 +62,7 @@ pub fn install_metrics() -> Result<PrometheusHandle, String> {
     Ok(handle)
 }
 
-/// Counters whose labels are known are there before anything was counted: `increase()` sees no first event otherwise.
+/// Initializes counters with known labels to zero. Otherwise PromQL's `increase()` would miss the first event.
 fn begin_at_zero() {
     for Metric { name, labels, values, .. } in CATALOGUE.iter().filter(|metric| metric.kind == Kind::Counter)
     {
@@ -73,7 +74,7 @@ fn begin_at_zero() {
     }
 }
 
-/// Tells the recorder what each metric means.
+/// Registers each metric's unit and help text with the recorder.
 pub fn describe() {
     for Metric { name, kind, unit, help, .. } in CATALOGUE {
         match (kind, unit) {

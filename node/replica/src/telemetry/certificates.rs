@@ -1,61 +1,62 @@
-//! When certificates end: the alarm that is always forgotten.
+//! Certificate expiry metrics and warnings.
 
 use muxd_front_node::CertificateSource;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A certificate to watch.
+/// A certificate whose expiry is monitored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFile {
-    /// Label: "api", "raft", "raft-ca", or "lnd-" and an alias.
+    /// The metric label: "api", "raft", "raft-ca", or "lnd-" followed by an alias.
     pub name: String,
-    /// PEM.
+    /// The source of the PEM-encoded certificate.
     pub source: CertificateSource,
 }
 
-/// A certificate that ends sooner is told of.
+/// Time before expiry at which warnings start, in seconds.
 const SOON_S: i64 = 30 * DAY_S;
 const DAY_S: i64 = 86_400;
 
-/// What was told already, so that a certificate is told of once a day, and when another takes its place.
+/// Monitors certificate expiry. Warns once a day per certificate, and again as soon as a certificate is replaced by
+/// another that needs a warning.
 #[derive(Debug, Default)]
 pub struct Expiries {
-    told: BTreeMap<String, Told>,
-    /// On the page of metrics, from which nothing can be taken away.
-    shown: BTreeSet<String>,
+    warned: BTreeMap<String, LastWarning>,
+    /// Labels that were exported. The recorder cannot remove a series.
+    exported: BTreeSet<String>,
 }
 
-/// When, and the end that the certificate had (`None`: it could not be read).
+/// The Unix time of the last warning, and the certificate's expiry at that time (`None` if it was unreadable).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Told {
+struct LastWarning {
     at: i64,
     end: Option<i64>,
 }
 
 impl Expiries {
-    /// Sets `mux_certificate_expiry_timestamp_seconds` for each, and warns of those that end. Files are read again
-    /// each time: certificates are exchanged under a running replica. One that is not watched any more, because its front
-    /// node was removed, never ends: an alert on "soon" falls silent.
+    /// Sets `mux_certificate_expiry_timestamp_seconds` for each certificate, and warns about those that expire soon.
+    /// Rereads the files on every call, because certificates are rotated while the replica runs. The certificate of a
+    /// removed front node gets the value +Inf, so that its expiry alert resolves.
     pub fn record(&mut self, certificates: &[CertificateFile], now_ms: u64) {
         let now = i64::try_from(now_ms / 1_000).unwrap_or(i64::MAX);
         for certificate in certificates {
             let end = not_after(certificate);
             let known = end.as_ref().ok().copied();
-            let told = self.told.get(&certificate.name);
-            let same = told.filter(|told| told.end == known);
-            let due = same.is_none_or(|told| now.saturating_sub(told.at) >= DAY_S);
+            let last = self.warned.get(&certificate.name);
+            let same = last.filter(|last| last.end == known);
+            let due = same.is_none_or(|last| now.saturating_sub(last.at) >= DAY_S);
             let is_another = same.is_none();
             if record_one(certificate, end, now, due) {
-                self.told.insert(certificate.name.clone(), Told { at: now, end: known });
+                self.warned.insert(certificate.name.clone(), LastWarning { at: now, end: known });
             } else if is_another {
-                self.told.remove(&certificate.name);
+                self.warned.remove(&certificate.name);
             }
         }
         let watched: BTreeSet<_> = certificates.iter().map(|certificate| certificate.name.clone()).collect();
-        for gone in self.shown.difference(&watched) {
+        for gone in self.exported.difference(&watched) {
             show(gone, f64::INFINITY);
-            self.told.remove(gone);
+            self.warned.remove(gone);
         }
-        self.shown = watched;
+        self.exported = watched;
     }
 }
 
@@ -64,29 +65,31 @@ fn show(certificate: &str, end: f64) {
         .set(end);
 }
 
-/// What is to be said of a certificate that ends at this time.
+/// Returns the warning, if any, for a certificate that expires at `end`.
 fn warning(certificate: &CertificateFile, now: i64, end: i64) -> Option<String> {
     let left = end.saturating_sub(now);
     let CertificateFile { name, source } = certificate;
     if left >= SOON_S {
         None
     } else if left >= 0 {
-        Some(format!("the certificate {name} in {source} ends in {} days: issue a new one", left / DAY_S))
+        Some(format!("the certificate {name} in {source} expires in {} days: issue a new one", left / DAY_S))
     } else if name.starts_with("lnd-") {
-        // The exact certificate is pinned: nobody looks at its dates here, but others do.
+        // The replica pins this exact certificate and ignores its dates, but LND's other clients check them.
         Some(format!(
-            "the certificate {name} in {source} has ended: LND makes a new one when its tls.cert is removed"
+            "the certificate {name} in {source} has expired: LND generates a new one when its tls.cert is removed"
         ))
     } else {
-        Some(format!("the certificate {name} in {source} has ended: it is refused; issue a new one"))
+        Some(format!(
+            "the certificate {name} in {source} has expired, so TLS peers reject it: issue a new one"
+        ))
     }
 }
 
-/// Whether something was told.
+/// Records one certificate's expiry. Returns whether a warning was logged.
 fn record_one(certificate: &CertificateFile, end: Result<i64, String>, now: i64, due: bool) -> bool {
     match end {
         Ok(seconds) => {
-            // A date of this century is exact in a double.
+            // An `f64` represents any realistic timestamp exactly.
             show(&certificate.name, seconds as f64);
             let warning = warning(certificate, now, seconds).filter(|_| due);
             if let Some(warning) = &warning {
@@ -97,14 +100,14 @@ fn record_one(certificate: &CertificateFile, end: Result<i64, String>, now: i64,
         Err(error) => {
             if due {
                 let path = &certificate.source;
-                tracing::warn!(certificate = certificate.name, %path, error, "a certificate cannot be read");
+                tracing::warn!(certificate = certificate.name, %path, error, "cannot read a certificate to check its expiry");
             }
             due
         }
     }
 }
 
-/// Seconds since the Unix epoch.
+/// Returns the certificate's expiry in seconds since the Unix epoch.
 fn not_after(certificate: &CertificateFile) -> Result<i64, String> {
     let pem = certificate.source.read().map_err(|error| error.to_string())?;
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).map_err(|error| error.to_string())?;
@@ -122,10 +125,10 @@ mod tests {
         let own = CertificateFile { name: "raft".into(), source: PathBuf::from("/etc/raft.pem").into() };
         assert_eq!(warning(&own, 0, SOON_S), None);
         let soon = warning(&own, 0, SOON_S - 1).unwrap();
-        assert!(soon.contains("/etc/raft.pem ends in 29 days"), "{soon}");
+        assert!(soon.contains("/etc/raft.pem expires in 29 days"), "{soon}");
         let ended = warning(&own, 10, 9).unwrap();
         assert!(
-            ended.contains("raft in /etc/raft.pem has ended") && ended.contains("issue a new one"),
+            ended.contains("raft in /etc/raft.pem has expired") && ended.contains("issue a new one"),
             "{ended}"
         );
     }
@@ -138,7 +141,7 @@ mod tests {
         let mut told = Vec::new();
         for hour in 0..49 {
             expiries.record(&gone, hour * 3_600_000);
-            told.push(expiries.told["api"].at);
+            told.push(expiries.warned["api"].at);
         }
         told.dedup();
         assert_eq!(told, [0, 86_400, 172_800]);
@@ -157,7 +160,7 @@ mod tests {
             params.not_after = rcgen::date_time_ymd(year, 1, 1);
             std::fs::write(&path, params.self_signed(&key).unwrap().pem()).unwrap();
             expiries.record(&file, 1_800_000_000_000 + u64::try_from(year).unwrap());
-            ends.push(expiries.told["api"].end);
+            ends.push(expiries.warned["api"].end);
         }
         assert_eq!(ends, [Some(1_577_836_800), Some(1_609_459_200)]);
     }

@@ -1,4 +1,4 @@
-//! Spans for an OpenTelemetry collector (OTLP over gRPC). Off unless an endpoint is configured.
+//! Exports spans to an OpenTelemetry collector (OTLP over gRPC). Disabled unless an endpoint is configured.
 
 use crate::config::Otlp;
 use mux_raft::trace::{self, Exporter, TraceContext};
@@ -15,14 +15,14 @@ use tracing::Span;
 use tracing_opentelemetry::{OpenTelemetryLayer, OpenTelemetrySpanExt as _};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Longest that one batch, and the last one at the end, may take.
+/// Timeout for exporting one batch, and for the final flush at shutdown.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What makes and sends spans.
+/// The tracer provider, which creates and exports spans.
 pub(super) struct Provider(SdkTracerProvider);
 
 impl Provider {
-    /// Sends what is left.
+    /// Flushes the remaining spans and shuts down the exporter.
     pub(super) fn end(self) {
         if let Err(error) = self.0.shutdown_with_timeout(EXPORT_TIMEOUT) {
             tracing::debug!(%error, "not all spans were exported");
@@ -30,12 +30,12 @@ impl Provider {
     }
 }
 
-/// What makes spans, and what sends them.
-pub(super) type Started<S> = (OpenTelemetryLayer<S, Tracer>, Provider);
+/// The `tracing` layer that creates spans, and the provider that exports them.
+pub(super) type LayerAndProvider<S> = (OpenTelemetryLayer<S, Tracer>, Provider);
 
-/// `None` without an endpoint. Needs a tokio runtime around it. A collector that does not answer costs spans,
-/// nothing else.
-pub(super) fn start<S>(config: &Otlp, replica: ReplicaId) -> Result<Option<Started<S>>, String>
+/// Starts the span exporter, or returns `None` if no endpoint is configured. Must be called inside a tokio runtime. An
+/// unreachable collector only causes spans to be dropped.
+pub(super) fn start<S>(config: &Otlp, replica: ReplicaId) -> Result<Option<LayerAndProvider<S>>, String>
 where
     S: tracing::Subscriber + for<'span> LookupSpan<'span>,
 {
@@ -53,7 +53,7 @@ where
         .with_attribute(KeyValue::new("service.instance.id", replica.to_string()))
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .build();
-    // A caller who has decided is followed; the share is of the rest.
+    // Follow the caller's sampling decision if there is one. The ratio applies to all other traces.
     let sampler = Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(config.sample_ratio)));
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter)
@@ -61,25 +61,25 @@ where
         .with_sampler(sampler)
         .build();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("muxd"));
-    trace::install(Box::new(Spans { sample_ratio: config.sample_ratio }));
+    trace::install(Box::new(SpanBridge { sample_ratio: config.sample_ratio }));
     Ok(Some((layer, Provider(provider))))
 }
 
-/// A place in a trace that is not in this process.
+/// Converts the trace context of another process to a remote span context.
 fn remote(context: &TraceContext) -> SpanContext {
     let flags = if context.sampled { TraceFlags::SAMPLED } else { TraceFlags::default() };
     let (trace_id, span_id) = (TraceId::from_bytes(context.trace_id), SpanId::from_bytes(context.span_id));
     SpanContext::new(trace_id, span_id, flags, true, TraceState::default())
 }
 
-struct Spans {
+struct SpanBridge {
     sample_ratio: f64,
 }
 
-impl Exporter for Spans {
+impl Exporter for SpanBridge {
     fn set_parent(&self, span: &Span, parent: &TraceContext) {
         let parent = remote(parent);
-        // A span that has begun, or that nobody records, has no place for a parent: nothing is lost.
+        // This fails if the span has already started or is not recorded, which is harmless.
         let _ = span.set_parent(Context::new().with_remote_span_context(parent));
     }
 
@@ -97,7 +97,7 @@ impl Exporter for Spans {
         span.add_link(remote(to));
     }
 
-    /// By its hash, so that all replicas choose the same payments.
+    /// Samples by payment hash, so that all replicas choose the same payments.
     fn samples_payment(&self, hash: &[u8; 32]) -> bool {
         let [a, b, c, d, ..] = *hash;
         f64::from(u32::from_be_bytes([a, b, c, d])) < self.sample_ratio * f64::from(u32::MAX)

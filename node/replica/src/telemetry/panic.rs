@@ -1,9 +1,9 @@
-//! Panics.
+//! The panic hook.
 
 use super::EXIT_FATAL;
 
-/// From now on a panic in any thread or task is logged and ends the process with [`EXIT_FATAL`]. The
-/// panic's text may come from anywhere, but no secret prints itself.
+/// Installs a hook that logs a panic in any thread or task and exits with [`EXIT_FATAL`]. Logging the panic message is
+/// safe because secret types never print their content.
 pub fn exit_on_panic() {
     std::panic::set_hook(Box::new(|info| {
         let place = info.location().map_or_else(|| "unknown".to_owned(), ToString::to_string);
@@ -13,10 +13,10 @@ pub fn exit_on_panic() {
             .downcast_ref::<&str>()
             .map(ToString::to_string)
             .or_else(|| payload.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "no text".to_owned());
+            .unwrap_or_else(|| "no message".to_owned());
         let backtrace = std::backtrace::Backtrace::capture();
         tracing::error!(at = %place, backtrace = %backtrace, "{blame}panic: {text}");
-        // The log may be filtered, and this is the last chance to say it.
+        // Also write to standard error directly, in case the log filter drops the line above.
         eprintln!("muxd: {blame}panic at {place}: {text}");
         std::process::exit(EXIT_FATAL);
     }));

@@ -1,4 +1,4 @@
-//! The process and its disk, under the names that every Prometheus exporter uses.
+//! Process and disk metrics. The process metrics use the standard Prometheus names.
 
 use rustix::process::{Resource, getrlimit};
 use std::path::Path;
@@ -11,7 +11,7 @@ pub fn record_disk(data_dir: &Path) {
     }
 }
 
-/// Sets the gauges of the process. What the system does not tell (there is no `/proc`) is left out.
+/// Updates the process metrics. Skips values that are unavailable, for example without `/proc`.
 pub fn record_process() {
     if let Some(seconds) = cpu_seconds() {
         metrics::counter!("process_cpu_seconds_total").absolute(seconds);
@@ -23,7 +23,7 @@ pub fn record_process() {
         metrics::gauge!("process_resident_memory_bytes").set(product(kib, 1_024));
     }
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-        // The listing holds one itself.
+        // Exclude the descriptor that `read_dir` itself holds.
         metrics::gauge!("process_open_fds").set(open.count().saturating_sub(1) as f64);
     }
     if let Some(limit) = getrlimit(Resource::Nofile).current {
@@ -35,7 +35,8 @@ fn product(count: u64, size: u64) -> f64 {
     count.saturating_mul(size) as f64
 }
 
-/// A field of `/proc/self/stat`, counted from the process's state (proc(5): field 3), which follows its name.
+/// Returns a field of `/proc/self/stat`. Index 0 is the process state (field 3 in proc(5)), which follows the process
+/// name.
 fn stat_field(after_name: usize) -> Option<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let (_, rest) = stat.rsplit_once(')')?;

@@ -1,4 +1,4 @@
-//! Gauges that follow from the applied state: read once a second rather than kept.
+//! Gauges that are derived from the applied state. They are sampled once per second instead of updated on every change.
 
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FinalState, InvoiceState, LND_INTERCEPT_DELTA};
@@ -6,20 +6,22 @@ use mux_raft::types::BlockHeight;
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 
-/// Sets looked at for the most urgent deadline: apply waits meanwhile.
-const SETS_LOOKED_AT: usize = 2_000;
+/// Maximum number of HTLC sets scanned for the earliest deadline. The scan blocks the state machine from applying
+/// entries.
+const SETS_SCANNED_MAX: usize = 2_000;
 
-/// Unresolved HTLCs looked at for each front node: as many as some fifty full channels hold.
-const HTLCS_LOOKED_AT: usize = 20_000;
+/// Maximum number of unresolved HTLCs scanned per front node, about the capacity of fifty full channels.
+const HTLCS_SCANNED_MAX: usize = 20_000;
 
-/// Sets the gauges. Remembers which labels it has used, so that what disappears goes to zero.
+/// Updates the state gauges. Remembers the labels it has used, so that it can reset the gauges of a front node that
+/// disappears.
 #[derive(Debug, Default)]
 pub struct Sampler {
     aliases: BTreeSet<String>,
 }
 
-/// What is read under the state's lock.
-struct Seen {
+/// The values that are read while holding the state lock.
+struct StateSample {
     invoices: Vec<(String, u64)>,
     collecting: usize,
     accepted: usize,
@@ -28,11 +30,11 @@ struct Seen {
     time_ms: u64,
     unexpected: usize,
     min_blocks: Option<i64>,
-    nodes: Vec<SeenNode>,
+    nodes: Vec<NodeSample>,
 }
 
 #[derive(Default)]
-struct SeenNode {
+struct NodeSample {
     alias: String,
     held: u64,
     min_blocks: Option<i64>,
@@ -43,47 +45,47 @@ struct SeenNode {
 }
 
 impl Sampler {
-    /// Reads and sets everything once. `now_ms` is this replica's wall clock.
+    /// Reads the state and updates all gauges once. `now_ms` is this replica's wall clock.
     pub fn sample(&mut self, read: impl FnOnce(&mut dyn FnMut(&State)), now_ms: u64) {
-        let mut seen = None;
-        read(&mut |state| seen = Some(Seen::of(state)));
-        if let Some(seen) = seen {
-            self.record(seen, now_ms);
+        let mut sample = None;
+        read(&mut |state| sample = Some(StateSample::of(state)));
+        if let Some(sample) = sample {
+            self.record(sample, now_ms);
         }
     }
 
-    fn record(&mut self, seen: Seen, now_ms: u64) {
+    fn record(&mut self, sample: StateSample, now_ms: u64) {
         metrics::gauge!("mux_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
-        for (state, invoices) in seen.invoices {
+        for (state, invoices) in sample.invoices {
             metrics::gauge!("mux_invoices", "state" => state).set(invoices as f64);
         }
-        metrics::gauge!("mux_sets", "state" => "collecting").set(seen.collecting as f64);
-        metrics::gauge!("mux_sets", "state" => "accepted").set(seen.accepted as f64);
-        metrics::gauge!("mux_held_msat").set(seen.held_msat as f64);
-        metrics::gauge!("mux_event_sequence").set(seen.sequence as f64);
-        metrics::gauge!("mux_htlc_unexpected_settles").set(seen.unexpected as f64);
-        metrics::gauge!("mux_set_min_blocks_to_deadline").set(blocks_or_infinity(seen.min_blocks));
-        if seen.time_ms > 0 {
-            let lag_ms = now_ms as f64 - seen.time_ms as f64;
+        metrics::gauge!("mux_sets", "state" => "collecting").set(sample.collecting as f64);
+        metrics::gauge!("mux_sets", "state" => "accepted").set(sample.accepted as f64);
+        metrics::gauge!("mux_held_msat").set(sample.held_msat as f64);
+        metrics::gauge!("mux_event_sequence").set(sample.sequence as f64);
+        metrics::gauge!("mux_htlc_unexpected_settles").set(sample.unexpected as f64);
+        metrics::gauge!("mux_set_min_blocks_to_deadline").set(blocks_or_infinity(sample.min_blocks));
+        if sample.time_ms > 0 {
+            let lag_ms = now_ms as f64 - sample.time_ms as f64;
             metrics::gauge!("mux_log_time_lag_seconds").set(lag_ms / 1_000.0);
         }
         let gone = std::mem::take(&mut self.aliases);
-        for node in &seen.nodes {
+        for node in &sample.nodes {
             self.aliases.insert(node.alias.clone());
             record_node(node);
         }
         for alias in gone.difference(&self.aliases) {
-            record_node(&SeenNode { alias: alias.clone(), ..SeenNode::default() });
+            record_node(&NodeSample { alias: alias.clone(), ..NodeSample::default() });
         }
     }
 }
 
-/// Infinity: nothing is urgent. An alert on "less than" then stays silent.
+/// Maps "no deadline" to infinity, so that a "less than" alert does not fire.
 fn blocks_or_infinity(blocks: Option<i64>) -> f64 {
     blocks.map_or(f64::INFINITY, |blocks| blocks as f64)
 }
 
-fn record_node(node: &SeenNode) {
+fn record_node(node: &NodeSample) {
     let gauge =
         |name: &'static str, value: f64| metrics::gauge!(name, "node" => node.alias.clone()).set(value);
     gauge("mux_htlc_held", node.held as f64);
@@ -96,7 +98,7 @@ fn record_node(node: &SeenNode) {
     }
 }
 
-impl Seen {
+impl StateSample {
     fn of(state: &State) -> Self {
         let healthy: BTreeSet<_> = state.healthy_front_nodes().map(|front| front.node).collect();
         let (mut collecting, mut accepted, mut held_msat) = (0, 0, 0_u64);
@@ -108,14 +110,14 @@ impl Seen {
                 collecting += 1;
             }
             held_msat = held_msat.saturating_add(invoice.set.as_ref().map_or(0, |set| set.sum_msat.0));
-            if at < SETS_LOOKED_AT {
+            if at < SETS_SCANNED_MAX {
                 let blocks = blocks_left(state, invoice);
                 min_blocks = min_blocks.into_iter().chain(blocks).min();
             }
         }
-        // Also those that were removed: what they still owe must not go unseen.
+        // Include removed front nodes, so that their unresolved HTLCs stay visible.
         let nodes = state.all_front_nodes().map(|front| {
-            let unresolved = state.unresolved_htlcs(&front.node).take(HTLCS_LOOKED_AT);
+            let unresolved = state.unresolved_htlcs(&front.node).take(HTLCS_SCANNED_MAX);
             let (mut count, mut unconfirmed) = (0, 0);
             let mut deadline: Option<BlockHeight> = None;
             for htlc in unresolved {
@@ -129,7 +131,7 @@ impl Seen {
             let height = state.height_for(&front.node);
             let blocks =
                 |(deadline, height): (BlockHeight, BlockHeight)| i64::from(deadline) - i64::from(height);
-            SeenNode {
+            NodeSample {
                 min_blocks: deadline.zip(height).map(blocks),
                 alias: front.alias.clone(),
                 held: state.held_count(&front.node),
@@ -153,7 +155,8 @@ impl Seen {
     }
 }
 
-/// Of the set under way. Negative: too late.
+/// Returns the blocks left until the settle deadline of the invoice's current HTLC set. Negative if the deadline has
+/// passed.
 fn blocks_left(state: &State, invoice: &mux_raft::machine::model::Invoice) -> Option<i64> {
     let deadline = state.settle_deadline_height(&invoice.hash)?;
     let nodes = invoice.set.iter().flat_map(|set| &set.parts).map(|key| key.node);
@@ -165,7 +168,7 @@ fn flag(on: bool) -> f64 {
     f64::from(u8::from(on))
 }
 
-/// By lower-case name; every state is there.
+/// Counts invoices by lower-case state name. Includes states with a count of zero.
 pub(crate) fn invoices_by_state(state: &State) -> HashMap<String, u64> {
     use InvoiceState as S;
     let all = [S::Open, S::Accepted, S::Settling, S::Settled, S::Partial, S::Canceled, S::Expired];

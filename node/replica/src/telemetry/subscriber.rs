@@ -8,15 +8,15 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// Ends the export of spans: hands over what is left.
+/// A handle for flushing and stopping the span export.
 #[must_use]
 pub struct Telemetry(Option<otlp::Provider>);
 
-/// Starts logging to standard error and, if configured, the export of spans, which needs a tokio runtime
-/// around it. `RUST_LOG` wins over the configured filter.
+/// Starts logging to standard error and, if configured, the span export, which requires a tokio runtime. `RUST_LOG`
+/// overrides the configured filter.
 ///
 /// # Errors
-/// A text for the operator: the filter or the collector's address is wrong, or logging was started before.
+/// The filter or the collector's address is invalid, or logging is already initialized.
 pub fn init_logs(config: &Config) -> Result<Telemetry, String> {
     let lines = lines(&config.log)?;
     let (spans, provider) = match otlp::start(&config.telemetry.otlp, config.cluster.replica_id)? {
@@ -31,13 +31,13 @@ pub fn init_logs(config: &Config) -> Result<Telemetry, String> {
     let started = tracing_subscriber::registry().with(lines).with(spans).try_init();
     started.map_err(|error| error.to_string())?;
     if let Some(filter) = filter_of_environment().filter(|filter| *filter != config.log.filter) {
-        tracing::warn!(filter, configured = config.log.filter, "RUST_LOG wins over log.filter");
+        tracing::warn!(filter, configured = config.log.filter, "RUST_LOG overrides log.filter");
     }
     Ok(Telemetry(provider))
 }
 
 impl Telemetry {
-    /// Hands over what was not exported yet; takes a second or two at most.
+    /// Flushes the remaining spans and stops the export. Blocks for at most about two seconds.
     pub fn end(self) {
         if let Some(provider) = self.0 {
             provider.end();

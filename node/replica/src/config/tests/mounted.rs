@@ -1,4 +1,4 @@
-//! Files and values as people make them elsewhere: Windows, Kubernetes, a web page.
+//! Tests with files and values that come from Windows, Kubernetes or a web page.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn utf_16(text: &str) -> Vec<u8> {
     format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
-/// Writes everything that is text in another encoding.
+/// Rewrites every text file with CRLF line endings in the given encoding.
 fn rewrite(dir: &Path, as_saved: impl Fn(&str) -> Vec<u8>) {
     for name in ["seed", "ca.pem", "raft.pem", "raft.key", "api.pem", "api.key", "alice.cert", "muxd.toml"] {
         let path = dir.join(name);

@@ -1,4 +1,4 @@
-//! What `muxd check-config --print-config` prints.
+//! Tests of the output of `muxd check-config --print-config`.
 
 use super::*;
 
@@ -13,8 +13,8 @@ fn with_mistakes_the_rest_is_printed_all_the_same() {
     let printed = examined.print();
     for line in [
         "listen = \"127.0.0.1:5\" # flag --set api.listen",
-        "# hints: not understood, see below",
-        "# address: not understood, see below",
+        "# hints: invalid value, see the errors below",
+        "# address: invalid value, see the errors below",
         "alias = \"alice\" # file",
     ] {
         assert!(printed.lines().any(|printed| printed == line), "{line} is not in {printed}");

@@ -1,4 +1,4 @@
-//! One line a metric, by the part of the replica that records it. `node/metrics.md` is made from it.
+//! The definitions of all metrics, grouped by component. `node/metrics.md` is generated from them.
 
 use super::{Kind, Metric};
 use crate::macaroon::Refusal;
@@ -23,32 +23,36 @@ const fn of(unit: Option<Unit>, metric: Metric) -> Metric {
     Metric { unit, ..metric }
 }
 
-/// With all values of its label.
+/// Sets the known values of the metric's label.
 const fn with(values: &'static [&'static str], metric: Metric) -> Metric {
     Metric { values, ..metric }
 }
 
-/// Every metric of a replica.
+/// All metrics that a replica or a proxy exports.
 pub const CATALOGUE: &[Metric] = &[
     // Consensus.
-    gauge("mux_raft_is_leader", &[], "1: this replica leads, and a quorum follows"),
-    gauge("mux_raft_has_leader", &[], "1: a leader is known"),
-    gauge("mux_raft_has_quorum", &[], "1: in contact with a quorum"),
-    gauge("mux_raft_term", &[], "Current term"),
-    counter("mux_raft_leader_changes_total", &[], "Changes of leader seen"),
-    counter("mux_raft_elections_total", &[], "Elections seen: terms that began since the start"),
-    gauge("mux_raft_commit_index", &[], "Last entry known to be committed"),
-    gauge("mux_raft_applied_index", &[], "Last entry applied"),
-    gauge("mux_raft_last_log_index", &[], "Last entry in the log"),
+    gauge("mux_raft_is_leader", &[], "1 if this replica is the leader and a quorum follows it"),
+    gauge("mux_raft_has_leader", &[], "1 if this replica knows the current leader"),
+    gauge("mux_raft_has_quorum", &[], "1 if this replica is in contact with a quorum"),
+    gauge("mux_raft_term", &[], "Current Raft term"),
+    counter("mux_raft_leader_changes_total", &[], "Leader changes that this replica has observed"),
+    counter(
+        "mux_raft_elections_total",
+        &[],
+        "Elections observed, counted as new terms since this replica started",
+    ),
+    gauge("mux_raft_commit_index", &[], "Index of the last Raft entry known to be committed"),
+    gauge("mux_raft_applied_index", &[], "Index of the last Raft entry applied to the state machine"),
+    gauge("mux_raft_last_log_index", &[], "Index of the last entry in this replica's Raft log"),
     gauge(
         "mux_raft_replication_lag_entries",
         &["peer"],
-        "Entries that a member is behind; the leader knows, others say 0",
+        "Raft entries by which a member lags behind the leader; 0 on followers",
     ),
     histogram(
         "mux_raft_peer_round_trip_seconds",
         &["peer"],
-        "A small call to a voter and back; the leader makes one a second",
+        "Round-trip time from the leader to a voter, measured once per second",
     ),
     counter(
         "mux_raft_proposals_committed_total",
@@ -60,124 +64,179 @@ pub const CATALOGUE: &[Metric] = &[
         counter(
             "mux_raft_proposals_failed_total",
             &["outcome"],
-            "Others: unavailable (nothing happened), unknown (perhaps in the log), fatal (stopped)",
+            "Failed proposals of this replica: unavailable (no effect), unknown (may still be committed), fatal (the replica stopped)",
         ),
     ),
-    gauge("mux_raft_proposals_pending", &[], "Proposals of this replica under way"),
-    histogram("mux_raft_proposal_duration_seconds", &[], "From a proposal to its end"),
+    gauge("mux_raft_proposals_pending", &[], "Proposals of this replica that are in flight"),
+    histogram("mux_raft_proposal_duration_seconds", &[], "Time from submitting a proposal to its result"),
     gauge(
         "mux_raft_clock_differs",
         &["peer"],
-        "1: a replica's clock differs from the others'; the leader knows",
+        "1 if a replica's wall clock differs from the other replicas' clocks; reported by the leader",
     ),
-    gauge("mux_raft_clock_outvoted", &[], "1: this leader's clock is outvoted"),
-    // Log, state machine, snapshots.
-    histogram("mux_log_fsync_duration_seconds", &[], "Making a batch of entries durable"),
-    counter("mux_log_entries_written_total", &[], "Entries made durable"),
-    histogram("mux_apply_duration_seconds", &[], "Applying a batch of entries"),
-    histogram("mux_snapshot_duration_seconds", &["what"], "A snapshot: build or install"),
-    of(BYTES, gauge("mux_snapshot_bytes", &[], "Size of the last snapshot made")),
-    gauge("mux_archive_records", &[], "Records of finished invoices and old events on disk"),
+    gauge(
+        "mux_raft_clock_outvoted",
+        &[],
+        "1 if this replica is the leader and a majority of the replicas disagrees with its clock",
+    ),
+    // Raft log, state machine and snapshots.
+    histogram("mux_log_fsync_duration_seconds", &[], "Time to write and sync a batch of Raft entries"),
+    counter("mux_log_entries_written_total", &[], "Raft entries written and synced to disk"),
+    histogram(
+        "mux_apply_duration_seconds",
+        &[],
+        "Time to apply a batch of Raft entries to the state machine",
+    ),
+    histogram("mux_snapshot_duration_seconds", &["what"], "Time to build or install a snapshot"),
+    of(BYTES, gauge("mux_snapshot_bytes", &[], "Size of the last snapshot built")),
+    gauge("mux_archive_records", &[], "Number of invoice and event records in the on-disk archive"),
     of(
         BYTES,
-        gauge("mux_archive_bytes", &[], "Size of the archive's file; what is forgotten is free inside it"),
+        gauge(
+            "mux_archive_bytes",
+            &[],
+            "Size of the archive file, including reusable space from deleted records",
+        ),
     ),
     histogram(
         "mux_archive_append_seconds",
         &[],
-        "Handing records to the archive; long: its disk does not keep up, and commits wait",
+        "Time to queue records for the archive; high values mean that its disk is too slow and delays commits",
     ),
     counter(
         "mux_archive_fetched_records_total",
         &[],
-        "Records taken from other replicas, to go with a snapshot",
+        "Archive records fetched from other replicas to install a snapshot",
     ),
-    histogram("mux_archive_write_duration_seconds", &[], "Writing a batch of records"),
+    histogram("mux_archive_write_duration_seconds", &[], "Time to write a batch of archive records"),
     counter(
         "mux_snapshots_refused_total",
         &[],
-        "Received snapshots that are not what their sender made; they are sent again",
+        "Received snapshots that failed verification; the sender retries them",
     ),
     gauge(
         "mux_state_differs",
         &["peer"],
-        "1: the leader found that a replica's state differs, and told it to stop; the leader knows",
+        "1 if the leader detected state divergence on a replica and ordered it to stop; reported by the leader",
     ),
-    gauge("mux_state_hash", &[], "Low 48 bits of the state hash: differs at the same applied index? Stop!"),
+    gauge(
+        "mux_state_hash",
+        &[],
+        "Low 48 bits of the state hash; if replicas differ at the same applied index, their state has diverged and you must stop them",
+    ),
     with(
         &["settled_without_decision", "decided_part_lost", "unconfirmed", "contradicting_final"],
         counter(
             "mux_alarms_total",
             &["alarm"],
-            "What an operator must hear of: settled_without_decision, decided_part_lost, unconfirmed, contradicting_final",
+            "Alarms that need an operator's attention: settled_without_decision, decided_part_lost, unconfirmed, contradicting_final",
         ),
     ),
-    of(SECONDS, gauge("mux_log_time_lag_seconds", &[], "This replica's clock minus log time")),
-    // Invoices and HTLCs, by the log.
+    of(
+        SECONDS,
+        gauge(
+            "mux_log_time_lag_seconds",
+            &[],
+            "This replica's wall clock minus the time recorded in the Raft log",
+        ),
+    ),
+    // Invoices and HTLCs in the replicated state.
     gauge("mux_invoices", &["state"], "Invoices in memory, by state"),
     gauge("mux_sets", &["state"], "Undecided HTLC sets: collecting, or accepted and waiting for a decision"),
-    gauge("mux_held_msat", &[], "Money that arrived and is not decided: that of the undecided sets"),
+    gauge("mux_held_msat", &[], "Total amount of the undecided HTLC sets, in msat"),
     gauge(
         "mux_set_min_blocks_to_deadline",
         &[],
-        "Blocks left to decide the most urgent set; Inf: none waits",
+        "Blocks left to decide the most urgent HTLC set; +Inf if no set is waiting",
     ),
-    gauge("mux_event_sequence", &[], "Number of the last event"),
-    gauge("mux_htlc_held", &["node"], "Undecided HTLCs held at a front node, by the log"),
-    gauge("mux_htlc_unresolved", &["node"], "HTLCs at a front node whose end is not known yet"),
-    gauge("mux_htlc_unconfirmed", &["node"], "HTLCs at a front node whose end needs an operator"),
+    gauge("mux_event_sequence", &[], "Sequence number of the last event"),
+    gauge(
+        "mux_htlc_held",
+        &["node"],
+        "Undecided HTLCs held at a front node, according to the replicated state",
+    ),
+    gauge("mux_htlc_unresolved", &["node"], "HTLCs at a front node whose final resolution is not known yet"),
+    gauge(
+        "mux_htlc_unconfirmed",
+        &["node"],
+        "HTLCs at a front node whose final resolution is unconfirmed and needs an operator",
+    ),
     gauge(
         "mux_htlc_min_blocks_to_deadline",
         &["node"],
-        "Blocks until LND acts by itself on the most urgent HTLC; Inf: it holds none",
+        "Blocks until LND automatically fails the most urgent HTLC; +Inf if the front node holds none",
     ),
-    gauge("mux_htlc_unexpected_settles", &[], "HTLCs that LND settled without a decision: incidents"),
-    gauge("mux_front_node_healthy", &["node"], "1: new invoices name the front node"),
-    gauge("mux_front_node_block_height", &["node"], "Height that the front node last reported"),
+    gauge(
+        "mux_htlc_unexpected_settles",
+        &[],
+        "HTLCs that LND settled without a decision by the cluster; each one is an incident",
+    ),
+    gauge(
+        "mux_front_node_healthy",
+        &["node"],
+        "1 if the front node is healthy, so that new invoices can use it in route hints",
+    ),
+    gauge("mux_front_node_block_height", &["node"], "Block height that the front node last reported"),
     // This replica's links.
-    gauge("mux_lnd_stream_up", &["node"], "1: this replica holds the front node's interceptor stream"),
-    counter("mux_lnd_stream_reconnects_total", &["node"], "Interceptor streams opened again"),
+    gauge("mux_lnd_stream_up", &["node"], "1 if this replica holds the front node's interceptor stream"),
+    counter(
+        "mux_lnd_stream_reconnects_total",
+        &["node"],
+        "Times that this replica reopened the interceptor stream",
+    ),
     histogram(
         "mux_lnd_stream_gap_seconds",
         &["node"],
-        "For how long nobody had held the stream, at most, when this replica got it",
+        "Upper bound on the time that no replica held the interceptor stream, recorded when this replica acquires it",
     ),
     of(
         SECONDS,
         gauge(
             "mux_lnd_stream_missing_seconds",
             &["node"],
-            "For how long no replica has held the stream: LND fails new HTLCs; the leader knows, others say 0",
+            "Time for which no replica has held the interceptor stream, during which LND fails new HTLCs; 0 on followers",
         ),
     ),
     gauge(
         "mux_front_node_channels",
         &["node", "state"],
-        "Channels of a front node that are active, and inactive, as this replica sees them; 0 without a connection",
+        "Active and inactive channels of a front node; 0 if this replica is not connected to it",
     ),
     gauge(
         "mux_front_node_receivable_msat",
         &["node"],
-        "What payers can still send over the active channels; 0 without a connection",
+        "Inbound liquidity of a front node's active channels, in msat; 0 if this replica is not connected to it",
     ),
     gauge(
         "mux_link_unoffered_htlcs",
         &["node"],
-        "HTLCs for this cluster that LND has and does not offer: nobody can answer them",
+        "HTLCs for this cluster that are pending in LND but not delivered to the interceptor, so no replica can settle or fail them",
     ),
     counter(
         "mux_htlc_intercepted_total",
         &["node"],
-        "HTLCs that LND offered to this replica, repeats included",
+        "HTLCs that LND delivered to this replica's interceptor, including replays",
     ),
     counter(
         "mux_htlc_verdicts_total",
         &["node", "action", "reason"],
-        "Answers given to LND: resume, settle, fail (by the log), reject (by the checks)",
+        "Responses sent to LND: resume, settle, fail (decided through Raft), reject (failed stateless validation)",
     ),
-    histogram("mux_htlc_answer_duration_seconds", &["node"], "From LND's offer to the answer"),
-    counter("mux_htlc_rescue_alarms_total", &["node"], "Decided HTLCs that came close to being lost"),
-    gauge("mux_link_outstanding_htlcs", &["node"], "HTLCs offered on this replica's stream and not answered"),
+    histogram(
+        "mux_htlc_answer_duration_seconds",
+        &["node"],
+        "Time from intercepting an HTLC to responding to LND",
+    ),
+    counter(
+        "mux_htlc_rescue_alarms_total",
+        &["node"],
+        "Alarms for HTLCs that the cluster decided to settle but that came close to expiry",
+    ),
+    gauge(
+        "mux_link_outstanding_htlcs",
+        &["node"],
+        "HTLCs intercepted on this replica's stream that have no response yet",
+    ),
     // The client API.
     counter("mux_grpc_server_handled_total", &["method", "code"], "Finished calls of the client API"),
     with(
@@ -185,20 +244,20 @@ pub const CATALOGUE: &[Metric] = &[
         counter(
             "mux_api_refused_macaroons_total",
             &["reason"],
-            "Calls of the client API that were refused for their macaroon: missing, malformed, foreign (or changed), revoked, expired, insufficient, or under another caveat",
+            "Client API calls rejected because of their macaroon: missing, malformed, foreign (from another cluster, or altered), revoked, expired, insufficient (permissions), caveat (not satisfied)",
         ),
     ),
     histogram(
         "mux_grpc_server_handling_seconds",
         &["method"],
-        "Time until a call was answered (streams: until their first answer)",
+        "Time to respond to a client API call; for a stream, time to the first response",
     ),
     of(
         SECONDS,
         gauge(
             "mux_backup_stored_timestamp_seconds",
             &[],
-            "When `muxcli backup save` had last stored and checked a backup from this replica, in seconds since the Unix epoch; 0: not since its start",
+            "Unix time at which `muxcli backup save` last stored and verified a backup from this replica; 0 if none since the replica started",
         ),
     ),
     of(
@@ -206,44 +265,45 @@ pub const CATALOGUE: &[Metric] = &[
         gauge(
             "mux_backup_last_timestamp_seconds",
             &[],
-            "When a backup was last taken from this replica in full, in seconds since the Unix epoch; 0: not since its start",
+            "Unix time at which a complete backup was last downloaded from this replica; 0 if none since the replica started",
         ),
     ),
     // The process.
-    gauge("mux_ready", &[], "1: /readyz says ready"),
-    gauge("mux_build_info", &["version"], "Always 1; the label tells the version"),
+    gauge("mux_ready", &[], "1 if /readyz reports ready"),
+    gauge("mux_build_info", &["version"], "Always 1; the label holds the muxd version"),
     of(
         SECONDS,
         gauge(
             "mux_certificate_expiry_timestamp_seconds",
             &["certificate"],
-            "When a certificate ends, in seconds since the Unix epoch; +Inf once its front node was removed",
+            "Unix time at which a certificate expires; +Inf after its front node was removed",
         ),
     ),
-    counter("mux_reloads_total", &[], "Certificates and macaroons that were exchanged while running"),
-    counter("mux_reload_failures_total", &[], "New files that cannot be used; what was in use stays in use"),
+    counter("mux_reloads_total", &[], "Certificates and macaroons reloaded without a restart"),
+    counter(
+        "mux_reload_failures_total",
+        &[],
+        "Failed reloads of certificates or macaroons; the previous ones stay in use",
+    ),
     of(
         BYTES,
         gauge(
             "mux_data_dir_free_bytes",
             &[],
-            "What the data directory's file system has left for this process",
+            "Free space available to this process on the data directory's file system",
         ),
     ),
     of(BYTES, gauge("mux_data_dir_size_bytes", &[], "Size of the data directory's file system")),
-    of(SECONDS, counter("process_cpu_seconds_total", &[], "Processor time used, whole seconds")),
-    of(
-        SECONDS,
-        gauge("process_start_time_seconds", &[], "When the process began, in seconds since the Unix epoch"),
-    ),
-    of(BYTES, gauge("process_resident_memory_bytes", &[], "Memory in use")),
+    of(SECONDS, counter("process_cpu_seconds_total", &[], "CPU time used, in whole seconds")),
+    of(SECONDS, gauge("process_start_time_seconds", &[], "Unix time at which the process started")),
+    of(BYTES, gauge("process_resident_memory_bytes", &[], "Resident memory of the process")),
     with(
         &["api", "http", "lnurl", "raft"],
         gauge(
             "mux_connections",
             &["listener"],
-            "Connections that others began: to the client API (api), to the pages for metrics and probes (http) and for Lightning \
-             addresses (lnurl), to Raft's port (raft)",
+            "Open inbound connections by listener: client API (api), metrics and probes (http), Lightning \
+             addresses (lnurl), other replicas (raft)",
         ),
     ),
     with(
@@ -251,17 +311,17 @@ pub const CATALOGUE: &[Metric] = &[
         counter(
             "mux_connections_refused_total",
             &["listener"],
-            "Connections refused because the port (api, http, lnurl or raft) has as many as it may",
+            "Connections refused because the listener (api, http, lnurl or raft) reached its connection limit",
         ),
     ),
     gauge("process_open_fds", &[], "Open file descriptors"),
-    gauge("process_max_fds", &[], "How many may be open"),
+    gauge("process_max_fds", &[], "Maximum number of open file descriptors"),
     with(
         &["delivered", "failed", "dead"],
         counter(
             "mux_webhook_deliveries_total",
             &["result"],
-            "Attempts of the leader to deliver a webhook's event: delivered, failed (tried again), dead (given up)",
+            "Webhook delivery attempts by the leader: delivered, failed (will be retried), dead (dead-lettered)",
         ),
     ),
     of(
@@ -269,41 +329,53 @@ pub const CATALOGUE: &[Metric] = &[
         gauge(
             "mux_webhook_oldest_undelivered_seconds",
             &[],
-            "Age of the oldest event that a webhook's receiver has not taken, paused ones apart; the leader knows, others say 0",
+            "Age of the oldest event not yet delivered to a webhook, excluding paused webhooks; 0 on followers",
         ),
     ),
     gauge(
         "mux_webhook_dead_letters",
         &[],
-        "Events that were given up and are kept, of all webhooks; the leader knows, others say 0",
+        "Dead-lettered events retained across all webhooks; 0 on followers",
     ),
     with(
         &["described", "invoice", "unknown", "refused", "limited", "failed"],
         counter(
             "mux_lnurl_requests_total",
             &["result"],
-            "Requests for Lightning addresses: described (the first one of a payment), invoice, unknown (no such name), refused \
-             (amount or comment), limited (too many), failed",
+            "Requests for Lightning addresses: described (first request of a payment), invoice (issued), unknown (no such name), refused \
+             (invalid amount or comment), limited (rate limit), failed",
         ),
     ),
-    // `muxd proxy`, which has none of the others but those of the process.
-    gauge("mux_proxy_seat_held", &[], "`muxd proxy`: 1: it sits in LND's interceptor seat"),
-    histogram("mux_proxy_seat_gap_seconds", &[], "`muxd proxy`: how long it did not, each time it sat down"),
+    // `muxd proxy` exports only these metrics and the process metrics.
+    gauge("mux_proxy_seat_held", &[], "`muxd proxy`: 1 if the proxy holds LND's interceptor stream"),
+    histogram(
+        "mux_proxy_seat_gap_seconds",
+        &[],
+        "`muxd proxy`: time spent without LND's interceptor stream, recorded at each reconnect",
+    ),
     gauge("mux_proxy_standbys", &[], "`muxd proxy`: standby processes that are connected to LND"),
-    histogram("mux_proxy_added_seconds", &[], "`muxd proxy`: from a client's answer until it went on"),
+    histogram(
+        "mux_proxy_added_seconds",
+        &[],
+        "`muxd proxy`: time from receiving a client's response to passing the result on to LND or the next client",
+    ),
     gauge(
         "mux_proxy_clients",
         &["client"],
-        "`muxd proxy`: streams of an interceptor, or of the cluster's replicas",
+        "`muxd proxy`: open streams per client (an interceptor, or the cluster's replicas)",
     ),
-    gauge("mux_proxy_htlcs", &["client"], "`muxd proxy`: open HTLCs that wait for it"),
+    gauge("mux_proxy_htlcs", &["client"], "`muxd proxy`: HTLCs that are waiting for a client's response"),
     of(
         SECONDS,
         gauge(
             "mux_proxy_oldest_htlc_seconds",
             &["client"],
-            "`muxd proxy`: since when the oldest of them is open",
+            "`muxd proxy`: age of the oldest HTLC that is waiting for a client's response",
         ),
     ),
-    counter("mux_proxy_answers_total", &["action"], "`muxd proxy`: answers to LND: settle, fail, resume"),
+    counter(
+        "mux_proxy_answers_total",
+        &["action"],
+        "`muxd proxy`: responses sent to LND: settle, fail, resume",
+    ),
 ];

@@ -3,17 +3,18 @@ use std::fmt::Write as _;
 
 const HEAD: &str = "# Metrics
 
-What `GET /metrics` of a replica says (port `metrics.listen`). Made from `node/replica/src/telemetry/catalogue/entries.rs` by
-`MUX_WRITE_METRICS=1 cargo test -p muxd catalogue`; a test fails when it differs.
+A replica serves these metrics at `GET /metrics` on `metrics.listen`. This page is generated from
+`node/replica/src/telemetry/catalogue/entries.rs` by `MUX_WRITE_METRICS=1 cargo test -p muxd-replica catalogue`. A test fails if
+the page is out of date.
 
-`node` is the configured alias of a front node, `peer` a replica's number, `method` one of the API's methods or
-`other`. No label holds a payment hash, a peer's key or anything else that callers choose.
+The label `node` is a front node's configured alias, `peer` is a replica id, and `method` is an API method or `other`. No label
+contains a payment hash, a peer's key or any other value that callers can choose.
 
 | name | type | unit | labels | meaning |
 |---|---|---|---|---|
 ";
 
-/// The catalogue for people.
+/// Renders the catalogue as the Markdown page `node/metrics.md`.
 #[must_use]
 pub fn markdown() -> String {
     let mut text = HEAD.to_owned();

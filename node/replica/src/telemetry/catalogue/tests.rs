@@ -2,13 +2,13 @@ use super::{CATALOGUE, Kind, markdown};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Fewer names than this in the sources: the search is broken.
+/// Minimum number of metric names expected in the sources. Finding fewer means that the search is broken.
 const NAMES_MIN: usize = 30;
 
-/// Looks like a metric, but is where log lines come from.
+/// A log target that looks like a metric name.
 const CRATE: &str = "mux_raft";
 
-/// Source files of this crate and of the consensus crate, but for the catalogue itself.
+/// Returns the source files of all crates that emit metrics, except the catalogue itself.
 fn sources() -> Vec<PathBuf> {
     let own = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut folders = ["../common", "../front-node", "../proxy", "../replica", "../cli", "../../raft"]
@@ -29,7 +29,7 @@ fn sources() -> Vec<PathBuf> {
     files
 }
 
-/// Metric names in a source: string literals that begin as all of them do.
+/// Finds the metric names in a source file: string literals with a metric prefix.
 fn names(source: &str) -> impl Iterator<Item = String> {
     ["mux_", "process_"].into_iter().flat_map(move |prefix| {
         let opened = format!("\"{prefix}");
@@ -40,7 +40,7 @@ fn names(source: &str) -> impl Iterator<Item = String> {
     })
 }
 
-/// The labels that a source gives a metric, if it names them beside it.
+/// Returns the labels that a source file passes in the same call as the metric name.
 fn labels(source: &str, name: &str) -> Vec<String> {
     let Some((_, rest)) = source.split_once(&format!("\"{name}\"")) else { return Vec::new() };
     let call = rest.split_once(')').map_or(rest, |(call, _)| call);
@@ -49,7 +49,7 @@ fn labels(source: &str, name: &str) -> Vec<String> {
     labels.map(|pair| pair[0].to_owned()).collect()
 }
 
-/// Name → files that write it.
+/// Maps each metric name to the files that emit it.
 fn emitted() -> BTreeMap<String, BTreeSet<PathBuf>> {
     let mut emitted: BTreeMap<String, BTreeSet<PathBuf>> = BTreeMap::new();
     for path in sources() {
@@ -132,7 +132,7 @@ fn the_committed_page_is_that_of_the_catalogue() {
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         committed == markdown(),
-        "{} differs from the catalogue; write it anew with: MUX_WRITE_METRICS=1 cargo test -p muxd catalogue",
+        "{} differs from the catalogue; regenerate it with: MUX_WRITE_METRICS=1 cargo test -p muxd-replica catalogue",
         path.display()
     );
 }

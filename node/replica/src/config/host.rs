@@ -1,4 +1,4 @@
-//! What a configuration needs of the machine: free ports, a directory to write into.
+//! Checks that the host meets a configuration's needs: free ports and a writable data directory.
 
 use super::sections::{Cluster, Config};
 use crate::founding_order::{founding, has_ended};
@@ -10,45 +10,47 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-/// The note in a data directory that says whose it is.
+/// Name of the file that records which cluster and replica a data directory belongs to.
 const OWNER: &str = "CLUSTER";
 
-/// What mounts are.
+/// Path of the kernel's list of mounted file systems.
 const MOUNTS: &str = "/proc/self/mounts";
 
 impl Config {
-    /// Problems and warnings. `starting`: this process is about to run the replica; otherwise it may be running
-    /// already, and then its ports are its own.
+    /// Returns the errors and warnings for this host. `starting` is true if this process is about to run the replica.
+    /// Otherwise the replica may already be running and using its ports.
     pub(super) fn check_machine(&self, starting: bool) -> (Vec<Problem>, Vec<Problem>) {
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());
         let dir = &self.raft.data_dir;
         if is_locked(dir) {
             if starting {
-                let wrong = format!("another process runs on {}", dir.display());
+                let wrong = format!("another process is using {}", dir.display());
                 let remedy = "stop it first, or give this replica its own directory";
                 problems.push(Problem::new("raft.data_dir", wrong, remedy));
             }
-            // The replica runs: its ports are taken, by itself.
+            // Skip the other checks, because the running replica holds its own ports.
             return (problems, warnings);
         }
         if let Some(made) = Owner::read(dir) {
             made.compare(&Owner::of(self), &mut problems);
         }
         if let Err(wrong) = writable(dir) {
-            let remedy = "make it writable for this user, or choose another directory";
+            let remedy = "make it writable by this user, or choose another directory";
             problems.push(Problem::new("raft.data_dir", wrong, remedy));
         }
         if let Some(kind) = volatile(dir) {
-            let wrong =
-                format!("{} is on {kind}: what this replica promised is gone after a reboot", dir.display());
-            warnings.push(Problem::new("raft.data_dir", wrong, "use a directory on a disk"));
+            let wrong = format!(
+                "{} is on {kind}: a reboot would lose this replica's votes and acknowledged entries",
+                dir.display()
+            );
+            warnings.push(Problem::new("raft.data_dir", wrong, "use a directory on persistent storage"));
         }
         let (cluster, is_new) = (&self.cluster, !dir.join("log").exists());
         if is_new
             && founding(cluster.founding_order.as_deref(), &cluster.seed_file).is_ok_and(|f| has_ended(&f))
         {
-            let wrong = "it has ended, and the data directory is empty: this replica waits for a cluster";
-            let remedy = "if the cluster is new, start the replicas and found it: muxcli cluster found";
+            let wrong = "the bootstrap marker has expired and the data directory is empty: this replica will wait for an existing cluster";
+            let remedy = "if the cluster is new, start the replicas and bootstrap it: muxcli cluster found";
             warnings.push(Problem::new("cluster.founding_order", wrong, remedy));
         }
         self.check_ports(&mut problems);
@@ -65,13 +67,13 @@ impl Config {
             listeners.push(("lnurl.listen", self.lnurl.listen));
         }
         let mut seen = BTreeMap::new();
-        // Kept until all are tried, so that none gets another's port.
+        // Keep all listeners bound until the end, so that a conflict between two of them is detected.
         let mut bound = Vec::new();
         for (key, address) in listeners {
             if let Some(other) = seen.insert(address, key)
                 && address.port() != 0
             {
-                let wrong = format!("{address} is {other}, too");
+                let wrong = format!("{address} is also used by {other}");
                 problems.push(Problem::new(key, wrong, "give every listener its own port"));
                 continue;
             }
@@ -79,7 +81,7 @@ impl Config {
                 Ok(listener) => bound.push(listener),
                 Err(error) => {
                     let remedy = match error.kind() {
-                        ErrorKind::AddrInUse => "stop what listens there, or choose another port",
+                        ErrorKind::AddrInUse => "stop the process that uses the port, or choose another port",
                         ErrorKind::AddrNotAvailable => {
                             "use an address of this machine, or 0.0.0.0 for all of them"
                         }
@@ -93,7 +95,8 @@ impl Config {
     }
 }
 
-/// Who a data directory was made for. The log says so, too, and is believed; this can be read without opening it.
+/// The cluster and replica that a data directory was created for. The Raft log is authoritative, but this copy can be
+/// read without opening the log.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     cluster: String,
@@ -102,21 +105,21 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// Who is configured.
-    pub fn of(config: &Config) -> Self {
+    /// Returns the cluster and replica that `config` specifies.
+    pub(crate) fn of(config: &Config) -> Self {
         let Cluster { name, network, replica_id, .. } = &config.cluster;
         Self { cluster: name.clone(), network: network.name().into(), replica_id: *replica_id }
     }
 
-    /// `None`: it is new, or an earlier version made it.
+    /// Reads the owner file. Returns `None` if the directory is new or was created by a version without that file.
     fn read(dir: &Path) -> Option<Self> {
         toml::from_str(&std::fs::read_to_string(dir.join(OWNER)).ok()?).ok()
     }
 
-    /// Leaves a note in a directory that has none. Blocks.
+    /// Writes the owner file unless it exists. Blocks on disk I/O.
     ///
     /// # Errors
-    /// The note cannot be written.
+    /// The file cannot be written.
     pub(crate) fn note(&self, dir: &Path) -> std::io::Result<()> {
         let path = dir.join(OWNER);
         if path.exists() {
@@ -125,7 +128,9 @@ impl Owner {
         let text = toml::to_string(self).map_err(std::io::Error::other)?;
         std::fs::write(
             path,
-            format!("# For whom this directory was made. Changing it changes nothing.\n{text}"),
+            format!(
+                "# The cluster and replica that own this directory. Editing this file does not change the owner.\n{text}"
+            ),
         )
     }
 
@@ -137,46 +142,47 @@ impl Owner {
         ];
         for (key, made, now) in differing {
             if made != now {
-                let wrong =
-                    format!("{now:?}, but raft.data_dir was made for {made:?}, and neither ever changes");
-                let remedy = "put back what it was, or give raft.data_dir a new directory";
+                let wrong = format!(
+                    "{now:?}, but raft.data_dir was created for {made:?}, and that cannot be changed"
+                );
+                let remedy = "restore the previous value, or set raft.data_dir to a new directory";
                 problems.push(Problem::new(key, wrong, remedy));
             }
         }
     }
 }
 
-/// Whether a replica runs on this directory.
+/// Returns whether a running replica holds the lock on this directory.
 fn is_locked(dir: &Path) -> bool {
     let Ok(lock) = File::open(dir.join("LOCK")) else { return false };
     matches!(lock.try_lock(), Err(TryLockError::WouldBlock))
 }
 
-/// The directory itself or, if it is still to be made, the one it will be made in.
+/// Returns `dir` if it exists, or else its nearest existing ancestor.
 fn existing(dir: &Path) -> Option<PathBuf> {
     let absolute = std::path::absolute(dir).ok()?;
     absolute.ancestors().find(|dir| dir.exists()).map(Path::to_owned)
 }
 
 fn writable(dir: &Path) -> Result<(), String> {
-    // Such as a symbolic link that leads to itself, which does not exist for those who only ask that.
+    // Catch errors such as a symbolic link loop, which `Path::exists` reports as a missing file.
     if let Err(error) = std::fs::metadata(dir)
         && error.kind() != ErrorKind::NotFound
     {
         return Err(format!("{} cannot be used: {error}", dir.display()));
     }
-    let Some(existing) = existing(dir) else { return Err(format!("there is no {}", dir.display())) };
+    let Some(existing) = existing(dir) else { return Err(format!("{} does not exist", dir.display())) };
     if !existing.is_dir() {
-        return Err(format!("{} is no directory", existing.display()));
+        return Err(format!("{} is not a directory", existing.display()));
     }
     let probe = existing.join(format!(".muxd-check-{}", std::process::id()));
     let written = File::options().write(true).create_new(true).open(&probe);
-    // It was made to be removed; if that fails, so would much else.
+    // Removing the probe file is best effort.
     let _ = std::fs::remove_file(&probe);
-    written.map(drop).map_err(|error| format!("cannot write into {}: {error}", existing.display()))
+    written.map(drop).map_err(|error| format!("cannot write to {}: {error}", existing.display()))
 }
 
-/// The file system, if it forgets everything at a reboot.
+/// Returns the file system type if `dir` is on an in-memory file system.
 fn volatile(dir: &Path) -> Option<String> {
     let dir = existing(dir)?.canonicalize().ok()?;
     let mounts = std::fs::read_to_string(MOUNTS).ok()?;
