@@ -1,4 +1,4 @@
-//! Compiles the .proto files with protox, so that no protoc has to be installed.
+//! Compiles the .proto files with protox, so that protoc does not have to be installed.
 
 use std::{env, error::Error, path::PathBuf};
 
@@ -18,17 +18,19 @@ const FILES: &[&str] = &[
     "lndsim/v1/control.proto",
 ];
 
-/// LND as the simulated node speaks it: other files for the same packages, so that it shares nothing with the client.
+/// LND's API as the simulated node serves it. These are separate files for the same packages, so that the simulator
+/// shares no definitions with the client.
 const SIMULATED: &[&str] = &[
     "lndsim/lnd/lightning.proto",
     "lndsim/lnd/state.proto",
     "lndsim/lnd/router.proto",
     "lndsim/lnd/chain.proto",
-    // The exception: the real-LND tests check its four fields.
+    // The only shared file: the tests against a real LND check its four fields.
     "lnd/chainkit.proto",
 ];
 
-/// LND as replicas serve it to applications. Its files describe the same packages as those of the client, and are read apart.
+/// LND's API as replicas serve it to applications. These files declare the same packages as the client's, so they are
+/// compiled separately.
 const SERVED: &[&str] = &[
     "lndapi/lightning.proto",
     "lndapi/stateservice.proto",

@@ -1,25 +1,24 @@
-//! Wire contracts of the multiplexer: the subset of LND that it calls, the lnmux-compatible API, its own
-//! API (`mux.v1`), the replicas' transport and the controls of the simulated LND.
+//! The multiplexer's gRPC APIs: the subset of LND's API that it calls, the subset that it serves, the lnmux-compatible
+//! API, its own API (`mux.v1`), the protocol between replicas, and the control API of the simulated LND.
 //!
-//! The code is generated at build time from the `.proto` files beside this crate; their comments are the
-//! documentation.
+//! The code is generated at build time from the `.proto` files in this crate. Their comments become the documentation.
 
-/// LND: node, channels, final resolutions, start-up state.
+/// LND's main service: node information, channels, final resolutions and startup state.
 pub mod lnrpc {
     tonic::include_proto!("lnrpc");
 }
 
-/// LND: the HTLC interceptor and HTLC events.
+/// LND's router service: the HTLC interceptor and HTLC events.
 pub mod routerrpc {
     tonic::include_proto!("routerrpc");
 }
 
-/// LND: block notifications.
+/// LND's chain services: block notifications and block data.
 pub mod chainrpc {
     tonic::include_proto!("chainrpc");
 }
 
-/// The predecessor's API.
+/// The API of lnmux, the single-instance predecessor.
 pub mod lnmux {
     tonic::include_proto!("lnmux");
 }
@@ -30,17 +29,17 @@ pub mod mux {
     pub mod v1 {
         tonic::include_proto!("mux.v1");
     }
-    /// Between replicas.
+    /// The protocol between replicas.
     pub mod raft {
         /// Version 1.
         pub mod v1 {
             tonic::include_proto!("mux.raft.v1");
         }
     }
-    /// Between a replica and the proxy beside an LND node.
+    /// The protocol between a replica and the proxy that runs next to an LND node.
     pub mod proxy {
         /// Version 1.
-        // Nearly every message is an HTLC or an answer to one.
+        // Nearly every message is an HTLC or a response to one, so boxing the large variants would not help.
         #[allow(clippy::large_enum_variant)]
         pub mod v1 {
             tonic::include_proto!("mux.proxy.v1");
@@ -48,9 +47,9 @@ pub mod mux {
     }
 }
 
-/// The simulated LND: its controls, and LND's services as it offers them.
+/// The simulated LND: its control API, and the LND services that it implements.
 pub mod lndsim {
-    /// Node, channels, final resolutions, start-up state.
+    /// Node information, channels, final resolutions and startup state.
     pub mod lnrpc {
         include!(concat!(env!("OUT_DIR"), "/lndsim/lnrpc.rs"));
     }
@@ -62,7 +61,7 @@ pub mod lndsim {
     pub mod chainrpc {
         include!(concat!(env!("OUT_DIR"), "/lndsim/chainrpc.rs"));
     }
-    /// Version 1.
+    /// Version 1 of the control API.
     pub mod v1 {
         tonic::include_proto!("lndsim.v1");
     }
@@ -70,7 +69,7 @@ pub mod lndsim {
 
 /// LND's API as replicas serve it to applications.
 pub mod lndapi {
-    /// Node, balances, invoices, macaroons, start-up state.
+    /// Node information, balances, invoices, macaroons and startup state.
     pub mod lnrpc {
         include!(concat!(env!("OUT_DIR"), "/lndapi/lnrpc.rs"));
     }
@@ -82,13 +81,14 @@ pub mod lndapi {
     pub mod routerrpc {
         include!(concat!(env!("OUT_DIR"), "/lndapi/routerrpc.rs"));
     }
-    /// Which LND it is.
+    /// The version of LND that replicas report.
     pub mod verrpc {
         include!(concat!(env!("OUT_DIR"), "/lndapi/verrpc.rs"));
     }
-    /// Encoded descriptors, with everything that they need.
+    /// The encoded descriptors of this API's files and their imports.
     pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lndapi/descriptors.bin"));
 }
 
-/// Encoded descriptors of every other file, for gRPC reflection.
+/// The encoded descriptors for gRPC reflection. They exclude the files of [`lndapi`] and the simulator's copies of
+/// LND's files.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -1,5 +1,6 @@
-//! LND's messages as LND writes them: the bytes here are put together from the field numbers and types of LND's own
-//! `lnrpc/**/*.proto`, not from ours. A wrong number is silent, a wrong type ends the stream that the message comes on.
+//! Checks our definitions against LND's wire format. The bytes here are built from the field numbers and types in LND's
+//! own `lnrpc/**/*.proto`, not from ours. A wrong field number would fail silently, and a wrong type would terminate
+//! the stream.
 
 use mux_proto::chainrpc::BlockEpoch;
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
@@ -18,12 +19,12 @@ use mux_proto::routerrpc::{
 };
 use prost::Message;
 
-/// A number, a boolean or an enum's value.
+/// Encodes a varint field: a number, a boolean or an enum value.
 fn number(field: u64, value: u64) -> Vec<u8> {
     [varint(field << 3), varint(value)].concat()
 }
 
-/// Text, bytes, a message, or an entry of a map.
+/// Encodes a length-delimited field: a string, bytes, a message or a map entry.
 fn block(field: u64, content: impl AsRef<[u8]>) -> Vec<u8> {
     let content = content.as_ref();
     [varint(field << 3 | 2), varint(content.len() as u64), content.to_vec()].concat()
@@ -138,7 +139,7 @@ fn answers_are_written_as_lnd_reads_them() {
         preimage: vec![7; 32].into(),
         ..answer(ResolveHoldForwardAction::Settle)
     };
-    // The default is not written: SETTLE is LND's zero.
+    // Default values are not encoded, and SETTLE is the zero value.
     assert_eq!(settle.encode_to_vec(), [block(1, &key), block(3, [7; 32])].concat());
     let message = ForwardHtlcInterceptResponse {
         failure_message: vec![8; 292].into(),

@@ -1,26 +1,31 @@
-//! Logs, snapshots and data directories that former versions wrote are read, and mean the same.
+//! Checks that logs, snapshots and data directories from earlier versions can be read and produce the same state.
 //!
-//! Each level has a directory in `tests/fixtures`, written once by the last version of that level and never
-//! changed again:
+//! Each feature level has a directory in `tests/fixtures`, which was written once by the last version of that level and
+//! must never change:
 //!
-//! * `log.bin`: entries of every kind of command, as they were encoded.
-//! * `marks.txt`: what a replica had computed after every 25 of them: `index chain-hash hash-of-replies`.
-//! * `snapshot.bin`: the state at the end.
-//! * `replica.bin`, `replica.txt`: the data directory of a replica that was stopped in order, and the mark of it.
-//! * `voided.bin`, `voided-events.bin` (from level 3 on): a restoration, see `log_fixtures/voided.rs`.
-//! * `removal.bin`, `removal.txt` (level 3 only): a log and its marks in which the removal of a front node fails sets, which
-//!   `log.bin` of that level does not show. Later logs do.
+//! * `log.bin`: encoded entries with every kind of command.
+//! * `marks.txt`: a replica's hashes after every 25 entries, as `index chain-hash hash-of-replies`.
+//! * `snapshot.bin`: the final state.
+//! * `replica.bin`, `replica.txt`: a replica's data directory after a graceful shutdown, and its hashes.
+//! * `voided.bin`, `voided-events.bin` (from level 3 on): the result of a restore, see `log_fixtures/voided.rs`.
+//! * `removal.bin`, `removal.txt` (level 3 only): a log, with its hashes, in which removing a front node fails HTLC
+//!   sets.
 //!
-//! `level1` is of the last commit before feature levels, `level2` of 0.2.0: archive, retention, identity of stores, access to
-//! front nodes, retired replicas, restoration; `level3` of 0.3.0: what a front node's removal does to sets; `level4` of 0.4.0:
-//! links that are claimed, and heights that are old or not known; `level5` of 0.5.0: open invoices that rest in the archive;
-//! `level6` of 0.6.0: what applications leave in the log; `level7` of 0.7.0: accepted hold invoices, pinned deadlines, and
-//! SETTLED at the decision.
+//! The levels, and what each one added:
 //!
-//! The next ones: put a command of each new kind into `current_commands` (a test says which one is missing). When a
-//! level is complete, and before a version with it is released, write its fixtures with
-//! `cargo test -p mux-raft --test log_fixtures write -- --ignored`, look at what was written, and add the level to
-//! `LEVELS`. From the release on the files stay as they are: a test that fails then has found a change of the format.
+//! * `level1`: the last commit before feature levels.
+//! * `level2` (0.2.0): archive, retention, store ids, front node access settings, retired replicas, restore.
+//! * `level3` (0.3.0): removing a front node fails its HTLC sets. Later levels cover this in `log.bin`.
+//! * `level4` (0.4.0): link claims, and stale or unknown block heights.
+//! * `level5` (0.5.0): archived unpaid invoices.
+//! * `level6` (0.6.0): application data in the Raft log.
+//! * `level7` (0.7.0): accepted hold invoices, pinned deadlines, and SETTLED at the decision.
+//!
+//! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
+//! level is complete, and before it is released, write its fixtures with
+//! `cargo test -p mux-raft --test log_fixtures write -- --ignored`,
+//! review them, and add the level to `LEVELS`. After the release the files are frozen: a failing test means that the
+//! format has changed.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::expect_used, dead_code, reason = "these are tests")]
 
@@ -30,8 +35,8 @@ mod actions;
 mod cluster;
 #[path = "log_fixtures/files.rs"]
 mod files;
-#[path = "machine_properties/seen.rs"]
-mod seen;
+#[path = "machine_properties/state_view.rs"]
+mod state_view;
 #[path = "machine_support/mod.rs"]
 mod support;
 #[path = "log_fixtures/voided.rs"]
@@ -39,9 +44,9 @@ mod voided;
 #[path = "log_fixtures/write.rs"]
 mod write;
 
-use actions::Outside;
+use actions::Environment;
 use cluster::{Cluster, eventually};
-use files::{Mark, Raw, directory, read_log, read_marks, unpack};
+use files::{Checkpoint, RawEntry, directory, read_log, read_marks, unpack};
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::archive::NewRecord;
@@ -49,32 +54,34 @@ use mux_raft::machine::command::{COMMAND_FORMAT, CancelScope, NewInvoice};
 use mux_raft::machine::model::{
     FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy, InvoiceKind, InvoiceTerms,
 };
-use mux_raft::machine::{Command, DeadLetter, Envelope, LogPosition, RequestId, State, Told, level};
+use mux_raft::machine::{
+    Command, DeadLetter, DeliveryCursor, Envelope, LogPosition, RequestId, State, level,
+};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, StoreId};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Levels with fixtures.
+/// The feature levels that have fixtures.
 const LEVELS: [u16; 7] = [1, 2, 3, 4, 5, 6, 7];
-/// The cluster of the data directories.
+/// The cluster id in the fixtures' data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 
-/// A machine that applies raw entries and computes marks.
+/// A state machine that applies encoded entries and computes their hashes.
 #[derive(Default)]
 struct Machine {
     state: State,
     archive: Arc<MemoryArchive>,
-    /// All that ever went there.
+    /// Every record that was ever appended to the archive.
     records: Vec<NewRecord>,
     replies: [u8; 32],
-    log: Vec<Raw>,
-    marks: Vec<Mark>,
+    log: Vec<RawEntry>,
+    marks: Vec<Checkpoint>,
 }
 
 impl Machine {
-    fn apply(&mut self, raw: &Raw) {
+    fn apply(&mut self, raw: &RawEntry) {
         let envelope = raw.1.as_ref().map(|bytes| {
             let (envelope, rest) = postcard::take_from_bytes::<Envelope>(bytes).unwrap();
             assert!(rest.is_empty(), "entry {}: {} bytes too many", raw.0.index, rest.len());
@@ -90,8 +97,8 @@ impl Machine {
         self.log.push(raw.clone());
     }
 
-    fn mark(&self) -> Mark {
-        Mark {
+    fn mark(&self) -> Checkpoint {
+        Checkpoint {
             index: self.state.applied().index,
             chain_hash: hex::encode(self.state.chain_hash()),
             replies: hex::encode(self.replies),
@@ -103,7 +110,7 @@ impl Machine {
         envelopes.map(|bytes| postcard::from_bytes::<Envelope>(bytes).unwrap().command)
     }
 
-    /// The log of a level, applied.
+    /// Replays the fixture log of a level.
     fn replay(level: u16) -> Self {
         Self::replay_file(level, "log.bin", "marks.txt")
     }
@@ -125,10 +132,10 @@ impl Machine {
     }
 }
 
-/// A front node that comes, rests and goes.
+/// A front node that is added, disabled and removed.
 const NEWCOMER: NodePubkey = NodePubkey([3; 33]);
 
-/// An invoice for a caller's preimage.
+/// Returns an invoice whose preimage the caller supplies.
 fn with_preimage() -> NewInvoice {
     NewInvoice {
         hash: PaymentHash([0x5f; 32]),
@@ -151,7 +158,7 @@ fn letter(sequence: u64) -> DeadLetter {
     DeadLetter { sequence, hash: with_preimage().hash, attempts, error: "503".into(), time_ms }
 }
 
-/// One command of each kind that belongs to the current level, in an order that makes sense.
+/// Returns one command of each kind that was added after level 1, in a meaningful order.
 fn current_commands() -> Vec<Command> {
     vec![
         Command::raise_feature_level(),
@@ -189,11 +196,11 @@ fn current_commands() -> Vec<Command> {
     ]
 }
 
-/// The same of what applications leave in the log: at the end, because the history before it is drawn at random and would be
-/// another one. `last_event`: before them.
+/// Returns one of each command that stores application data. These go at the end of the log, because inserting them
+/// earlier would change the generated history. `last_event` is the sequence number of the last event before them.
 fn commands_of_clients(last_event: u64) -> Vec<Command> {
     vec![
-        // Some requests come twice, and here is one that is only answered again.
+        // `append` makes some entries repeat an earlier request id. This entry is one of them, so it is not executed.
         Command::Tick,
         Command::PutWebhook {
             id: None,
@@ -206,10 +213,10 @@ fn commands_of_clients(last_event: u64) -> Vec<Command> {
         Command::DeleteInvoice { hash: with_preimage().hash },
         Command::SetRootKey { id: 1, revoked: false },
         Command::SetRootKey { id: 1, revoked: true },
-        // The invoice was added and cancelled since the webhook is there.
+        // The two events since the webhook was added are the invoice's creation and cancellation.
         Command::NoteDeliveries {
             id: 1,
-            told: Told { until: last_event + 2, open: BTreeSet::from([last_event + 1]) },
+            told: DeliveryCursor { until: last_event + 2, open: BTreeSet::from([last_event + 1]) },
             dead: vec![letter(last_event + 2), letter(1_000_000)],
         },
         Command::RemoveDeadLetter { id: 1, sequence: last_event + 2 },
@@ -223,20 +230,20 @@ fn commands_of_clients(last_event: u64) -> Vec<Command> {
     ]
 }
 
-/// Which variant a command is: the log names it by its number.
+/// Returns the variant number with which a command is encoded.
 fn kind(command: &Command) -> u8 {
     postcard::to_stdvec(command).unwrap()[0]
 }
 
-/// How many variants there are.
+/// Returns the number of `Command` variants.
 fn kinds() -> u8 {
-    // What exists lacks its fields here, or has none.
+    // An existing variant either decodes or fails with a different error, because its fields are missing.
     let exists =
         |kind: &u8| !matches!(postcard::from_bytes::<Command>(&[*kind]), Err(postcard::Error::SerdeDeCustom));
     (0..=127).take_while(exists).count().try_into().unwrap()
 }
 
-/// Elections take long enough to look at what a restart found.
+/// Delays elections, so that a test can inspect the recovered state before a new leader changes it.
 fn slow(cluster: &mut Cluster) {
     for config in cluster.configs.values_mut() {
         config.timing.election_min = Duration::from_secs(3);
@@ -283,7 +290,7 @@ fn commitments_are_in_the_fixtures() {
 fn every_kind_of_command_is_in_the_fixtures() {
     let of_level =
         |level| Machine::replay(level).commands().map(|command| kind(&command)).collect::<BTreeSet<_>>();
-    // Frozen: level 1 will never have others.
+    // Level 1 is frozen and never gains commands.
     assert_eq!(of_level(1), (0..13).collect());
     let latest: BTreeSet<_> = write::history().commands().map(|command| kind(&command)).collect();
     let missing: Vec<_> = (0..kinds()).filter(|kind| !latest.contains(kind)).collect();
@@ -314,7 +321,7 @@ fn goes_on_alike(old: u16) {
     let mut replayed = Machine::replay(old);
     let bytes = std::fs::read(directory(old).join("snapshot.bin")).unwrap();
     let state = State::decode_snapshot(&bytes).unwrap();
-    // The old log's records are there, whoever has the snapshot.
+    // A replica with this snapshot also has the archive records of the old log.
     let archive = Arc::new(MemoryArchive::default());
     archive.append(replayed.records.clone()).unwrap();
     let mut restored = Machine { state, archive, replies: replayed.replies, ..Machine::default() };
@@ -351,8 +358,8 @@ async fn a_data_directory_of_an_old_version_starts_and_rises() {
         slow(&mut cluster);
         let config = cluster.configs.get_mut(&1).unwrap();
         config.cluster_id = CLUSTER;
-        // The history names another store as replica 1's. A leader that finds itself at another address than the log says asks there
-        // who it is, and would stop.
+        // The history binds replica 1 to a different store. A leader whose address differs from the one in the Raft log
+        // verifies its identity at that address, and would stop.
         config.initial_members.clear();
         unpack(&dir.join("replica.bin"), &cluster.configs[&1].data_dir);
         let mark = read_marks(&dir.join("replica.txt")).remove(0);

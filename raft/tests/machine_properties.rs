@@ -1,57 +1,57 @@
-//! Random histories: the promises hold after every entry, two replicas agree, snapshots change nothing,
-//! and a second, naive telling of the rules comes to the same verdicts and invoice states.
+//! Property tests over random histories. The invariants hold after every entry, two replicas agree, snapshots do not
+//! change the state, and a naive reference model reaches the same decisions and invoice states.
 
 #![allow(clippy::unwrap_used)]
 
 #[path = "machine_properties/actions.rs"]
 mod actions;
-#[path = "machine_properties/promises.rs"]
-mod promises;
+#[path = "machine_properties/invariants.rs"]
+mod invariants;
 #[path = "machine_properties/reference.rs"]
 mod reference;
-#[path = "machine_properties/seen.rs"]
-mod seen;
+#[path = "machine_properties/state_view.rs"]
+mod state_view;
 #[path = "machine_support/mod.rs"]
 mod support;
 
-use actions::{Action, Entry, Outside};
+use actions::{Action, Entry, Environment};
+use invariants::InvariantChecker;
 use mux_raft::archive::{Archive as _, InvoiceOrder};
 use mux_raft::machine::command::{Command, Envelope};
 use mux_raft::machine::model::{InvoiceState, Verdict};
 use mux_raft::machine::{Applied, LogPosition, State};
 use mux_raft::types::CircuitKey;
-use promises::Witness;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
-use reference::Reference;
-use seen::Seen;
+use reference::ReferenceModel;
+use state_view::StateView;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-/// Histories per run; `PROPTEST_CASES` overrides it.
+/// The number of histories per run. `PROPTEST_CASES` overrides it.
 const CASES: u32 = 200;
 
-/// Two replicas, the naive model, and what was seen.
+/// Two replicas, the reference model and the invariant checker, which all process the same entries.
 struct History {
-    outside: Outside,
-    state: Seen,
-    /// Goes through snapshots, and has an archive of its own.
-    twin: Seen,
-    reference: Reference,
-    witness: Witness,
-    /// Offers of HTLCs whose verdict only the archive knows.
+    outside: Environment,
+    state: StateView,
+    /// A second replica with its own archive, which is restored from snapshots along the way.
+    twin: StateView,
+    reference: ReferenceModel,
+    witness: InvariantChecker,
+    /// The number of replayed HTLCs whose decision was only in the archive.
     from_archive: u64,
 }
 
 impl History {
     fn new() -> Self {
-        let (outside, entries) = Outside::new();
+        let (outside, entries) = Environment::new();
         let mut history = Self {
             outside,
-            state: Seen::default(),
-            twin: Seen::default(),
-            reference: Reference::new(),
-            witness: Witness::default(),
+            state: StateView::default(),
+            twin: StateView::default(),
+            reference: ReferenceModel::new(),
+            witness: InvariantChecker::default(),
             from_archive: 0,
         };
         entries.into_iter().for_each(|entry| history.apply(entry));
@@ -96,7 +96,7 @@ impl History {
         let after = || format!("after {envelope:?}");
         for bill in &self.reference.bills {
             let invoice = self.state.invoice(&bill.hash).unwrap();
-            // What rests ends with one of the next ticks, not with any entry.
+            // An archived unpaid invoice expires at one of the next ticks, not at every entry.
             let rests = self.state.state.invoice(&bill.hash).is_none() && invoice.state == InvoiceState::Open;
             let is_over = rests && invoice.terms.expires_at_ms <= self.state.time_ms();
             let state = if is_over { InvoiceState::Expired } else { invoice.state };
@@ -116,8 +116,8 @@ impl History {
     }
 }
 
-/// Whether an HTLC is offered again whose verdict is not in memory.
-fn asks_archive(seen: &Seen, envelope: &Envelope) -> bool {
+/// Returns whether the entry replays an HTLC whose decision is only in the archive.
+fn asks_archive(seen: &StateView, envelope: &Envelope) -> bool {
     let Command::OfferHtlcs { node, offers, .. } = &envelope.command else { return false };
     offers.iter().any(|offer| {
         let key = CircuitKey { node: *node, chan_id: offer.chan_id, htlc_id: offer.htlc_id };
@@ -125,14 +125,14 @@ fn asks_archive(seen: &Seen, envelope: &Envelope) -> bool {
     })
 }
 
-/// Applies an entry, and keeps what leaves the state.
-fn apply(seen: &mut Seen, at: LogPosition, envelope: Option<&Envelope>) -> Applied {
+/// Applies an entry, and appends the records that it produces to the archive.
+fn apply(seen: &mut StateView, at: LogPosition, envelope: Option<&Envelope>) -> Applied {
     let applied = seen.state.apply(at, envelope, seen.archive.as_ref()).unwrap();
     seen.archive.append(applied.archived.clone()).unwrap();
     applied
 }
 
-/// How often things happened, over all cases: a run that never decided anything proves nothing.
+/// Counts of outcomes over all cases, to check that the histories exercise the rules.
 #[derive(Default)]
 struct Coverage {
     decisions: u64,
@@ -173,7 +173,7 @@ fn promises_hold_in_random_histories() {
         ..Config::default()
     });
     let coverage = RefCell::new(Coverage::default());
-    // Half of the histories stay at level 1; the others raise the level, most of them when much is finished.
+    // Half of the histories stay at level 1. The others raise the level, mostly after several invoices have finished.
     let histories = (prop::option::weighted(0.5, 0..60_usize), actions::actions());
     let result = runner.run(&histories, |(raise_at, actions)| {
         let mut history = History::new();

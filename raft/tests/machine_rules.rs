@@ -8,16 +8,14 @@ mod archive;
 mod clients;
 #[path = "machine_rules/commitments.rs"]
 mod commitments;
-#[path = "machine_rules/doubts.rs"]
-mod doubts;
 #[path = "machine_rules/finals.rs"]
 mod finals;
 #[path = "machine_rules/front_nodes.rs"]
 mod front_nodes;
-#[path = "machine_rules/gate.rs"]
-mod gate;
 #[path = "machine_rules/heights.rs"]
 mod heights;
+#[path = "machine_rules/in_doubt.rs"]
+mod in_doubt;
 #[path = "machine_rules/invoices.rs"]
 mod invoices;
 #[path = "machine_rules/log.rs"]
@@ -30,8 +28,8 @@ mod old_heights;
 mod pages;
 #[path = "machine_rules/payment.rs"]
 mod payment;
-#[path = "machine_rules/resting.rs"]
-mod resting;
+#[path = "machine_rules/preconditions.rs"]
+mod preconditions;
 #[path = "machine_rules/restoring.rs"]
 mod restoring;
 #[path = "machine_rules/retention.rs"]
@@ -44,3 +42,5 @@ mod settle;
 mod settle_index;
 #[path = "machine_support/mod.rs"]
 mod support;
+#[path = "machine_rules/unpaid_archive.rs"]
+mod unpaid_archive;

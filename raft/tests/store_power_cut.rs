@@ -1,17 +1,16 @@
-//! Power cuts: what the log store has acknowledged is there afterwards.
+//! Checks that entries acknowledged by the log store survive a power cut.
 //!
-//! A child process writes to a file system of its own (ext4 on a loop device) and reports every entry that it
-//! has synced. At a random moment the file system is shut down without flushing its journal: dirty pages and
-//! whatever was not committed are gone, as when the power goes. It is mounted again, the store is opened, and
-//! every reported entry must be there. (The disk's own cache survives, so this finds missing syncs, not lying
-//! disks.)
+//! A child process writes to its own file system (ext4 on a loop device) and reports every entry that it has synced. At
+//! a random moment, the file system is shut down without flushing its journal, which discards dirty pages and
+//! uncommitted changes as a power cut does. After a remount, the store must contain every reported entry. The disk's
+//! own cache survives, so this test finds missing syncs, but not disks that ignore them.
 //!
-//! Needs root, loop devices, mkfs.ext4 and python3 (for the ioctl), hence ignored:
+//! The test is ignored by default, because it needs root, loop devices, mkfs.ext4 and python3 (for the ioctl):
 //! `cargo test -p mux-raft --test store_power_cut -- --ignored --exact acknowledged_entries_survive_power_cuts`
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 
-use mux_raft::store::{Change, Engine, Identity, Loaded, Mark, OpenEngine as _, Record, SledEngine};
+use mux_raft::store::{Change, Engine, Identity, Mark, OpenEngine as _, Record, SledEngine, StoreContents};
 use rand::{Rng as _, SeedableRng as _};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -38,11 +37,11 @@ fn entry(index: u64) -> Record {
     Record { index, bytes: bytes.into() }
 }
 
-fn open(dir: &Path) -> (Box<dyn Engine>, Loaded) {
+fn open(dir: &Path) -> (Box<dyn Engine>, StoreContents) {
     SledEngine::opener().open(&dir.join("log"), IDENTITY).unwrap()
 }
 
-/// Not a test: what the child does.
+/// The entry point of the child process, not a test.
 #[test]
 #[ignore = "run by the other test"]
 fn child_writes_until_the_power_goes() {
@@ -55,7 +54,7 @@ fn child_writes_until_the_power_goes() {
         let mut changes: Vec<Change> = (next..next + batch).map(|index| Change::Put(entry(index))).collect();
         next += batch;
         if next - first > KEEP + 1_000 {
-            // As the log does it: the mark with the deletions of at most a thousand.
+            // Purge as the Raft log does: write the marker together with at most a thousand deletions.
             let upto = first + 1_000;
             changes.push(Change::Mark(Mark::Purged, upto.to_le_bytes().to_vec()));
             changes
@@ -63,7 +62,7 @@ fn child_writes_until_the_power_goes() {
             first = upto;
         }
         if engine.write(&changes).is_err() || engine.sync().is_err() {
-            // The power has gone.
+            // The power was cut.
             std::process::exit(0);
         }
         writeln!(out, "\nacknowledged {first} {next}").and_then(|()| out.flush()).unwrap();
@@ -115,7 +114,7 @@ fn run(program: &str, arguments: &[&str]) {
     assert!(status.success(), "{program} {arguments:?}: {status}");
 }
 
-/// Cuts the power after this time and returns what was acknowledged: first kept and next index.
+/// Runs the child and cuts the power after the given time. Returns the acknowledged range as the first and next index.
 fn write_until_cut(disk: &Disk, batch: u64, after: Duration) -> (u64, u64) {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "child_writes_until_the_power_goes", "--nocapture"])
@@ -139,7 +138,7 @@ fn write_until_cut(disk: &Disk, batch: u64, after: Duration) -> (u64, u64) {
     });
     std::thread::sleep(after);
     disk.cut_power();
-    // sled may hang or panic on a dead disk; what was acknowledged by now counts.
+    // sled may hang or panic on a dead disk, so kill the child. Only the entries acknowledged by now are checked.
     std::thread::sleep(Duration::from_millis(300));
     let _ = child.kill();
     child.wait().unwrap();

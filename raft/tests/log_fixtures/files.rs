@@ -1,21 +1,21 @@
-//! How fixtures are stored: small, and readable without any code under test but the commands themselves.
+//! The file formats of the fixtures. They are compact, and depend on no code under test except the commands themselves.
 
 use mux_raft::machine::LogPosition;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Empty blocks of files are left out; sled's are mostly empty.
+/// The block size in bytes for packing files. All-zero blocks, which make up most of sled's files, are omitted.
 const BLOCK: usize = 256;
 
 pub(crate) fn directory(level: u16) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/level{level}"))
 }
 
-/// An entry: its position, and the command's envelope as it was encoded (`None`: a new leader's first entry).
-pub(crate) type Raw = (LogPosition, Option<Vec<u8>>);
+/// A log entry: its position and its encoded envelope, or `None` for a new leader's first entry.
+pub(crate) type RawEntry = (LogPosition, Option<Vec<u8>>);
 
-/// `term u64 | index u64 | length u32 | envelope`, little-endian.
-pub(crate) fn write_log(path: &Path, log: &[Raw]) {
+/// Writes each entry as `term u64 | index u64 | length u32 | envelope`, in little-endian order.
+pub(crate) fn write_log(path: &Path, log: &[RawEntry]) {
     let mut bytes = Vec::new();
     for (at, envelope) in log {
         let envelope = envelope.as_deref().unwrap_or_default();
@@ -27,7 +27,7 @@ pub(crate) fn write_log(path: &Path, log: &[Raw]) {
     fs::write(path, bytes).unwrap();
 }
 
-pub(crate) fn read_log(path: &Path) -> Vec<Raw> {
+pub(crate) fn read_log(path: &Path) -> Vec<RawEntry> {
     let bytes = fs::read(path).unwrap();
     let (mut rest, mut log) = (bytes.as_slice(), Vec::new());
     while !rest.is_empty() {
@@ -41,37 +41,37 @@ pub(crate) fn read_log(path: &Path) -> Vec<Raw> {
     log
 }
 
-/// What a replica had computed after this entry.
+/// A replica's hashes after the entry at `index`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct Checkpoint {
     pub(crate) index: u64,
     pub(crate) chain_hash: String,
     /// SHA-256 over all replies so far.
     pub(crate) replies: String,
 }
 
-pub(crate) fn write_marks(path: &Path, marks: &[Mark]) {
+pub(crate) fn write_marks(path: &Path, marks: &[Checkpoint]) {
     let lines: Vec<String> =
         marks.iter().map(|mark| format!("{} {} {}\n", mark.index, mark.chain_hash, mark.replies)).collect();
     fs::write(path, lines.concat()).unwrap();
 }
 
-pub(crate) fn read_marks(path: &Path) -> Vec<Mark> {
+pub(crate) fn read_marks(path: &Path) -> Vec<Checkpoint> {
     let text = fs::read_to_string(path).unwrap();
     let mark = |line: &str| {
         let mut words = line.split(' ');
         let mut word = || words.next().unwrap().to_owned();
-        Mark { index: word().parse().unwrap(), chain_hash: word(), replies: word() }
+        Checkpoint { index: word().parse().unwrap(), chain_hash: word(), replies: word() }
     };
     text.lines().map(mark).collect()
 }
 
-/// A file: its path in the directory, its length, and the blocks of it that are not empty.
-type Packed = (String, u64, Vec<(u64, Vec<u8>)>);
+/// A packed file: its relative path, its length and its non-zero blocks.
+type PackedFile = (String, u64, Vec<(u64, Vec<u8>)>);
 
-/// Puts a directory into one file.
+/// Packs a directory into one file.
 pub(crate) fn pack(dir: &Path, into: &Path) {
-    let mut files: Vec<Packed> = Vec::new();
+    let mut files: Vec<PackedFile> = Vec::new();
     let mut todo = vec![dir.to_path_buf()];
     while let Some(next) = todo.pop() {
         for entry in fs::read_dir(next).unwrap() {
@@ -92,9 +92,9 @@ pub(crate) fn pack(dir: &Path, into: &Path) {
     fs::write(into, postcard::to_stdvec(&files).unwrap()).unwrap();
 }
 
-/// And back.
+/// Recreates a directory from a file written by [`pack`].
 pub(crate) fn unpack(from: &Path, dir: &Path) {
-    let files: Vec<Packed> = postcard::from_bytes(&fs::read(from).unwrap()).unwrap();
+    let files: Vec<PackedFile> = postcard::from_bytes(&fs::read(from).unwrap()).unwrap();
     for (name, length, blocks) in files {
         let mut bytes = vec![0; usize::try_from(length).unwrap()];
         for (number, block) in blocks {

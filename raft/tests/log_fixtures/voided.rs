@@ -1,7 +1,8 @@
-//! What a restoration writes that cancels open invoices: no command of the log does that, so the logs lack it.
+//! Fixtures for a restore that cancels open invoices. No Raft log command does this, so the log fixtures do not cover
+//! it.
 //!
-//! `voided.bin` is the state of a level's `snapshot.bin` as the first one of a new cluster, its open invoices cancelled;
-//! `voided-events.bin` the archive's record of the events that say so.
+//! `voided.bin` is a level's `snapshot.bin` after a restore that canceled its open invoices. `voided-events.bin` is the
+//! archive record with the resulting events.
 
 use crate::{Machine, directory};
 use mux_raft::archive::Archive as _;
@@ -10,7 +11,7 @@ use mux_raft::machine::model::{Event, EventKind};
 use mux_raft::machine::{State, level};
 use std::path::{Path, PathBuf};
 
-/// The levels that know such events, and have fixtures.
+/// The feature levels that have `Voided` events and fixtures.
 const LEVELS: [u16; 5] = [level::VOIDED, level::HEIGHTS, level::RESTING, level::CLIENTS, level::COMMITMENTS];
 
 fn files(level: u16) -> (PathBuf, PathBuf) {
@@ -39,7 +40,7 @@ fn voided(state: &State) -> Vec<Event> {
     events.filter(|event| event.kind == EventKind::Voided).collect()
 }
 
-/// See `write`: by name, before a level is released.
+/// Run this by name before a level is released, like the tests in `write`.
 #[test]
 #[ignore = "writes the fixtures of restorations that are missing"]
 fn write_restorations() {

@@ -1,10 +1,10 @@
-//! Writes the fixtures of the format that this code has.
+//! Writes the fixtures of the current feature level.
 
 use crate::actions::{Action, INVOICES};
 use crate::cluster::Cluster;
-use crate::files::{Mark, Raw, directory, pack, write_log, write_marks};
-use crate::seen::Seen;
-use crate::{CLUSTER, Machine, Outside, actions, commands_of_clients, current_commands, slow, support};
+use crate::files::{Checkpoint, RawEntry, directory, pack, write_log, write_marks};
+use crate::state_view::StateView;
+use crate::{CLUSTER, Environment, Machine, actions, commands_of_clients, current_commands, slow, support};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, HtlcOffer};
 use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
@@ -15,14 +15,14 @@ use proptest::strategy::{Strategy as _, ValueTree as _};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use std::sync::Arc;
 
-/// Actions in the log. More make more entries; fixtures should stay below 300 KB a level.
+/// The number of actions in the log. Chosen to keep a level's fixtures below 300 KB.
 const ACTIONS: usize = 240;
-/// Entries between two marks.
+/// The number of entries between two lines of `marks.txt`.
 const MARK_EVERY: u64 = 25;
-/// Commands that the data directory has seen; its replica makes snapshots meanwhile.
+/// The number of commands committed to the fixture's data directory. Enough for the replica to take snapshots.
 const COMMANDS: usize = 150;
 
-/// Run it by name when a level is complete: `cargo test -p mux-raft --test log_fixtures write -- --ignored`.
+/// Run this by name when a level is complete: `cargo test -p mux-raft --test log_fixtures write -- --ignored`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "overwrites the fixtures of the current level"]
 async fn write_the_fixtures_of_the_current_level() {
@@ -37,7 +37,7 @@ async fn write_the_fixtures_of_the_current_level() {
     crate::voided::write_missing(&[COMMAND_FORMAT]);
 }
 
-/// Once, beside the log of level 3, which was written without.
+/// Writes the removal fixture of level 3, whose `log.bin` contains no removal that fails HTLC sets.
 #[test]
 #[ignore = "writes a fixture of level 3 that is missing"]
 fn write_the_missing_removal() {
@@ -50,10 +50,11 @@ fn write_the_missing_removal() {
     write_marks(&dir.join("removal.txt"), &machine.marks);
 }
 
-/// A random history, always the same while the actions are, with the current level's commands in the middle.
+/// Generates a history from a fixed seed, with the current level's commands in the middle. The history changes only if
+/// the action generator does.
 pub(crate) fn history() -> Machine {
     let mut machine = Machine::default();
-    let (mut outside, first) = Outside::new();
+    let (mut outside, first) = Environment::new();
     let mut runner = TestRunner::new_with_rng(
         Config::default(),
         TestRng::from_seed(RngAlgorithm::ChaCha, b"the fixtures of a feature level."),
@@ -128,10 +129,10 @@ fn commands_of_holds(state: &State) -> Vec<Command> {
     commands
 }
 
-/// A short history of what the log of level 3 lacks: a removal that fails sets.
+/// Generates a short history in which removing a front node fails HTLC sets, which level 3's `log.bin` lacks.
 pub(crate) fn removal() -> Machine {
     let mut machine = Machine::default();
-    let (mut outside, first) = Outside::new();
+    let (mut outside, first) = Environment::new();
     for entry in first {
         append(&mut machine, &outside, entry);
     }
@@ -142,15 +143,15 @@ pub(crate) fn removal() -> Machine {
     machine
 }
 
-fn act(machine: &mut Machine, outside: &mut Outside, action: &Action) {
-    let seen = Seen { state: machine.state.clone(), archive: Arc::clone(&machine.archive) };
+fn act(machine: &mut Machine, outside: &mut Environment, action: &Action) {
+    let seen = StateView { state: machine.state.clone(), archive: Arc::clone(&machine.archive) };
     for entry in outside.entries(action, &seen) {
         append(machine, outside, entry);
     }
 }
 
-/// Undecided sets with parts at one front node, at another, and at both; then one of them is removed.
-fn remove_under_sets(machine: &mut Machine, outside: &mut Outside) {
+/// Creates undecided sets with parts at one front node, at another, and at both, and then removes one of the nodes.
+fn remove_under_sets(machine: &mut Machine, outside: &mut Environment) {
     let (removed, stays) = (1, 2);
     act(machine, outside, &Action::Configure(0));
     for node in [removed, stays] {
@@ -174,7 +175,7 @@ fn remove_under_sets(machine: &mut Machine, outside: &mut Outside) {
     append(machine, outside, Some(Command::Tick));
 }
 
-/// How many sets failed with a front node since an event.
+/// Counts the sets that failed after the event `after` because their front node was removed.
 pub(crate) fn failed_with_a_node(state: &State, after: u64) -> usize {
     let removed = FailReason::Temporary { cause: TemporaryCause::FrontNodeRemoved };
     let failed =
@@ -182,13 +183,13 @@ pub(crate) fn failed_with_a_node(state: &State, after: u64) -> usize {
     state.events_after(after).filter(failed).count()
 }
 
-fn append(machine: &mut Machine, outside: &Outside, command: Option<Command>) {
+fn append(machine: &mut Machine, outside: &Environment, command: Option<Command>) {
     let index = machine.state.applied().index + 1;
     let at = LogPosition { term: outside.term, index };
-    // Some requests come twice.
+    // Some entries repeat an earlier request id.
     let request_id =
         index.is_multiple_of(7).then(|| RequestId([u8::try_from(index / 14 % 250).unwrap(); 16]));
-    let raw: Raw = (
+    let raw: RawEntry = (
         at,
         command.map(|command| {
             let (format, time_ms) = (command.level(), outside.time_ms);
@@ -197,12 +198,12 @@ fn append(machine: &mut Machine, outside: &Outside, command: Option<Command>) {
     );
     machine.apply(&raw);
     if index.is_multiple_of(MARK_EVERY) {
-        let mark: Mark = machine.mark();
+        let mark: Checkpoint = machine.mark();
         machine.marks.push(mark);
     }
 }
 
-/// The directory of a replica that was alone, made snapshots, and ended in order.
+/// Writes the data directory of a single replica that took snapshots and shut down gracefully.
 async fn data_directory(dir: &std::path::Path, commands: Vec<Command>) {
     let mut cluster = Cluster::prepare(1);
     let config = cluster.configs.get_mut(&1).unwrap();
@@ -219,7 +220,7 @@ async fn data_directory(dir: &std::path::Path, commands: Vec<Command>) {
     let replica = cluster.running.remove(&1).unwrap();
     replica.shutdown().await;
     let state = replica.state().read(Clone::clone);
-    let mark = Mark {
+    let mark = Checkpoint {
         index: state.applied().index,
         chain_hash: hex::encode(state.chain_hash()),
         replies: "-".into(),

@@ -1,34 +1,34 @@
-//! Random but plausible histories: front nodes with real heights and streams, payers who send parts and
-//! try again, replays, reports, ends, and everything that comes late or twice.
+//! Generates random but plausible histories: front nodes with heights and streams, payers that send parts and retry,
+//! replays, link reports, final resolutions, and late or duplicate entries.
 
 #![allow(unreachable_pub, clippy::unwrap_used)]
 
-#[path = "given.rs"]
-mod given;
+#[path = "parameters.rs"]
+mod parameters;
 
-use super::seen::Seen;
+use super::state_view::StateView;
 use super::support::*;
-use given::{invoice_terms, kind_of, settings, spoil};
 use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
+use parameters::{invoice_terms, kind_of, settings, spoil};
 use proptest::prelude::*;
 
 pub const NODES: u8 = 3;
 pub const INVOICES: u8 = 12;
 
-/// What happens next, in words that mean something whatever happened before.
+/// A step of a history. Every action is valid regardless of the preceding ones.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Time passes; nobody reports.
+    /// Time passes without link reports.
     Tick(u64),
     /// Time passes; every link reports the chain's height.
     Report(u64),
-    /// Time passes; every owner is heard from, and no node has heard from its chain backend.
+    /// Time passes, and every link reports without a height because its chain backend is stalled.
     Blind(u64),
-    /// Blocks are found; only some nodes see them at once.
+    /// Blocks are mined, and only some nodes see them immediately.
     Blocks(u32, u8),
-    /// A node reports a tip that is off.
+    /// A node reports a wrong height.
     OddTip(u8, i32, bool),
     /// A node reports its channel inactive.
     Inactive(u8),
@@ -41,16 +41,16 @@ pub enum Action {
         blocks: u32,
         flaw: u8,
     },
-    /// LND offers again what it holds.
+    /// LND replays an HTLC that it holds.
     Replay {
         pick: usize,
         on_chain: bool,
     },
-    /// An offer of an earlier session arrives late.
+    /// An HTLC from an earlier session is proposed late.
     LateOffer {
         pick: usize,
     },
-    /// LND's word, for one HTLC.
+    /// LND reports the final resolution of an HTLC.
     End {
         pick: usize,
         outcome: FinalOutcome,
@@ -75,12 +75,12 @@ pub enum Action {
     Reconnect(u8),
     Down(u8),
     Assign(u8, u64),
-    /// An `up` of a replica that may not be the owner, for a stream that may be an old one.
+    /// A `LinkUp` from a replica that may not be the link owner, for a stream that may be stale.
     OddUp(u8, u64, u8),
     Configure(u8),
-    /// The last command once more.
+    /// The previous command is repeated.
     Again,
-    /// A replica is restored from a snapshot here.
+    /// A replica is restored from a snapshot.
     Snapshot,
 }
 
@@ -148,16 +148,16 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// An HTLC as its LND knows it.
-struct Held {
+/// An HTLC as its front node sees it.
+struct HeldHtlc {
     node: u8,
     session: SessionId,
     offer: HtlcOffer,
-    /// LND will never offer it again.
+    /// Whether the HTLC is resolved, so that LND never replays it.
     dead: bool,
 }
 
-/// What an application asks for.
+/// Returns the entries for an application's request.
 fn of_invoice(action: &Action) -> Vec<Entry> {
     match *action {
         Action::Settle { invoice, keep_intent, right_preimage } => {
@@ -184,21 +184,21 @@ fn of_invoice(action: &Action) -> Vec<Entry> {
     }
 }
 
-/// The world outside the log: turns actions into entries.
-pub struct Outside {
+/// The environment of the state machine, which turns actions into log entries.
+pub struct Environment {
     pub term: u64,
     pub time_ms: u64,
     height: u32,
     next_htlc: u64,
     next_stream: u8,
-    held: Vec<Held>,
+    held: Vec<HeldHtlc>,
     last: Option<Command>,
 }
 
-/// `None`: a new leader's first entry.
+/// A log entry. `None` is a new leader's first entry.
 pub type Entry = Option<Command>;
 
-impl Outside {
+impl Environment {
     pub fn new() -> (Self, Vec<Entry>) {
         let mut outside = Self {
             term: 1,
@@ -209,7 +209,7 @@ impl Outside {
             held: vec![],
             last: None,
         };
-        let mut entries = outside.entries(&Action::Configure(0), &Seen::default());
+        let mut entries = outside.entries(&Action::Configure(0), &StateView::default());
         for number in 1..=NODES {
             let policy =
                 FrontNodePolicy { scid: u64::from(number), fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
@@ -219,9 +219,9 @@ impl Outside {
             entries.push(Some(Command::LinkUp { node, replica, stream }));
             entries.push(Some(outside.tip(number, 1, 0, true, vec![])));
         }
-        // One invoice of each stored kind is there from the start; the others may be added.
+        // One invoice of each stored kind exists from the start. Later actions may add the others.
         for invoice in 1..=INVOICES / 2 {
-            entries.extend(outside.entries(&Action::Add { invoice }, &Seen::default()));
+            entries.extend(outside.entries(&Action::Add { invoice }, &StateView::default()));
         }
         (outside, entries)
     }
@@ -232,13 +232,13 @@ impl Outside {
         Command::LinkReport { node: node(number), session, tip, inactive_channels }
     }
 
-    fn reports(&self, state: &Seen, except: u8) -> Vec<Entry> {
+    fn reports(&self, state: &StateView, except: u8) -> Vec<Entry> {
         let up = state.front_nodes().filter_map(|front| Some((front.node.0[0], front.session.as_ref()?.id)));
         let told = up.filter(|(number, _)| except & (1 << number) == 0);
         told.map(|(number, session)| Some(self.tip(number, session, 0, true, vec![]))).collect()
     }
 
-    pub fn entries(&mut self, action: &Action, state: &Seen) -> Vec<Entry> {
+    pub fn entries(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
         let entries = self.interpret(action, state);
         if let Some(Some(command)) = entries.last() {
             self.last = Some(command.clone());
@@ -246,7 +246,7 @@ impl Outside {
         entries
     }
 
-    fn interpret(&mut self, action: &Action, state: &Seen) -> Vec<Entry> {
+    fn interpret(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
         match *action {
             Action::Tick(ms) => {
                 self.time_ms += ms;
@@ -295,7 +295,7 @@ impl Outside {
         }
     }
 
-    fn of_link(&mut self, action: &Action, state: &Seen) -> Vec<Entry> {
+    fn of_link(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
         let session = |number: u8| state.front_node(&node(number)).map_or(0, |front| front.last_session);
         let owner = |number: u8| state.front_node(&node(number)).and_then(|front| front.assigned);
         match *action {
@@ -325,12 +325,12 @@ impl Outside {
         }
     }
 
-    fn of_htlc(&mut self, action: &Action, state: &Seen) -> Vec<Entry> {
+    fn of_htlc(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
         match *action {
             Action::Offer { node: number, invoice, amount, total, chan, blocks, flaw } => {
                 let mut offer = self.new_offer((invoice, amount, total), chan, blocks);
                 spoil(&mut offer, flaw);
-                self.held.push(Held { node: number, session: 0, offer: offer.clone(), dead: false });
+                self.held.push(HeldHtlc { node: number, session: 0, offer: offer.clone(), dead: false });
                 vec![self.offer(state, self.held.len() - 1, offer)]
             }
             Action::Replay { pick, on_chain: from_chain } => {
@@ -370,22 +370,23 @@ impl Outside {
         }
     }
 
-    fn offer(&mut self, state: &Seen, at: usize, offer: HtlcOffer) -> Entry {
+    fn offer(&mut self, state: &StateView, at: usize, offer: HtlcOffer) -> Entry {
         let held = &mut self.held[at];
         let session = state.front_node(&node(held.node)).map_or(0, |front| front.last_session);
         held.session = session;
         Some(Command::OfferHtlcs { node: node(held.node), session, offers: vec![offer] })
     }
 
-    fn picked(&self, pick: usize, command: impl FnOnce(&Held) -> Command) -> Vec<Entry> {
+    fn picked(&self, pick: usize, command: impl FnOnce(&HeldHtlc) -> Command) -> Vec<Entry> {
         match self.held.len() {
             0 => vec![],
             len => vec![Some(command(&self.held[pick % len]))],
         }
     }
 
-    /// LND settles what it was told to settle, mostly, and never offers again what is over.
-    fn end(&mut self, pick: usize, outcome: FinalOutcome, state: &Seen) -> Vec<Entry> {
+    /// Resolves an HTLC. LND usually settles only HTLCs that the cluster decided to settle, and never replays a
+    /// resolved one.
+    fn end(&mut self, pick: usize, outcome: FinalOutcome, state: &StateView) -> Vec<Entry> {
         if self.held.is_empty() {
             return vec![];
         }
@@ -394,7 +395,7 @@ impl Outside {
         let (chan_id, htlc_id) = (held.offer.chan_id, held.offer.htlc_id);
         let node = node(held.node);
         let verdict = state.verdict(&CircuitKey { node, chan_id, htlc_id });
-        // Settled without a decision is rare, but it happens.
+        // In rare cases, LND settles an HTLC without a decision.
         let outcome = match (verdict, outcome) {
             (Some(Verdict::Settle), _) => outcome,
             (_, FinalOutcome::Settled) if !pick.is_multiple_of(16) => FinalOutcome::Failed,

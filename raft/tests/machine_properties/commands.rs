@@ -1,11 +1,11 @@
-//! What each command does, in the naive model.
+//! The effect of each command in the reference model.
 
-use super::{Bill, Cause, Is, Link, Node, Part, Reference, details, temporary};
+use super::{Cause, Link, ModelInvoice, Node, Part, ReferenceModel, details, temporary};
 use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
 
-impl Reference {
+impl ReferenceModel {
     #[allow(clippy::too_many_lines, reason = "one arm for each command")]
     pub(super) fn command(&mut self, command: &Command) {
         match command {
@@ -19,7 +19,7 @@ impl Reference {
             | Command::EnrolStore { .. }
             | Command::NoteLogs { .. }
             | Command::AcceptRestoration
-            // Not among what is tried at random.
+            // The random histories do not contain the following commands.
             | Command::PutFrontNodeAccess { .. }
             | Command::SetFrontNodeDisabled { .. }
             | Command::RemoveFrontNode { .. }
@@ -79,7 +79,7 @@ impl Reference {
                 let usable =
                     new.terms.kind != InvoiceKind::Stateless && self.time_ms < new.terms.expires_at_ms;
                 if usable && self.bill(&new.hash).is_none() {
-                    self.bills.push(Bill::new(new.hash, &new.secret, new.terms));
+                    self.bills.push(ModelInvoice::new(new.hash, &new.secret, new.terms));
                 }
             }
             Command::SettleInvoice { hash, set_id: _, preimage, keep_intent } => {
@@ -188,7 +188,7 @@ impl Reference {
             if time_ms >= offer.terms.expires_at_ms {
                 return fail(Cause::Expired);
             }
-            self.bills.push(Bill::new(offer.hash, &offer.secret, offer.terms));
+            self.bills.push(ModelInvoice::new(offer.hash, &offer.secret, offer.terms));
         }
         let sum = self.sum(&offer.hash);
         let parts = self.set(&offer.hash).len();
@@ -198,9 +198,9 @@ impl Reference {
             return fail(Cause::WrongSecret);
         }
         match bill.state {
-            Is::Open => {}
-            Is::Expired => return fail(Cause::Expired),
-            Is::Canceled => return fail(Cause::Canceled),
+            InvoiceState::Open => {}
+            InvoiceState::Expired => return fail(Cause::Expired),
+            InvoiceState::Canceled => return fail(Cause::Canceled),
             _ => return fail(Cause::AlreadyPaid),
         }
         let (amount, total) = (u128::from(offer.outgoing_amount_msat.0), u128::from(offer.total_msat.0));
@@ -257,7 +257,7 @@ impl Reference {
                     FinalOutcome::FailedByLnd => {}
                 }
                 let bill = self.bill(&hash).unwrap();
-                bill.state = Is::Open;
+                bill.state = InvoiceState::Open;
                 bill.intent = false;
                 if !self.set(&hash).is_empty() {
                     self.accept_if_full(&hash);
@@ -295,7 +295,7 @@ impl Reference {
         let Some(bill) = self.bill(hash) else { return };
         let hold = bill.terms.kind == InvoiceKind::Hold;
         let allowed = preimage.map(Preimage::payment_hash) == hold.then_some(*hash);
-        if !allowed || bill.state != Is::Accepted {
+        if !allowed || bill.state != InvoiceState::Accepted {
             return;
         }
         if self.gate(hash) {
@@ -310,8 +310,8 @@ impl Reference {
         match (scope, self.bill(hash)) {
             (CancelScope::Unseen { terms, secret }, None) => {
                 if terms.kind == InvoiceKind::Stateless && time_ms < terms.expires_at_ms {
-                    let mut bill = Bill::new(*hash, secret, *terms);
-                    (bill.state, bill.tombstone) = (Is::Canceled, true);
+                    let mut bill = ModelInvoice::new(*hash, secret, *terms);
+                    (bill.state, bill.tombstone) = (InvoiceState::Canceled, true);
                     self.bills.push(bill);
                 }
             }
@@ -322,9 +322,9 @@ impl Reference {
                 }
             }
             (_, Some(bill)) => {
-                if matches!(bill.state, Is::Open | Is::Accepted) {
+                if matches!(bill.state, InvoiceState::Open | InvoiceState::Accepted) {
                     self.fail(hash, |height, _| details(height, Cause::Canceled));
-                    self.bill(hash).unwrap().state = Is::Canceled;
+                    self.bill(hash).unwrap().state = InvoiceState::Canceled;
                 }
             }
         }

@@ -1,6 +1,7 @@
-//! The same rules, told again the slow way: lists, no indexes, everything recomputed whenever it is asked.
+//! A naive reference model of the state machine. It uses lists without indexes and recomputes everything on demand.
 //!
-//! Written from the rules and not from the machine. It knows verdicts and invoice states, no events.
+//! The model was written from the rules, not from the implementation. It tracks HTLC decisions and invoice states, but
+//! no events.
 
 #![allow(unreachable_pub, clippy::unwrap_used)]
 
@@ -18,7 +19,7 @@ struct Node {
     session: Option<Link>,
     former: Vec<RequestId>,
     tip: Option<Tip>,
-    /// What it said last was far from what others said; known from level 4 on.
+    /// Whether the node's last height was far from the other nodes' heights. Tracked from level 4 on.
     refuted: bool,
 }
 
@@ -44,7 +45,7 @@ pub struct Part {
     unconfirmed: bool,
 }
 
-pub struct Bill {
+pub struct ModelInvoice {
     pub hash: PaymentHash,
     secret: PaymentSecret,
     terms: InvoiceTerms,
@@ -58,7 +59,7 @@ pub struct Bill {
     pub received: u128,
 }
 
-pub struct Reference {
+pub struct ReferenceModel {
     level: u16,
     term: u64,
     time_ms: u64,
@@ -66,14 +67,13 @@ pub struct Reference {
     settings: Settings,
     nodes: Vec<Node>,
     pub parts: Vec<Part>,
-    pub bills: Vec<Bill>,
+    pub bills: Vec<ModelInvoice>,
     pub decisions: Vec<PaymentHash>,
 }
 
 use DetailsCause as Cause;
-use InvoiceState as Is;
 
-impl Reference {
+impl ReferenceModel {
     pub fn new() -> Self {
         Self {
             level: 1,
@@ -161,13 +161,13 @@ impl Reference {
         }
     }
 
-    /// The lowest that a node says which is fresh and plausible.
+    /// Returns the lowest height among the nodes that are fresh and not flagged.
     fn lowest_known(&self) -> Option<u32> {
         let nodes = self.nodes.iter().filter(|node| self.is_fresh(node) && !self.is_flagged(node));
         nodes.map(|node| node.tip.unwrap().height).min()
     }
 
-    /// New HTLCs are refused by it.
+    /// Returns the height against which new HTLCs are validated.
     fn accept_height(&self, node: &Node) -> Option<u32> {
         if self.level >= 4 {
             let own = node.tip.filter(|tip| tip.synced && !self.is_flagged(node));
@@ -177,7 +177,7 @@ impl Reference {
         if known { self.height(&node.node) } else { None }
     }
 
-    /// Sets fail by it.
+    /// Returns the height that is compared with a set's deadline to fail the set.
     fn deadline_height(&self, key: &NodePubkey) -> Option<u32> {
         let node = self.nodes.iter().find(|node| node.node == *key)?;
         if self.level >= 4 {
@@ -187,7 +187,7 @@ impl Reference {
         self.height(key)
     }
 
-    /// Sets are decided by it.
+    /// Returns the height that is checked before a decision to settle.
     fn decision_height(&self, node: &Node) -> Option<u32> {
         if self.is_fresh(node) && !self.is_flagged(node) {
             return self.height(&node.node);
@@ -220,11 +220,11 @@ impl Reference {
 
     // Sets.
 
-    fn bill(&mut self, hash: &PaymentHash) -> Option<&mut Bill> {
+    fn bill(&mut self, hash: &PaymentHash) -> Option<&mut ModelInvoice> {
         self.bills.iter_mut().find(|bill| bill.hash == *hash)
     }
 
-    /// The undecided parts of the attempt under way.
+    /// Returns the undecided parts of the current payment attempt.
     fn set(&self, hash: &PaymentHash) -> Vec<&Part> {
         self.parts.iter().filter(|part| part.hash == *hash && part.verdict.is_none()).collect()
     }
@@ -233,9 +233,11 @@ impl Reference {
         self.set(hash).iter().map(|part| part.amount).sum()
     }
 
-    /// An accepted hold invoice, from level 7 on.
+    /// Returns whether the invoice is an accepted hold invoice, which is a commitment from level 7 on.
     fn committed(&self, hash: &PaymentHash) -> bool {
-        let held = |bill: &Bill| bill.state == Is::Accepted && bill.terms.kind == InvoiceKind::Hold;
+        let held = |bill: &ModelInvoice| {
+            bill.state == InvoiceState::Accepted && bill.terms.kind == InvoiceKind::Hold
+        };
         self.level >= 7 && self.bills.iter().any(|bill| bill.hash == *hash && held(bill))
     }
 
@@ -250,10 +252,10 @@ impl Reference {
             if self.set(hash).iter().any(|part| late(self, part)) {
                 let level = self.level;
                 let bill = self.bill(hash).unwrap();
-                let held = bill.state == Is::Accepted && bill.terms.kind == InvoiceKind::Hold;
+                let held = bill.state == InvoiceState::Accepted && bill.terms.kind == InvoiceKind::Hold;
                 self.fail(hash, |height, _| details(height, Cause::Deadline));
                 if held && level >= 6 {
-                    self.bill(hash).unwrap().state = Is::Canceled;
+                    self.bill(hash).unwrap().state = InvoiceState::Canceled;
                 }
             }
         }
@@ -265,9 +267,9 @@ impl Reference {
             let bill = self.bill(hash).unwrap();
             let hold = bill.terms.kind == InvoiceKind::Hold;
             let accept_due = time_ms >= bill.accepted_ms + settings.accept_timeout_ms;
-            if bill.state == Is::Open && time_ms >= bill.started_ms + settings.mpp_timeout_ms {
+            if bill.state == InvoiceState::Open && time_ms >= bill.started_ms + settings.mpp_timeout_ms {
                 self.fail(hash, |_, _| FailReason::MppTimeout);
-            } else if bill.state == Is::Accepted && !hold && accept_due {
+            } else if bill.state == InvoiceState::Accepted && !hold && accept_due {
                 if settings.auto_settle || bill.intent {
                     self.fail(hash, |_, _| temporary(TemporaryCause::GateClosed));
                 } else {
@@ -278,9 +280,9 @@ impl Reference {
         for hash in &hashes {
             let time_ms = self.time_ms;
             let bill = self.bill(hash).unwrap();
-            if bill.state == Is::Open && time_ms >= bill.terms.expires_at_ms {
+            if bill.state == InvoiceState::Open && time_ms >= bill.terms.expires_at_ms {
                 self.fail(hash, |height, _| details(height, Cause::Expired));
-                self.bill(hash).unwrap().state = Is::Expired;
+                self.bill(hash).unwrap().state = InvoiceState::Expired;
             }
         }
     }
@@ -296,15 +298,16 @@ impl Reference {
         let bill = self.bill(hash).unwrap();
         if !keys.is_empty() {
             (bill.intent, bill.received) = (false, 0);
-            bill.state = if time_ms >= bill.terms.expires_at_ms { Is::Expired } else { Is::Open };
+            bill.state =
+                if time_ms >= bill.terms.expires_at_ms { InvoiceState::Expired } else { InvoiceState::Open };
         }
     }
 
     fn accept_if_full(&mut self, hash: &PaymentHash) {
         let (sum, time_ms) = (self.sum(hash), self.time_ms);
         let bill = self.bill(hash).unwrap();
-        if bill.state == Is::Open && sum >= bill.total {
-            bill.state = Is::Accepted;
+        if bill.state == InvoiceState::Open && sum >= bill.total {
+            bill.state = InvoiceState::Accepted;
             bill.accepted_ms = time_ms;
         }
     }
@@ -328,7 +331,7 @@ impl Reference {
         let mut hashes: Vec<_> = self
             .bills
             .iter()
-            .filter(|bill| bill.state == Is::Accepted)
+            .filter(|bill| bill.state == InvoiceState::Accepted)
             .filter(|bill| bill.intent || self.settings.auto_settle && bill.terms.kind != InvoiceKind::Hold)
             .map(|bill| bill.hash)
             .filter(|hash| node.is_none_or(|node| self.set(hash).iter().any(|part| part.key.node == node)))
@@ -345,20 +348,20 @@ impl Reference {
         for part in self.parts.iter_mut().filter(|part| part.hash == *hash && part.verdict.is_none()) {
             part.verdict = Some(Verdict::Settle);
         }
-        self.bill(hash).unwrap().state = Is::Settling;
+        self.bill(hash).unwrap().state = InvoiceState::Settling;
         self.decisions.push(*hash);
         self.add_up(hash);
     }
 
-    /// Sums what the set has brought, and ends a decided invoice whose parts are all final.
+    /// Sums the amount received, and finishes a decided invoice whose parts are all final.
     fn add_up(&mut self, hash: &PaymentHash) {
         let counts = |part: &&Part| part.hash == *hash && !matches!(part.verdict, Some(Verdict::Fail(_)));
         let ends: Vec<_> = self.parts.iter().filter(counts).map(|part| (part.end, part.amount)).collect();
         let bill = self.bill(hash).unwrap();
         bill.received = ends.iter().filter(|(end, _)| *end == Some(true)).map(|(_, amount)| amount).sum();
-        if bill.state == Is::Settling && ends.iter().all(|(end, _)| end.is_some()) {
+        if bill.state == InvoiceState::Settling && ends.iter().all(|(end, _)| end.is_some()) {
             let whole = ends.iter().all(|(end, _)| *end == Some(true));
-            bill.state = if whole { Is::Settled } else { Is::Partial };
+            bill.state = if whole { InvoiceState::Settled } else { InvoiceState::Partial };
         }
     }
 
@@ -388,13 +391,13 @@ impl Reference {
     }
 }
 
-impl Bill {
+impl ModelInvoice {
     fn new(hash: PaymentHash, secret: &PaymentSecret, terms: InvoiceTerms) -> Self {
         Self {
             hash,
             secret: secret.clone(),
             terms,
-            state: Is::Open,
+            state: InvoiceState::Open,
             attempt: 0,
             total: 0,
             started_ms: 0,

@@ -1,4 +1,4 @@
-//! What leaves memory, and that nothing it decided is forgotten with it.
+//! Finished invoices and old events move from memory to the archive, and their decisions are preserved.
 
 use crate::support::*;
 use mux_raft::archive::{Archive, InvoiceOrder};
@@ -15,7 +15,7 @@ fn raised(nodes: u8) -> World {
     world
 }
 
-/// Invoice 1, paid by HTLC 1 and final.
+/// Returns a state in which HTLC 1 has paid invoice 1 and is final.
 fn paid() -> World {
     let mut world = raised(1);
     assert_eq!(world.judge(1, offer(1, 1)), Verdict::Settle);
@@ -145,7 +145,7 @@ fn a_snapshot_names_the_archive_and_a_restored_state_goes_on_alike() {
 fn records_that_the_tip_does_not_contain_are_not_seen() {
     let mut world = raised(1);
     assert_eq!(world.judge(1, offer(1, 1)), Verdict::Settle);
-    // As after a crash: the archive is ahead of the state that is restored.
+    // Simulates a crash, after which the archive is ahead of the recovered state.
     let mut ahead = world.clone();
     ahead.end(1, 1, FinalOutcome::Settled);
     assert!(archived(&world, 1).is_none());

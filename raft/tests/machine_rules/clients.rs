@@ -1,4 +1,4 @@
-//! What applications leave in the log beside invoices of the cluster's own.
+//! Application data in the Raft log: caller-supplied preimages, deleted invoices, root keys and webhooks.
 
 use crate::support::*;
 use mux_raft::machine::State;
@@ -6,7 +6,7 @@ use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 
-/// The application's preimage came with the invoice; the machine takes it as it is, sealed or not.
+/// Adds invoice 1 with a caller-supplied preimage. The state machine stores the preimage as given, sealed or not.
 fn with_preimage(mut world: World) -> World {
     assert_eq!(world.run(Command::raise_feature_level()), Reply::Done);
     let new = Box::new(new_invoice(1, InvoiceKind::Hold, 1000));

@@ -19,7 +19,7 @@ fn at_level(level: u16) -> World {
     world
 }
 
-/// Hold invoice 1, accepted with one part at each of two front nodes.
+/// Returns a state in which hold invoice 1 is accepted, with one part at each of two front nodes.
 fn accepted_at(level: u16) -> World {
     let mut world = at_level(level);
     world.add(1, InvoiceKind::Hold, 1000);

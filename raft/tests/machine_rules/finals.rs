@@ -1,4 +1,4 @@
-//! How HTLCs end.
+//! Final resolutions of HTLCs.
 
 use crate::support::*;
 use mux_raft::machine::command::*;
@@ -6,7 +6,7 @@ use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 use mux_raft::types::*;
 
-/// A decided set of 400 at node 1 and 600 at node 2.
+/// Returns a state with a decided set of 400 msat at node 1 and 600 msat at node 2.
 fn settling() -> World {
     let mut world = World::auto(2);
     world.hold(1, part(1, 0, 400, 1000));
@@ -14,7 +14,7 @@ fn settling() -> World {
     world
 }
 
-/// An accepted set of the same parts.
+/// Returns a state with an accepted set of 400 msat at node 1 and 600 msat at node 2.
 fn accepted() -> World {
     let mut world = World::new(2);
     world.hold(1, part(1, 0, 400, 1000));

@@ -6,7 +6,7 @@ use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 
-/// At the highest feature level.
+/// Returns a state at the highest feature level.
 fn world(nodes: u8) -> World {
     at_level(nodes, COMMAND_FORMAT)
 }
@@ -83,7 +83,7 @@ fn a_node_with_htlcs_in_doubt_is_removed_by_force_only() {
     assert_eq!(world.run(remove(1, true)), Reply::Done);
     assert!(world.state.front_node(&node(1)).is_none());
     assert_eq!(world.state.unresolved_htlcs(&node(1)).count(), 1, "it is not forgotten");
-    // Nobody offers it again, so it is never decided; its deadline comes by the other node's height.
+    // No node replays the HTLC, so it is never settled. The other node's height triggers its deadline.
     world.settle_with(1, None, None, true);
     assert_eq!(world.verdict(1, 0), None);
     let height = world.state.settle_deadline_height(&hash(1)).unwrap();
@@ -95,7 +95,7 @@ fn a_node_with_htlcs_in_doubt_is_removed_by_force_only() {
 
 const REMOVED: Verdict = Verdict::Fail(FailReason::Temporary { cause: TemporaryCause::FrontNodeRemoved });
 
-/// Accepted: 400 at node 1, 600 at node 2, and the application's wish to settle, which waits for node 1.
+/// Accepts a set of 400 msat at node 1 and 600 msat at node 2, with a settle request that waits for node 1's link.
 fn waits_for_its_gate(world: &mut World, invoice: u8, htlc_id: u64) {
     world.hold(1, part(invoice, htlc_id, 400, 1000));
     world.hold(2, part(invoice, htlc_id, 600, 1000));

@@ -1,4 +1,4 @@
-//! Which height counts when front nodes disagree.
+//! The block height that the cluster uses when front nodes disagree.
 
 use crate::support::*;
 use mux_raft::machine::model::*;

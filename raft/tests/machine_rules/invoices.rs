@@ -38,7 +38,7 @@ fn a_request_repeated_changes_nothing_and_gets_the_first_reply() {
     let id = Some(RequestId([1; 16]));
     let add = |invoice| Command::AddInvoice(Box::new(new_invoice(invoice, InvoiceKind::Stored, 1000)));
     assert_eq!(world.run_as(id, add(1)), Reply::InvoiceAdded { add_index: 1 });
-    // A client's retry through another replica may carry another invoice.
+    // A client's retry through another replica may contain a different invoice.
     assert_eq!(world.run_as(id, add(2)), Reply::InvoiceAdded { add_index: 1 });
     assert!(world.state.invoice(&hash(2)).is_none());
     world.pass(86_400_000);

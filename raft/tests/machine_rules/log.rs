@@ -1,4 +1,4 @@
-//! Positions, time, hashes, events and snapshots.
+//! Log positions, log time, state hashes, events and snapshots.
 
 use crate::support::*;
 use mux_raft::machine::archive::EmptyArchive;

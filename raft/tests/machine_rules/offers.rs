@@ -1,4 +1,4 @@
-//! What an offered HTLC is answered.
+//! The state machine's response to an intercepted HTLC.
 
 use crate::support::*;
 use mux_raft::machine::command::*;

@@ -1,4 +1,4 @@
-//! From level 4 on a height that is old or not known is waited for, and refuses nobody.
+//! From level 4 on, a stale or unknown block height delays HTLCs instead of failing them.
 
 use crate::support::*;
 use mux_raft::machine::ObstacleCause;
@@ -13,7 +13,7 @@ fn raised(nodes: u8) -> World {
     world
 }
 
-/// Time passes; all owners are heard from, and these nodes do not hear from their chain backends.
+/// Advances time while all links keep reporting, but the nodes in `numbers` report no height.
 fn blind(world: &mut World, numbers: &[u8], ms: LogTimeMs) {
     let end_ms = world.time_ms + ms;
     let fronts: Vec<_> = world.state.front_nodes().map(|front| front.node.0[0]).collect();
@@ -27,7 +27,7 @@ fn blind(world: &mut World, numbers: &[u8], ms: LogTimeMs) {
     }
 }
 
-/// One that must be decided below this height.
+/// Returns an HTLC that must be decided below the height `deadline`.
 fn due(invoice: u8, htlc_id: u64, deadline: BlockHeight) -> HtlcOffer {
     let mut offer = offer(invoice, htlc_id);
     (offer.incoming_expiry, offer.auto_fail_height) = (deadline + 28, deadline + 9);
@@ -64,7 +64,7 @@ fn what_others_know_counts_instead_of_unseen_blocks() {
     assert_eq!(world.judge(1, due(1, 1, HEIGHT + 7)), Verdict::Settle);
 }
 
-/// Its own chain backend told a greater height before it fell silent, and the other one's stands still.
+/// Node 1 reported a greater height before its chain backend stalled, and node 2's backend is stuck at a lower one.
 #[test]
 fn a_single_node_that_knows_less_does_not_turn_back_the_height() {
     let mut world = raised(2);
@@ -163,7 +163,7 @@ fn sets_fail_only_by_a_height_that_was_reached() {
         world
     };
     let mut world = held(1);
-    // Ten hours: more than a hundred blocks may have been found.
+    // In ten hours, more than a hundred blocks may have been mined.
     blind(&mut world, &[1], 36_000_000);
     assert_eq!(world.verdict(1, 1), None);
     assert_eq!(obstacle(&world, 1), Some(ObstacleCause::Deadline));

@@ -1,4 +1,4 @@
-//! Pages of invoices: the same whether they are in memory or archived, and wherever the page begins.
+//! Invoice pagination gives the same results for invoices in memory and in the archive, from any starting index.
 
 use crate::support::*;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
@@ -6,7 +6,8 @@ use mux_raft::consensus::StateCell;
 use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 
-/// 30 invoices; every third one is canceled, and so archived; invoices 10 and 11 are paid.
+/// Returns a state with 30 invoices. Every third one is canceled and therefore archived, and invoices 10 and 11 are
+/// paid.
 fn many() -> StateCell {
     let mut world = World::auto(1);
     world.run(Command::raise_feature_level());

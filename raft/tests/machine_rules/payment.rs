@@ -1,4 +1,4 @@
-//! A payment from its first part to its end.
+//! A payment from its first part to its final resolution.
 
 use crate::support::*;
 use mux_raft::machine::command::*;

@@ -1,4 +1,4 @@
-//! A restored state asks LND before it decides.
+//! After a restore, the state machine waits for LND's reports before it decides.
 
 use crate::support::*;
 use mux_raft::machine::State;
@@ -8,7 +8,7 @@ use mux_raft::machine::reply::*;
 use mux_raft::machine::restoring::{DifferenceKind, Restored};
 use mux_raft::types::*;
 
-/// The world goes on from its own backup as a new cluster, an hour later; links are not up yet.
+/// Restores the state from its own backup as a new cluster, half an hour later. The links are not up yet.
 fn restore(world: &mut World) {
     let before = world.state.chain_hash();
     world.state.begin_anew();
@@ -93,7 +93,7 @@ fn a_part_that_lnd_settled_proves_the_decision_for_the_rest() {
     assert_eq!(restored(&world).differences.len(), 1);
     assert_eq!(restored(&world).differences[0].kind, DifferenceKind::SettledSince);
     assert!(world.alarms.is_empty(), "the decision was taken, only the backup does not know it");
-    // The third part came after the backup.
+    // The third part arrived after the backup.
     connect(&mut world, 2);
     assert_eq!(world.judge(2, part(1, 7, 300, 1000)), Verdict::Settle);
     world.end(1, 2, FinalOutcome::Settled);
@@ -154,7 +154,7 @@ fn no_deadline_fails_a_set_in_doubt_and_a_late_proof_still_settles_it() {
     restore(&mut world);
     connect(&mut world, 2);
     assert_eq!(world.offer(2, late), OfferReply::Held);
-    // Far beyond the first part's time, and beyond what is remembered of failures.
+    // This height is far past the first part's expiry, and past the retention of failed HTLCs.
     world.report(2, EXPIRY + 200);
     world.pass(20_000);
     assert_eq!((world.verdict(1, 1), world.verdict(2, 1)), (None, None));
@@ -192,7 +192,7 @@ fn a_part_that_came_after_the_backup_is_not_refused_before_the_proof() {
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);
     connect(&mut world, 2);
-    // Its invoice has expired meanwhile, and its blocks are nearly over.
+    // The invoice has expired in the meantime, and the part is close to its expiry.
     world.pass(3_600_000);
     world.report(2, EXPIRY - 20);
     world.hold(2, part(1, 7, 600, 1000));

@@ -1,10 +1,10 @@
-//! What is forgotten, and what must not be.
+//! Which HTLC records and tombstones are pruned, and which must be kept.
 
 use crate::support::*;
 use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 
-/// A set cancelled at node 1, its HTLC not final.
+/// Returns a state with a canceled set at node 1, whose HTLC is not final.
 fn failed() -> World {
     let mut world = World::new(1);
     world.hold(1, offer(1, 0));

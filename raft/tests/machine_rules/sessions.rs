@@ -1,4 +1,4 @@
-//! Sessions: whose word on an HTLC counts, and for how long.
+//! Link sessions: which replica's reports about an HTLC count, and for how long.
 
 use crate::support::*;
 use mux_raft::machine::ObstacleCause;
@@ -12,7 +12,7 @@ fn obstacle(world: &World, invoice: u8) -> Option<ObstacleCause> {
     report.obstacles.first().map(|obstacle| obstacle.cause)
 }
 
-/// An accepted set of one part at node 1.
+/// Returns a state with an accepted set of one part at node 1.
 fn accepted() -> World {
     let mut world = World::new(2);
     world.hold(1, offer(1, 0));

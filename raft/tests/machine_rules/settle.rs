@@ -1,4 +1,4 @@
-//! An application's settle.
+//! Settle requests from an application.
 
 use crate::support::*;
 use mux_raft::machine::command::*;

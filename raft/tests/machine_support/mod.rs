@@ -1,4 +1,4 @@
-//! A state machine with a log, and short names for what tests do to it.
+//! A test harness for the state machine, with shorthands for common commands.
 
 #![allow(dead_code, clippy::unwrap_used, clippy::panic, unreachable_pub)]
 
@@ -47,7 +47,7 @@ pub fn terms(kind: InvoiceKind, amount_msat: u64) -> InvoiceTerms {
     }
 }
 
-/// A stateless invoice's only part of 1000 msat.
+/// Returns an HTLC that pays a stateless invoice of 1000 msat in one part.
 pub fn offer(invoice: u8, htlc_id: u64) -> HtlcOffer {
     part(invoice, htlc_id, 1000, 1000)
 }
@@ -94,7 +94,7 @@ pub fn temporary(verdict: Verdict) -> TemporaryCause {
     }
 }
 
-/// The machine, its term and clock, and every entry applied.
+/// The state machine under test, with its term, its clock and every applied entry.
 #[derive(Clone)]
 pub struct World {
     pub state: State,
@@ -106,7 +106,7 @@ pub struct World {
 }
 
 impl World {
-    /// Front nodes 1..=nodes, each with a live session 1 and a tip at [`HEIGHT`]; application mode.
+    /// Creates front nodes 1..=nodes, each with a live session 1 and a tip at [`HEIGHT`]. Auto-settle is off.
     pub fn new(nodes: u8) -> Self {
         let state = State::default();
         let mut world = Self {
@@ -158,7 +158,7 @@ impl World {
         self.run_as(None, command)
     }
 
-    /// Time passes second by second, with ticks but no word from any link.
+    /// Advances time second by second, with ticks but without link reports.
     pub fn silence(&mut self, ms: LogTimeMs) {
         let end_ms = self.time_ms + ms;
         while self.time_ms < end_ms {
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// Time passes in steps that leave no gap, with reports of all sessions at their last heights.
+    /// Advances time in steps too short to count as a gap, while all sessions keep reporting their last heights.
     pub fn pass(&mut self, ms: LogTimeMs) {
         let end_ms = self.time_ms + ms;
         let step_ms = if ms > 100_000 { GAP_MS } else { 1000 };
@@ -245,7 +245,7 @@ impl World {
         self.offers_in(number, session, vec![offer])[0]
     }
 
-    /// Offers and expects a verdict.
+    /// Proposes an HTLC and returns its decision. Panics if the HTLC is not decided immediately.
     pub fn judge(&mut self, number: u8, offer: HtlcOffer) -> Verdict {
         match self.offer(number, offer) {
             OfferReply::Decided(verdict) => verdict,
@@ -261,7 +261,7 @@ impl World {
         self.run(Command::AddInvoice(Box::new(new_invoice(invoice, kind, amount_msat))))
     }
 
-    /// An invoice created with its (sealed) preimage, whose payment waits up to a day for the application.
+    /// Adds an invoice with its (sealed) preimage, whose payment waits up to a day for the application.
     pub fn add_waiting(&mut self, invoice: u8) {
         self.run(Command::Configure(Settings {
             auto_settle: false,
@@ -299,7 +299,7 @@ impl World {
         self.state.invoice(&hash(invoice)).unwrap()
     }
 
-    /// Wherever it is.
+    /// Returns an invoice from memory or from the archive.
     pub fn find(&self, invoice: u8) -> Invoice {
         let archived =
             || self.archive.invoice(self.state.archive_tip(), &hash(invoice)).unwrap().unwrap().invoice;
@@ -310,7 +310,7 @@ impl World {
         self.find(invoice).state
     }
 
-    /// Cancels what is open, as a restoration may.
+    /// Cancels all open invoices, as a restore optionally does.
     pub fn void_open(&mut self) -> u64 {
         let voided = self.state.resting_count() + self.state.void_open();
         loop {

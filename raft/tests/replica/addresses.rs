@@ -1,4 +1,4 @@
-//! Addresses are hints: members are found where they are, and the log tells everybody.
+//! A member's address can change. The other members learn the new address through the Raft log.
 
 use crate::cluster::{Cluster, eventually};
 use mux_raft::consensus::Consensus as _;
@@ -15,7 +15,6 @@ async fn all_know(cluster: &Cluster, id: u64, address: &str) {
     .await;
 }
 
-/// It was silent for ever, and could not be given another address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_with_another_port_tells_the_others() {
     let mut cluster = Cluster::start(3).await;
@@ -23,19 +22,18 @@ async fn a_replica_with_another_port_tells_the_others() {
     cluster.commit(moved).await;
     cluster.stop(moved).await;
     let address = cluster.move_elsewhere(moved);
-    // Only its own configuration says so.
+    // Only the moved replica's configuration has the new address.
     cluster.configs.get_mut(&moved).unwrap().initial_members.insert(moved, address.clone());
     cluster.start_one(moved).await;
     all_know(&cluster, moved, &address).await;
     cluster.commit(moved).await;
-    // The others need it, and their files have its former address.
+    // The remaining replica needs the moved one for a quorum, although its configuration has the old address.
     let other = (1..=3).find(|id| *id != moved).unwrap();
     cluster.stop(other).await;
     let leader = cluster.leader().await;
     cluster.commit(leader).await;
 }
 
-/// There was no leader, for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_whose_ports_have_all_changed_goes_on() {
     let mut cluster = Cluster::start(3).await;
@@ -55,7 +53,7 @@ async fn a_cluster_whose_ports_have_all_changed_goes_on() {
     cluster.converged().await;
 }
 
-/// One that joined later is in no file.
+/// A member that joined later is not in any configuration file.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_gives_a_member_another_address() {
     let mut cluster = Cluster::founded(3, 4).await;

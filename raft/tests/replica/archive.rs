@@ -1,4 +1,4 @@
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices::{add_and_cancel, hash, key, listed, pay, raise, replay, run};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::model::{InvoiceState, Verdict};
@@ -29,15 +29,15 @@ fn fetched(cluster: &Cluster, id: u64) -> u64 {
     cluster.replica(id).archive_records_fetched()
 }
 
-/// Commits until a snapshot at each of these covers all that is archived and the log before it is gone; says how
-/// many records that is.
+/// Commits entries until each of these replicas has a snapshot that covers all archived records, and has purged the log
+/// before it. Returns the number of records.
 pub(crate) async fn only_in_snapshots(cluster: &Cluster, ids: impl IntoIterator<Item = u64>) -> u64 {
     let ids: Vec<u64> = ids.into_iter().collect();
     let started = Instant::now();
     let mut commit = cluster.commit(ids[0]).await;
     let upto = commit.at.index;
     while ids.iter().any(|id| cluster.status(*id).purged < upto) {
-        assert!(started.elapsed() < PATIENCE, "no snapshots");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "no snapshots");
         commit = cluster.commit(ids[0]).await;
     }
     println!("entry {upto} is purged; the log ends with {}", commit.at.index);
@@ -48,7 +48,7 @@ fn archive_dir(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.configs[&id].data_dir.join("archive")
 }
 
-/// Three founders, and a fourth that is not started yet.
+/// Starts three initial members and prepares a fourth replica. Returns the cluster and its leader.
 async fn three_and_one() -> (Cluster, u64) {
     let mut cluster = Cluster::prepare(4);
     frequent(&mut cluster);
@@ -63,7 +63,7 @@ async fn three_and_one() -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// Adds the fourth, however long it takes: the leader may have lost its office in between.
+/// Adds replica 4, with retries because leadership may change in between.
 async fn join(cluster: &Cluster, leader: u64) {
     cluster.join(leader, 4).await;
 }
@@ -95,7 +95,8 @@ async fn a_new_replica_gets_the_archive_of_the_others_and_answers_from_it() {
     cluster.converged().await;
 }
 
-/// Four hundred invoices that are long enough for several chunks of a transfer, which stays open after the first.
+/// Archives 400 invoices, which fill several chunks, and starts replica 4, whose transfer will stall after the first
+/// chunk.
 async fn a_transfer_held_open() -> (Cluster, u64, u64) {
     let (mut cluster, leader) = three_and_one().await;
     add_and_cancel(&cluster, leader, 0..400, 20_000).await;
@@ -109,8 +110,8 @@ async fn a_transfer_held_open() -> (Cluster, u64, u64) {
 async fn a_transfer_that_breaks_off_goes_on_where_it_was_also_after_a_restart() {
     let (mut cluster, leader, all) = a_transfer_held_open().await;
     let replica = Arc::clone(&cluster.running[&4]);
-    // Gives up when the replica that joins is cut off.
-    let joining = async { tokio::time::timeout(PATIENCE, join(&cluster, leader)).await.ok() };
+    // The join cannot complete while the transfer is stalled.
+    let joining = async { tokio::time::timeout(WAIT_TIMEOUT, join(&cluster, leader)).await.ok() };
     let cutting = eventually("some of it is here", || replica.archive_records_fetched() > 0);
     tokio::select! {
         _ = joining => panic!("it was not held"),
@@ -118,7 +119,7 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_was_also_after_a_restart() 
     }
     drop(replica);
     cluster.isolate(4);
-    // A second source may have been asked meanwhile, but not for what is here.
+    // The replica may have tried a second source in the meantime, but not for records that it already has.
     let (here, came) = (end(&cluster, 4), fetched(&cluster, 4));
     println!("{here} of {all} were here when the link was cut");
     assert!(here > 0 && here < all);
@@ -150,7 +151,7 @@ async fn commits_go_on_while_a_newcomer_fetches_the_archive() {
         cluster.partitions.heal();
     };
     let both = async { tokio::join!(commits, join(&cluster, leader)) };
-    tokio::time::timeout(PATIENCE * 2, both).await.expect("commits do not wait for it");
+    tokio::time::timeout(WAIT_TIMEOUT * 2, both).await.expect("commits do not wait for it");
     cluster.commit(leader).await;
     cluster.converged().await;
     assert_eq!(fetched(&cluster, 4), all);
@@ -162,7 +163,7 @@ async fn a_slow_archive_gets_through_although_the_senders_patience_is_short() {
     let (mut cluster, leader) = three_and_one().await;
     add_and_cancel(&cluster, leader, 0..600, 20_000).await;
     let all = tip(&cluster, leader).next;
-    // Whoever leads sends with the patience it was started with: each try brings a little.
+    // Restart the replicas with a short snapshot timeout, so that each attempt transfers only a part.
     for id in 1..=3 {
         cluster.stop(id).await;
         cluster.configs.get_mut(&id).unwrap().timing.install_snapshot = Duration::from_millis(60);
@@ -213,7 +214,7 @@ async fn what_is_forgotten_leaves_the_disk_and_who_comes_later_starts_after_it()
     }
     eventually("it is forgotten", || first() >= 1_200).await;
     let leader = cluster.leader().await;
-    // Not before a snapshot says so.
+    // Records are deleted from disk only after the next snapshot.
     add_and_cancel(&cluster, leader, 600..700, 100).await;
     for id in 1..=3 {
         let archive = Arc::clone(cluster.replica(id).state().archive());
@@ -226,7 +227,7 @@ async fn what_is_forgotten_leaves_the_disk_and_who_comes_later_starts_after_it()
     cluster.converged().await;
     assert_eq!(listed(&cluster, 4), listed(&cluster, leader));
     assert_eq!(listed(&cluster, 4).len(), 100);
-    // It goes on, and starts again, like the others.
+    // The new replica keeps working and restarts like the others.
     add_and_cancel(&cluster, leader, 700..800, 100).await;
     cluster.stop(4).await;
     cluster.start_one(4).await;
@@ -235,7 +236,7 @@ async fn what_is_forgotten_leaves_the_disk_and_who_comes_later_starts_after_it()
     assert_eq!(listed(&cluster, 4).len(), 200);
 }
 
-/// One replica with a snapshot that names records, stopped.
+/// Returns a stopped single replica whose snapshot refers to archive records.
 async fn stopped_with_an_archive() -> Cluster {
     let mut cluster = Cluster::prepare(1);
     frequent(&mut cluster);
@@ -282,7 +283,7 @@ async fn an_archive_of_another_history_prevents_the_start() {
     std::fs::remove_dir_all(archive_dir(&cluster, 1)).unwrap();
     std::fs::rename(archive_dir(&other, 1), archive_dir(&cluster, 1)).unwrap();
     let error = cluster.try_start(1).await.unwrap_err().to_string();
-    assert!(error.contains("not those of the state"), "{error}");
+    assert!(error.contains("do not match the state's rolling hash"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Backups that are saved while their replica goes on.
+//! Backups that are saved while the replica keeps running.
 
 use crate::archive::{HOUR_MS, frequent, only_in_snapshots, tip};
 use crate::cluster::{CLUSTER_ID, Cluster, eventually};
@@ -13,17 +13,17 @@ use mux_raft::machine::{Command, Reply, State};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Of each payment request, so that a backup has several pieces of a megabyte.
+/// The length of each payment request in bytes, so that a backup has several chunks of one megabyte.
 const TEXT: usize = 20_000;
-/// Log time that does not come.
+/// A log time that is never reached.
 const NEVER_MS: u64 = 9_000_000_000_000;
 
-/// Invoices that are archived, and those that are open, when the backup begins.
+/// The numbers of the invoices that are archived when the backup begins. Those in `OPEN` are still open then.
 const ARCHIVED: std::ops::Range<u64> = 0..300;
 const OPEN: std::ops::Range<u64> = 300..400;
 
-/// A backup that was begun, and what the replica had at that entry, seen otherwise.
-struct Begun {
+/// A backup in progress, with an independent copy of the replica's data at the same log entry.
+struct StartedBackup {
     frames: BackupFrames,
     state: State,
     records: Vec<(ArchiveRecord, [u8; 32])>,
@@ -31,7 +31,7 @@ struct Begun {
     events: Vec<Event>,
 }
 
-/// One replica that makes snapshots often, with a level that has an archive.
+/// Starts a single replica that takes frequent snapshots, at a feature level that has an archive.
 async fn alone() -> Cluster {
     let mut cluster = Cluster::prepare(1);
     frequent(&mut cluster);
@@ -41,12 +41,12 @@ async fn alone() -> Cluster {
     cluster
 }
 
-fn begin(cluster: &Cluster) -> Begun {
+fn begin(cluster: &Cluster) -> StartedBackup {
     let cell = cluster.replica(1).state();
     let (state, frames) = loop {
         let state = cell.read(State::clone);
         let frames = BackupFrames::of(cell, CLUSTER_ID, BackupLabel::default(), 1, 0);
-        // A tick may come between.
+        // Retry if a tick was applied between the two reads.
         if frames.header().at == state.applied() {
             break (state, frames);
         }
@@ -55,7 +55,7 @@ fn begin(cluster: &Cluster) -> Begun {
     let records = (tip.first..tip.next).map(|number| cell.archive().record(number).unwrap()).collect();
     let then = StateCell::new(state.clone(), Arc::clone(cell.archive()));
     let (invoices, events) = (all(&then), then.list_events(0, usize::MAX).unwrap());
-    Begun { frames, state, records, invoices, events }
+    StartedBackup { frames, state, records, invoices, events }
 }
 
 fn all(cell: &StateCell) -> Vec<FoundInvoice> {
@@ -77,16 +77,17 @@ async fn a_backup_is_of_one_entry_whatever_is_committed_archived_and_snapshot_wh
     for number in OPEN {
         add_until(&cluster, 1, number, TEXT, NEVER_MS).await.unwrap();
     }
-    let Begun { frames, state, records, invoices, events } = begin(&cluster);
+    let StartedBackup { frames, state, records, invoices, events } = begin(&cluster);
     let at = state.applied();
-    // Each of its rest, and 300 of their end.
+    // One record for each of the 400 invoices as unpaid, and one more for each of the 300 canceled ones.
     assert_eq!(records.len(), 700);
 
     let (mut bytes, mut pieces) = (Vec::new(), 0);
     for frame in frames {
         bytes.extend(frame.unwrap());
         assert!(pieces < 50, "it follows what comes and has no end");
-        // New invoices come and go, those in the backup end, and now and then a snapshot says so.
+        // Between chunks, add and cancel new invoices, cancel some that are open in the backup, and sometimes take a
+        // snapshot.
         let new = 1_000 + pieces * 5;
         add_and_cancel(&cluster, 1, new..new + 5, TEXT).await;
         for number in OPEN.skip(usize::try_from(pieces * 5).unwrap()).take(5) {
@@ -130,7 +131,7 @@ async fn a_backup_from_which_retention_deletes_says_so_and_the_next_one_is_whole
     let keep = Command::SetRetention { keep_finished_ms: Some(HOUR_MS.unsigned_abs()) };
     assert_eq!(run(&cluster, 1, keep).await, Reply::Done);
     let mut frames = begin(&cluster).frames;
-    // Magic, header, a small state, a chunk of records.
+    // The first four frames are the magic number, the header, a small state and one chunk of records.
     let bytes: Vec<u8> = frames.by_ref().take(4).flat_map(Result::unwrap).collect();
 
     cluster.clocks[&1].set_offset_ms(4 * HOUR_MS);

@@ -1,8 +1,8 @@
-use crate::cluster::{Authority, Cluster};
+use crate::cluster::{CertificateAuthority, Cluster};
 use mux_raft::types::ReplicaId;
 use std::path::PathBuf;
 
-/// Writes a file of each replica and has it read.
+/// Writes one file for each replica, and then reloads the certificates of all replicas.
 fn put(cluster: &Cluster, file: impl Fn(ReplicaId) -> (PathBuf, String)) {
     for id in cluster.running.keys() {
         let (path, text) = file(*id);
@@ -13,7 +13,7 @@ fn put(cluster: &Cluster, file: impl Fn(ReplicaId) -> (PathBuf, String)) {
     }
 }
 
-/// Every replica gets an entry through, over connections that were made with what was read last.
+/// Commits an entry through every replica, over connections that use the most recently loaded certificates.
 async fn works(cluster: &Cluster) {
     for id in cluster.running.keys() {
         cluster.commit(*id).await;
@@ -24,13 +24,13 @@ async fn works(cluster: &Cluster) {
 async fn certificates_and_their_authority_are_exchanged_while_the_cluster_runs() {
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
-    let other = Authority::new();
+    let other = CertificateAuthority::new();
     let both = format!("{}{}", cluster.authority.pem(), other.pem());
     let only = other.pem();
     let paths = |cluster: &Cluster, id: ReplicaId| cluster.configs[&id].tls.clone();
 
     put(&cluster, |id| (paths(&cluster, id).ca, both.clone()));
-    // both authorities are trusted
+    // Both CAs are trusted.
     works(&cluster).await;
     for id in 1..=3 {
         let issued =
@@ -43,16 +43,15 @@ async fn certificates_and_their_authority_are_exchanged_while_the_cluster_runs()
         assert_eq!(replica.reload_certificates(), Ok(true));
         assert_eq!(replica.reload_certificates(), Ok(false), "nothing has changed since");
     }
-    // certificates of the new authority
+    // All replicas have certificates from the new CA.
     works(&cluster).await;
     put(&cluster, |id| (paths(&cluster, id).ca, only.clone()));
-    // only the new authority is trusted
+    // Only the new CA is trusted.
     works(&cluster).await;
 
-    // Connections to a replica that was restarted are all new.
+    // A restart forces new connections.
     cluster.stop(2).await;
     cluster.start_one(2).await;
-    // a replica is new
     works(&cluster).await;
 }
 
@@ -67,10 +66,9 @@ async fn certificates_that_cannot_be_used_change_nothing() {
         std::fs::write(&tls.cert, wrong).unwrap();
         assert!(cluster.running[&1].reload_certificates().is_err());
     }
-    // All connections to replica 2 are made anew, with what replica 1 still has in use.
+    // Restarting replica 2 forces new connections, for which replica 1 still uses its previous certificate.
     cluster.stop(2).await;
     cluster.start_one(2).await;
-    // replica 1 goes on
     works(&cluster).await;
     std::fs::write(&tls.cert, sound).unwrap();
     assert_eq!(cluster.running[&1].reload_certificates(), Ok(false));

@@ -1,4 +1,5 @@
-//! Replicas in one process over loopback TLS, each with its directory, its clock and a switch for partitions.
+//! A cluster of replicas in one process, connected over loopback TLS. Each has its own directory and clock, and can be
+//! partitioned.
 
 use mux_raft::clock::{OffsetClock, SystemClock};
 use mux_raft::consensus::{Committed, Consensus as _, ProposeError, RaftStatus};
@@ -6,7 +7,7 @@ use mux_raft::machine::{Command, Reply, RequestId};
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::network::Partitions;
 use mux_raft::replica::{
-    Founding, Replica, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
+    BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
 };
 use mux_raft::store::OpenEngine;
 use mux_raft::types::{NodePubkey, ReplicaId};
@@ -18,18 +19,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 
-/// Nothing in these tests takes this long unless it is broken.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for waiting on a condition. It is reached only if something is broken.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const CLUSTER_ID: [u8; 32] = [0xc1; 32];
 
 /// A certificate authority.
-pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
+impl CertificateAuthority {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -63,7 +65,7 @@ impl Authority {
     }
 }
 
-/// Slow enough for a busy machine.
+/// Returns timeouts that are long enough for a busy machine.
 pub(crate) fn timing() -> Timing {
     Timing {
         heartbeat: Duration::from_millis(100),
@@ -76,10 +78,10 @@ pub(crate) fn timing() -> Timing {
 
 pub(crate) struct Cluster {
     pub(crate) dir: TempDir,
-    pub(crate) authority: Authority,
+    pub(crate) authority: CertificateAuthority,
     pub(crate) partitions: Partitions,
     pub(crate) clocks: BTreeMap<ReplicaId, OffsetClock>,
-    /// What replicas say they know, if less than they do.
+    /// Overrides of the highest feature level that a replica supports, to simulate older versions.
     pub(crate) levels: BTreeMap<ReplicaId, u16>,
     pub(crate) engines: BTreeMap<ReplicaId, Arc<dyn OpenEngine>>,
     pub(crate) configs: BTreeMap<ReplicaId, ReplicaConfig>,
@@ -94,7 +96,7 @@ impl Cluster {
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_test_writer()
             .try_init();
-        let (dir, authority) = (TempDir::new().unwrap(), Authority::new());
+        let (dir, authority) = (TempDir::new().unwrap(), CertificateAuthority::new());
         let reserved: BTreeMap<ReplicaId, TcpListener> =
             (1..=count).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
         let members: BTreeMap<ReplicaId, String> =
@@ -109,7 +111,7 @@ impl Cluster {
                     data_dir: home.join("data"),
                     listen: address.parse::<SocketAddr>().unwrap(),
                     initial_members: members.clone(),
-                    founding: Founding::default(),
+                    founding: BootstrapPolicy::default(),
                     comes_back: false,
                     tls: authority.issue(&home, &[format!("replica-{id}.mux")]),
                     timing: timing(),
@@ -133,14 +135,14 @@ impl Cluster {
         }
     }
 
-    /// Replicas 1..=count, started.
+    /// Starts replicas 1..=count.
     pub(crate) async fn start(count: u64) -> Self {
         let mut cluster = Self::prepare(count);
         cluster.start_all().await;
         cluster
     }
 
-    /// Replicas 1..=founders, started; further ones up to `count` are prepared to join.
+    /// Starts replicas 1..=founders as the initial members, and prepares the rest up to `count` for joining later.
     pub(crate) async fn founded(founders: u64, count: u64) -> Self {
         let mut cluster = Self::prepare(count);
         for config in cluster.configs.values_mut() {
@@ -152,7 +154,7 @@ impl Cluster {
         cluster
     }
 
-    /// Adds a replica and promotes it once it has caught up, asking this one.
+    /// Adds replica `id` through replica `asked`, and promotes it once it has caught up.
     pub(crate) async fn join(&self, asked: ReplicaId, id: ReplicaId) {
         let address = self.configs[&id].listen.to_string();
         let replica = self.replica(asked);
@@ -163,7 +165,7 @@ impl Cluster {
                     MemberError::Refused(refusal) => refusal.kind == RefusalKind::NotYet,
                     MemberError::Propose(_) => true,
                 };
-                assert!(waits && started.elapsed() < PATIENCE * 2, "{error}");
+                assert!(waits && started.elapsed() < WAIT_TIMEOUT * 2, "{error}");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -182,7 +184,8 @@ impl Cluster {
         self.running.insert(id, replica);
     }
 
-    /// Starts one on threads of its own. When they are gone its connections are, too, as if its process had been killed.
+    /// Starts a replica on its own runtime. Shutting that runtime down closes the replica's connections, as if its
+    /// process had been killed.
     pub(crate) async fn start_apart(&mut self, id: ReplicaId) -> Runtime {
         let threads = runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let starting = threads.spawn(Replica::start_with(self.configs[&id].clone(), self.wiring(id)));
@@ -190,7 +193,7 @@ impl Cluster {
         threads
     }
 
-    /// Waits until all that run would notice at once if another ended.
+    /// Waits until the failure detectors of all running replicas are connected to each other.
     pub(crate) async fn connected(&self) {
         let all: BTreeSet<ReplicaId> = self.running.keys().copied().collect();
         let meet = |(id, replica): (&ReplicaId, &Arc<Replica>)| {
@@ -219,7 +222,7 @@ impl Cluster {
         wiring
     }
 
-    /// From its next start on a replica listens elsewhere: says where.
+    /// Assigns a replica a new address from its next start on, and returns that address.
     pub(crate) fn move_elsewhere(&mut self, id: ReplicaId) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -246,7 +249,7 @@ impl Cluster {
         self.running[&id].status().borrow().clone()
     }
 
-    /// Cuts a replica off from all others, both ways.
+    /// Partitions a replica from all others, in both directions.
     pub(crate) fn isolate(&self, id: ReplicaId) {
         self.partitions.isolate(id, self.configs.keys().copied().filter(|other| *other != id));
     }
@@ -265,7 +268,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, found).await.expect("no leader")
+        tokio::time::timeout(WAIT_TIMEOUT, found).await.expect("no leader")
     }
 
     /// Waits until all running replicas agree on a leader.
@@ -273,16 +276,16 @@ impl Cluster {
         self.leader_among(&self.running.keys().copied().collect::<Vec<_>>()).await
     }
 
-    /// Makes one the leader that is a voter, asking this one.
+    /// Transfers leadership to the voter `id`, by a request to replica `asked`.
     pub(crate) async fn lead(&self, asked: ReplicaId, id: ReplicaId) {
         while !self.status(id).leads {
-            // Refused until it has caught up.
+            // The transfer is refused until the target has caught up.
             let _ = self.replica(asked).transfer_leader(Some(id)).await;
             self.leader().await;
         }
     }
 
-    /// A running replica that does not lead.
+    /// Returns a running replica that is not the leader.
     pub(crate) async fn follower(&self) -> ReplicaId {
         let leader = self.leader().await;
         *self.running.keys().find(|id| **id != leader).unwrap()
@@ -292,20 +295,21 @@ impl Cluster {
         self.replica(id).propose(command(), None).await
     }
 
-    /// Proposes until it is committed. A new leader may take a moment.
+    /// Proposes a command and retries until it is committed, for example during an election.
     pub(crate) async fn commit(&self, id: ReplicaId) -> Committed {
         let started = Instant::now();
         loop {
             match self.propose(id).await {
                 Ok(committed) => return committed,
-                Err(error) => assert!(started.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
         }
     }
 
-    /// Proposes until it is committed, and returns the answer. It is applied once, whoever leads meanwhile.
+    /// Proposes a command until it is committed, and returns the reply. The request id ensures that it is applied only
+    /// once.
     pub(crate) async fn ask(&self, id: ReplicaId, command: Command) -> Reply {
-        self.ask_as(id, command, Some(RequestId(rand::random()))).await.reply
+        self.ask_as(id, command, Some(unique_request_id())).await.reply
     }
 
     pub(crate) async fn ask_as(
@@ -318,7 +322,7 @@ impl Cluster {
         loop {
             match self.replica(id).propose(command.clone(), request).await {
                 Ok(committed) => return committed,
-                Err(error) => assert!(started.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
         }
     }
@@ -333,7 +337,7 @@ impl Cluster {
             if positions.iter().all(|other| *other == positions[0]) {
                 return positions[0];
             }
-            assert!(started.elapsed() < PATIENCE, "{positions:?}");
+            assert!(started.elapsed() < WAIT_TIMEOUT, "{positions:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -343,16 +347,24 @@ impl Cluster {
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < PATIENCE, "never: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "never: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Some command that changes the state.
+/// Returns an arbitrary command that changes the state.
 pub(crate) fn command() -> Command {
     Command::AssignLink { node: NodePubkey([2; 33]), replica: None }
 }
 
 pub(crate) fn request_id(number: u8) -> Option<RequestId> {
     Some(RequestId([number; 16]))
+}
+
+/// Returns a request id that no other call in this process returns.
+pub(crate) fn unique_request_id() -> RequestId {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let mut id = [0xaa; 16];
+    id[8..].copy_from_slice(&NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes());
+    RequestId(id)
 }

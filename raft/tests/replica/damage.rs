@@ -1,6 +1,6 @@
-//! Files that were cut or changed while the replica was down: it must not come up as if nothing had happened.
+//! A replica must detect files that were truncated or corrupted while it was down.
 
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use mux_raft::replica::{SnapshotConfig, StartError};
 use mux_raft::types::ReplicaId;
 use std::path::Path;
@@ -18,20 +18,20 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Why a replica does not start on this directory, or does not go on once it has heard of the others.
+/// Returns the reason why a replica refuses to start, or stops after it has contacted the others.
 async fn refusal(cluster: &mut Cluster, id: ReplicaId) -> String {
     match cluster.try_start(id).await {
         Err(error @ StartError::Storage(_)) => error.to_string(),
         Err(error) => panic!("not a failure of the disk: {error}"),
         Ok(replica) => {
-            let reason = tokio::time::timeout(PATIENCE, replica.stopped()).await.expect("it goes on");
+            let reason = tokio::time::timeout(WAIT_TIMEOUT, replica.stopped()).await.expect("it goes on");
             replica.shutdown().await;
             reason
         }
     }
 }
 
-/// The file of this ending below a directory.
+/// Finds the file under `dir` whose path ends with `ending`.
 fn find(dir: &Path, ending: &str) -> Option<std::path::PathBuf> {
     std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).find_map(|path| {
         if path.is_dir() {
@@ -72,7 +72,7 @@ async fn a_damaged_or_cut_file_of_the_data_directory_stops_the_replica_and_says_
                 bytes[last / 2..=last].iter_mut().for_each(|byte| *byte ^= 0x55);
             }
             if ending == "records.redb" && !cut {
-                // Nothing may be written there: what counts is in its head.
+                // The bytes changed above may be unused in this file, so corrupt its header too.
                 bytes[..320].iter_mut().for_each(|byte| *byte ^= 0x55);
             }
             std::fs::write(&file, bytes).unwrap();

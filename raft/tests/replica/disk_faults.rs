@@ -1,10 +1,11 @@
-//! File systems that are full or read-only, and a disk that takes no more (EIO): real ones, of a few MB in memory,
-//! mounted for a child process only.
+//! Tests on real file systems that are full, are read-only or fail writes with EIO. Each is a few MB in memory and is
+//! mounted only for a child process.
 //!
-//! Needs root (user namespaces, but for the disk), `unshare` and `mount`, hence ignored:
+//! These tests are ignored by default, because they need `unshare`, `mount` and user namespaces (root for the EIO
+//! case):
 //! `cargo test -p mux-raft --test replica -- --ignored disk_faults::a_`
 
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices::{add, cancel, hash, raise};
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::replica::SnapshotConfig;
@@ -16,15 +17,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const CASE_VARIABLE: &str = "MUX_DISK_FAULT_CASE";
-/// Below the data directory: the log, the archive, the snapshots.
+/// The subdirectories of the data directory that are tested.
 const DIRECTORIES: [&str; 3] = ["log", "archive", "snapshots"];
-/// An invoice's text, in bytes. Snapshots and archive must outgrow what they have.
+/// The length of a payment request in bytes, large enough that the snapshots and the archive need new disk space.
 const TEXT: usize = 20_000;
 const WHAT_TO_DO: &str = "check the disk (space, mount, permissions, health), then start again";
 
-/// Runs a child that may mount, and is alone in seeing it.
+/// Runs a case in a child process with its own mount namespace.
 fn in_a_namespace(case: &str, directory: &str) {
-    // A file as a disk is root's, and nobody else's.
+    // Loop devices need the real root user, not a user namespace.
     let by_whom: &[&str] = if case == "io-error" { &[] } else { &["--map-root-user"] };
     let output = Command::new("unshare")
         .args(by_whom)
@@ -62,14 +63,14 @@ fn a_disk_with_io_errors_stops_the_replica_and_costs_nothing_that_was_acknowledg
     DIRECTORIES.iter().for_each(|directory| in_a_namespace("io-error", directory));
 }
 
-/// Linux makes nothing read-only that is open for writing, so this is for the directory where nothing is.
+/// Linux refuses a read-only remount while a file is open for writing, so only the snapshot directory can be tested.
 #[test]
 #[ignore = "needs namespaces with mounts"]
 fn a_snapshot_directory_that_becomes_read_only_stops_the_replica_and_costs_nothing() {
     in_a_namespace("becomes-read-only", "snapshots");
 }
 
-/// Not a test: what the child does.
+/// The entry point of the child process, not a test.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by the other tests"]
 async fn child() {
@@ -113,33 +114,33 @@ async fn child() {
     println!("the case has ended well");
 }
 
-/// A disk in memory.
-struct Medium(OwnedFd);
+/// An in-memory file that backs a loop device.
+struct MemoryDevice(OwnedFd);
 
-impl Medium {
+impl MemoryDevice {
     fn new() -> Self {
         let memory = memfd_create("disk", MemfdFlags::ALLOW_SEALING).unwrap();
         ftruncate(&memory, 48 << 20).unwrap();
         Self(memory)
     }
 
-    /// For other programs.
+    /// Returns a path through which other programs can open the file.
     fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
-    /// From now on every write to the disk fails. It can still be read.
+    /// Makes all further writes fail. Reads keep working.
     fn break_down(&self) {
         fcntl_add_seals(&self.0, SealFlags::FUTURE_WRITE).unwrap();
     }
 }
 
-/// A replica with one directory on a small file system of its own.
+/// A replica with one directory on its own small file system.
 struct Disk {
     cluster: Cluster,
     path: PathBuf,
-    /// What the disk is made of, if the file system is on one.
-    medium: Option<Medium>,
+    /// The backing device of the file system, or `None` for a tmpfs.
+    medium: Option<MemoryDevice>,
 }
 
 impl Disk {
@@ -149,7 +150,7 @@ impl Disk {
         config.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 };
         let path = config.data_dir.join(directory);
         std::fs::create_dir_all(&path).unwrap();
-        let medium = on_a_disk.then(Medium::new);
+        let medium = on_a_disk.then(MemoryDevice::new);
         match &medium {
             None => mount(&["-t", "tmpfs", "-o", "size=24m", "none"], &path),
             Some(medium) => {
@@ -167,19 +168,19 @@ impl Disk {
         self.path.join("ballast")
     }
 
-    /// Another disk with what the broken one has, read anew: what was only in memory is gone.
+    /// Mounts a copy of the broken disk, which discards the data that was only in the page cache.
     async fn repair(&self) {
-        // sled's own threads let go of the files a moment after the replica has stopped.
+        // sled's threads close their files shortly after the replica has stopped.
         eventually("it is unmounted", || Command::new("umount").arg(&self.path).status().unwrap().success())
             .await;
         let image = self.cluster.dir.path().join("image");
         std::fs::copy(self.medium.as_ref().unwrap().path(), &image).unwrap();
-        // It says by its exit code that it has repaired something.
+        // Ignore the exit code, which is non-zero after a repair.
         let _ = Command::new("e2fsck").arg("-fy").arg(&image).output().unwrap();
         mount(&["-o", "loop", image.to_str().unwrap()], &self.path);
     }
 
-    /// Leaves no room at all.
+    /// Uses up all free disk space.
     fn fill(&self) {
         let mut file = File::create(self.ballast()).unwrap();
         for piece in [1 << 20, 4_096, 1] {
@@ -195,7 +196,8 @@ impl Disk {
         mount(&["-o", &format!("remount,{how}")], &self.path);
     }
 
-    /// Adds invoices from this number on and cancels every other one, which archives it. Says how far it came.
+    /// Adds `count` invoices starting at `from`, and cancels every second one, which archives it. Returns the next
+    /// number.
     async fn add_some(&self, from: u64, count: u64) -> u64 {
         for number in from..from + count {
             self.add(number).await.unwrap();
@@ -208,23 +210,23 @@ impl Disk {
         if number.is_multiple_of(2) { Ok(()) } else { cancel(&self.cluster, 1, number).await }
     }
 
-    /// Says how many were acknowledged.
+    /// Adds invoices until the replica stops, and returns the total number that were acknowledged.
     async fn add_until_it_stops(&self, mut acknowledged: u64, fault: &str) -> u64 {
         let adding = async {
             while self.add(acknowledged).await.is_ok() {
                 acknowledged += 1;
             }
         };
-        tokio::time::timeout(PATIENCE * 2, adding).await.expect("it never stops");
+        tokio::time::timeout(WAIT_TIMEOUT * 2, adding).await.expect("it never stops");
         let stopped = self.cluster.replica(1).stopped();
-        let reason = tokio::time::timeout(PATIENCE, stopped).await.expect("it says nothing");
+        let reason = tokio::time::timeout(WAIT_TIMEOUT, stopped).await.expect("it says nothing");
         self.is_told(&reason, fault);
         let refused = self.cluster.propose(1).await;
         assert!(matches!(refused, Err(ProposeError::Fatal(_))), "{refused:?}");
         acknowledged
     }
 
-    /// The message names the directory, the fault, and what to do.
+    /// Checks that the message names the directory, the fault and the remedy.
     fn is_told(&self, message: &str, fault: &str) {
         println!("told: {message}");
         let path = self.path.display().to_string();

@@ -1,6 +1,6 @@
-//! A replica whose state differs from the others' does not go on.
+//! A replica whose state diverges from the others' stops.
 
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices::{add_until, cancel, hash};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use mux_raft::consensus::Consensus as _;
@@ -13,10 +13,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Log time that does not come.
+/// A log time that is never reached.
 const NEVER_MS: u64 = 9_000_000_000_000;
 
-/// Changes the state of a replica behind its back, as broken memory would: these bytes of it become those.
+/// Corrupts a state as faulty memory would, by replacing the bytes `from` with `to` in its encoding.
 fn replace(state: &mut State, from: &[u8], to: &[u8]) {
     let mut bytes = state.encode_snapshot();
     let at = bytes.windows(from.len()).position(|window| window == from).unwrap();
@@ -26,7 +26,7 @@ fn replace(state: &mut State, from: &[u8], to: &[u8]) {
     *state = State::decode_snapshot(&bytes).unwrap();
 }
 
-/// Changes the rolling hash itself.
+/// Corrupts a replica's rolling hash.
 fn damage(cluster: &Cluster, id: u64) {
     cluster.replica(id).cell().write(|state| {
         let hash = state.chain_hash();
@@ -36,7 +36,7 @@ fn damage(cluster: &Cluster, id: u64) {
     });
 }
 
-/// Changes an invoice, and nothing else.
+/// Changes an invoice on one replica without changing the rolling hash.
 fn alter(cluster: &Cluster, id: u64, hash: PaymentHash, change: impl FnOnce(&mut Invoice)) {
     cluster.replica(id).cell().write(|state| {
         let sound = state.invoice(&hash).unwrap().clone();
@@ -47,11 +47,11 @@ fn alter(cluster: &Cluster, id: u64, hash: PaymentHash, change: impl FnOnce(&mut
     });
 }
 
-/// What is logged on this thread. All replicas of a test on a runtime of one thread are heard.
+/// The log output of the current thread, which includes all replicas if the test uses a single-threaded runtime.
 #[derive(Clone, Default)]
-struct Lines(Arc<Mutex<Vec<u8>>>);
+struct LogCapture(Arc<Mutex<Vec<u8>>>);
 
-impl Lines {
+impl LogCapture {
     fn listen(&self) -> tracing::subscriber::DefaultGuard {
         let lines = self.clone();
         let subscriber =
@@ -59,7 +59,7 @@ impl Lines {
         tracing::subscriber::set_default(subscriber)
     }
 
-    /// Those with this in it.
+    /// Returns the lines that contain `words`.
     fn with(&self, words: &str) -> Vec<String> {
         let lines = self.0.lock();
         let lines = String::from_utf8_lossy(&lines);
@@ -67,7 +67,7 @@ impl Lines {
     }
 }
 
-impl io::Write for Lines {
+impl io::Write for LogCapture {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().extend(bytes);
         Ok(bytes.len())
@@ -78,14 +78,14 @@ impl io::Write for Lines {
     }
 }
 
-/// What the leader shows of a peer.
+/// Returns the leader's `mux_state_differs` metric for a peer.
 fn differs(metrics: &PrometheusHandle, peer: u64) -> Option<f64> {
     let series = format!("mux_state_differs{{peer=\"{peer}\"}} ");
     metrics.render().lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
 }
 
 async fn stops(cluster: &Cluster, id: u64) -> String {
-    tokio::time::timeout(PATIENCE, cluster.replica(id).stopped()).await.expect("it goes on")
+    tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(id).stopped()).await.expect("it goes on")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,7 +101,7 @@ async fn a_follower_that_differs_stops_and_the_others_go_on() {
     cluster.stop(follower).await;
     cluster.commit(leader).await;
     cluster.converged().await;
-    // What it has on disk was never touched: it agrees when it has read it again.
+    // The replica's disk was not corrupted, so it agrees with the others after a restart.
     cluster.start_one(follower).await;
     cluster.commit(follower).await;
     cluster.converged().await;
@@ -137,17 +137,17 @@ async fn without_a_majority_nothing_that_differs_goes_on() {
     eventually("no quorum is left", || !cluster.status(leader).quorum).await;
 }
 
-const TOLD_TO_STOP: &str = "the state of this replica differs from the leader's: it is told to stop";
-const STOPS: &str = "the replica stops: it cannot go on safely";
+const TOLD_TO_STOP: &str = "a replica's state has diverged from the leader's: ordering it to stop";
+const STOPS: &str = "stopping the replica: it cannot continue safely";
 
-/// The archive's hash, which is part of the state's, covers all of an invoice.
+/// The archive's hash, which is part of the state hash, covers every field of an invoice.
 #[tokio::test]
 async fn an_invoice_that_differs_on_a_follower_is_found_when_an_entry_finishes_it_and_not_before() {
-    let (lines, recorder) = (Lines::default(), PrometheusBuilder::new().build_recorder());
+    let (lines, recorder) = (LogCapture::default(), PrometheusBuilder::new().build_recorder());
     let (_log, metrics) = (lines.listen(), recorder.handle());
     let _metrics = metrics::set_default_local_recorder(&recorder);
     let mut cluster = Cluster::prepare(3);
-    // From the next level on no memory holds an invoice that nobody has tried to pay.
+    // From the next level on, unpaid invoices are archived and cannot be altered in memory.
     cluster.levels = (1..=3).map(|id| (id, level::RESTING - 1)).collect();
     cluster.start_all().await;
     let leader = cluster.leader().await;
@@ -158,7 +158,7 @@ async fn an_invoice_that_differs_on_a_follower_is_found_when_an_entry_finishes_i
     let third = (1..=3).find(|id| ![leader, follower].contains(id)).unwrap();
     alter(&cluster, follower, hash(1), |invoice| invoice.terms.amount_msat = Msat(1_001));
 
-    // Entries that have nothing to do with it give the same replies and events: the hashes are the same.
+    // Unrelated entries produce the same replies and events, so the hashes still match.
     add_until(&cluster, leader, 2, 100, NEVER_MS).await.unwrap();
     cluster.commit(follower).await;
     cluster.converged().await;
@@ -179,7 +179,7 @@ async fn an_invoice_that_differs_on_a_follower_is_found_when_an_entry_finishes_i
     assert!(stopped[0].contains(&reason), "{stopped:?}");
     assert_eq!((differs(&metrics, follower), differs(&metrics, third)), (Some(1.0), Some(0.0)));
 
-    // The others go on; who leads next has judged nobody, and the alarm ends.
+    // The others keep running. The next leader has found no divergence, so the alarm clears.
     cluster.stop(follower).await;
     let leader = cluster.leader().await;
     cluster.commit(leader).await;
@@ -189,12 +189,15 @@ async fn an_invoice_that_differs_on_a_follower_is_found_when_an_entry_finishes_i
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, transferred).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, transferred).await.unwrap();
     eventually("the former leader shows nothing", || differs(&metrics, follower) == Some(0.0)).await;
 
-    // What its state made is in its archive, but not in the log: here a restart is no way out.
+    // The diverged record is in the replica's archive and does not match the Raft log, so a restart does not help.
     let refused = cluster.try_start(follower).await.unwrap_err().to_string();
-    assert!(refused.contains("record 0 is another one") && refused.contains("under a new id"), "{refused}");
+    assert!(
+        refused.contains("record 0 differs from the one derived") && refused.contains("under a new id"),
+        "{refused}"
+    );
 }
 
 #[tokio::test]
@@ -216,10 +219,10 @@ async fn the_alarm_about_a_replica_that_differs_ends_when_it_is_removed() {
     eventually("nobody differs", || differs(&metrics, follower) == Some(0.0)).await;
 }
 
-/// Before there is an archive, replies and events are all that the hash covers.
+/// At a level without an archive, the hash covers only replies and events.
 #[tokio::test]
 async fn an_invoice_that_differs_on_the_leader_is_found_by_what_it_answers_and_the_leader_stops() {
-    let lines = Lines::default();
+    let lines = LogCapture::default();
     let _log = lines.listen();
     let mut cluster = Cluster::prepare(3);
     cluster.levels = (1..=3).map(|id| (id, level::FIRST)).collect();
@@ -231,7 +234,7 @@ async fn an_invoice_that_differs_on_the_leader_is_found_by_what_it_answers_and_t
     cluster.commit(leader).await;
     cluster.converged().await;
 
-    // It would say that the invoice has expired, the others cancel it.
+    // The leader replies that the invoice has expired, while the others cancel it.
     cancel(&cluster, leader, 1).await.unwrap();
     let reason = stops(&cluster, leader).await;
     assert!(reason.contains("that of a majority") && reason.contains("under a new id"), "{reason}");

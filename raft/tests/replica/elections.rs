@@ -69,7 +69,7 @@ async fn a_partitioned_replica_does_not_depose_the_leader_when_it_returns() {
     let term = cluster.status(leader).term;
     cluster.isolate(follower);
     eventually("the isolated follower knows that it is alone", || !cluster.status(follower).quorum).await;
-    // Several election timeouts: without pre-vote its term would grow meanwhile.
+    // Wait for several election timeouts. Without pre-vote, the follower's term would grow in this time.
     tokio::time::sleep(timing().election_max * 4).await;
     assert_eq!(cluster.status(follower).term, term, "it asks before it runs");
     cluster.partitions.heal();
@@ -93,7 +93,7 @@ async fn a_read_barrier_at_a_follower_waits_for_what_was_committed_before() {
     }
 }
 
-/// They share questions to the leader; none may share one that was asked before it called.
+/// Concurrent barriers share ReadIndex requests, but a barrier must not share one that was sent before it was called.
 #[tokio::test(flavor = "multi_thread")]
 async fn of_many_read_barriers_at_once_each_waits_for_what_was_committed_before_it() {
     let cluster = Cluster::start(3).await;
@@ -120,7 +120,7 @@ async fn a_retried_request_is_applied_once() {
     assert!(again.at > first.at);
 }
 
-/// Whoever looks at a replica that has just begun to lead, or at any other, must not see more applied than committed.
+/// The status of a replica must never show more entries applied than committed, even right after it becomes the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_status_says_that_more_is_applied_than_committed() {
     let mut cluster = Cluster::start(3).await;

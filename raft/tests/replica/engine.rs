@@ -1,13 +1,13 @@
-//! The real engine with faults on demand.
+//! The real storage engine with fault injection.
 
-use mux_raft::store::{Change, Engine, EngineError, Identity, Loaded, OpenEngine, SledEngine};
+use mux_raft::store::{Change, Engine, EngineError, Identity, OpenEngine, SledEngine, StoreContents};
 use parking_lot::{Condvar, Mutex};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Opens stores that can be held or made to fail. Clones share the switches.
+/// Opens stores whose syncs can be blocked or made to fail. Clones share the same state.
 #[derive(Clone, Default)]
-pub(crate) struct Faults {
+pub(crate) struct FaultInjector {
     state: Arc<(Mutex<State>, Condvar)>,
 }
 
@@ -20,13 +20,13 @@ struct State {
     syncs: usize,
 }
 
-impl Faults {
-    /// Syncs wait from now on.
+impl FaultInjector {
+    /// Blocks all syncs until `release` is called.
     pub(crate) fn hold(&self) {
         self.state.0.lock().held = true;
     }
 
-    /// Whether a sync waits.
+    /// Returns whether a sync is currently blocked.
     pub(crate) fn holds(&self) -> bool {
         self.state.0.lock().waiting
     }
@@ -36,20 +36,20 @@ impl Faults {
         self.state.1.notify_all();
     }
 
-    /// Syncs fail from now on.
+    /// Makes all further syncs fail.
     pub(crate) fn fail(&self) {
         self.state.0.lock().failing = true;
     }
 
-    /// Entries written and syncs made so far.
+    /// Returns the number of entries written and the number of syncs so far.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let state = self.state.0.lock();
         (state.puts, state.syncs)
     }
 }
 
-impl OpenEngine for Faults {
-    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, Loaded), EngineError> {
+impl OpenEngine for FaultInjector {
+    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let (inner, loaded) = SledEngine::opener().open(dir, identity)?;
         Ok((Box::new(FaultyEngine { inner, faults: self.clone() }), loaded))
     }
@@ -57,7 +57,7 @@ impl OpenEngine for Faults {
 
 struct FaultyEngine {
     inner: Box<dyn Engine>,
-    faults: Faults,
+    faults: FaultInjector,
 }
 
 impl Engine for FaultyEngine {

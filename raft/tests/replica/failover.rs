@@ -3,7 +3,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::types::ReplicaId;
 use std::time::{Duration, Instant};
 
-/// Replica 3 leads, on threads of its own, and both others stay connected to it.
+/// Starts the cluster with replica 3 as the leader on its own runtime, and waits until all replicas are connected.
 async fn led_by_the_third(cluster: &mut Cluster) -> tokio::runtime::Runtime {
     let threads = cluster.start_apart(3).await;
     cluster.start_all().await;
@@ -13,7 +13,7 @@ async fn led_by_the_third(cluster: &mut Cluster) -> tokio::runtime::Runtime {
     threads
 }
 
-/// How long it takes until another leads when the leader dies.
+/// Kills the leader, and returns the time until another replica takes over.
 async fn failover(cluster: &mut Cluster, threads: tokio::runtime::Runtime) -> Duration {
     let leads = |cluster: &Cluster, id: ReplicaId| cluster.status(id).leads;
     let mut statuses = [1, 2].map(|id| cluster.replica(id).status());

@@ -1,12 +1,12 @@
-use crate::cluster::{Cluster, PATIENCE, command, eventually};
-use crate::engine::Faults;
+use crate::cluster::{Cluster, WAIT_TIMEOUT, command, eventually};
+use crate::engine::FaultInjector;
 use futures::future::join_all;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use std::sync::Arc;
 use std::time::Duration;
 
-fn with_faults(cluster: &mut Cluster) -> Vec<Faults> {
-    let faults: Vec<Faults> = cluster.configs.keys().map(|_| Faults::default()).collect();
+fn with_faults(cluster: &mut Cluster) -> Vec<FaultInjector> {
+    let faults: Vec<FaultInjector> = cluster.configs.keys().map(|_| FaultInjector::default()).collect();
     cluster.engines =
         cluster.configs.keys().copied().zip(faults.iter().map(|one| Arc::new(one.clone()) as _)).collect();
     faults
@@ -22,10 +22,10 @@ async fn without_a_quorum_proposals_and_reads_end_as_unavailable() {
     cluster.stop(others[1]).await;
     eventually("the leader notices", || !cluster.status(leader).leads && !cluster.status(leader).quorum)
         .await;
-    // Until its lease ends it may still append what it then cannot commit: those end as unknown.
+    // Until its lease expires, the leader may still append entries that it cannot commit. Their outcome is unknown.
     let unavailable =
         async { while !matches!(cluster.propose(leader).await, Err(ProposeError::Unavailable(_))) {} };
-    tokio::time::timeout(PATIENCE, unavailable).await.expect("its lease ends");
+    tokio::time::timeout(WAIT_TIMEOUT, unavailable).await.expect("its lease ends");
     let (proposed, read) = tokio::join!(cluster.propose(leader), cluster.replica(leader).read_barrier());
     assert!(matches!(proposed, Err(ProposeError::Unavailable(_))), "{proposed:?}");
     assert!(matches!(read, Err(ProposeError::Unavailable(_))), "{read:?}");
@@ -42,7 +42,7 @@ async fn a_proposal_that_is_not_committed_in_time_is_unknown_and_may_still_be_co
     cluster.commit(1).await;
     let applied = || cluster.replica(1).state().read(|state| state.applied().index);
     faults[0].hold();
-    // The leader's tick may be the one that waits.
+    // The blocked sync may be that of the leader's tick instead of this proposal's.
     let proposed = cluster.propose(1).await;
     assert!(matches!(proposed, Err(ProposeError::Unknown(_))), "{proposed:?}");
     assert!(faults[0].holds());
@@ -63,9 +63,9 @@ async fn an_io_error_stops_the_replica_and_the_others_go_on() {
     let leader = cluster.leader().await;
     cluster.commit(leader).await;
     faults[usize::try_from(leader).unwrap() - 1].fail();
-    // Its followers alone may commit it; the leader's own disk does not count then.
+    // The followers alone may still commit this proposal, without the leader's disk.
     let _ = cluster.propose(leader).await;
-    let reason = tokio::time::timeout(PATIENCE, cluster.replica(leader).stopped()).await.unwrap();
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(leader).stopped()).await.unwrap();
     assert!(reason.contains("syncing the log: Input/output error"), "{reason}");
     eventually("it says so", || cluster.status(leader).fatal.as_deref() == Some(reason.as_str())).await;
     assert!(!cluster.status(leader).leads);
@@ -84,7 +84,7 @@ async fn concurrent_proposals_share_syncs() {
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     cluster.commit(follower).await;
-    let before: Vec<(usize, usize)> = faults.iter().map(Faults::counts).collect();
+    let before: Vec<(usize, usize)> = faults.iter().map(FaultInjector::counts).collect();
     for id in [leader, follower] {
         join_all((0..500).map(|_| cluster.commit(id))).await;
     }

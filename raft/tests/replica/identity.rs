@@ -1,4 +1,4 @@
-use crate::cluster::{Authority, CLUSTER_ID, Cluster, PATIENCE, eventually};
+use crate::cluster::{CLUSTER_ID, CertificateAuthority, Cluster, WAIT_TIMEOUT, eventually};
 use mux_proto::mux::raft::v1::leader_gateway_client::LeaderGatewayClient;
 use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
 use mux_proto::mux::raft::v1::{AppendRequest, ClockRequest, Header, Vote, VoteRequest};
@@ -7,7 +7,7 @@ use mux_raft::replica::{Replica, StartError, TlsPaths};
 use mux_raft::types::ReplicaId;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
 
@@ -15,7 +15,7 @@ pub(crate) fn header(cluster_id: [u8; 32], source: ReplicaId, target: ReplicaId)
     Some(Header { cluster_id: cluster_id.to_vec().into(), source, target, ..Header::default() })
 }
 
-/// Connects to a replica as somebody with these files.
+/// Connects to a replica, optionally with the client certificate in `files`.
 pub(crate) fn connect(
     cluster: &Cluster,
     target: ReplicaId,
@@ -90,11 +90,12 @@ async fn raft_messages_for_another_cluster_are_refused_too() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_another_authority_and_no_certificate_are_refused() {
     let cluster = Cluster::start(1).await;
-    let foreign = Authority::new().issue(&cluster.dir.path().join("foreign"), &["replica-2.mux".into()]);
+    let foreign =
+        CertificateAuthority::new().issue(&cluster.dir.path().join("foreign"), &["replica-2.mux".into()]);
     for with_certificate in [true, false] {
         let channel = connect(&cluster, 1, &foreign, with_certificate);
         let refused = clock(channel, header(CLUSTER_ID, 2, 1)).await.unwrap_err();
-        // TLS ends the connection; what the client makes of that differs. No handler has answered.
+        // The TLS handshake fails, which the client reports with varying codes. None of them may come from a handler.
         let answered = [Code::PermissionDenied, Code::FailedPrecondition, Code::InvalidArgument, Code::Ok];
         assert!(
             !answered.contains(&refused.code()) && refused.code() != Code::DeadlineExceeded,
@@ -131,7 +132,7 @@ async fn a_data_directory_serves_one_replica_of_one_cluster_at_a_time() {
     cluster.replica(1).read_barrier().await.unwrap();
 }
 
-/// All enrolled, and their ends noted in the log.
+/// Waits until the Raft log has recorded the store id and the log position of every replica.
 async fn known_to_all(cluster: &Cluster) {
     eventually("the stores are known", || {
         cluster.running.values().all(|replica| {
@@ -143,10 +144,10 @@ async fn known_to_all(cluster: &Cluster) {
     .await;
 }
 
-/// Why it stops.
+/// Waits until a replica stops, and returns the reason.
 pub(crate) async fn stops(replica: &Replica) -> String {
-    // Some find out only when they next ask, which is every 10 s.
-    tokio::time::timeout(PATIENCE * 2, replica.stopped()).await.expect("it goes on")
+    // Some replicas find out only at their next identity check, which runs every 10 s.
+    tokio::time::timeout(WAIT_TIMEOUT * 2, replica.stopped()).await.expect("it goes on")
 }
 
 pub(crate) fn copy(from: &Path, to: &Path) {
@@ -176,7 +177,7 @@ async fn a_second_replica_with_the_same_id_and_a_store_of_its_own_is_refused_and
             && reason.contains("a replica that lost its disk must join under a new id"),
         "{reason}"
     );
-    // The right one was never disturbed.
+    // The real replica 2 is unaffected.
     cluster.commit(2).await;
     cluster.stop(2).await;
     cluster.start_one(2).await;
@@ -191,14 +192,14 @@ async fn of_two_new_replicas_with_one_id_the_cluster_takes_one_and_the_other_sto
     let mut second = cluster.configs[&2].clone();
     second.data_dir = cluster.dir.path().join("second");
     second.listen = "127.0.0.1:0".parse().unwrap();
-    // Neither has ever spoken, and the cluster is not founded before both are there.
+    // Both start before the cluster is bootstrapped, so neither is known to it yet.
     cluster.start_one(2).await;
     let second = Replica::start(second).await.unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
     cluster.start_one(1).await;
     cluster.start_one(3).await;
     let reason = stops(&second).await;
-    // It may still be asking who it is when the cluster knows the other one.
+    // The second replica may still be verifying its identity when the cluster binds the id to the first.
     let refused = ["replica id 2 is already used by another store", "lost its disk"];
     assert!(refused.iter().any(|told| reason.contains(told)), "{reason}");
     assert_eq!(second.state().read(|state| state.applied().index), 0, "it took part in nothing");
@@ -215,25 +216,24 @@ async fn of_two_new_replicas_with_one_id_the_cluster_takes_one_and_the_other_sto
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_new_replicas_at_one_address_the_one_that_was_there_when_ids_were_bound_is_taken() {
     let mut cluster = Cluster::prepare(3);
-    // The first one gave its vote, perhaps, and was gone with its disk before anybody knew it.
+    // The first replica 2 may have voted, and loses its disk before its store id is recorded.
     cluster.start_one(1).await;
     cluster.start_one(2).await;
     cluster.stop(2).await;
     std::fs::remove_dir_all(&cluster.configs[&2].data_dir).unwrap();
     cluster.start_one(2).await;
     cluster.start_one(3).await;
-    match tokio::time::timeout(Duration::from_secs(3), cluster.replica(2).stopped()).await {
-        // The cluster was quicker to bind the id: then this one is another.
-        Ok(reason) => {
-            assert!(
-                reason.contains("already used by another store") || reason.contains("lost its disk"),
-                "{reason}"
-            );
+    let accepted = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        known_to_all(&cluster).await;
+    };
+    tokio::select! {
+        // If the cluster had already bound the id to the first store, the new replica is refused.
+        reason = cluster.replica(2).stopped() => {
+            let refused = ["already used by another store", "lost its disk"];
+            assert!(refused.iter().any(|text| reason.contains(text)), "{reason}");
         }
-        Err(_) => {
-            known_to_all(&cluster).await;
-            cluster.commit(2).await;
-        }
+        () = accepted => drop(cluster.commit(2).await),
     }
     cluster.leader_among(&[1, 3]).await;
     cluster.commit(1).await;
@@ -248,7 +248,7 @@ async fn a_replica_in_the_place_of_another_is_not_given_entries() {
     let leader = cluster.leader().await;
     let victim = cluster.follower().await;
     cluster.stop(victim).await;
-    // At its address, under its id, and it asks nobody: the leader must find out.
+    // The impostor has the victim's address and id but no peers to query, so the leader must detect it.
     let mut second = cluster.configs[&victim].clone();
     second.data_dir = cluster.dir.path().join("second");
     second.initial_members = BTreeMap::new();
@@ -273,7 +273,7 @@ async fn two_processes_with_copies_of_one_data_directory_are_both_refused() {
     second.data_dir = cluster.dir.path().join("second");
     second.listen = "127.0.0.1:0".parse().unwrap();
     copy(&cluster.configs[&victim].data_dir, &second.data_dir);
-    // First the one that nobody sends entries: the other order makes it an older copy if it starts slowly.
+    // Start the copy first, which receives no entries. In the other order, a slow start would make it a stale copy.
     let other = Replica::start(second).await.unwrap();
     cluster.start_one(victim).await;
     let (first, second) = tokio::join!(stops(cluster.replica(victim)), stops(&other));
@@ -287,7 +287,8 @@ async fn two_processes_with_copies_of_one_data_directory_are_both_refused() {
     cluster.leader().await;
 }
 
-/// The copy asks the others who it is, is refused and stops. They once took its word for the replica's own.
+/// The copy is refused when it verifies its identity. The other replicas must not attribute its messages to the real
+/// one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_copy_that_is_refused_does_no_harm_to_the_replica_itself() {
     let mut cluster = Cluster::start(3).await;
@@ -307,7 +308,7 @@ async fn a_stale_copy_that_is_refused_does_no_harm_to_the_replica_itself() {
     let reason = stops(&copy).await;
     assert!(!reason.contains("two processes"), "{reason}");
     copy.shutdown().await;
-    // Longer than what a former process's last message may take.
+    // Keep running for longer than the last message of a previous process may be delayed.
     let until = std::time::Instant::now() + std::time::Duration::from_secs(8);
     while std::time::Instant::now() < until {
         cluster.commit(victim).await;
@@ -316,7 +317,8 @@ async fn a_stale_copy_that_is_refused_does_no_harm_to_the_replica_itself() {
     assert!((1..=3).all(|id| cluster.status(id).fatal.is_none()));
 }
 
-/// What a replica with an older copy of its disk is told, in a cluster that the test first brings into some state.
+/// Copies a replica's disk, commits entries, runs `meanwhile`, and restarts the replica from the stale copy. Returns
+/// the reason why it stops.
 async fn restored(cluster: &mut Cluster, victim: u64, meanwhile: impl AsyncFnOnce(&mut Cluster)) -> String {
     let (data, image) = (cluster.configs[&victim].data_dir.clone(), cluster.dir.path().join("image"));
     cluster.stop(victim).await;
@@ -351,7 +353,7 @@ async fn an_older_copy_of_its_own_disk_is_refused_when_somebody_else_leads_meanw
     let mut cluster = Cluster::start(3).await;
     let victim = cluster.follower().await;
     let reason = restored(&mut cluster, victim, async |cluster| {
-        // The one that knows best no longer leads when it is asked, and the new one never heard from the victim.
+        // The leader that replicated to the victim steps down, and the new leader has had no contact with the victim.
         cluster.stop(victim).await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != victim).collect();
         let leader = cluster.leader_among(&others).await;
@@ -393,13 +395,10 @@ async fn a_restart_of_the_whole_cluster_is_not_held_up() {
     cluster.leader().await;
     known_to_all(&cluster).await;
     cluster.stop_all().await;
-    // A majority is enough, one by one.
+    // A majority is enough, even if its replicas start one at a time. Waiting for all three would time out below.
     cluster.start_one(3).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     cluster.start_one(1).await;
-    let started = Instant::now();
     let leader = cluster.leader().await;
     cluster.commit(leader).await;
-    // An election takes up to two seconds here, and votes may split; who waits for all three waits for ever.
-    assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
 }

@@ -1,4 +1,4 @@
-//! Invoices for a cluster: created and canceled, or paid.
+//! Helpers that create, cancel and pay invoices in a test cluster.
 
 use crate::cluster::Cluster;
 use futures::StreamExt as _;
@@ -9,7 +9,7 @@ use mux_raft::machine::command::{
 };
 use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms, Verdict};
 use mux_raft::machine::reply::OfferReply;
-use mux_raft::machine::{Command, Reply, RequestId};
+use mux_raft::machine::{Command, Reply};
 use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentHash, PaymentSecret, ReplicaId};
 
 const NODE: NodePubkey = NodePubkey([4; 33]);
@@ -28,17 +28,17 @@ fn terms(kind: InvoiceKind, expires_at_ms: u64) -> InvoiceTerms {
     InvoiceTerms { kind, amount_msat: Msat(1_000), expires_at_ms, min_final_cltv: 80, key_epoch: 0 }
 }
 
-/// Commits at a replica and returns the answer.
+/// Commits a command through a replica and returns the reply.
 pub(crate) async fn run(cluster: &Cluster, id: ReplicaId, command: Command) -> Reply {
     cluster.ask(id, command).await
 }
 
-/// The cluster at the level of the archive.
+/// Raises the cluster to the highest feature level, which has an archive.
 pub(crate) async fn raise(cluster: &Cluster, id: ReplicaId) {
     assert_eq!(run(cluster, id, Command::raise_feature_level()).await, Reply::Done);
 }
 
-/// Adds invoices with a text of this length and cancels them: each is archived at once.
+/// Adds invoices with a payment request of `text` bytes and cancels them, which archives them immediately.
 pub(crate) async fn add_and_cancel(
     cluster: &Cluster,
     id: ReplicaId,
@@ -48,13 +48,13 @@ pub(crate) async fn add_and_cancel(
     let each = futures::stream::iter(numbers).for_each_concurrent(16, |number| async move {
         let added = run(cluster, id, new(number, text, in_a_minute(cluster, id))).await;
         assert!(matches!(added, Reply::InvoiceAdded { .. }), "{added:?}");
-        // It may have expired meanwhile.
+        // Ignore the reply: the invoice may have expired in the meantime.
         run(cluster, id, cancelling(number)).await;
     });
     each.await;
 }
 
-/// Adds an invoice with a text of this length, for a minute.
+/// Adds an invoice with a payment request of `text` bytes that expires in one minute.
 pub(crate) async fn add(
     cluster: &Cluster,
     id: ReplicaId,
@@ -64,7 +64,7 @@ pub(crate) async fn add(
     add_until(cluster, id, number, text, in_a_minute(cluster, id)).await
 }
 
-/// By log time.
+/// Returns the current log time plus one minute.
 fn in_a_minute(cluster: &Cluster, id: ReplicaId) -> u64 {
     cluster.replica(id).state().read(|state| state.time_ms()) + 60_000
 }
@@ -84,7 +84,7 @@ fn cancelling(number: u64) -> Command {
     Command::CancelInvoice { hash: hash(number), scope: CancelScope::Invoice }
 }
 
-/// Adds an invoice with a text of this length that can be paid until then, log time.
+/// Adds an invoice with a payment request of `text` bytes that expires at the given log time.
 pub(crate) async fn add_until(
     cluster: &Cluster,
     id: ReplicaId,
@@ -97,17 +97,17 @@ pub(crate) async fn add_until(
     Ok(())
 }
 
-/// Cancels an invoice, whatever comes of it: it is finished then.
+/// Cancels an invoice and ignores the reply, because the invoice is finished either way.
 pub(crate) async fn cancel(cluster: &Cluster, id: ReplicaId, number: u64) -> Result<(), ProposeError> {
     cluster.replica(id).propose(cancelling(number), None).await.map(|_| ())
 }
 
-/// Invoices that are paid, many in an entry, by HTLCs that a front node's link reports.
+/// Pays stateless invoices with HTLCs from one front node, many per log entry.
 pub(crate) async fn pay(cluster: &Cluster, id: ReplicaId, numbers: std::ops::Range<u64>) {
     let policy = FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
     run(cluster, id, Command::PutFrontNode { node: NODE, alias: "a".into(), policy }).await;
     run(cluster, id, Command::AssignLink { node: NODE, replica: Some(id) }).await;
-    let stream = RequestId(rand::random());
+    let stream = crate::cluster::unique_request_id();
     let Reply::Session(session) = run(cluster, id, Command::LinkUp { node: NODE, replica: id, stream }).await
     else {
         panic!("no session")
@@ -151,7 +151,7 @@ fn offer(number: u64) -> HtlcOffer {
     }
 }
 
-/// The next HTLC of a link that is already up, for an invoice that is archived: what it is told.
+/// Replays the HTLC of an archived invoice on the existing link, and returns the response.
 pub(crate) async fn replay(cluster: &Cluster, id: ReplicaId, number: u64) -> OfferReply {
     let front = |state: &mux_raft::machine::State| state.front_node(&NODE).map(|front| front.last_session);
     let session = cluster.replica(id).state().read(front).unwrap();
@@ -161,7 +161,7 @@ pub(crate) async fn replay(cluster: &Cluster, id: ReplicaId, number: u64) -> Off
     }
 }
 
-/// All invoices that a replica knows, by add_index, wherever they are.
+/// Returns all of a replica's invoices, from memory and the archive, ordered by add_index.
 pub(crate) fn listed(cluster: &Cluster, id: ReplicaId) -> Vec<FoundInvoice> {
     let order = mux_raft::archive::InvoiceOrder::Added;
     let page = InvoicePage { order, first: 1, last: u64::MAX, newest_first: false, limit: usize::MAX };

@@ -1,6 +1,6 @@
-use crate::cluster::{Cluster, PATIENCE, eventually};
-use crate::founding::order;
-use crate::probation::turned_away;
+use crate::bootstrap::order;
+use crate::catch_up::turned_away;
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::members::MemberChange;
@@ -11,7 +11,6 @@ fn wipe(cluster: &Cluster, id: u64) {
     std::fs::remove_dir_all(&cluster.configs[&id].data_dir).unwrap();
 }
 
-/// It once waited for a founder to lead.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_replica_finds_a_leader_that_its_configuration_does_not_name() {
     let mut cluster = Cluster::founded(3, 5).await;
@@ -38,7 +37,7 @@ async fn a_replica_that_lost_its_disk_stops_and_says_why() {
     cluster.stop(lost).await;
     wipe(&cluster, lost);
     cluster.start_one(lost).await;
-    let reason = tokio::time::timeout(PATIENCE, cluster.replica(lost).stopped()).await.unwrap();
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(lost).stopped()).await.unwrap();
     assert!(reason.contains("must join under a new id"), "{reason}");
     assert_eq!(cluster.status(leader).fatal, None, "the leader is not impressed");
     cluster.commit(leader).await;
@@ -58,7 +57,7 @@ async fn a_replica_that_lost_its_disk_does_not_vote_away_what_was_committed() {
     wipe(&cluster, lost);
     cluster.start_one(behind).await;
     cluster.start_one(lost).await;
-    // These two are a majority, but one has lost what the other never had.
+    // These two are a majority, but one has lost the committed entry and the other never had it.
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(!cluster.status(behind).leads && !cluster.status(lost).leads);
     cluster.start_one(leader).await;
@@ -71,7 +70,7 @@ async fn a_replica_that_lost_its_disk_does_not_vote_away_what_was_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_replica_is_replaced_by_one_with_a_new_id() {
-    // The fourth is not among the founders: it is started later, and joins.
+    // Replica 4 is not an initial member. It starts and joins later.
     let mut cluster = Cluster::founded(3, 4).await;
     let leader = cluster.leader().await;
     cluster.commit(leader).await;
@@ -90,7 +89,7 @@ async fn a_lost_replica_is_replaced_by_one_with_a_new_id() {
             && cluster.status(4).members.values().all(|member| member.voter)
     })
     .await;
-    // The new one carries the cluster when another goes.
+    // The new replica keeps the quorum when another one stops.
     cluster.stop(follower).await;
     cluster.commit(4).await;
     cluster.converged().await;
@@ -106,7 +105,7 @@ async fn a_replica_that_joined_later_and_lost_its_disk_does_not_vote_again() {
     cluster.stop(4).await;
     wipe(&cluster, 4);
     cluster.start_one(4).await;
-    let reason = tokio::time::timeout(PATIENCE, cluster.replica(4).stopped()).await.unwrap();
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(4).stopped()).await.unwrap();
     assert!(reason.contains("must join under a new id"), "{reason}");
 }
 
@@ -127,7 +126,7 @@ async fn a_replica_of_another_seed_hears_why_nobody_speaks_with_it() {
     .await;
     eventually("and so do they", || cluster.status(1).refusals.contains_key(&3)).await;
     cluster.stop(3).await;
-    // Its data directory belongs to the other cluster from its first start on.
+    // The data directory has been bound to the other cluster since the first start.
     std::fs::remove_dir_all(&cluster.configs[&3].data_dir).unwrap();
     cluster.configs.get_mut(&3).unwrap().cluster_id = crate::cluster::CLUSTER_ID;
     cluster.start_one(3).await;
@@ -136,7 +135,8 @@ async fn a_replica_of_another_seed_hears_why_nobody_speaks_with_it() {
     eventually("nobody refuses any more", || (1..=3).all(|id| cluster.status(id).refusals.is_empty())).await;
 }
 
-/// A chart that scales a cluster up rewrites the configurations of all: they name the new ones before these are added.
+/// A Helm scale-up rewrites every configuration, so the new replicas are listed as initial members before they are
+/// added.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_all_configurations_name_waits_to_be_added() {
     let mut cluster = Cluster::founded(3, 5).await;
@@ -147,7 +147,7 @@ async fn a_replica_that_all_configurations_name_waits_to_be_added() {
     for config in cluster.configs.values_mut() {
         config.initial_members.clone_from(&everybody);
     }
-    // They come up all at once, those that are members with a state to read again.
+    // All replicas start at once, and the members have to recover their state first.
     cluster.stop_all().await;
     cluster.start_all().await;
     let asked = cluster.leader_among(&[1, 2, 3]).await;
@@ -157,7 +157,7 @@ async fn a_replica_that_all_configurations_name_waits_to_be_added() {
         assert_eq!((status.removed, status.fatal), (None, None), "replica {id}");
         assert!(!cluster.status(asked).members.contains_key(&id));
     }
-    // Waiting, one is started again: it goes on waiting.
+    // A waiting replica keeps waiting after a restart.
     cluster.stop(5).await;
     cluster.start_one(5).await;
     for id in [4, 5] {
@@ -169,7 +169,7 @@ async fn a_replica_that_all_configurations_name_waits_to_be_added() {
     .await;
     cluster.leader().await;
     cluster.commit(5).await;
-    // Removed is removed, whatever the configurations say.
+    // A removed replica stays removed, even if the configurations list it.
     let leaver = if cluster.status(4).leads { 5 } else { 4 };
     let other = cluster.leader().await;
     cluster.replica(other).change_members(MemberChange::Remove { id: leaver, force: false }).await.unwrap();
@@ -180,10 +180,10 @@ async fn a_replica_that_all_configurations_name_waits_to_be_added() {
     cluster.stop(leaver).await;
     wipe(&cluster, leaver);
     cluster.start_one(leaver).await;
-    tokio::time::timeout(PATIENCE, cluster.replica(leaver).stopped()).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(leaver).stopped()).await.unwrap();
 }
 
-/// The log of the first version remembers no removals: a first member that is none now was removed, to be sure.
+/// Level 1 does not record removals, so an initial member that is no longer a member is assumed to have been removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn at_the_first_level_a_first_member_that_is_none_is_taken_for_a_removed_one() {
     let mut cluster = Cluster::prepare(4);
@@ -201,8 +201,8 @@ async fn at_the_first_level_a_first_member_that_is_none_is_taken_for_a_removed_o
     assert!(refused.to_string().contains("was removed"), "{refused}");
 }
 
-/// Found by the simulation (seed 25 of 60 s): it asked only those that it knew, waited for them for ever, and without its
-/// vote nobody could lead.
+/// The replica must not query only the members that it knows: it would wait forever, and no leader can be elected
+/// without its vote.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_was_away_while_members_changed_votes_for_one_that_it_does_not_know() {
     let (mut cluster, leader, away, gone) = without_one(4).await;
@@ -212,7 +212,7 @@ async fn a_replica_that_was_away_while_members_changed_votes_for_one_that_it_doe
     let committed = cluster.commit(4).await;
     cluster.stop(gone).await;
     cluster.stop(leader).await;
-    // Of the three members one is lost. Of those that the second knows, both are.
+    // One of the three current members is down, and so are both peers that the returning replica knows.
     cluster.start_one(away).await;
     assert_eq!(cluster.leader_among(&[away, 4]).await, 4, "only it has everything");
     cluster.commit(away).await;
@@ -220,7 +220,8 @@ async fn a_replica_that_was_away_while_members_changed_votes_for_one_that_it_doe
     eventually("nothing is lost", || applied() >= committed.at.index).await;
 }
 
-/// A leader without a majority asks for no votes: what it sends is all that one hears of it that was away.
+/// A leader without a quorum requests no votes, so the returning replica can learn about it only from its append
+/// requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_was_away_finds_a_leader_in_office_that_it_does_not_know() {
     let (mut cluster, founder, away, gone) = without_one(4).await;
@@ -237,7 +238,8 @@ async fn a_replica_that_was_away_finds_a_leader_in_office_that_it_does_not_know(
     eventually("nothing is lost", || applied() >= committed.at.index).await;
 }
 
-/// Who answers may be too few of those that vote now: they name the others.
+/// The peers that respond may not be a majority of the current voters, so the replica also queries the voters that they
+/// list.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_was_away_asks_whomever_the_others_name() {
     let (mut cluster, founder, away, gone) = without_one(5).await;
@@ -249,12 +251,12 @@ async fn a_replica_that_was_away_asks_whomever_the_others_name() {
     cluster.commit(4).await;
     cluster.stop(gone).await;
     cluster.stop(5).await;
-    // Of five, three are there: one that knows nobody but the first, the first, and the leader.
+    // Three of five voters run: the returning replica, the only running peer that it knows, and the leader.
     cluster.start_one(away).await;
     cluster.commit(away).await;
 }
 
-/// It once took what all that it knew said for everything, although most of those that vote now were not among them.
+/// Responses from all peers that the replica knows are not enough if they are not a majority of the current voters.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_was_away_does_not_take_all_that_it_knows_for_a_majority() {
     let (mut cluster, founder, away, third) = without_one(6).await;
@@ -267,15 +269,16 @@ async fn a_replica_that_was_away_does_not_take_all_that_it_knows_for_a_majority(
     for id in [founder, third, away] {
         cluster.start_one(id).await;
     }
-    // Of six that vote, the three that it knows are there.
+    // Only the three voters that the returning replica knows are running, out of six.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let told = turned_away(&cluster, away).await;
-    assert!(told.contains("it asks the others"), "{told}");
+    assert!(told.contains("it is still verifying its identity"), "{told}");
     cluster.start_one(4).await;
     cluster.commit(away).await;
 }
 
-/// Three founders, further ones prepared: the cluster, its leader, one that was stopped, and the third.
+/// Starts three initial members, prepares the rest up to `count`, and stops one follower. Returns the cluster and the
+/// ids of the leader, the stopped follower and the other follower.
 async fn without_one(count: u64) -> (Cluster, u64, u64, u64) {
     let mut cluster = Cluster::founded(3, count).await;
     let leader = cluster.leader().await;

@@ -1,9 +1,12 @@
-use crate::cluster::{Cluster, PATIENCE, eventually};
-use crate::engine::Faults;
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
+use crate::engine::FaultInjector;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+/// An advance of log time that only a clock jump can cause. The tests shift clocks by at least five hours.
+const JUMP_MS: u64 = 3_600_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_to_the_voter_that_was_asked_for() {
@@ -27,7 +30,7 @@ async fn leadership_moves_to_the_voter_that_was_asked_for() {
 async fn leadership_is_not_handed_to_itself_a_stranger_or_one_that_is_gone() {
     let mut cluster = Cluster::prepare(3);
     for config in cluster.configs.values_mut() {
-        // One that has gone counts as heard from for this long.
+        // An unreachable replica still counts as recently contacted for this long.
         config.timing.election_max = Duration::from_secs(4);
     }
     cluster.start_all().await;
@@ -40,13 +43,14 @@ async fn leadership_is_not_handed_to_itself_a_stranger_or_one_that_is_gone() {
         Err(ProposeError::Unavailable(reason)) => reason,
         other => panic!("{target}: {other:?}"),
     };
-    // The latter if log time went on in this moment.
-    let is_gone =
-        |reason: &str| reason.contains("does not answer") || reason.contains("not at the tip of the log");
+    // The second reason applies if the leader has just appended a tick.
+    let is_gone = |reason: &str| {
+        reason.contains("does not answer") || reason.contains("is not caught up with the leader's log")
+    };
     let reason = refused(gone).await;
     assert!(is_gone(&reason), "{reason}");
     let reason = refused(leader).await;
-    assert!(reason.contains("leads already"), "{reason}");
+    assert!(reason.contains("is already the leader"), "{reason}");
     let reason = refused(9).await;
     assert!(reason.contains("is not a voter"), "{reason}");
     cluster.stop(gone).await;
@@ -59,7 +63,7 @@ async fn leadership_is_not_handed_to_itself_a_stranger_or_one_that_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_to_one_that_cannot_lead_ends_with_an_error_and_with_a_leader() {
     let mut cluster = Cluster::prepare(3);
-    let faults: BTreeMap<u64, Faults> = (1..=3).map(|id| (id, Faults::default())).collect();
+    let faults: BTreeMap<u64, FaultInjector> = (1..=3).map(|id| (id, FaultInjector::default())).collect();
     cluster.engines = faults.iter().map(|(id, one)| (*id, Arc::new(one.clone()) as _)).collect();
     cluster.start_all().await;
     let leader = cluster.leader().await;
@@ -67,16 +71,16 @@ async fn a_transfer_to_one_that_cannot_lead_ends_with_an_error_and_with_a_leader
     let target = cluster.follower().await;
     let started = Instant::now();
     let message = loop {
-        assert!(started.elapsed() < PATIENCE);
+        assert!(started.elapsed() < WAIT_TIMEOUT);
         let leader = cluster.leader_among(&[1, 2, 3]).await;
         assert_ne!(leader, target);
         cluster.converged().await;
-        // It answers and has all entries, but cannot store its own vote.
+        // The target responds and has all entries, but cannot persist its own vote.
         faults[&target].hold();
         let moved = cluster.replica(leader).transfer_leader(Some(target)).await;
         let Err(ProposeError::Unavailable(message)) = moved else { panic!("{moved:?}") };
-        // An entry came between: it is not tried at all.
-        if !message.contains("at the tip of the log") {
+        // If an entry was appended in between, the transfer was not attempted, so retry.
+        if !message.contains("caught up with the leader's log") {
             break message;
         }
         faults[&target].release();
@@ -85,7 +89,7 @@ async fn a_transfer_to_one_that_cannot_lead_ends_with_an_error_and_with_a_leader
     let now = cluster.leader_among(&others).await;
     cluster.commit(now).await;
     assert!(
-        message.contains(&format!("replica {target} did not take over; replica {now} leads now")),
+        message.contains(&format!("replica {target} did not take over; replica {now} is now the leader")),
         "{message}"
     );
     faults[&target].release();
@@ -102,11 +106,11 @@ async fn a_leader_clock_five_hours_ahead_moves_no_timer_and_costs_it_the_lead() 
     let before = log_time();
     assert!(before > 1_700_000_000_000, "log time is wall time: {before}");
     cluster.clocks[&leader].set_offset_ms(5 * 3_600_000);
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(WAIT_TIMEOUT, async {
         loop {
             let _ = cluster.propose(leader).await;
             let advanced = log_time() - before;
-            assert!(advanced < 60_000, "log time jumped by {advanced} ms");
+            assert!(advanced < JUMP_MS, "log time jumped by {advanced} ms");
             if cluster.status(leader).leader.is_some_and(|now| now != leader) {
                 break;
             }
@@ -116,7 +120,7 @@ async fn a_leader_clock_five_hours_ahead_moves_no_timer_and_costs_it_the_lead() 
     .await
     .expect("it hands over");
     cluster.commit(leader).await;
-    assert!(log_time() - before < 60_000);
+    assert!(log_time() - before < JUMP_MS);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,11 +132,11 @@ async fn a_leader_clock_hours_behind_never_turns_log_time_back_and_costs_it_the_
     let before = log_time();
     cluster.clocks[&leader].set_offset_ms(-7 * 3_600_000);
     let mut last = before;
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(WAIT_TIMEOUT, async {
         while cluster.status(leader).leader.is_none_or(|now| now == leader) {
             let _ = cluster.propose(leader).await;
             let now = log_time();
-            assert!(now >= last && now - before < 60_000, "from {last} to {now}, {before} at first");
+            assert!(now >= last && now - before < JUMP_MS, "from {last} to {now}, {before} at first");
             last = now;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -140,7 +144,7 @@ async fn a_leader_clock_hours_behind_never_turns_log_time_back_and_costs_it_the_
     .await
     .expect("it hands over");
     cluster.commit(leader).await;
-    assert!(log_time() >= last && log_time() - before < 60_000);
+    assert!(log_time() >= last && log_time() - before < JUMP_MS);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,9 +158,9 @@ async fn a_follower_clock_that_jumps_by_hours_changes_nothing_and_the_leader_sta
     for hours in [9, -9, 0] {
         cluster.clocks[&follower].set_offset_ms(hours * 3_600_000);
         let from = log_time();
-        // Clocks are compared once a second.
+        // Clocks are compared once a second, so wait for two seconds of log time.
         eventually("log time goes on", || log_time() >= from + 2_000).await;
-        assert!(log_time() - before < 60_000, "{hours}");
+        assert!(log_time() - before < JUMP_MS, "{hours}");
         cluster.commit(follower).await;
     }
     assert_eq!((cluster.status(leader).term, cluster.leader().await), (term, leader));

@@ -1,13 +1,16 @@
-//! Whole replicas: consensus, storage and network together.
+//! Tests of complete replicas: consensus, storage and network together.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 
 mod addresses;
 mod archive;
 mod backups;
+mod bootstrap;
+mod catch_up;
 mod certificates;
 mod cluster;
 mod damage;
+mod desired_members;
 mod disk_faults;
 mod divergence;
 mod elections;
@@ -15,16 +18,13 @@ mod engine;
 mod failover;
 mod failure_detector;
 mod failures;
-mod founding;
 mod identity;
 mod invoices;
 mod joining;
 mod leadership;
+mod member_slots;
 mod members;
-mod probation;
 mod restoring;
 mod retention;
-mod seats;
 mod snapshots;
 mod upgrade;
-mod wanted;

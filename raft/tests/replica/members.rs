@@ -1,4 +1,4 @@
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
@@ -14,7 +14,7 @@ fn force(id: u64) -> MemberChange {
     MemberChange::Remove { id, force: true }
 }
 
-/// Asks for a change that must be refused, and returns what was said.
+/// Requests a membership change that must be refused, and returns the kind and text of the refusal.
 async fn refused(cluster: &Cluster, asked: u64, change: MemberChange) -> (RefusalKind, String) {
     match cluster.replica(asked).change_members(change.clone()).await {
         Err(MemberError::Refused(refusal)) => (refusal.kind, refusal.text),
@@ -29,12 +29,12 @@ async fn raised(cluster: &Cluster) {
     eventually("the level rises", || level() >= Command::RetireReplica { replica: 1 }.level()).await;
 }
 
-/// Waits until the leader misses a member.
+/// Waits until the leader considers a member unreachable.
 async fn missed(cluster: &Cluster, leader: u64, id: u64) {
     let started = Instant::now();
     while cluster.replica(leader).members().await.unwrap().iter().any(|view| view.id == id && view.reachable)
     {
-        assert!(started.elapsed() < PATIENCE);
+        assert!(started.elapsed() < WAIT_TIMEOUT);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -53,7 +53,7 @@ async fn a_replica_learns_before_it_votes_and_every_refusal_reaches_whoever_aske
     let (kind, text) = refused(&cluster, follower, add(&address)).await;
     assert!(kind == RefusalKind::NotYet && text.contains("start it before it is added"), "{text}");
     cluster.start_one(4).await;
-    // The founders' address is answered by a founder, whose certificate says so.
+    // A learner is also refused at an address where nothing listens.
     let (_, text) = refused(&cluster, follower, add("127.0.0.1:1")).await;
     assert!(text.contains("replica 4 at 127.0.0.1:1 does not answer"), "{text}");
     cluster.replica(follower).change_members(add(&address)).await.unwrap();
@@ -125,8 +125,8 @@ async fn a_dead_replica_is_replaced_under_a_new_id_while_load_goes_on() {
         MemberChange::AddLearner { id: dead, address: cluster.configs[&dead].listen.to_string() },
     )
     .await;
-    assert!(text.contains("an id never comes back"), "{text}");
-    // It carries the cluster when another goes.
+    assert!(text.contains("its id cannot be reused"), "{text}");
+    // The new replica keeps the quorum when another one stops.
     let other = (1..=3).find(|id| ![asked, dead].contains(id)).unwrap();
     cluster.stop(other).await;
     cluster.commit(4).await;
@@ -147,17 +147,17 @@ async fn a_leader_that_is_removed_hands_over_first_and_stays_quiet_afterwards() 
     assert!(reason.contains("was removed from the cluster"), "{reason}");
     assert!(!cluster.status(leader).quorum && !cluster.status(leader).leads);
     assert_eq!(cluster.status(leader).fatal, None);
-    // Started again, it finds out again, and disturbs nobody meanwhile.
+    // After a restart, the replica detects its removal again and does not disrupt the cluster.
     cluster.stop(leader).await;
     cluster.start_one(leader).await;
     eventually("it notices again", || cluster.status(leader).removed.is_some()).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!((cluster.status(next).term, cluster.status(next).leader), (term, Some(next)));
-    // With a new disk it is refused all the same.
+    // The replica is also refused with an empty disk.
     cluster.stop(leader).await;
     std::fs::remove_dir_all(&cluster.configs[&leader].data_dir).unwrap();
     cluster.start_one(leader).await;
-    let reason = tokio::time::timeout(PATIENCE, cluster.replica(leader).stopped()).await.unwrap();
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(leader).stopped()).await.unwrap();
     assert!(reason.contains("join under a new"), "{reason}");
     cluster.commit(next).await;
 }
@@ -180,11 +180,11 @@ async fn what_would_cost_the_quorum_is_refused_even_with_force() {
     }
     cluster.commit(healthy).await;
     let warnings = cluster.replica(healthy).change_members(remove(down)).await.unwrap().warnings;
-    assert!(warnings[0].contains("2 of 2 voters answer, 2 are needed"), "{warnings:?}");
+    assert!(warnings[0].contains("2 of 2 voters are reachable, quorum is 2"), "{warnings:?}");
     let (kind, text) = refused(&cluster, healthy, remove(leader)).await;
-    assert!(kind == RefusalKind::NeedsForce && text.contains("1 of 1 voters answer"), "{text}");
+    assert!(kind == RefusalKind::NeedsForce && text.contains("1 of 1 voters are reachable"), "{text}");
     let warnings = cluster.replica(healthy).change_members(force(leader)).await.unwrap().warnings;
-    assert!(warnings[0].contains("1 of 1 voters answer"), "{warnings:?}");
+    assert!(warnings[0].contains("1 of 1 voters are reachable"), "{warnings:?}");
     let (kind, text) = refused(&cluster, healthy, force(healthy)).await;
     assert!(kind == RefusalKind::Impossible && text.contains("last voter"), "{text}");
     cluster.commit(healthy).await;
@@ -208,7 +208,7 @@ async fn one_change_at_a_time() {
         let done = outcomes.into_iter().all(|outcome| match outcome.unwrap() {
             Ok(_) => true,
             Err(MemberError::Refused(refusal)) => {
-                assert!(refusal.text.contains("another change of the members is under way"), "{refusal}");
+                assert!(refusal.text.contains("another membership change is in progress"), "{refusal}");
                 false
             }
             Err(error) => panic!("{error}"),
@@ -216,7 +216,7 @@ async fn one_change_at_a_time() {
         if done {
             break;
         }
-        assert!(started.elapsed() < PATIENCE);
+        assert!(started.elapsed() < WAIT_TIMEOUT);
     }
     eventually("all five", || members(&cluster, leader).len() == 5).await;
 }

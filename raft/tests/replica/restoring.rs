@@ -1,6 +1,6 @@
-//! A whole replica on the data directory that is made from a backup.
+//! A complete replica that runs on a data directory restored from a backup.
 
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use mux_raft::backup::{BackupFrames, BackupLabel, Restoration, RestorePlan, restore_new_cluster};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::NewInvoice;
@@ -9,7 +9,7 @@ use mux_raft::machine::{Command, Reply};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use std::path::PathBuf;
 
-/// Makes the data directory from which replica 1 begins a new cluster.
+/// Restores a backup into the data directory from which replica 1 starts a new cluster.
 pub(crate) fn restore(cluster: &mut Cluster, backup: PathBuf, void_open: bool) -> Restoration {
     let config = cluster.configs.get_mut(&1).unwrap();
     config.cluster_id = [0xee; 32];
@@ -25,7 +25,8 @@ pub(crate) fn restore(cluster: &mut Cluster, backup: PathBuf, void_open: bool) -
     restore_new_cluster(&plan).unwrap()
 }
 
-/// A restored replica that voted in term 1 with a last entry of a later one stopped at its first election.
+/// The restored vote must not have an earlier term than the last entry, or the replica would stop at its first
+/// election.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_a_later_term_becomes_a_cluster_that_elects_a_leader_and_commits() {
     let mut cluster = Cluster::start(1).await;
@@ -63,7 +64,7 @@ async fn a_backup_of_a_later_term_becomes_a_cluster_that_elects_a_leader_and_com
 
     cluster.start_one(1).await;
     eventually("it leads", || cluster.status(1).leads).await;
-    let first = tokio::time::timeout(PATIENCE, cluster.commit(1)).await.unwrap().at;
+    let first = tokio::time::timeout(WAIT_TIMEOUT, cluster.commit(1)).await.unwrap().at;
     assert!(first.term > last.term && first.index > last.index, "{first:?} after {last:?}");
     let voided = cluster.replica(1).state().find_invoice(&PaymentHash([7; 32])).unwrap().unwrap();
     assert_eq!(voided.invoice.state, InvoiceState::Canceled);

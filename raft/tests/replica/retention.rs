@@ -40,7 +40,7 @@ fn invoice(number: u64) -> Command {
 }
 
 #[derive(Default)]
-struct Shared {
+struct Workload {
     running: Mutex<Vec<Arc<Replica>>>,
     next: AtomicU64,
     acknowledged: Mutex<BTreeMap<u64, u64>>,
@@ -48,8 +48,8 @@ struct Shared {
     done: AtomicBool,
 }
 
-/// Adds invoices one after the other, each until it is acknowledged, at any replica.
-async fn write(shared: Arc<Shared>, seed: u64) {
+/// Adds invoices in sequence through randomly chosen replicas, and retries each until it is acknowledged.
+async fn write(shared: Arc<Workload>, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     while !shared.done.load(Ordering::Relaxed) {
         let number = shared.next.fetch_add(1, Ordering::Relaxed);
@@ -65,7 +65,7 @@ async fn write(shared: Arc<Shared>, seed: u64) {
                     let Reply::InvoiceAdded { add_index } = committed.reply else {
                         panic!("{:?}", committed.reply)
                     };
-                    // It reads its own write where it wrote.
+                    // The replica that acknowledged the write must be able to read it.
                     let here = replica.state().find_invoice(&hash(number)).unwrap();
                     assert_eq!(here.map(|found| found.invoice.add_index), Some(add_index));
                     shared.acknowledged.lock().insert(number, add_index);
@@ -80,8 +80,8 @@ async fn write(shared: Arc<Shared>, seed: u64) {
     }
 }
 
-/// Does one harmful thing, and undoes it.
-async fn harm(cluster: &mut Cluster, shared: &Shared, random: &mut StdRng) {
+/// Injects one fault and then recovers from it.
+async fn harm(cluster: &mut Cluster, shared: &Workload, random: &mut StdRng) {
     let victim = random.random_range(1..=3);
     match random.random_range(0..4) {
         0 => {
@@ -102,7 +102,7 @@ async fn harm(cluster: &mut Cluster, shared: &Shared, random: &mut StdRng) {
             let _ = cluster.replica(victim).transfer_leader(None).await;
         }
         _ => {
-            // One direction only.
+            // A one-way partition.
             cluster.partitions.block(victim, victim % 3 + 1);
             sleep(Duration::from_millis(random.random_range(200..1_500))).await;
             cluster.partitions.heal();
@@ -122,7 +122,7 @@ async fn what_is_acknowledged_is_kept_once_whatever_happens_to_a_minority() {
     }
     cluster.start_all().await;
     cluster.leader().await;
-    let shared = Arc::new(Shared::default());
+    let shared = Arc::new(Workload::default());
     *shared.running.lock() = cluster.running.values().cloned().collect();
     let writers: Vec<_> =
         (0..WRITERS).map(|number| tokio::spawn(write(Arc::clone(&shared), seed ^ number))).collect();

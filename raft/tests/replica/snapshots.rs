@@ -1,4 +1,4 @@
-use crate::cluster::{Cluster, PATIENCE, command, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, command, eventually};
 use futures::future::join_all;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{ChainTip, HtlcOffer};
@@ -40,13 +40,13 @@ async fn a_replica_that_lags_behind_the_purged_log_catches_up_by_snapshot() {
         .await;
     cluster.start_one(lagging).await;
     cluster.commit(lagging).await;
-    // The status follows what it reports a moment later.
+    // The status is updated shortly after the snapshot is installed.
     eventually("it came by snapshot", || cluster.status(lagging).snapshot > behind).await;
     cluster.converged().await;
     eventually("one snapshot is kept", || snapshot_files(&cluster, lagging).len() == 1).await;
 }
 
-/// One of two parts of a payment of 1000 msat.
+/// Returns one of the two parts of a payment of 1000 msat.
 fn part(htlc_id: u64) -> HtlcOffer {
     HtlcOffer {
         chan_id: 7,
@@ -70,12 +70,12 @@ fn part(htlc_id: u64) -> HtlcOffer {
     }
 }
 
-/// Commits at the leader and returns its answer.
+/// Commits a command at the leader and returns the reply.
 async fn run(cluster: &Cluster, leader: u64, command: Command) -> Reply {
     cluster.ask(leader, command).await
 }
 
-/// The link is alive, then LND offers a part.
+/// Reports the link as alive, and then proposes an intercepted HTLC.
 async fn offer(cluster: &Cluster, leader: u64, htlc_id: u64) -> OfferReply {
     let tip = Some(ChainTip { height: 1_000, hash: [0; 32], synced: true });
     let report = Command::LinkReport { node: NODE, session: 1, tip, inactive_channels: Vec::new() };
@@ -104,7 +104,7 @@ async fn a_replica_that_holds_a_part_learns_by_snapshot_alone_that_it_is_settled
     let key = CircuitKey { node: NODE, chan_id: 7, htlc_id: 0 };
     let held = || cluster.replica(lagging).state().read(|state| state.htlc(&key).map(|htlc| htlc.verdict));
     eventually("the part is held", || held() == Some(None)).await;
-    // Its link goes on waiting while the others decide, and drop the entries that say so.
+    // The lagging replica's link keeps waiting while the others decide and purge the entries with the decision.
     let mut watch = cluster.replica(lagging).state().watch();
     cluster.isolate(lagging);
     assert_eq!(offer(&cluster, leader, 1).await, OfferReply::Decided(Verdict::Settle));
@@ -112,7 +112,7 @@ async fn a_replica_that_holds_a_part_learns_by_snapshot_alone_that_it_is_settled
     for _ in 0..6 {
         join_all((0..50).map(|_| cluster.commit(leader))).await;
     }
-    // A leader keeps what a follower may still be sent; one that followed until now has dropped it.
+    // A leader keeps the entries that a follower still needs, so transfer leadership to a replica that has purged them.
     let next = *cluster.running.keys().find(|id| ![leader, lagging].contains(id)).unwrap();
     eventually("a snapshot far ahead", || cluster.status(next).snapshot > behind + 200).await;
     let transfer = || cluster.replica(leader).transfer_leader(Some(next));
@@ -121,12 +121,12 @@ async fn a_replica_that_holds_a_part_learns_by_snapshot_alone_that_it_is_settled
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, moved).await.expect("leadership stays");
+    tokio::time::timeout(WAIT_TIMEOUT, moved).await.expect("leadership stays");
     assert_eq!(held(), Some(None), "it heard nothing of it");
     let sent = cluster.status(next).snapshot;
     cluster.partitions.heal();
     let settled = watch.wait_for(|_| held() == Some(Some(Verdict::Settle)));
-    tokio::time::timeout(PATIENCE, settled).await.expect("no wake-up brought the verdict").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, settled).await.expect("no wake-up brought the verdict").unwrap();
     eventually("it came by snapshot", || cluster.status(lagging).snapshot >= sent).await;
 }
 
@@ -142,13 +142,13 @@ async fn a_restart_goes_on_from_snapshot_and_log_to_the_same_state() {
         }
     }
     eventually("a snapshot", || cluster.status(1).snapshot > 100).await;
-    // Nothing but the leader's ticks can follow; stop at a known position.
+    // Only the leader's ticks can still be appended. Stop the replica to fix its position.
     let replica = cluster.running.remove(&1).unwrap();
     replica.shutdown().await;
     let before = replica.state().read(|state| (state.applied(), state.chain_hash()));
-    // An unfinished snapshot of a crash does not matter.
+    // A partial snapshot left by a crash is ignored.
     std::fs::write(cluster.configs[&1].data_dir.join("snapshots/9.tmp"), b"half").unwrap();
-    // Without its peers' votes it stays where its own disk brings it: look before it leads again.
+    // Read the state that the replica recovers from disk, before it becomes the leader again.
     cluster.start_one(1).await;
     let recovered = cluster.replica(1).state().read(|state| (state.applied(), state.chain_hash()));
     assert!(recovered.0 <= before.0 || recovered.0.term > before.0.term);

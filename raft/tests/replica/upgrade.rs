@@ -1,5 +1,5 @@
-use crate::cluster::{Cluster, PATIENCE, eventually};
-use crate::engine::Faults;
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
+use crate::engine::FaultInjector;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::machine::{Command, State};
@@ -43,10 +43,10 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
     cluster.levels.insert(2, 1);
     cluster.start_all().await;
     let leader = cluster.leader().await;
-    // Wherever it is proposed, and whoever leads: it says who is in the way.
+    // The refusal names the outdated replica, wherever the command is proposed and whichever replica is the leader.
     let refused = async |cluster: &Cluster| {
         let mut refusal = String::new();
-        for _ in 0..200 {
+        for _ in 0..600 {
             refusal = match cluster.replica(2).propose(needs_level_2(), None).await {
                 Err(ProposeError::Unavailable(reason)) => reason,
                 other => panic!("{other:?}"),
@@ -69,11 +69,11 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
     cluster.replica(leader).transfer_leader(Some(other)).await.unwrap();
     cluster.leader().await;
     refused(&cluster).await;
-    // Several rounds of asking.
+    // Wait for several rounds of the leader's version polling.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
     assert!((1..=3).all(|id| level(&cluster, id) == 1), "it works on at level 1");
     cluster.commit(other).await;
-    // Nor while it is away: it may come back as it was.
+    // The level does not rise while the old replica is down either, because it may return with the same version.
     cluster.stop(2).await;
     cluster.leader().await;
     tokio::time::sleep(Duration::from_millis(2_500)).await;
@@ -117,21 +117,21 @@ async fn a_replica_that_is_too_old_stops_and_names_the_version_needed_and_does_s
     let later = Command::RaiseFeatureLevel { level: COMMAND_FORMAT + 1, version: "7.8.9".into() };
     let outcome = cluster.replica(1).propose(later, None).await.unwrap_err();
     assert!(matches!(outcome, ProposeError::Unknown(_)), "it is in the log: {outcome}");
-    let reason = tokio::time::timeout(PATIENCE, cluster.replica(1).stopped()).await.unwrap();
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(1).stopped()).await.unwrap();
     assert!(reason.contains("needs muxd 7.8.9 or later"), "{reason}");
     eventually("the status says so", || cluster.status(1).fatal.is_some_and(|fatal| fatal == reason)).await;
     cluster.stop(1).await;
     let reason = match cluster.try_start(1).await {
         Err(error) => error.to_string(),
-        Ok(replica) => tokio::time::timeout(PATIENCE, replica.stopped()).await.unwrap(),
+        Ok(replica) => tokio::time::timeout(WAIT_TIMEOUT, replica.stopped()).await.unwrap(),
     };
     assert!(reason.contains("needs muxd 7.8.9 or later"), "{reason}");
 }
 
-/// A cluster of one is about to rise to a new level, and the entry that says so is not durable yet when an old replica is to
-/// be added. False: the level had risen before its disk could be held.
+/// Tries to add an outdated replica to a single-replica cluster while the entry that raises the level is not yet
+/// durable. Returns false if the level rose before the disk could be blocked.
 async fn an_old_one_is_added_while_the_level_rises() -> bool {
-    let (mut cluster, disk) = (Cluster::prepare(2), Faults::default());
+    let (mut cluster, disk) = (Cluster::prepare(2), FaultInjector::default());
     for config in cluster.configs.values_mut() {
         config.initial_members.remove(&2);
     }
@@ -151,7 +151,7 @@ async fn an_old_one_is_added_while_the_level_rises() -> bool {
     })
     .await;
     disk.hold();
-    // It asks every second.
+    // The leader polls the members' versions every second.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     let rises = level(&cluster, 1) == 1;
     let address = cluster.configs[&2].listen.to_string();

@@ -1,7 +1,7 @@
-//! Replicas in one thread.
+//! A cluster of replicas on one thread.
 
 use crate::disk::MemoryDisk;
-use crate::net::Wires;
+use crate::net::SimulatedNetwork;
 use mux_raft::archive::MemoryArchive;
 use mux_raft::blocking::{Blocking, Work};
 use mux_raft::clock::Clock;
@@ -9,7 +9,7 @@ use mux_raft::consensus::{Committed, Consensus as _, RaftStatus};
 use mux_raft::machine::Command;
 use mux_raft::machine::command::{COMMAND_FORMAT, CancelScope, NewInvoice};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_raft::replica::{Founding, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths, Wiring};
+use mux_raft::replica::{BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths, Wiring};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, ReplicaId};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,14 +22,14 @@ use tempfile::TempDir;
 use tokio::runtime;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Simulated time in which anything happens that happens at all.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for waiting on a condition, in simulated time.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a sync of the log takes.
+/// The simulated duration of a sync of the Raft log.
 const SYNC: Duration = Duration::from_millis(2);
 
-/// Runs this on one thread, with time that passes only when nothing else can happen, and says how much did. Fails if the
-/// runtime had to start a thread.
+/// Runs a future on one thread, where time advances only when all tasks are idle. Returns its result and the simulated
+/// time that it took. Panics if the runtime started a thread.
 pub(crate) fn simulate<T>(body: impl Future<Output = T>) -> (T, Duration) {
     let threads = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&threads);
@@ -50,7 +50,7 @@ pub(crate) fn simulate<T>(body: impl Future<Output = T>) -> (T, Duration) {
     result
 }
 
-/// Follows tokio's time.
+/// A clock that follows tokio's paused time.
 struct SimulatedClock(Instant);
 
 impl Clock for SimulatedClock {
@@ -65,14 +65,14 @@ impl Clock for SimulatedClock {
 
 pub(crate) struct Cluster {
     dir: TempDir,
-    pub(crate) wires: Wires,
+    pub(crate) wires: SimulatedNetwork,
     pub(crate) snapshot: SnapshotConfig,
     pub(crate) timing: Timing,
     pub(crate) members: BTreeMap<ReplicaId, String>,
-    pub(crate) founding: Founding,
-    /// All have names, by which they come back from an empty disk.
+    pub(crate) founding: BootstrapPolicy,
+    /// Whether the replicas are named, so that they rejoin automatically with an empty disk.
     pub(crate) named: bool,
-    /// Those that run an older program, and the highest feature level that it knows.
+    /// The replicas that run an older version, with the highest feature level that each supports.
     pub(crate) older: BTreeMap<ReplicaId, u16>,
     pub(crate) disks: BTreeMap<ReplicaId, MemoryDisk>,
     pub(crate) archives: BTreeMap<ReplicaId, Arc<MemoryArchive>>,
@@ -86,13 +86,13 @@ impl Cluster {
         let members: BTreeMap<_, _> = (1..=count).map(|id| (id, format!("replica-{id}:1"))).collect();
         Self {
             dir: TempDir::new().unwrap(),
-            wires: Wires::default(),
+            wires: SimulatedNetwork::default(),
             snapshot: SnapshotConfig::default(),
             timing: Timing::default(),
             disks: members.keys().map(|id| (*id, MemoryDisk::new(u8::try_from(*id).unwrap()))).collect(),
             archives: members.keys().map(|id| (*id, Arc::default())).collect(),
             members,
-            founding: Founding::default(),
+            founding: BootstrapPolicy::default(),
             named: false,
             older: BTreeMap::new(),
             clock: Arc::new(SimulatedClock(Instant::now())),
@@ -100,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// Replicas 1..=count, started, with a leader.
+    /// Starts replicas 1..=count and waits for a leader.
     pub(crate) async fn start(count: u64) -> Self {
         let mut cluster = Self::prepare(count);
         cluster.start_all().await;
@@ -159,7 +159,7 @@ impl Cluster {
         self.running.remove(&id).unwrap().shutdown().await;
     }
 
-    /// Its process ends without a word. The next one may be started once the future has ended.
+    /// Kills a replica abruptly. It can be restarted once the returned future has completed.
     pub(crate) fn kill(&mut self, id: ReplicaId) -> impl Future<Output = ()> + use<> {
         self.wires.kill(id, &self.members[&id]);
         let replica = self.running.remove(&id).unwrap();
@@ -176,7 +176,7 @@ impl Cluster {
         self.running[&id].status().borrow().clone()
     }
 
-    /// Waits until all that run agree on a leader that has a quorum.
+    /// Waits until all running replicas agree on a leader that has a quorum.
     pub(crate) async fn leader(&self) -> ReplicaId {
         let found = async {
             loop {
@@ -189,10 +189,10 @@ impl Cluster {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(PATIENCE, found).await.expect("no leader")
+        timeout(WAIT_TIMEOUT, found).await.expect("no leader")
     }
 
-    /// A running replica that does not lead.
+    /// Returns a running replica that is not the leader.
     pub(crate) async fn follower(&self) -> ReplicaId {
         let leader = self.leader().await;
         *self.running.keys().find(|id| **id != leader).unwrap()
@@ -202,7 +202,7 @@ impl Cluster {
         self.running[&id].propose(command, None).await.unwrap()
     }
 
-    /// Waits until the cluster has reached the highest feature level, which it does by itself.
+    /// Waits until the cluster has automatically reached the highest feature level.
     pub(crate) async fn at_the_highest_level(&self) {
         eventually("the feature level rises", || {
             self.running.keys().all(|id| self.status(*id).feature_level == COMMAND_FORMAT)
@@ -210,7 +210,7 @@ impl Cluster {
         .await;
     }
 
-    /// Adds invoices and cancels them: each goes to the archive at once.
+    /// Adds invoices and cancels them, which archives them immediately.
     pub(crate) async fn archive(&self, id: ReplicaId, invoices: Range<u64>) {
         for number in invoices {
             let mut hash = [0xa4; 32];
@@ -235,7 +235,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until all that run have applied the same entries.
+    /// Waits until all running replicas have applied the same entries.
     pub(crate) async fn converged(&self) -> (u64, [u8; 32]) {
         let position =
             |replica: &Replica| replica.state().read(|state| (state.applied().index, state.chain_hash()));
@@ -248,7 +248,7 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, same).await.expect("they differ")
+        timeout(WAIT_TIMEOUT, same).await.expect("they differ")
     }
 }
 
@@ -256,12 +256,12 @@ impl Cluster {
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < PATIENCE, "never: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "never: {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Some command that changes the state.
+/// Returns an arbitrary command that changes the state.
 pub(crate) fn command() -> Command {
     Command::AssignLink { node: NodePubkey([2; 33]), replica: None }
 }

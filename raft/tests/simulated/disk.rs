@@ -1,12 +1,12 @@
-//! A log's disk in memory. It outlives the replica that writes to it.
+//! An in-memory disk for the Raft log, which survives restarts of its replica.
 
-use mux_raft::store::{Change, Engine, EngineError, Identity, Loaded, Mark, OpenEngine, Record};
+use mux_raft::store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Clones share it.
+/// An in-memory log store. Clones share the same contents.
 #[derive(Clone, Debug)]
 pub(crate) struct MemoryDisk {
     id: [u8; 16],
@@ -25,16 +25,16 @@ impl MemoryDisk {
         Self { id: [number; 16], content: Arc::default() }
     }
 
-    /// Whether something is written that was not synced.
+    /// Returns whether there are writes that have not been synced.
     pub(crate) fn is_unsynced(&self) -> bool {
         self.content.lock().unsynced
     }
 }
 
 impl OpenEngine for MemoryDisk {
-    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, Loaded), EngineError> {
+    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let content = self.content.lock();
-        let loaded = Loaded {
+        let loaded = StoreContents {
             store_id: self.id,
             records: content.records.values().cloned().collect(),
             marks: content.marks.iter().map(|(mark, bytes)| (*mark, bytes.clone())).collect(),

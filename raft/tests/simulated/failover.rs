@@ -1,17 +1,18 @@
-//! Who leads when the leader's process has died.
+//! Leader election after the leader's process has died.
 
 use crate::cluster::{Cluster, eventually, simulate};
 use mux_raft::types::ReplicaId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// In this time every replica has found the others.
-const MEETING: Duration = Duration::from_secs(2);
+/// The time within which all replicas connect to each other.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
 
-/// Started, and everybody has found the others.
+/// Starts a cluster and waits until all replicas are connected. Returns it with the ids of the leader and the
+/// followers.
 async fn met(count: u64) -> (Cluster, ReplicaId, Vec<ReplicaId>) {
     let cluster = Cluster::start(count).await;
-    sleep(MEETING).await;
+    sleep(CONNECT_TIME).await;
     let leader = cluster.leader().await;
     let others = (1..=count).filter(|id| *id != leader).collect();
     (cluster, leader, others)
@@ -30,7 +31,7 @@ fn a_leader_whose_process_dies_is_replaced_long_before_its_lease_is_over() {
             assert_eq!((next, cluster.status(next).term), (others[0], term + 1), "no vote was split");
             ended.await;
             cluster.start_one(leader).await;
-            sleep(MEETING).await;
+            sleep(CONNECT_TIME).await;
             assert_eq!(cluster.leader().await, next);
             cluster.stop_all().await;
         });
@@ -79,13 +80,13 @@ fn one_whose_program_is_too_old_to_say_so_has_not_lost_the_leader() {
     });
 }
 
-/// The one with the longest log must lead, whoever has the lowest id.
+/// The follower with the longest log must become the leader, even if another has a lower id.
 #[test]
 fn a_follower_that_lacks_entries_leaves_the_lead_to_one_that_has_them() {
     simulate(async {
         let (mut cluster, leader, others) = met(3).await;
         let (behind, ahead) = (others[0], others[1]);
-        // What the leader sends to one of them does not arrive any more.
+        // Block the leader's messages to one follower.
         let address = cluster.members[&behind].clone();
         cluster.wires.refuse(leader, &address, true);
         cluster.wires.break_connections(leader, &address);

@@ -1,15 +1,15 @@
-//! Whose process has just ended.
+//! Detection of replicas whose process has exited.
 
 use crate::cluster::{Cluster, eventually, simulate};
 use mux_raft::consensus::Consensus as _;
-use mux_raft::replica::{Founding, FoundingOrder};
+use mux_raft::replica::{BootstrapMarker, BootstrapPolicy};
 use mux_raft::types::ReplicaId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// In this time every replica has found the others.
-const MEETING: Duration = Duration::from_secs(2);
+/// The time within which all replicas connect to each other.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
 
 fn gone(cluster: &Cluster, id: ReplicaId) -> Vec<ReplicaId> {
     cluster.running[&id].gone().borrow().iter().copied().collect()
@@ -19,7 +19,7 @@ fn gone(cluster: &Cluster, id: ReplicaId) -> Vec<ReplicaId> {
 fn a_replica_whose_process_dies_is_gone_at_once_and_back_when_it_runs_again() {
     simulate(async {
         let mut cluster = Cluster::start(3).await;
-        sleep(MEETING).await;
+        sleep(CONNECT_TIME).await;
         let mut missed: Vec<_> = [1, 2].map(|id| cluster.running[&id].gone()).into();
         let dies = Instant::now();
         let ended = cluster.kill(3);
@@ -28,7 +28,7 @@ fn a_replica_whose_process_dies_is_gone_at_once_and_back_when_it_runs_again() {
         }
         assert!(dies.elapsed() <= Duration::from_millis(1), "{:?}", dies.elapsed());
         ended.await;
-        sleep(MEETING).await;
+        sleep(CONNECT_TIME).await;
         assert_eq!([gone(&cluster, 1), gone(&cluster, 2)], [[3], [3]], "as long as it is away");
         cluster.start_one(3).await;
         eventually("it is back", || [1, 2].iter().all(|id| gone(&cluster, *id).is_empty())).await;
@@ -42,7 +42,7 @@ fn a_replica_whose_process_dies_is_gone_at_once_and_back_when_it_runs_again() {
 fn a_connection_that_breaks_is_made_again_at_once_and_nobody_else_notices() {
     simulate(async {
         let mut cluster = Cluster::start(3).await;
-        sleep(MEETING).await;
+        sleep(CONNECT_TIME).await;
         let (mut here, elsewhere) = (cluster.running[&1].gone(), cluster.running[&2].gone());
         let breaks = Instant::now();
         cluster.wires.break_connections(1, &cluster.members[&3]);
@@ -58,23 +58,24 @@ fn a_connection_that_breaks_is_made_again_at_once_and_nobody_else_notices() {
 fn nobody_is_missed_who_was_never_there_or_whose_program_is_too_old_to_stay() {
     simulate(async {
         let mut cluster = Cluster::prepare(3);
-        cluster.founding = Founding::Ordered(FoundingOrder { id: [1; 16], valid_until_ms: u64::MAX });
+        cluster.founding =
+            BootstrapPolicy::Ordered(BootstrapMarker { id: [1; 16], valid_until_ms: u64::MAX });
         for id in [1, 2] {
             cluster.start_one(id).await;
         }
         cluster.leader().await;
-        sleep(MEETING).await;
+        sleep(CONNECT_TIME).await;
         assert_eq!(gone(&cluster, 1), [0_u64; 0], "replica 3 was never there");
         let address = cluster.members[&3].clone();
         cluster.wires.set_old(3, &address, true);
         cluster.start_one(3).await;
-        sleep(MEETING).await;
+        sleep(CONNECT_TIME).await;
         cluster.kill(3).await;
-        sleep(MEETING).await;
+        sleep(CONNECT_TIME).await;
         assert_eq!(gone(&cluster, 1), [0_u64; 0], "an old program does not stay");
         cluster.wires.set_old(3, &address, false);
         cluster.start_one(3).await;
-        sleep(MEETING).await;
+        sleep(CONNECT_TIME).await;
         cluster.kill(3).await;
         assert_eq!(gone(&cluster, 1), [3], "a new one does");
         cluster.wires.set_old(3, &address, true);

@@ -1,5 +1,5 @@
-//! Whole replicas on one thread of a paused runtime: no sockets, no threads, and time passes only when nobody has
-//! anything to do.
+//! Tests of complete replicas on one thread of a paused runtime. There are no sockets or other threads, and time
+//! advances only when all tasks are idle.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 

@@ -1,5 +1,5 @@
-//! The shortest network: a call waits for a moment, then goes straight into the other replica's services. A connection
-//! that breaks ends the calls on it, at both ends.
+//! A minimal simulated network. After a short delay, a call goes directly to the target replica's services. Breaking a
+//! connection terminates its calls at both ends.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -20,28 +20,28 @@ use tonic::service::Routes;
 use tonic::{ConnectError, Status};
 use tower::Service;
 
-/// One way.
+/// The one-way latency.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// What a program of before feature level 4 does not know.
+/// The RPCs that versions before feature level 4 do not implement.
 const NEW_CALLS: [&str; 2] = ["/Stay", "/LostLeader"];
 
-/// Who listens at which address. Clones share it.
+/// The state of the simulated network. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wires {
-    /// Who calls from where to which address, until it breaks.
+pub(crate) struct SimulatedNetwork {
+    /// The open connections, by source replica and target address.
     connections: Arc<Mutex<BTreeMap<(ReplicaId, String), CancellationToken>>>,
-    /// No new connections from where to which address.
+    /// The pairs of source replica and target address for which new connections are refused.
     refused: Arc<Mutex<BTreeSet<(ReplicaId, String)>>>,
     dead: Arc<Mutex<BTreeSet<ReplicaId>>>,
-    /// Those whose programs are older, and their addresses.
+    /// The replicas that run an older version, with their addresses.
     old: Arc<Mutex<BTreeMap<ReplicaId, String>>>,
     listening: Arc<Mutex<BTreeMap<String, Routes>>>,
     calls: Arc<AtomicU64>,
     standings_take: Arc<Mutex<BTreeMap<String, Duration>>>,
 }
 
-impl Wires {
+impl SimulatedNetwork {
     pub(crate) fn listen(&self, address: &str, routes: Routes) {
         self.listening.lock().insert(address.to_owned(), routes);
     }
@@ -50,13 +50,13 @@ impl Wires {
         self.listening.lock().remove(address);
     }
 
-    /// Breaks the connections from a replica to an address. The next call makes new ones.
+    /// Breaks the connections from a replica to an address. The next call reconnects.
     pub(crate) fn break_connections(&self, from: ReplicaId, address: &str) {
         let broken = self.connections.lock().remove(&(from, address.to_owned()));
         broken.inspect(CancellationToken::cancel);
     }
 
-    /// From now on a replica gets no connection to an address, or does again.
+    /// Sets whether new connections from a replica to an address are refused.
     pub(crate) fn refuse(&self, from: ReplicaId, address: &str, refuse: bool) {
         let mut refused = self.refused.lock();
         let way = (from, address.to_owned());
@@ -67,7 +67,7 @@ impl Wires {
         };
     }
 
-    /// The process of a replica ends without a word: from now on nothing reaches it, and nothing leaves it.
+    /// Simulates a killed process: the replica can no longer send or receive anything.
     pub(crate) fn kill(&self, id: ReplicaId, address: &str) {
         self.hang_up(address);
         self.dead.lock().insert(id);
@@ -81,12 +81,12 @@ impl Wires {
         });
     }
 
-    /// The process of a replica runs again.
+    /// Lets a killed replica send again.
     pub(crate) fn revive(&self, id: ReplicaId) {
         self.dead.lock().remove(&id);
     }
 
-    /// Whether the program of a replica is one of before feature level 4.
+    /// Sets whether a replica behaves like a version before feature level 4.
     pub(crate) fn set_old(&self, id: ReplicaId, address: &str, old: bool) {
         let mut all = self.old.lock();
         if old {
@@ -100,12 +100,12 @@ impl Wires {
         self.connections.lock().entry((from, address.to_owned())).or_default().clone()
     }
 
-    /// Calls so far; a stream is one.
+    /// Returns the number of calls so far. A stream counts as one call.
     pub(crate) fn calls(&self) -> u64 {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// From now on the replica at this address is heard after this time when it is asked how it stands.
+    /// Delays all further `Standing` calls to an address by `take`.
     pub(crate) fn slow_standings(&self, address: &str, take: Duration) {
         self.standings_take.lock().insert(address.to_owned(), take);
     }
@@ -118,24 +118,24 @@ impl Wires {
 #[derive(Debug)]
 struct DirectNet {
     me: ReplicaId,
-    wires: Wires,
+    wires: SimulatedNetwork,
 }
 
 impl Net for DirectNet {
     fn channel(&self, _target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
-        let wire = Wire { me: self.me, address: address.to_owned(), wires: self.wires.clone() };
+        let wire = SimulatedChannel { me: self.me, address: address.to_owned(), wires: self.wires.clone() };
         Ok(PeerChannel::new(wire))
     }
 }
 
 #[derive(Clone)]
-struct Wire {
+struct SimulatedChannel {
     me: ReplicaId,
     address: String,
-    wires: Wires,
+    wires: SimulatedNetwork,
 }
 
-impl Service<http::Request<Body>> for Wire {
+impl Service<http::Request<Body>> for SimulatedChannel {
     type Response = http::Response<Body>;
     type Error = ChannelError;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
@@ -155,17 +155,18 @@ impl Service<http::Request<Body>> for Wire {
             tokio::select! {
                 biased;
                 () = broken => Err(ChannelError::new(Status::unavailable("the connection broke"))),
-                response = wires.carry(me, &address, request.map(|body| Breakable::over(&connection, body))) => {
+                response = wires.carry(me, &address, request.map(|body| BreakableBody::over(&connection, body))) => {
                     let response = response.ok_or_else(refused)?;
-                    Ok(response.map(|body| Breakable::over(&connection, body)))
+                    Ok(response.map(|body| BreakableBody::over(&connection, body)))
                 }
             }
         })
     }
 }
 
-impl Wires {
-    /// Brings a request to whoever listens, and the answer back.
+impl SimulatedNetwork {
+    /// Delivers a request to the listener at `address` and returns its response, or `None` if the connection is
+    /// refused.
     async fn carry(
         &self,
         from: ReplicaId,
@@ -194,19 +195,19 @@ impl Wires {
     }
 }
 
-/// A body that ends with its connection.
-struct Breakable {
+/// An HTTP body that fails when its connection breaks.
+struct BreakableBody {
     body: Body,
     broken: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl Breakable {
+impl BreakableBody {
     fn over(connection: &CancellationToken, body: Body) -> Body {
         Body::new(Self { body, broken: Box::pin(connection.clone().cancelled_owned()) })
     }
 }
 
-impl http_body::Body for Breakable {
+impl http_body::Body for BreakableBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -1,4 +1,4 @@
-//! The named points, met by a simulated cluster.
+//! Checks that a simulated cluster reaches the fault injection points.
 
 use crate::cluster::simulate;
 use crate::rules::come_back_by_snapshot;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-/// Only an archive on disk meets these.
+/// The points that only an on-disk archive reaches.
 const OF_A_DISK: [&str; 3] = ["archive.write", "archive.written", "archive.delete"];
 
 #[test]
@@ -25,7 +25,7 @@ fn a_simulated_cluster_meets_every_point() {
     assert_eq!(*met.borrow(), expected);
 }
 
-/// What a driver of crashes does: what runs at the point is ended there, and nothing after it happens.
+/// The simulation injects a crash by panicking at a point, so no code after that point may run.
 #[test]
 fn a_hook_that_panics_at_a_point_ends_what_was_being_done_there() {
     let written = Rc::new(Cell::new(false));

@@ -1,4 +1,4 @@
-use crate::cluster::{Cluster, PATIENCE, command, eventually, simulate};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, command, eventually, simulate};
 use crate::disk::MemoryDisk;
 use futures::future::join_all;
 use mux_raft::consensus::{Consensus as _, ProposeError};
@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Commands under way at the same time.
+/// The number of commands in flight at once.
 const AT_ONCE: u64 = 20;
 
-/// Commits this many, half at the leader and half at a follower.
+/// Commits the given number of commands, half through the leader and half through a follower.
 async fn commit(cluster: &Cluster, commands: u64) {
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     for _ in 0..commands / AT_ONCE {
@@ -21,7 +21,7 @@ async fn commit(cluster: &Cluster, commands: u64) {
     }
 }
 
-/// None of the threads that a replica has in production. The names are cut by the system.
+/// Lists this process's threads that a replica would start in production. The operating system truncates their names.
 fn threads_of_a_replica() -> Vec<String> {
     let names = std::fs::read_dir("/proc/self/task")
         .unwrap()
@@ -57,8 +57,8 @@ fn the_feature_level_rises_although_members_answer_late() {
     });
 }
 
-/// One member answers at once, another after seconds. Meanwhile the first is started with an older program again: its answer
-/// was once counted all the same, and the level left it behind.
+/// One member responds immediately and another after seconds. In between, the first restarts with an older version, so
+/// its earlier response must not count towards raising the level.
 #[test]
 fn nobody_who_goes_back_to_an_older_program_while_others_are_waited_for_is_left_behind() {
     simulate(async {
@@ -86,7 +86,7 @@ fn nobody_who_goes_back_to_an_older_program_while_others_are_waited_for_is_left_
     });
 }
 
-/// Whoever asked for the change waits for so long only, and is to hear the refusal, not that the outcome is unknown.
+/// The caller has a deadline, and must get a refusal before it instead of an unknown outcome.
 #[test]
 fn a_newcomer_that_is_not_there_is_refused_in_time_however_late_that_is_known() {
     simulate(async {
@@ -106,14 +106,14 @@ fn a_newcomer_that_is_not_there_is_refused_in_time_however_late_that_is_known() 
     });
 }
 
-/// A process that stood still may wake when the time that a proposal has is over.
+/// A stalled process may resume after a proposal's deadline has passed.
 #[test]
 fn a_proposal_whose_time_is_over_is_not_written() {
     simulate(async {
         let mut cluster = Cluster::prepare(3);
         cluster.timing.propose = Duration::ZERO;
         cluster.start_all().await;
-        // The leader's first entry is none of a proposal's.
+        // Wait for the leader's first entry, so that it is not mistaken for the proposal.
         eventually("the new leader has written", || (1..=3).all(|id| cluster.status(id).applied >= 2)).await;
         let leader = cluster.leader().await;
         let before = cluster.status(leader).last_log_index;
@@ -125,7 +125,7 @@ fn a_proposal_whose_time_is_over_is_not_written() {
     });
 }
 
-/// What a snapshot names of the archive was once fetched from those only who were members when it was made.
+/// Archive records must be fetched from the current members, not only from those that the snapshot lists.
 #[test]
 fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
     simulate(async {
@@ -146,7 +146,7 @@ fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
                 (leaving, MemberChange::Promote { id: joining }),
                 (joining, MemberChange::Remove { id: leaving, force: true }),
             ] {
-                let until = Instant::now() + PATIENCE;
+                let until = Instant::now() + WAIT_TIMEOUT;
                 while let Err(error) = cluster.running[&asked].change_members(change.clone()).await {
                     assert!(Instant::now() < until, "{change:?}: {error}");
                     sleep(Duration::from_millis(100)).await;
@@ -177,7 +177,7 @@ fn a_replica_that_is_restarted_has_what_it_had_and_catches_up() {
         cluster.stop(restarted).await;
         commit(&cluster, 100).await;
         cluster.start_one(restarted).await;
-        // The last of what was known to be committed is learnt again from the leader.
+        // The replica learns the latest commit index from the leader again, so it may start slightly behind.
         let state = cluster.running[&restarted].cell();
         assert!(state.read(|state| state.applied().index) + 20 >= before);
         cluster.leader().await;
@@ -195,7 +195,8 @@ fn the_whole_cluster_comes_back_after_all_were_stopped() {
         let before = cluster.converged().await;
         cluster.stop_all().await;
         cluster.start_all().await;
-        // Alike they are at once, with what they knew to be committed; then comes the new leader's first entry.
+        // The replicas agree immediately on the entries known to be committed, so wait for the new leader's first
+        // entry.
         eventually("they go on", || cluster.running.keys().all(|id| cluster.status(*id).applied > before.0))
             .await;
         cluster.converged().await;
@@ -203,8 +204,8 @@ fn the_whole_cluster_comes_back_after_all_were_stopped() {
     });
 }
 
-/// A quorum answers the leader now and then only, as it is over a bad network when one replica is missing. The time for which that
-/// one was silent counts on.
+/// The leader has a quorum only intermittently, as on a bad network with one replica down. Losing the quorum must not
+/// reset the time for which that replica has been unreachable.
 #[test]
 fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_of_the_time() {
     simulate(async {
@@ -224,8 +225,8 @@ fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_
         cluster.start_one(lost).await;
         let (started, address) = (Instant::now(), cluster.members[&other].clone());
         while cluster.running[&lost].comes_back_as().is_none() {
-            assert!(started.elapsed() < PATIENCE, "{:?}", cluster.status(lost).waits);
-            // Too long for the leader's lease, and too short for an election.
+            assert!(started.elapsed() < WAIT_TIMEOUT, "{:?}", cluster.status(lost).waits);
+            // Partition the leader for longer than its lease, but too briefly for an election.
             cluster.wires.refuse(leader, &address, true);
             cluster.wires.break_connections(leader, &address);
             sleep(most + Duration::from_secs(1)).await;
@@ -238,8 +239,8 @@ fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_
     });
 }
 
-/// A replica is away while the others archive invoices, make snapshots and purge the log it would need. It is started
-/// again and has all of it.
+/// Stops a replica while the others archive invoices, take snapshots and purge the entries that it needs. Then restarts
+/// it and checks that it catches up completely.
 pub(crate) async fn come_back_by_snapshot() {
     let mut cluster = Cluster::prepare(3);
     cluster.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 };

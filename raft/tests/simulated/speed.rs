@@ -1,4 +1,4 @@
-//! How much simulated time a second of real time brings. Run by hand:
+//! Measures the simulated time per second of real time. Run manually:
 //! `cargo test --release -p mux-raft --test simulated -- --ignored --nocapture`.
 
 use crate::cluster::{Cluster, command, simulate};

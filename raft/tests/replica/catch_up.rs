@@ -1,6 +1,7 @@
-//! A replica that came with an empty disk takes entries, but does not vote until it has all that the cluster had then.
+//! A replica that starts with an empty disk accepts entries, but does not vote until it has all entries that existed
+//! then.
 
-use crate::cluster::{CLUSTER_ID, Cluster, PATIENCE, command, eventually, timing};
+use crate::cluster::{CLUSTER_ID, Cluster, WAIT_TIMEOUT, command, eventually, timing};
 use crate::identity::{connect, copy, header, stops};
 use futures::future::join_all;
 use mux_proto::mux::raft::v1::VoteRequest;
@@ -10,9 +11,10 @@ use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::types::{LogIndex, ReplicaId};
 use std::time::{Duration, Instant};
 
-/// What a candidate is told that asks a replica for its vote, and shows none: if the replica may vote, that is malformed.
+/// Sends a vote request without a vote, and returns the error message. A replica that may vote reports a malformed
+/// request; any other reports why it cannot vote.
 pub(crate) async fn turned_away(cluster: &Cluster, id: ReplicaId) -> String {
-    // Nobody whose data directory the replica could know.
+    // Use an id whose data directory the replica cannot know.
     let (stranger, name) = (99, "replica-99.mux".to_owned());
     let files = cluster.authority.issue(&cluster.dir.path().join("stranger"), &[name]);
     let mut client = RaftTransportClient::new(connect(cluster, id, &files, true));
@@ -20,15 +22,15 @@ pub(crate) async fn turned_away(cluster: &Cluster, id: ReplicaId) -> String {
     client.vote(request).await.unwrap_err().message().to_owned()
 }
 
-/// Waits until a replica only takes entries: by then the mark of that is on its disk.
+/// Waits until a replica reports that it is catching up. By then, it has persisted that status.
 async fn catches_up(cluster: &Cluster, id: ReplicaId) {
     let started = Instant::now();
     loop {
         let told = turned_away(cluster, id).await;
-        if told.contains("catches up before it votes") {
+        if told.contains("must catch up before it can vote") {
             return;
         }
-        assert!(started.elapsed() < PATIENCE, "{told}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{told}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -37,16 +39,16 @@ fn applied(cluster: &Cluster, id: ReplicaId) -> LogIndex {
     cluster.replica(id).state().read(|state| state.applied().index)
 }
 
-/// The first of three leads and has a long tail that nobody else has. The fourth asked it, and votes when it has as much.
-/// Then the first is gone, and its tail with it: this far the fourth must come.
+/// Sets up a replica 4 that cannot vote for a long time. Leader 1 has `tail` uncommitted entries when replica 4 queries
+/// it, and then stops. Returns the log index that replica 4 must reach before it may vote.
 async fn one_that_votes_late(tail: usize) -> (Cluster, LogIndex) {
     let mut cluster = Cluster::prepare(4);
     for config in cluster.configs.values_mut() {
         config.initial_members.retain(|id, _| *id <= 3);
     }
-    // It goes on leading without the others for longer than any of this takes.
+    // Replica 1 must stay the leader without a quorum for the whole setup.
     let patient = &mut cluster.configs.get_mut(&1).unwrap().timing;
-    (patient.election_max, patient.propose) = (PATIENCE, Duration::from_secs(2));
+    (patient.election_max, patient.propose) = (WAIT_TIMEOUT, Duration::from_secs(2));
     for id in 1..=3 {
         cluster.start_one(id).await;
     }
@@ -70,11 +72,10 @@ async fn one_that_votes_late(tail: usize) -> (Cluster, LogIndex) {
     (cluster, upto)
 }
 
-/// Found by the simulation (seed 244): it was made a voter as soon as its log was long enough, and was then the one that a
-/// majority lacked when the leader was gone that had the rest for it.
+/// A replica that is promoted before it may vote could leave the cluster without a majority after the leader fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_becomes_a_voter_only_when_it_may_vote() {
-    // A leader adds five entries a second by itself.
+    // The tail must be long, because a leader appends five entries per second on its own.
     let tail = 400;
     let (mut cluster, upto) = one_that_votes_late(tail).await;
     let leader = cluster.leader_among(&[2, 3]).await;
@@ -88,11 +89,11 @@ async fn a_replica_becomes_a_voter_only_when_it_may_vote() {
             Ok(_) if promotes => panic!("a voter that does not vote, at {} of {upto}", applied(&cluster, 4)),
             Ok(_) => change = MemberChange::Promote { id: 4 },
             Err(error) if error.to_string().contains("cannot vote yet") => break,
-            // It is added, or catches up.
+            // The replica is still being added or catching up.
             Err(MemberError::Refused(refusal)) => assert_eq!(refusal.kind, RefusalKind::NotYet, "{refusal}"),
             Err(MemberError::Propose(_)) => {}
         }
-        assert!(started.elapsed() < PATIENCE, "{change:?}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{change:?}");
     }
     eventually("it has all that there is", || applied(&cluster, 4) >= cluster.status(leader).committed).await;
     assert!(applied(&cluster, 4) < upto, "but not what the first had");
@@ -100,20 +101,20 @@ async fn a_replica_becomes_a_voter_only_when_it_may_vote() {
     join_all((0..tail).map(|_| asked.propose(command(), None))).await;
     cluster.join(leader, 4).await;
     assert!(applied(&cluster, 4) >= upto);
-    // Of four voters three are left, which need its vote.
+    // Three of the four voters remain, so the new voter is needed for a quorum.
     cluster.start_one(1).await;
     cluster.leader_among(&[1, 2, 3, 4]).await;
     cluster.stop(leader).await;
     cluster.commit(4).await;
 }
 
-/// The mark that it does not vote yet once stood for the question what it had confirmed.
+/// The persisted catch-up status must not skip the check of which entries the replica has acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_of_its_own_disk_is_refused_also_if_it_was_catching_up_then() {
     let mut cluster = Cluster::founded(3, 4).await;
     let leader = cluster.leader().await;
     let (data, image) = (cluster.configs[&4].data_dir.clone(), cluster.dir.path().join("image"));
-    // Nobody has added it: it has nothing yet.
+    // Replica 4 has not been added yet, so its log is empty.
     cluster.start_one(4).await;
     catches_up(&cluster, 4).await;
     cluster.stop(4).await;

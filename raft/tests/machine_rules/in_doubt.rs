@@ -1,4 +1,5 @@
-//! From level 4 on an HTLC in doubt after a restoration holds up its own set only: LND may list one and never offer it again.
+//! From level 4 on, an HTLC that is in doubt after a restore blocks only its own set, because LND may list an HTLC and
+//! never replay it.
 
 use crate::support::*;
 use mux_raft::machine::ObstacleCause;
@@ -7,7 +8,7 @@ use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 use mux_raft::machine::restoring::DifferenceKind;
 
-/// Restored from its own backup, half an hour later, with HTLC 1 of invoice 1 in doubt for ever.
+/// Returns a state that was restored half an hour after its backup, with HTLC 1 of invoice 1 in doubt indefinitely.
 fn with_doubt(mut before: impl FnMut(&mut World)) -> World {
     let mut world = World::auto(2);
     world.run(Command::raise_feature_level());
@@ -42,13 +43,13 @@ fn what_lnd_never_offers_again_holds_up_its_own_set_only() {
     assert_eq!(world.verdict(2, 1), Some(Verdict::Fail(FailReason::MppTimeout)));
     world.pass(120_000);
     assert_eq!((world.verdict(1, 1), world.verdict(2, 2)), (None, None), "its own set waits");
-    // At the latest when it has expired LND says how it ended.
+    // LND reports the HTLC's resolution at its expiry at the latest.
     world.end(1, 1, FinalOutcome::Failed);
     world.pass(70_000);
     assert_eq!(world.verdict(2, 2), Some(Verdict::Fail(FailReason::MppTimeout)));
 }
 
-/// The lost cluster had decided the whole set, and neither LND had its answer yet.
+/// The lost cluster had decided the whole set, but neither LND had received its response yet.
 #[test]
 fn a_set_from_before_the_backup_waits_for_parts_at_nodes_that_were_not_heard() {
     let mut world = World::auto(2);
@@ -86,7 +87,7 @@ fn what_went_on_chain_while_its_set_was_in_doubt_fails_with_that_doubt() {
     assert!(world.state.is_reconciling());
 }
 
-/// The lost cluster had settled it, and LND's peer had not signed yet: the channel still listed it.
+/// The lost cluster had settled the HTLC, but LND's peer had not signed yet, so the channel still listed it.
 #[test]
 fn an_htlc_that_lnd_settled_after_it_was_offered_again_proves_the_decision() {
     let mut world = with_doubt(|world| world.hold(2, part(1, 1, 300, 1000)));
@@ -97,7 +98,7 @@ fn an_htlc_that_lnd_settled_after_it_was_offered_again_proves_the_decision() {
     assert_eq!(world.verdict(2, 1), Some(Verdict::Settle), "its preimage is out");
     assert_eq!(world.state.restored().unwrap().differences[0].kind, DifferenceKind::SettledSince);
     assert!(world.alarms.is_empty());
-    // What began after the backup is no business of the lost cluster's.
+    // The lost cluster cannot have decided a set that began after the restore.
     world.hold(1, part(2, 2, 400, 1000));
     world.hold(2, part(2, 2, 300, 1000));
     world.end(1, 2, FinalOutcome::Settled);

@@ -1,4 +1,4 @@
-//! Open invoices that nobody has tried to pay are not in memory, and nobody notices.
+//! Open invoices without a payment attempt are kept in the archive instead of in memory, with no visible difference.
 
 use crate::support::*;
 use mux_raft::archive::Archive as _;
@@ -13,7 +13,7 @@ fn at_level(level: u16) -> World {
     world
 }
 
-/// Invoices 1 to `count`, open.
+/// Returns a state with the open invoices 1 to `count`.
 fn with_open(level: u16, count: u8) -> World {
     let mut world = at_level(level);
     for invoice in 1..=count {
@@ -109,7 +109,7 @@ fn what_is_open_when_the_level_rises_goes_to_rest_but_for_what_is_being_paid() {
     world.run(Command::Tick);
     assert_eq!(world.state.resting_count(), 149);
     assert!(is_in_memory(&world, 7));
-    // Back in memory once, it stays there.
+    // An invoice that was loaded from the archive stays in memory.
     assert_eq!(details(world.judge(1, part(8, 2, 1000, 5000))), DetailsCause::WrongTotal);
     world.run(Command::Tick);
     assert!(is_in_memory(&world, 8));

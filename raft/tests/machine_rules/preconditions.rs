@@ -1,4 +1,4 @@
-//! When the decision to settle is taken, and when a set fails instead.
+//! The settlement preconditions: when the cluster decides to settle, and when a set fails instead.
 
 use crate::support::*;
 use mux_raft::machine::ObstacleCause;

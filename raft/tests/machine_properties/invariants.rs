@@ -1,18 +1,18 @@
-//! What must hold after every entry, whatever the history.
+//! The invariants that must hold after every entry of any history.
 
 #![allow(unreachable_pub, clippy::unwrap_used)]
 
-use super::seen::Seen;
+use super::state_view::StateView;
 use mux_raft::archive::InvoiceOrder;
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
 use std::collections::BTreeMap;
 
-/// Every answer that ever went out, longer than the state remembers it.
+/// Checks the invariants. Remembers every decision, even after the state has pruned it.
 #[derive(Default)]
-pub struct Witness {
+pub struct InvariantChecker {
     verdicts: BTreeMap<CircuitKey, Verdict>,
-    /// All that were known after the entry before.
+    /// All HTLCs that were known after the previous entry.
     htlcs: BTreeMap<CircuitKey, Htlc>,
     events: Vec<Event>,
     pub decisions: u64,
@@ -21,9 +21,9 @@ pub struct Witness {
     pub attempts: u64,
 }
 
-impl Witness {
+impl InvariantChecker {
     /// Compares the state before an entry with the state after it.
-    pub fn check(&mut self, before: &Seen, after: &Seen) {
+    pub fn check(&mut self, before: &StateView, after: &StateView) {
         self.events_have_no_gap(after);
         assert!(after.time_ms() >= before.time_ms(), "time runs back");
         numbers_have_no_gap(after);
@@ -53,12 +53,12 @@ impl Witness {
         self.partial = counts.get(&InvoiceState::Partial).copied().unwrap_or(0);
     }
 
-    fn verdicts_never_change(&mut self, after: &Seen, all: &BTreeMap<CircuitKey, Htlc>) {
+    fn verdicts_never_change(&mut self, after: &StateView, all: &BTreeMap<CircuitKey, Htlc>) {
         for htlc in self.htlcs.values() {
             let now = all.get(&htlc.key);
             match htlc.verdict {
-                // Of a session that is over, an end may come with the verdict and be forgotten with it; so may the verdict itself
-                // when many blocks come at once.
+                // An undecided HTLC may be failed and pruned within one entry: if its session has ended and the entry
+                // has its final resolution, or if many blocks arrive at once.
                 None => {
                     let is_over = !in_present_session(after, htlc) || is_long_expired(after, htlc);
                     assert!(now.is_some() || is_over, "{} is lost", htlc.key);
@@ -78,7 +78,7 @@ impl Witness {
         }
     }
 
-    fn events_have_no_gap(&mut self, after: &Seen) {
+    fn events_have_no_gap(&mut self, after: &StateView) {
         let news = after.events_after(self.events.len() as u64);
         self.events.extend(news);
         assert_eq!(self.events.len() as u64, after.event_sequence());
@@ -87,17 +87,17 @@ impl Witness {
     }
 }
 
-/// Six blocks after its expiry nobody needs the verdict of a failed HTLC.
-fn is_long_expired(state: &Seen, htlc: &Htlc) -> bool {
+/// Returns whether the HTLC expired more than six blocks ago, after which a decision to fail it may be pruned.
+fn is_long_expired(state: &StateView, htlc: &Htlc) -> bool {
     reached(state, &htlc.key.node).is_some_and(|height| height > htlc.incoming_expiry + 6)
 }
 
-fn in_present_session(state: &Seen, htlc: &Htlc) -> bool {
+fn in_present_session(state: &StateView, htlc: &Htlc) -> bool {
     let front = state.front_node(&htlc.key.node);
     front.and_then(|front| front.session.as_ref()).is_some_and(|session| session.id == htlc.session)
 }
 
-fn numbers_have_no_gap(state: &Seen) {
+fn numbers_have_no_gap(state: &StateView) {
     let counted = |order, number: fn(&Invoice) -> u64| {
         let numbers: Vec<u64> = state.invoices(order).iter().map(number).collect();
         assert_eq!(numbers, (1..=numbers.len() as u64).collect::<Vec<_>>(), "{order:?}");
@@ -107,7 +107,7 @@ fn numbers_have_no_gap(state: &Seen) {
     counted(InvoiceOrder::Settled, |invoice| invoice.settle_index);
 }
 
-fn no_set_outlives_its_deadline(state: &Seen, all: &BTreeMap<CircuitKey, Htlc>) {
+fn no_set_outlives_its_deadline(state: &StateView, all: &BTreeMap<CircuitKey, Htlc>) {
     for htlc in all.values().filter(|htlc| htlc.verdict.is_none()) {
         let height = reached(state, &htlc.key.node);
         let deadline = htlc.settle_deadline(state.settings().margin_blocks);
@@ -118,8 +118,8 @@ fn no_set_outlives_its_deadline(state: &Seen, all: &BTreeMap<CircuitKey, Htlc>) 
     }
 }
 
-/// The height that a node's HTLCs have certainly reached.
-fn reached(state: &Seen, node: &NodePubkey) -> Option<BlockHeight> {
+/// Returns a lower bound for the block height that applies to a node's HTLCs.
+fn reached(state: &StateView, node: &NodePubkey) -> Option<BlockHeight> {
     if state.feature_level() < 4 {
         return state.height_for(node);
     }
@@ -127,8 +127,8 @@ fn reached(state: &Seen, node: &NodePubkey) -> Option<BlockHeight> {
     plausible(state).min().max(own())
 }
 
-/// What nodes say whose word is fresh and plausible.
-fn plausible(state: &Seen) -> impl Iterator<Item = BlockHeight> {
+/// Returns the heights of the nodes whose reports are fresh and not flagged.
+fn plausible(state: &StateView) -> impl Iterator<Item = BlockHeight> {
     let fresh = |tip: &Tip| tip.synced && state.time_ms() - tip.confirmed_at_ms <= HEIGHT_FRESH_MS;
     let nodes = state.front_nodes().filter(|front| !front.height_flagged);
     nodes.filter_map(|front| front.tip).filter(fresh).map(|tip| tip.height)
@@ -153,7 +153,7 @@ fn states_only_move_forward(before: Option<&Invoice>, now: &Invoice) {
     assert!(now.set.is_some() || !matches!(now.state, Accepted | Settling | Settled | Partial));
 }
 
-fn amounts_add_up(state: &Seen, invoice: &Invoice) {
+fn amounts_add_up(state: &StateView, invoice: &Invoice) {
     let Some(set) = &invoice.set else { return };
     let asked = u128::from(invoice.terms.amount_msat.0);
     let total = u128::from(set.total_msat.0);
@@ -166,7 +166,7 @@ fn amounts_add_up(state: &Seen, invoice: &Invoice) {
     assert_eq!(complete, invoice.state != InvoiceState::Open, "complete means accepted or decided");
 }
 
-/// Either every HTLC of a set is settled or none is, and no HTLC beyond the winning set.
+/// Checks that either all or none of a set's HTLCs are settled, and that no HTLC outside the decided set is.
 fn one_verdict_per_set(all: &BTreeMap<CircuitKey, Htlc>, invoice: &Invoice) {
     let decided = invoice.state.is_decided();
     let parts = invoice.set.as_ref().map(|set| &set.parts);
@@ -180,7 +180,7 @@ fn one_verdict_per_set(all: &BTreeMap<CircuitKey, Htlc>, invoice: &Invoice) {
     }
 }
 
-fn ends_are_honest(state: &Seen, invoice: &Invoice) {
+fn ends_are_honest(state: &StateView, invoice: &Invoice) {
     let Some(set) = invoice.set.as_ref().filter(|_| invoice.state.is_decided()) else { return };
     let is_settled = |end| matches!(end, FinalState::Settled | FinalState::OperatorSettled);
     let parts: Vec<_> = set.parts.iter().map(|key| state.htlc(key).expect("known")).collect();
@@ -197,8 +197,8 @@ fn ends_are_honest(state: &Seen, invoice: &Invoice) {
     assert_eq!(invoice.state, expected);
 }
 
-/// Told from the records alone, not by the machine's own gate.
-fn decided_only_through_an_open_gate(before: &Seen, after: &Seen, invoice: &Invoice) {
+/// Checks the settlement preconditions from the stored records, independently of the state machine's own check.
+fn decided_only_through_an_open_gate(before: &StateView, after: &StateView, invoice: &Invoice) {
     let former = before.invoice(&invoice.hash).map(|invoice| invoice.state);
     assert!(former.is_none_or(|state| matches!(state, InvoiceState::Open | InvoiceState::Accepted)));
     if after.feature_level() >= 7 && invoice.terms.kind == InvoiceKind::Hold {

@@ -1,15 +1,16 @@
-//! Replicas whose names are wanted join by themselves, and never go on with what a removed one has left.
+//! Desired members join automatically, and never reuse the data of a removed replica.
 
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices;
-use crate::seats::comes_back;
+use crate::member_slots::comes_back;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::level;
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, RefusalKind};
 use mux_raft::types::ReplicaId;
 use std::time::{Duration, Instant};
 
-/// Three replicas run. A fourth is prepared, and named in its own configuration, as a deployment tool does.
+/// Starts three replicas and prepares a fourth that is listed only in its own configuration, as a deployment tool
+/// would.
 async fn start() -> Cluster {
     let mut cluster = Cluster::prepare(4);
     for (id, config) in &mut cluster.configs {
@@ -38,14 +39,14 @@ fn want(seats: &[ReplicaId]) -> MemberChange {
     MemberChange::Want { names, force: false }
 }
 
-/// Asks this one, again while it is too early: another change may still be at its end.
+/// Requests a membership change through replica `asked`, and retries while a previous change is still completing.
 pub(crate) async fn change(cluster: &Cluster, asked: ReplicaId, change: MemberChange) -> MemberChanged {
     let started = Instant::now();
     loop {
         match cluster.replica(asked).change_members(change.clone()).await {
             Ok(changed) => return changed,
             Err(MemberError::Refused(refusal))
-                if refusal.kind == RefusalKind::NotYet && started.elapsed() < PATIENCE =>
+                if refusal.kind == RefusalKind::NotYet && started.elapsed() < WAIT_TIMEOUT =>
             {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -54,13 +55,13 @@ pub(crate) async fn change(cluster: &Cluster, asked: ReplicaId, change: MemberCh
     }
 }
 
-/// Who votes, as this one knows.
+/// Returns the voters as replica `asked` sees them.
 fn voters(cluster: &Cluster, asked: ReplicaId) -> Vec<ReplicaId> {
     let members = cluster.status(asked).members;
     members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id).collect()
 }
 
-/// Starts whoever asks for it again, until something has come about.
+/// Restarts every replica that requests a restart, until a condition holds.
 async fn supervise(cluster: &mut Cluster, what: &str, come_about: impl Fn(&Cluster) -> bool) {
     let started = Instant::now();
     while !come_about(cluster) {
@@ -69,7 +70,7 @@ async fn supervise(cluster: &mut Cluster, what: &str, come_about: impl Fn(&Clust
             cluster.stop(seat).await;
             cluster.start_one(seat).await;
         }
-        assert!(started.elapsed() < PATIENCE * 2, "never: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT * 2, "never: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -77,7 +78,7 @@ async fn supervise(cluster: &mut Cluster, what: &str, come_about: impl Fn(&Clust
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_wanted_joins_whoever_leads() {
     let mut cluster = start().await;
-    // A leader whom no configuration names by its id.
+    // Elect a leader whose id is not in any configuration.
     let leader = comes_back(&mut cluster, 2).await;
     while !cluster.status(2).leads {
         let _ = cluster.replica(1).transfer_leader(Some(leader)).await;
@@ -99,7 +100,7 @@ async fn what_a_removed_replica_has_left_is_set_aside_when_its_name_is_wanted_ag
     change(&cluster, 1, MemberChange::Remove { id: 4, force: false }).await;
     eventually("it notices", || cluster.status(4).removed.is_some()).await;
     cluster.stop(4).await;
-    // Started too early, it waits for nothing: it was removed.
+    // Restarted before it is a desired member again, the replica reports its removal instead of waiting.
     cluster.start_one(4).await;
     eventually("it notices again", || cluster.status(4).removed.is_some()).await;
     assert!(!cluster.replica(4).starts_anew(), "nobody wants it");
@@ -126,7 +127,7 @@ async fn before_all_know_names_an_upgrade_with_the_same_replicas_is_not_held_up(
     cluster.start_all().await;
     cluster.leader().await;
     let changed = change(&cluster, 1, want(&[1, 2, 3])).await;
-    assert!(changed.warnings.concat().contains("notes no names"), "{changed:?}");
+    assert!(changed.warnings.concat().contains("cannot record desired members"), "{changed:?}");
     let refused = cluster.replica(2).change_members(want(&[1, 2, 3, 4])).await.unwrap_err().to_string();
     assert!(refused.contains("upgrade them first"), "{refused}");
     assert!(cluster.replica(1).state().read(|state| state.wanted().is_empty()));

@@ -1,4 +1,4 @@
-//! A state and its archive as a reader sees them together: what is finished may be in either.
+//! A combined view of a state and its archive, because a finished invoice may be in either.
 
 #![allow(unreachable_pub, clippy::unwrap_used)]
 
@@ -11,23 +11,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// As of one entry: the tip of the state bounds what is seen of the archive, which goes on.
+/// A state with its archive. The shared archive keeps growing, but only the records up to the state's archive tip are
+/// visible.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct StateView {
     pub state: State,
     pub archive: Arc<MemoryArchive>,
 }
 
-impl Deref for Seen {
+impl Deref for StateView {
     type Target = State;
 
-    /// For what does not depend on where a record is; the readers below shadow the others.
+    /// Exposes the queries that do not involve the archive. The methods below shadow those that do.
     fn deref(&self) -> &State {
         &self.state
     }
 }
 
-impl Seen {
+impl StateView {
     pub fn invoice(&self, hash: &PaymentHash) -> Option<Invoice> {
         let archived = || self.archive.invoice(self.state.archive_tip(), hash).unwrap();
         let known = self.state.invoice(hash).cloned();
@@ -50,7 +51,7 @@ impl Seen {
         self.archive.invoices(self.state.archive_tip(), order, 1..=u64::MAX, false, usize::MAX).unwrap()
     }
 
-    /// By one of their numbers, in that order.
+    /// Returns all invoices that have the index named by `order`, sorted by that index.
     pub fn invoices(&self, order: InvoiceOrder) -> Vec<Invoice> {
         let (known, number): (Vec<&Invoice>, fn(&Invoice) -> u64) = match order {
             InvoiceOrder::Added => (self.state.invoices_after(0).collect(), |invoice| invoice.add_index),
@@ -69,7 +70,7 @@ impl Seen {
         invoices
     }
 
-    /// All that are known, by key.
+    /// Returns all known HTLCs by circuit key.
     pub fn htlcs(&self) -> BTreeMap<CircuitKey, Htlc> {
         let fronts = self.state.front_nodes().map(|front| front.node);
         let known = fronts.flat_map(|node| self.state.htlcs_of(&node).cloned().collect::<Vec<_>>());
@@ -81,7 +82,7 @@ impl Seen {
         htlcs
     }
 
-    /// After a sequence number.
+    /// Returns the events after a sequence number.
     pub fn events_after(&self, sequence: u64) -> Vec<Event> {
         let mut events = self.archive.events_after(self.state.archive_tip(), sequence, usize::MAX).unwrap();
         events.extend(self.state.events_after(sequence).cloned());

@@ -1,4 +1,4 @@
-//! What random histories take for granted: the invoices, the settings, and what may be wrong with an HTLC.
+//! The fixed parameters of the random histories: invoices, settings, and the possible defects of an HTLC.
 
 use super::super::support::*;
 use mux_raft::machine::command::*;
@@ -25,7 +25,7 @@ pub fn kind_of(invoice: u8) -> InvoiceKind {
 
 pub fn invoice_terms(invoice: u8) -> InvoiceTerms {
     let mut terms = terms(kind_of(invoice), if invoice % 6 == 2 { 0 } else { 1000 });
-    // No block may be found for hours.
+    // Most invoices last for days, because histories can contain hours without a block.
     terms.expires_at_ms = NOW + if invoice % 6 == 5 { 30_000 } else { 864_000_000 };
     terms
 }

@@ -1,8 +1,8 @@
-//! Replicas with names come back with empty disks, by themselves, and never as who they were.
+//! A named replica rejoins automatically after it loses its disk, always under a new id.
 
-use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
+use crate::desired_members::change;
 use crate::identity::stops;
-use crate::wanted::change;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::members::MemberChange;
@@ -32,7 +32,7 @@ fn wipe(cluster: &Cluster, seat: ReplicaId) {
     std::fs::remove_dir_all(&cluster.configs[&seat].data_dir).unwrap();
 }
 
-/// Its disk is lost, and it ends when it has been given an id: which one.
+/// Wipes a replica's disk and starts it. Waits until it exits after it is assigned a new id, and returns that id.
 async fn is_given_an_id(cluster: &mut Cluster, seat: ReplicaId) -> ReplicaId {
     cluster.stop(seat).await;
     wipe(cluster, seat);
@@ -45,7 +45,7 @@ async fn is_given_an_id(cluster: &mut Cluster, seat: ReplicaId) -> ReplicaId {
     cluster.replica(seat).comes_back_as().expect(&reason)
 }
 
-/// Its disk is lost, and whoever supervises it starts it whenever it has ended: who it is then.
+/// Wipes a replica's disk and restarts it as a supervisor would, until it is a voter again. Returns its new id.
 pub(crate) async fn comes_back(cluster: &mut Cluster, seat: ReplicaId) -> ReplicaId {
     let former = cluster.status(seat).id;
     let id = is_given_an_id(cluster, seat).await;
@@ -68,7 +68,7 @@ async fn a_replica_with_a_name_comes_back_with_an_empty_disk_again_and_again() {
     let committed = cluster.commit(1).await.at.index;
     let (first, second) = (comes_back(&mut cluster, 2).await, comes_back(&mut cluster, 2).await);
     assert!(first > 1_000 && second > first, "{first}, {second}");
-    // The others need it, and it needs them.
+    // Replacing replica 3 needs the vote of the replica that has just rejoined.
     let third = comes_back(&mut cluster, 3).await;
     assert!(third > second);
     cluster.stop(1).await;
@@ -90,14 +90,14 @@ async fn a_replica_with_a_name_comes_back_with_an_empty_disk_again_and_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_is_lost_again_before_its_replica_votes_is_no_hindrance() {
     let mut cluster = start(3).await;
-    // Before it was started as who it is.
+    // The disk is lost again before the replica has restarted under its new id.
     let first = is_given_an_id(&mut cluster, 2).await;
     let second = is_given_an_id(&mut cluster, 2).await;
     assert!(second > first);
     cluster.stop(2).await;
     cluster.start_one(2).await;
     eventually("it is let in", || cluster.status(1).members.contains_key(&second)).await;
-    // And before it has caught up, unless it is quick.
+    // The disk is lost once more, usually before the replica has caught up.
     cluster.partitions.isolate(second, [1, 3]);
     let third = comes_back(&mut cluster, 2).await;
     for id in [1, 2, 3] {
@@ -126,10 +126,10 @@ async fn a_second_replica_with_the_same_name_is_refused_while_the_first_one_answ
     second.data_dir = cluster.dir.path().join("second");
     second.listen = "127.0.0.1:0".parse().unwrap();
     let second = Replica::start(second).await.unwrap();
-    let told = "two replicas have one name";
+    let told = "two replicas have the same name";
     eventually(told, || second.status().borrow().waits.as_ref().is_some_and(|waits| waits.contains(told)))
         .await;
-    // Longer than the silence after which a place is given away.
+    // Wait longer than the period without contact after which a member slot is reassigned.
     tokio::time::sleep(Duration::from_secs(8)).await;
     assert!(second.comes_back_as().is_none() && second.status().borrow().fatal.is_none());
     cluster.commit(2).await;
@@ -151,7 +151,7 @@ async fn where_a_majority_of_the_disks_is_lost_the_replicas_wait_for_a_person() 
         })
         .await;
     }
-    let ended = tokio::time::timeout(PATIENCE / 3, stops(cluster.replica(1))).await;
+    let ended = tokio::time::timeout(WAIT_TIMEOUT / 3, stops(cluster.replica(1))).await;
     assert!(ended.is_err(), "{ended:?}");
     assert!((1..=3).all(|seat| !cluster.status(seat).leads));
 }

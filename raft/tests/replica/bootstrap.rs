@@ -1,21 +1,21 @@
-//! How a cluster begins, and that it begins once: empty disks alone found nothing.
+//! A cluster is bootstrapped only once: replicas with empty disks do not bootstrap a second one on their own.
 
 use crate::cluster::{Cluster, eventually};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::members::{MemberError, RefusalKind};
-use mux_raft::replica::{Founding, FoundingOrder};
+use mux_raft::replica::{BootstrapMarker, BootstrapPolicy};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Longer than replicas wait for others that are started in the same moments.
-const A_WHILE: Duration = Duration::from_secs(5);
+/// A delay longer than replicas wait for peers that are starting at the same time.
+const BOOTSTRAP_WAIT: Duration = Duration::from_secs(5);
 
-pub(crate) fn order(seconds_left: i64) -> Founding {
+pub(crate) fn order(seconds_left: i64) -> BootstrapPolicy {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
     let valid_until_ms = u64::try_from(now).unwrap().saturating_add_signed(seconds_left * 1_000);
-    Founding::Ordered(FoundingOrder { id: [9; 16], valid_until_ms })
+    BootstrapPolicy::Ordered(BootstrapMarker { id: [9; 16], valid_until_ms })
 }
 
-fn prepare(founding: &Founding) -> Cluster {
+fn prepare(founding: &BootstrapPolicy) -> Cluster {
     let mut cluster = Cluster::prepare(3);
     for config in cluster.configs.values_mut() {
         config.founding = founding.clone();
@@ -34,8 +34,8 @@ async fn waits(cluster: &Cluster, id: u64, text: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn by_an_order_any_majority_founds_the_cluster_and_the_rest_joins_later() {
     let mut cluster = prepare(&order(3_600));
-    // The order that one has counts for those who hear of it.
-    cluster.configs.get_mut(&3).unwrap().founding = Founding::default();
+    // A replica without a bootstrap marker accepts the marker of a peer.
+    cluster.configs.get_mut(&3).unwrap().founding = BootstrapPolicy::default();
     cluster.start_one(2).await;
     waits(&cluster, 2, "replica 1 and 3 does not answer").await;
     assert!(!is_founded(&cluster), "one of three founds nothing");
@@ -46,7 +46,7 @@ async fn by_an_order_any_majority_founds_the_cluster_and_the_rest_joins_later() 
     let leader = cluster.leader().await;
     cluster.commit(1).await;
     assert_eq!(cluster.status(1).waits, None);
-    // The late one votes too: without it the other two would be no majority of three each.
+    // The late replica must vote too: after another replica stops, there is no majority without it.
     eventually("all caught up", || {
         cluster.status(leader).matched.get(&1).is_none_or(|at| *at + 2 > cluster.status(leader).committed)
     })
@@ -58,21 +58,21 @@ async fn by_an_order_any_majority_founds_the_cluster_and_the_rest_joins_later() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_an_order_the_cluster_begins_when_all_first_members_are_there() {
-    let mut cluster = prepare(&Founding::WhenAllAnswer);
+    let mut cluster = prepare(&BootstrapPolicy::WhenAllAnswer);
     cluster.start_one(1).await;
     cluster.start_one(2).await;
     waits(&cluster, 1, "replica 3 does not answer").await;
-    tokio::time::sleep(A_WHILE).await;
+    tokio::time::sleep(BOOTSTRAP_WAIT).await;
     assert!(!is_founded(&cluster));
     cluster.start_one(3).await;
     cluster.leader().await;
     cluster.commit(3).await;
 }
 
-/// They once founded a second, empty cluster, called it healthy, and lost what it acknowledged when the third came back.
+/// A second, empty cluster would look healthy, and lose its acknowledged writes when the third replica came back.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_that_lost_their_disks_do_not_found_a_second_cluster() {
-    found_no_second_cluster(Founding::WhenAllAnswer).await;
+    found_no_second_cluster(BootstrapPolicy::WhenAllAnswer).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,7 +80,7 @@ async fn nor_do_they_when_the_order_has_ended() {
     found_no_second_cluster(order(-1)).await;
 }
 
-async fn found_no_second_cluster(founding: Founding) {
+async fn found_no_second_cluster(founding: BootstrapPolicy) {
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
     let committed = cluster.commit(3).await.at.index;
@@ -91,9 +91,9 @@ async fn found_no_second_cluster(founding: Founding) {
         cluster.start_one(id).await;
     }
     waits(&cluster, 1, "muxcli cluster found").await;
-    tokio::time::sleep(A_WHILE).await;
+    tokio::time::sleep(BOOTSTRAP_WAIT).await;
     assert!(!is_founded(&cluster));
-    // The third remembers, also against an operator who is wrong about it.
+    // The third replica still has its data, so even an operator's bootstrap request is refused.
     cluster.start_one(3).await;
     assert!(cluster.replica(1).found().await.is_err());
     assert!([1, 2].iter().all(|id| cluster.status(*id).members.is_empty()));
@@ -104,8 +104,8 @@ async fn found_no_second_cluster(founding: Founding) {
 async fn after_the_order_an_operator_founds_the_cluster() {
     let mut cluster = prepare(&order(-1));
     cluster.start_all().await;
-    waits(&cluster, 3, "the founding order has ended").await;
-    tokio::time::sleep(A_WHILE).await;
+    waits(&cluster, 3, "the bootstrap marker has expired").await;
+    tokio::time::sleep(BOOTSTRAP_WAIT).await;
     assert!(!is_founded(&cluster), "all may have lost their disks");
     cluster.stop(1).await;
     cluster.replica(2).found().await.unwrap();
@@ -124,7 +124,7 @@ async fn replicas_that_name_different_first_members_found_nothing() {
     cluster.configs.get_mut(&2).unwrap().initial_members.remove(&3);
     cluster.start_one(1).await;
     cluster.start_one(2).await;
-    waits(&cluster, 1, "replica 2 names other first members").await;
-    waits(&cluster, 2, "replica 1 names other first members").await;
+    waits(&cluster, 1, "replica 2 lists different initial members").await;
+    waits(&cluster, 2, "replica 1 lists different initial members").await;
     assert!(!is_founded(&cluster));
 }
