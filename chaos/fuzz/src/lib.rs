@@ -1,0 +1,52 @@
+//! Fuzz targets for the parsers that read untrusted input.
+//!
+//! Each module has `run`, which panics if the parser misbehaves, and `seeds`, which returns valid inputs to start from. The tests
+//! run seeded mutations of these; `.ci/run fuzz` runs libFuzzer.
+
+pub mod backup;
+pub mod macaroon;
+pub mod onion;
+pub mod rest;
+
+/// A fuzz target.
+pub struct Target {
+    /// The name of its libFuzzer program.
+    pub name: &'static str,
+    /// Processes one input.
+    pub run: fn(&[u8]),
+    /// Returns valid inputs.
+    pub seeds: fn() -> Vec<Vec<u8>>,
+}
+
+/// All fuzz targets.
+pub const TARGETS: [Target; 4] = [
+    Target { name: "backup", run: backup::run, seeds: backup::seeds },
+    Target { name: "macaroon", run: macaroon::run, seeds: macaroon::seeds },
+    Target { name: "onion", run: onion::run, seeds: onion::seeds },
+    Target { name: "rest", run: rest::run, seeds: rest::seeds },
+];
+
+#[cfg(test)]
+mod tests {
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+    #[test]
+    fn no_mutation_of_a_seed_breaks_a_parser() {
+        let mut rng = StdRng::seed_from_u64(1);
+        for target in &super::TARGETS {
+            for seed in (target.seeds)() {
+                for _ in 0..100 {
+                    let mut input = seed.clone();
+                    let at = rng.random_range(0..input.len());
+                    match rng.random_range(0..3) {
+                        0 => input.truncate(at),
+                        1 => input.insert(at, rng.random()),
+                        _ => input[at] = rng.random(),
+                    }
+                    let result = std::panic::catch_unwind(|| (target.run)(&input));
+                    assert!(result.is_ok(), "{}: {input:02x?}", target.name);
+                }
+            }
+        }
+    }
+}
