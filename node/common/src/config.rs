@@ -10,7 +10,7 @@ mod toml_format;
 
 pub use alias::{ALIAS_LEN_MAX, wrong_alias};
 pub use example::{example_of, in_full};
-pub use files::{CertificateChain, Files, TILDE_REMEDY, is_in_tilde, wrong_issuer};
+pub use files::{CertificateChain, FileChecker, TILDE_REMEDY, is_in_tilde, wrong_issuer};
 pub use layers::{Layers, Origin, misnamed};
 pub use problem::{ConfigError, Problem, is_below, placed};
 pub use reader::Reader;

@@ -1,44 +1,26 @@
 //! The log output: its configuration, filter and format.
 
+mod filter;
+mod moved;
 mod repeats;
 
-use repeats::Repeats;
+pub use filter::{check_filter, filter_of_environment, filter_warning};
+
+use repeats::RepeatFilter;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tracing_subscriber::filter::{FilterExt as _, LevelFilter, dynamic_filter_fn};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, Layer, Registry};
+use tracing_subscriber::{Layer, Registry};
 
-/// These show traffic, macaroons included, frame by frame: what they print of it is not ours to promise.
-const NEVER_BELOW_INFO: [&str; 4] = ["h2=info", "hyper=info", "hyper_util=info", "tonic=info"];
-
-/// Whose lines hold the alarms.
-const OWN: [&str; 2] = ["muxd", "mux_raft"];
-
-/// What else writes lines in this process.
-const OTHERS: [&str; 12] = [
-    "openraft",
-    "h2",
-    "hyper",
-    "hyper_util",
-    "tonic",
-    "tower",
-    "axum",
-    "rustls",
-    "tokio",
-    "sled",
-    "opentelemetry",
-    "opentelemetry_sdk",
-];
-
-/// `[log]`
+/// The `[log]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
-    /// Text for people or JSON for machines.
+    /// The format of each line.
     pub format: LogFormat,
-    /// `tracing` filter.
+    /// A `tracing` filter, such as `info,openraft=warn`.
     pub filter: String,
 }
 
@@ -48,33 +30,32 @@ impl Default for Log {
     }
 }
 
-/// Form of the log lines.
+/// The format of the log output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Set once the replica ends in order.
+/// Set when a graceful shutdown begins.
 static ENDING: AtomicBool = AtomicBool::new(false);
 
-/// From now on openraft says nothing: it calls its own orderly end an error, line by line. What goes wrong then is told
-/// by whoever ends it.
+/// Mutes openraft, which logs its own graceful shutdown as a series of errors. The caller logs real shutdown failures.
 pub fn ending() {
     ENDING.store(true, Ordering::Relaxed);
 }
 
-fn is_told(target: &str, ending: bool) -> bool {
+fn is_logged(target: &str, ending: bool) -> bool {
     !(ending && target.starts_with("openraft"))
 }
 
-/// Starts writing the log of a process that tells a collector nothing.
+/// Starts the log output of a process that exports no spans.
 ///
 /// # Errors
-/// A text: the filter is wrong, or logs are written already.
+/// The filter is invalid, or a subscriber is already installed.
 pub fn init_lines(log: &Log) -> Result<(), String> {
     let started = tracing_subscriber::registry().with(lines(log)?).try_init();
     started.map_err(|error| error.to_string())
@@ -86,9 +67,12 @@ pub fn init_lines(log: &Log) -> Result<(), String> {
 /// The filter is invalid.
 pub fn lines(log: &Log) -> Result<Box<dyn Layer<Registry> + Send + Sync>, String> {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    let told = dynamic_filter_fn(|metadata, _| is_told(metadata.target(), ENDING.load(Ordering::Relaxed)));
-    // It leaves levels to the other one; without this all of them would be looked at.
-    let filter = filter(log)?.and(told.with_max_level_hint(LevelFilter::TRACE)).and(Repeats::default());
+    let muting =
+        dynamic_filter_fn(|metadata, _| is_logged(metadata.target(), ENDING.load(Ordering::Relaxed)));
+    // Without a level hint, the dynamic filter would enable every level.
+    let text = filter_of_environment().unwrap_or_else(|| log.filter.clone());
+    let filter = filter::build(&text).map_err(|error| format!("log.filter {text:?}: {error}"))?;
+    let filter = filter.and(muting.with_max_level_hint(LevelFilter::TRACE)).and(RepeatFilter::default());
     Ok(match log.format {
         LogFormat::Text => {
             use std::io::IsTerminal as _;
@@ -100,106 +84,11 @@ pub fn lines(log: &Log) -> Result<Box<dyn Layer<Registry> + Send + Sync>, String
     })
 }
 
-fn filter(log: &Log) -> Result<EnvFilter, String> {
-    let text = filter_of_environment().unwrap_or_else(|| log.filter.clone());
-    check_filter(&text).map_err(|error| format!("log.filter {text:?}: {error}"))?;
-    let Understood { text, .. } = understood(&text);
-    let filter = EnvFilter::try_new(&text).map_err(|error| format!("log.filter {text:?}: {error}"))?;
-    NEVER_BELOW_INFO.iter().try_fold(filter, |filter, text| {
-        let directive = text.parse().map_err(|error| format!("log.filter {text:?}: {error}"))?;
-        Ok(filter.add_directive(directive))
-    })
-}
-
-/// What `RUST_LOG` says, which wins over `log.filter`.
-pub fn filter_of_environment() -> Option<String> {
-    std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty())
-}
-
-/// Whether log lines can be chosen by this.
-///
-/// # Errors
-/// What is wrong with it.
-pub fn check_filter(text: &str) -> Result<(), String> {
-    EnvFilter::try_new(text).map(drop).map_err(|error| error.to_string())
-}
-
-/// What in a filter is ignored because it can only be a typing error.
-pub fn doubt_of_filter(text: &str) -> Option<String> {
-    let Understood { strangers, goes_on, .. } = understood(text);
-    let (is, what) = match strangers.as_slice() {
-        [] => return None,
-        [_] => ("is neither a level nor a module", "it is ignored"),
-        _ => ("are neither levels nor modules", "they are ignored"),
-    };
-    let names: Vec<String> = strangers.iter().map(|stranger| format!("{stranger:?}")).collect();
-    let goes_on = if goes_on { ", and the log goes on at info" } else { "" };
-    Some(format!("{} {is}: {what}{goes_on}", names.join(" and ")))
-}
-
-/// A filter as it is applied.
-struct Understood<'a> {
-    text: String,
-    /// Words that are neither levels nor modules. Taken at its word, the filter would ask for lines of modules of that name and no
-    /// others.
-    strangers: Vec<&'a str>,
-    /// Nothing else says which lines are wanted of this program.
-    goes_on: bool,
-}
-
-/// Only who says so gets no alarms (`off`): neither a typing error nor a filter for other modules keeps them away.
-fn understood(text: &str) -> Understood<'_> {
-    let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
-    let target = |part: &str| part.split(['=', '[']).next().unwrap_or_default().to_owned();
-    // A module is chosen by the beginning of its path.
-    let is_known = |part: &str| {
-        let root = target(part).split("::").next().unwrap_or_default().to_owned();
-        OWN.iter().chain(&OTHERS).any(|module| module.starts_with(&root))
-    };
-    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let (known, strangers): (Vec<&str>, Vec<&str>) =
-        parts.partition(|part| part.contains(['=', '[']) || is_level(part) || is_known(part));
-    let is_told = |own: &&str| {
-        known.iter().any(|part| is_level(part) || (!part.contains('[') && own.starts_with(&target(part))))
-    };
-    let goes_on = !strangers.is_empty() && !OWN.iter().any(is_told);
-    let mut applied: Vec<String> = known.iter().map(|part| (*part).to_owned()).collect();
-    if goes_on {
-        applied.push("info".to_owned());
-    } else if !known.is_empty() {
-        applied.extend(OWN.iter().filter(|own| !is_told(own)).map(|own| format!("{own}=error")));
-    }
-    Understood { text: applied.join(","), strangers, goes_on }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::path::{Path, PathBuf};
 
-    #[test]
-    fn no_typing_error_silences_the_log() {
-        for (typed, applied, told) in [
-            ("info,openraft=warn", "info,openraft=warn", ""),
-            ("", "", ""),
-            ("off", "off", ""),
-            ("WARN, muxd::link=debug", "WARN,muxd::link=debug", ""),
-            ("mux=debug", "mux=debug", ""),
-            ("inof", "info", "the log goes on at info"),
-            ("inof,openraft=warn", "openraft=warn,info", "\"inof\" is neither"),
-            ("warn,loud", "warn", "\"loud\" is neither a level nor a module: it is ignored"),
-            ("openraft=debug", "openraft=debug,muxd=error,mux_raft=error", ""),
-            ("muxd::lnik=debug", "muxd::lnik=debug,muxd=error,mux_raft=error", ""),
-            ("muxd=info", "muxd=info,mux_raft=error", ""),
-        ] {
-            assert_eq!(understood(typed).text, applied, "{typed}");
-            check_filter(applied).unwrap();
-            let doubt = doubt_of_filter(typed).unwrap_or_default();
-            assert!(doubt.contains(told) && doubt.is_empty() == told.is_empty(), "{typed}: {doubt}");
-        }
-    }
-
-    /// What has another name in log lines, so that one search finds everything.
+    /// Field names to avoid, each with the name to use, so that one search finds all related lines.
     const NAMES: [(&str, &str); 8] = [
         ("hash", "payment_hash"),
         ("key", "circuit_key"),
@@ -222,7 +111,7 @@ mod tests {
         }
     }
 
-    /// The arguments of each line-writing macro in a source, up to its message.
+    /// The arguments of each logging macro in a source file.
     fn lines(source: &str) -> impl Iterator<Item = &str> {
         let macros = ["error!(", "warn!(", "info!(", "debug!(", "debug_span!(", "info_span!("];
         macros.into_iter().flat_map(move |name| {

@@ -33,7 +33,7 @@ pub fn is_in_tilde(path: &Path) -> bool {
 
 /// Checks files and collects the errors and warnings.
 #[derive(Default)]
-pub struct Files {
+pub struct FileChecker {
     /// The errors found so far.
     pub problems: Vec<Problem>,
     /// The warnings found so far.
@@ -43,7 +43,7 @@ pub struct Files {
 /// A certificate chain, starting with the end-entity certificate.
 pub type CertificateChain = Vec<CertificateDer<'static>>;
 
-impl Files {
+impl FileChecker {
     fn problem(&mut self, key: &str, wrong: impl Into<String>, remedy: impl Into<String>) {
         self.problems.push(Problem::new(key, wrong, remedy));
     }

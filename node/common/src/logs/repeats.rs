@@ -21,7 +21,7 @@ const TARGET: &str = "openraft";
 
 /// A log filter that passes only the first lines of each openraft call site in each window.
 #[derive(Default)]
-pub(super) struct Repeats(Mutex<HashMap<Identifier, Window>>);
+pub(super) struct RepeatFilter(Mutex<HashMap<Identifier, Window>>);
 
 struct Window {
     since: Instant,
@@ -39,7 +39,7 @@ impl Window {
     }
 }
 
-impl Repeats {
+impl RepeatFilter {
     fn allows(&self, metadata: &Metadata<'_>, now: Instant) -> bool {
         if !is_counted(metadata) {
             return true;
@@ -56,7 +56,7 @@ fn is_counted(metadata: &Metadata<'_>) -> bool {
     metadata.target().starts_with(TARGET) && *metadata.level() <= Level::WARN
 }
 
-impl<S> Filter<S> for Repeats {
+impl<S> Filter<S> for RepeatFilter {
     fn enabled(&self, _: &Metadata<'_>, _: &Context<'_, S>) -> bool {
         true
     }
@@ -102,7 +102,7 @@ mod tests {
         let lines = Lines::default();
         let writer = lines.clone();
         let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone());
-        let subscriber = tracing_subscriber::registry().with(layer.with_filter(Repeats::default()));
+        let subscriber = tracing_subscriber::registry().with(layer.with_filter(RepeatFilter::default()));
         tracing::subscriber::with_default(subscriber, || {
             for heartbeat in 0..5_700 {
                 tracing::warn!(target: "openraft::core::heartbeat::worker", heartbeat, "failed to send");

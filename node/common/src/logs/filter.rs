@@ -1,0 +1,176 @@
+//! Interprets `log.filter` and `RUST_LOG` so that no typing error and no renamed module hides an alarm.
+
+use super::moved;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+
+/// Below `info`, these crates log HTTP/2 frames, which contain macaroons.
+const NEVER_BELOW_INFO: [&str; 4] = ["h2=info", "hyper=info", "hyper_util=info", "tonic=info"];
+
+/// The targets that log alarms. Targets match by prefix, so `muxd` includes every `muxd_*` crate.
+const OWN: [&str; 2] = ["muxd", "mux_raft"];
+
+/// The other crates that a filter can name.
+const OTHERS: [&str; 18] = [
+    "muxd_cli",
+    "muxd_common",
+    "muxd_front_node",
+    "muxd_lightning",
+    "muxd_proxy",
+    "muxd_replica",
+    "openraft",
+    "h2",
+    "hyper",
+    "hyper_util",
+    "tonic",
+    "tower",
+    "axum",
+    "rustls",
+    "tokio",
+    "sled",
+    "opentelemetry",
+    "opentelemetry_sdk",
+];
+
+/// Builds the effective filter from the configured one.
+pub(super) fn build(text: &str) -> Result<EnvFilter, String> {
+    check_filter(text)?;
+    let directives = Interpretation::of(text).directives;
+    let mut filter = EnvFilter::try_new(directives.join(",")).map_err(|error| error.to_string())?;
+    // A later directive replaces an earlier one with the same target, so the most specific original goes last.
+    let mut originals: Vec<&String> = directives.iter().collect();
+    originals.sort_by_key(|directive| target(directive).len());
+    let translated = originals.into_iter().flat_map(|directive| {
+        let (old, rest) = directive.split_at(target(directive).len());
+        moved::current_targets(old).into_iter().map(move |new| format!("{new}{rest}"))
+    });
+    for directive in translated.chain(NEVER_BELOW_INFO.map(str::to_owned)) {
+        filter = filter.add_directive(directive.parse().map_err(|error| format!("{error}"))?);
+    }
+    Ok(filter)
+}
+
+/// The value of `RUST_LOG`, which overrides `log.filter`.
+#[must_use]
+pub fn filter_of_environment() -> Option<String> {
+    std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty())
+}
+
+/// Checks the syntax of a filter.
+///
+/// # Errors
+/// The parser's message.
+pub fn check_filter(text: &str) -> Result<(), String> {
+    EnvFilter::try_new(text).map(drop).map_err(|error| error.to_string())
+}
+
+/// A warning about the words of a filter that are ignored as typing errors, if there are any.
+#[must_use]
+pub fn filter_warning(text: &str) -> Option<String> {
+    let Interpretation { unknown, uses_default, .. } = Interpretation::of(text);
+    let (is, what) = match unknown.as_slice() {
+        [] => return None,
+        [_] => ("is neither a level nor a module", "it is ignored"),
+        _ => ("are neither levels nor modules", "they are ignored"),
+    };
+    let names: Vec<String> = unknown.iter().map(|word| format!("{word:?}")).collect();
+    let default = if uses_default { ", and the log level is info" } else { "" };
+    Some(format!("{} {is}: {what}{default}", names.join(" and ")))
+}
+
+/// The module path at the start of a directive.
+fn target(directive: &str) -> &str {
+    directive.split(['=', '[']).next().unwrap_or_default()
+}
+
+/// A filter without its typing errors, and with the directives that keep alarms visible.
+struct Interpretation<'a> {
+    directives: Vec<String>,
+    /// Words that are neither levels nor modules. `tracing` would take them for modules and disable all other output.
+    unknown: Vec<&'a str>,
+    /// The level is `info` because a word was ignored and no other directive covers this program.
+    uses_default: bool,
+}
+
+impl<'a> Interpretation<'a> {
+    /// Only an explicit `off` disables alarms. A filter for other modules does not.
+    fn of(text: &'a str) -> Self {
+        let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
+        let is_module = |part: &str| {
+            let root = target(part).split("::").next().unwrap_or_default();
+            OWN.iter().chain(&OTHERS).any(|module| module.starts_with(root))
+        };
+        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+        let (known, unknown): (Vec<&str>, Vec<&str>) =
+            parts.partition(|part| part.contains(['=', '[']) || is_level(part) || is_module(part));
+        let is_covered = |own: &&str| {
+            known.iter().any(|part| is_level(part) || (!part.contains('[') && own.starts_with(target(part))))
+        };
+        let uses_default = !unknown.is_empty() && !OWN.iter().any(is_covered);
+        let mut directives: Vec<String> = known.iter().map(|part| (*part).to_owned()).collect();
+        if uses_default {
+            directives.push("info".to_owned());
+        } else if !known.is_empty() {
+            directives.extend(OWN.iter().filter(|own| !is_covered(own)).map(|own| format!("{own}=error")));
+        }
+        Self { directives, unknown, uses_default }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracing::Level;
+    use tracing_subscriber::layer::SubscriberExt as _;
+
+    #[test]
+    fn no_typing_error_silences_the_log() {
+        for (typed, applied, warned) in [
+            ("info,openraft=warn", "info,openraft=warn", ""),
+            ("", "", ""),
+            ("off", "off", ""),
+            ("WARN, muxd::link=debug", "WARN,muxd::link=debug", ""),
+            ("warn,muxd_replica::link", "warn,muxd_replica::link", ""),
+            ("mux=debug", "mux=debug", ""),
+            ("inof", "info", "the log level is info"),
+            ("inof,openraft=warn", "openraft=warn,info", "\"inof\" is neither"),
+            ("warn,loud", "warn", "\"loud\" is neither a level nor a module: it is ignored"),
+            ("openraft=debug", "openraft=debug,muxd=error,mux_raft=error", ""),
+            ("muxd::lnik=debug", "muxd::lnik=debug,muxd=error,mux_raft=error", ""),
+            ("muxd=info", "muxd=info,mux_raft=error", ""),
+        ] {
+            assert_eq!(Interpretation::of(typed).directives.join(","), applied, "{typed}");
+            check_filter(applied).unwrap();
+            let warning = filter_warning(typed).unwrap_or_default();
+            assert!(
+                warning.contains(warned) && warning.is_empty() == warned.is_empty(),
+                "{typed}: {warning}"
+            );
+        }
+    }
+
+    macro_rules! is_enabled {
+        ($filter:literal, $target:literal, $level:expr) => {{
+            let subscriber = tracing_subscriber::registry().with(build($filter).unwrap());
+            tracing::subscriber::with_default(subscriber, || tracing::enabled!(target: $target, $level))
+        }};
+    }
+
+    #[test]
+    fn filters_of_earlier_releases_match_the_moved_modules() {
+        assert!(is_enabled!("muxd=debug", "muxd_proxy::run", Level::DEBUG));
+        assert!(is_enabled!("warn,muxd::proxy=debug", "muxd_proxy::run", Level::DEBUG));
+        assert!(is_enabled!("warn,muxd::link::core=debug", "muxd_replica::link::core", Level::DEBUG));
+        assert!(is_enabled!("warn,muxd::l=debug", "muxd_front_node::endpoints", Level::DEBUG));
+        assert!(!is_enabled!("warn,muxd::link=debug", "muxd_replica::api", Level::INFO));
+        assert!(!is_enabled!("debug,muxd::link=warn", "muxd_replica::link::core", Level::INFO));
+        assert!(!is_enabled!("muxd::link=warn,muxd::l=debug", "muxd_replica::link", Level::INFO));
+    }
+
+    #[test]
+    fn a_filter_for_other_modules_leaves_the_alarms_of_every_crate_visible() {
+        assert!(is_enabled!("openraft=debug", "muxd_replica::link::supervisor", Level::ERROR));
+        assert!(is_enabled!("muxd::api=debug", "muxd_proxy::run", Level::ERROR));
+        assert!(!is_enabled!("off", "muxd_replica::link::supervisor", Level::ERROR));
+    }
+}
