@@ -50,7 +50,7 @@ pub use restart::RollingRestartResults;
 pub use throughput::{SaturationResults, ThroughputResults, WindowTrial};
 pub use usage::CpuShare;
 
-use crate::{child, cluster::ClusterError, story::Story};
+use crate::{child, cluster::ClusterError, progress::ProgressLog};
 use clap::Parser as _;
 use futures::FutureExt as _;
 use muxd::cli::Disguise;
@@ -112,48 +112,48 @@ async fn interruptible(command: Command, options: Options) -> Result<ExitCode, B
 }
 
 async fn measure(command: Command, options: &Options) -> Result<(), BenchError> {
-    let story = Story::begin(
+    let progress = ProgressLog::begin(
         "Benchmark: three replicas with durable writes and two simulated LND nodes, as processes.",
     );
     let mut report = Report::new(Machine::look(&setup::data_root(options)?)?, options);
     let all = command == Command::All;
     if all || command == Command::Idle {
-        report.idle = Some(Box::pin(idle::measure(options, &story)).await?);
+        report.idle = Some(Box::pin(idle::measure(options, &progress)).await?);
     }
     if all || command == Command::Latency {
-        report.latency = Some(Box::pin(latency::measure(options, &story)).await?);
+        report.latency = Some(Box::pin(latency::measure(options, &progress)).await?);
     }
     if all || command == Command::Throughput {
-        report.throughput = Some(Box::pin(throughput::measure(options, &story)).await?);
+        report.throughput = Some(Box::pin(throughput::measure(options, &progress)).await?);
     }
     if all || command == Command::Failover {
-        report.failover = Some(Box::pin(failover::measure(options, &story)).await?);
+        report.failover = Some(Box::pin(failover::measure(options, &progress)).await?);
     }
     if all || command == Command::Restart {
-        report.restarts = Some(Box::pin(restart::measure(options, &story)).await?);
+        report.restarts = Some(Box::pin(restart::measure(options, &progress)).await?);
     }
     if all || command == Command::Clients {
-        report.clients = Some(Box::pin(clients::measure(options, &story)).await?);
+        report.clients = Some(Box::pin(clients::measure(options, &progress)).await?);
     }
     if all || command == Command::Api {
-        report.api = Some(Box::pin(api::measure(options, &story)).await?);
+        report.api = Some(Box::pin(api::measure(options, &progress)).await?);
     }
     if all || command == Command::History {
-        report.history = Some(Box::pin(history::measure(options, &story)).await?);
+        report.history = Some(Box::pin(history::measure(options, &progress)).await?);
     }
     if all || command == Command::LostDisk {
-        report.lost_disk = Some(Box::pin(lost_disk::measure(options, &story)).await?);
+        report.lost_disk = Some(Box::pin(lost_disk::measure(options, &progress)).await?);
     }
     if all || command == Command::Open {
-        report.open = Some(Box::pin(open::measure(options, &story)).await?);
+        report.open = Some(Box::pin(open::measure(options, &progress)).await?);
     }
     if all || command == Command::Proxy {
-        report.proxy = Some(Box::pin(proxy::measure(options, &story)).await?);
+        report.proxy = Some(Box::pin(proxy::measure(options, &progress)).await?);
     }
-    report.print(&story);
+    report.print(&progress);
     if options.json {
         let json = serde_json::to_string(&report).map_err(std::io::Error::from)?;
-        story.print(&json);
+        progress.print(&json);
     }
     Ok(())
 }

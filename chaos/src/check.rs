@@ -10,9 +10,9 @@
 //! * `webhooks`: the deliveries that a webhook receiver got.
 //! * `availability`: whether payments succeeded when a usable route existed.
 
+pub mod availability;
 pub mod events;
 pub mod history;
 pub mod invoice;
 pub mod linear;
-pub mod ways;
 pub mod webhooks;

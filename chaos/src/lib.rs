@@ -14,4 +14,4 @@ pub mod sim;
 pub mod storage;
 
 use mux_testbed::child;
-pub use mux_testbed::{cluster, demo, ledger, lndsim, payer, receiver, story};
+pub use mux_testbed::{cluster, demo, ledger, lndsim, payer, progress, receiver};

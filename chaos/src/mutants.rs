@@ -13,7 +13,7 @@ mod report;
 pub use disk::STORAGE;
 
 use crate::provenance::Provenance;
-use crate::sim::command::Here;
+use crate::sim::command::ChildArgs;
 use clap::Parser;
 use hunt::MutantRunner;
 use mux_raft::mutant::Mutant;
@@ -53,7 +53,7 @@ pub struct MutantsArgs {
     #[arg(long)]
     list: bool,
     #[command(flatten)]
-    here: Here,
+    here: ChildArgs,
 }
 
 fn named(name: &str) -> Result<Mutant, String> {

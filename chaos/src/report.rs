@@ -84,12 +84,6 @@ fn render(bugs: &[Bug]) -> String {
     })
 }
 
-/// Returns its argument. Remove this together with its last caller, a test in `sim::command::many`.
-#[cfg(test)]
-pub(crate) fn of_simulation(json: &str) -> String {
-    json.to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

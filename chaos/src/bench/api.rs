@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     cluster::{ClusterError, Replica, ReplicaClient},
-    story::Story,
+    progress::ProgressLog,
 };
 use futures::{StreamExt as _, future::try_join_all, stream};
 use mux_proto::mux::v1::{EventKind, SubscribeEventsResponse};
@@ -68,10 +68,10 @@ pub struct ApiResults {
     pub everything_event: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<ApiResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ApiResults, BenchError> {
     let (invoices, lookups, subscribers, changes) =
         if options.quick { (100, 200, 20, 20) } else { (20_000, 100_000, options.clients, 2_000) };
-    story.say(format!(
+    progress.say(format!(
         "api: {CLIENTS} clients create {invoices} invoices of each kind and run {lookups} lookups."
     ));
     let cluster = setup::start(options, "api").await?;
@@ -95,7 +95,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<ApiResul
     let sharing: Vec<_> = connections.iter().cycle().take(CLIENTS).cloned().collect();
     let (shared, _) = drive(&sharing, lookups, look_up).await?;
     let subscribers = subscribers.min(hashes.len());
-    story.say(format!("api: {subscribers} single-invoice subscriptions, then as many to all events."));
+    progress.say(format!("api: {subscribers} single-invoice subscriptions, then as many to all events."));
     let replica = &cluster.replicas[0];
     let single_event = single(replica, &hashes[..subscribers], changes.min(subscribers)).await?;
     let everything_event = everything(replica, subscribers, if options.quick { 2 } else { 20 }).await?;

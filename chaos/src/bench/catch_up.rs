@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError, until},
-    story::Story,
+    progress::ProgressLog,
 };
 use serde::Serialize;
 use std::time::{Duration, Instant};
@@ -71,7 +71,7 @@ pub(super) async fn add(
     cluster: &mut Cluster,
     lane: (&PaymentGenerator, &mut LoadDriver),
     (window, quick): (usize, bool),
-    story: &Story,
+    progress: &ProgressLog,
 ) -> Result<(CatchUpResults, u64, u64), BenchError> {
     let id = cluster.replicas.iter().map(|replica| replica.id).max().unwrap_or(0) + 1;
     let (at, address) = Box::pin(cluster.start_another(id, &[])).await?;
@@ -80,7 +80,7 @@ pub(super) async fn add(
         .await
         .ok_or_else(|| BenchError::Missing("cannot add a replica: the cluster has no leader".into()))?;
     let client = cluster.replicas[leader].client.clone();
-    story.say(format!("history: adding replica {id} under load."));
+    progress.say(format!("history: adding replica {id} under load."));
     let adding = async { client.add_member(id, &address, LIMIT).await.map_err(ClusterError::from) };
     let ((), measured) = under_payments(lane, (window, quick), adding).await?;
     finish(cluster, at, measured).await

@@ -3,7 +3,7 @@
 use super::{BenchError, Options, quantiles::Quantiles, setup, usage::resident_bytes};
 use crate::{
     cluster::{ClusterError, Replica, ReplicaClient},
-    story::Story,
+    progress::ProgressLog,
 };
 use futures::{StreamExt as _, future::join_all, stream};
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
@@ -61,13 +61,13 @@ pub struct ClientResults {
     pub next_call: Option<String>,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<ClientResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ClientResults, BenchError> {
     let (idle, burst, silent, unread, seconds) =
         if options.quick { (40, 40, 4, 10, 1) } else { (options.clients, 1_000, 200, 1_000, 10) };
     // This process holds the client end of every connection, so raise its file descriptor limit.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(std::io::Error::from)?;
-    story.say(format!("clients: {idle} idle, {burst} in a burst and {silent} silent, on one replica."));
+    progress.say(format!("clients: {idle} idle, {burst} in a burst and {silent} silent, on one replica."));
     let cluster = setup::start(options, "clients").await?;
     let replica = &cluster.replicas[0];
     let pid = replica.process.pid();
@@ -76,7 +76,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<ClientRe
     let connected = connect(replica, idle).await?;
     let others_with = others(replica, seconds).await?;
     let resident_with = resident_bytes(pid);
-    story.say(format!("clients: {idle} idle clients are connected."));
+    progress.say(format!("clients: {idle} idle clients are connected."));
     let (burst_served, burst_error, burst_ms) = at_once(replica, burst).await?;
     let (silent_closed, silent_ms) = say_nothing(replica, silent).await?;
     let next_call = read_nothing(&connected, unread).await;

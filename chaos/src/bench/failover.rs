@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError},
-    story::Story,
+    progress::ProgressLog,
 };
 use mux_proto::lndsim::v1::{Verdict, verdict::Kind as VerdictKind};
 use serde::Serialize;
@@ -89,7 +89,10 @@ pub struct FailoverResults {
     pub unheld: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<Vec<FailoverResults>, BenchError> {
+pub(super) async fn measure(
+    options: &Options,
+    progress: &ProgressLog,
+) -> Result<Vec<FailoverResults>, BenchError> {
     let unknown = options.kind.iter().find(|name| KINDS.iter().all(|kind| kind.name() != **name));
     if let Some(unknown) = unknown {
         let names = KINDS.map(Kind::name).join(", ");
@@ -105,7 +108,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Vec<Fail
             continue;
         }
         let times = if options.quick { 1 } else { options.kills };
-        story.say(format!("failover: {}, {times} times.", kind.describe()));
+        progress.say(format!("failover: {}, {times} times.", kind.describe()));
         let (mut samples, mut unheld_us) = (Vec::new(), Vec::new());
         for number in 0..times {
             let (answered, unheld) = plot.once(kind, number).await?;

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError, until},
-    story::Story,
+    progress::ProgressLog,
 };
 use serde::Serialize;
 use std::time::{Duration, Instant};
@@ -100,7 +100,7 @@ pub struct RestartResult {
     pub resident_bytes: u64,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<HistoryResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<HistoryResults, BenchError> {
     let mut cluster = setup::start(options, "history").await?;
     setup::owners(&mut cluster).await?;
     let (invoices, seconds) = if options.quick { (500, 1) } else { (options.invoices, options.seconds) };
@@ -114,22 +114,22 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<HistoryR
         settled: 0,
         parts: 0,
     };
-    story.say(format!("history: throughput of the empty cluster, {seconds} s."));
+    progress.say(format!("history: throughput of the empty cluster, {seconds} s."));
     // Warm-up run; its result is discarded.
     bench.run(PaymentShape::Single, window, limit / 20, RATE_MAX).await?;
     let empty = bench.run(PaymentShape::Single, window, limit, RATE_MAX).await?;
-    story.say(format!("history: settling {invoices} invoices."));
+    progress.say(format!("history: settling {invoices} invoices."));
     let began = Instant::now();
-    let growth = fill(&mut bench, invoices, window, story).await?;
+    let growth = fill(&mut bench, invoices, window, progress).await?;
     let filled_s = began.elapsed().as_secs_f64();
-    story.say(format!("history: throughput after {invoices} invoices, {seconds} s."));
+    progress.say(format!("history: throughput after {invoices} invoices, {seconds} s."));
     let full = bench.run(PaymentShape::Single, window, limit, RATE_MAX).await?;
     let LoadedCluster { mint, mut driver, mut settled, mut parts, .. } = bench;
     setup::settled_everywhere(&cluster, settled).await?;
     let replicas = sizes(&cluster);
     let lane = (&mint, &mut driver);
     let (catch_up, more, more_parts) =
-        catch_up::add(&mut cluster, lane, (window, options.quick), story).await?;
+        catch_up::add(&mut cluster, lane, (window, options.quick), progress).await?;
     settled += more;
     parts += more_parts;
     setup::settled_everywhere(&cluster, settled).await?;
@@ -137,7 +137,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<HistoryR
     let mut restarts = Vec::new();
     for signal in ["SIGTERM", "SIGKILL"] {
         for at in 0..cluster.replicas.len() {
-            restarts.push(restart(&mut cluster, at, signal, story).await?);
+            restarts.push(restart(&mut cluster, at, signal, progress).await?);
         }
     }
     Ok(HistoryResults {
@@ -160,7 +160,7 @@ pub(super) async fn fill(
     bench: &mut LoadedCluster<'_>,
     invoices: usize,
     window: usize,
-    story: &Story,
+    progress: &ProgressLog,
 ) -> Result<Vec<GrowthSample>, BenchError> {
     let mut growth = Vec::new();
     let (mut done, mut told, mut since) = (0, 0, Instant::now());
@@ -187,7 +187,7 @@ pub(super) async fn fill(
                 disk_bytes: sizes.iter().map(|size| size.disk_bytes).max().unwrap_or(0),
                 payments_per_s: (done - told) as f64 / since.elapsed().as_secs_f64(),
             };
-            story.say(format!(
+            progress.say(format!(
                 "history: {done} settled; the largest replica has {} MiB in memory, {} MiB on disk.",
                 point.resident_bytes >> 20,
                 point.disk_bytes >> 20
@@ -212,7 +212,7 @@ pub(super) async fn restart(
     cluster: &mut Cluster,
     at: usize,
     signal: &'static str,
-    story: &Story,
+    progress: &ProgressLog,
 ) -> Result<RestartResult, BenchError> {
     let client = cluster.replicas[at].client.clone();
     let applied = client.status().await.map_err(ClusterError::from)?.applied_index;
@@ -234,7 +234,7 @@ pub(super) async fn restart(
     .map_err(ClusterError::from)?;
     let ready_s = began.elapsed().as_secs_f64();
     let resident_bytes = usage::resident_bytes(cluster.replicas[at].process.pid());
-    story.say(format!("{name} after {signal}: ready in {ready_s:.2} s, {} MiB.", resident_bytes >> 20));
+    progress.say(format!("{name} after {signal}: ready in {ready_s:.2} s, {} MiB.", resident_bytes >> 20));
     cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
     Ok(RestartResult { replica: name, signal, ready_s, resident_bytes })
 }

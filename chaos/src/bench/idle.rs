@@ -1,7 +1,7 @@
 //! Measures the CPU and memory usage of replicas without payments.
 
 use super::{BenchError, Options, setup, usage};
-use crate::story::Story;
+use crate::progress::ProgressLog;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub struct IdleReplica {
     pub resident_bytes: u64,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<IdleResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<IdleResults, BenchError> {
     let mut cluster = setup::start_with(options, "idle", (setup::REPLICAS, LNDS)).await?;
     setup::owners(&mut cluster).await?;
     let (settle, watched) = if options.quick {
@@ -45,7 +45,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<IdleResu
     };
     tokio::time::sleep(settle).await;
     let leader = cluster.leader().await;
-    story.say(format!("idle: measuring for {} s without payments.", watched.as_secs()));
+    progress.say(format!("idle: measuring for {} s without payments.", watched.as_secs()));
     let meter = setup::meter(&cluster);
     tokio::time::sleep(watched).await;
     let shares = meter.read();

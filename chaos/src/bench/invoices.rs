@@ -1,7 +1,7 @@
 //! Measures invoice creation through the client API.
 
 use super::{BenchError, Options, quantiles::Quantiles};
-use crate::{cluster::Cluster, story::Story};
+use crate::{cluster::Cluster, progress::ProgressLog};
 use futures::{StreamExt as _, stream};
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use serde::Serialize;
@@ -31,10 +31,11 @@ pub struct InvoiceCreationStats {
 pub(super) async fn measure(
     cluster: &Cluster,
     options: &Options,
-    story: &Story,
+    progress: &ProgressLog,
 ) -> Result<Vec<InvoiceCreationStats>, BenchError> {
     let count = if options.quick { 60 } else { COUNT };
-    story.say(format!("invoices: creating {count} stored and {count} stateless, {CALLS} calls at a time."));
+    progress
+        .say(format!("invoices: creating {count} stored and {count} stateless, {CALLS} calls at a time."));
     Ok(vec![make(cluster, count, false).await?, make(cluster, count, true).await?])
 }
 

@@ -8,7 +8,7 @@ use super::{
     setup,
     usage::CpuShare,
 };
-use crate::story::Story;
+use crate::progress::ProgressLog;
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,7 +37,7 @@ pub struct LatencyResults {
     pub cpu: Vec<CpuShare>,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<LatencyResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<LatencyResults, BenchError> {
     let mut cluster = setup::start(options, "latency").await?;
     let deadline = Instant::now() + setup::READY;
     loop {
@@ -54,7 +54,7 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<LatencyR
         }
     }
     let samples = if options.quick { 50 } else { options.samples };
-    story.say(format!("latency: {samples} payments through each link, one at a time."));
+    progress.say(format!("latency: {samples} payments through each link, one at a time."));
     let mint = PaymentGenerator::open(&cluster).await?;
     let mut driver = LoadDriver::open(&cluster).await?;
     let (warm_up, mut runs) = (WARM_UP.min(samples), [Run::default(), Run::default()]);

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError, Replica},
-    story::Story,
+    progress::ProgressLog,
 };
 use serde::Serialize;
 use std::time::Duration;
@@ -32,7 +32,10 @@ pub struct LostDiskResults {
     pub came_back: CatchUpResults,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<LostDiskResults, BenchError> {
+pub(super) async fn measure(
+    options: &Options,
+    progress: &ProgressLog,
+) -> Result<LostDiskResults, BenchError> {
     let mut cluster = setup::start_with(options, "lost-disk", (1, setup::LNDS)).await?;
     let invoices = if options.quick { 500 } else { options.invoices };
     let window = options.window.unwrap_or(history::WINDOW);
@@ -44,15 +47,15 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<LostDisk
         settled: 0,
         parts: 0,
     };
-    story.say(format!("lost-disk: settling {invoices} invoices."));
-    history::fill(&mut bench, invoices, window, story).await?;
+    progress.say(format!("lost-disk: settling {invoices} invoices."));
+    history::fill(&mut bench, invoices, window, progress).await?;
     let LoadedCluster { mint, mut driver, settled, .. } = bench;
-    story.say("lost-disk: adding two replicas.");
+    progress.say("lost-disk: adding two replicas.");
     join(&mut cluster).await?;
     let leader = cluster.leader().await;
     let at = if leader == Some(1) { 2 } else { 1 };
     let name = cluster.replicas[at].name.clone();
-    story.say(format!("lost-disk: restarting {name} with an empty disk, under load."));
+    progress.say(format!("lost-disk: restarting {name} with an empty disk, under load."));
     let (came_back, more, _) =
         catch_up::come_back(&mut cluster, at, (&mint, &mut driver), (window, options.quick)).await?;
     setup::settled_everywhere(&cluster, settled + more).await?;

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError},
-    story::Story,
+    progress::ProgressLog,
 };
 use mux_proto::mux::v1::{AddInvoiceRequest, ListInvoicesRequest};
 use serde::Serialize;
@@ -79,31 +79,34 @@ pub struct ExpiryResults {
     pub calls: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<OpenInvoiceResults, BenchError> {
+pub(super) async fn measure(
+    options: &Options,
+    progress: &ProgressLog,
+) -> Result<OpenInvoiceResults, BenchError> {
     let mut cluster = setup::start(options, "open").await?;
     setup::owners(&mut cluster).await?;
     let (invoices, sample, seconds) =
         if options.quick { (500, 60, 1) } else { (options.invoices, SAMPLE, options.seconds) };
-    story.say(format!("open: creating {sample} invoices in the empty cluster."));
+    progress.say(format!("open: creating {sample} invoices in the empty cluster."));
     // Warm-up run; its result is discarded.
     invoices::make(&cluster, sample / 10, false).await?;
     let empty = invoices::make(&cluster, sample, false).await?;
     let (streams, term) = (StreamCounts::look(&cluster).await?, term(&cluster).await?);
-    story.say(format!("open: creating {invoices} invoices that stay unpaid."));
+    progress.say(format!("open: creating {invoices} invoices that stay unpaid."));
     let began = Instant::now();
-    let growth = fill(&cluster, invoices, story).await?;
+    let growth = fill(&cluster, invoices, progress).await?;
     let filled_s = began.elapsed().as_secs_f64();
     let full = invoices::make(&cluster, sample, false).await?;
-    story.say(format!("open: 100 calls per second and random page reads for {seconds} s."));
+    progress.say(format!("open: 100 calls per second and random page reads for {seconds} s."));
     let (calls, pages) = call(&cluster, Duration::from_secs(seconds)).await?;
-    let expiry = expire(&cluster, invoices.div_ceil(EXPIRES), (seconds, full.per_s), story).await?;
+    let expiry = expire(&cluster, invoices.div_ceil(EXPIRES), (seconds, full.per_s), progress).await?;
     let streams_moved = streams.unheld_us(&cluster).await?.len();
     let elections = self::term(&cluster).await?.saturating_sub(term);
     let replicas = sizes(&cluster);
     let mut restarts = Vec::new();
     for signal in ["SIGTERM", "SIGKILL"] {
         for at in 0..cluster.replicas.len() {
-            restarts.push(restart(&mut cluster, at, signal, story).await?);
+            restarts.push(restart(&mut cluster, at, signal, progress).await?);
         }
     }
     Ok(OpenInvoiceResults {
@@ -127,7 +130,11 @@ async fn term(cluster: &Cluster) -> Result<u64, BenchError> {
     Ok(status.map_err(ClusterError::from)?.term)
 }
 
-async fn fill(cluster: &Cluster, invoices: usize, story: &Story) -> Result<Vec<GrowthSample>, BenchError> {
+async fn fill(
+    cluster: &Cluster,
+    invoices: usize,
+    progress: &ProgressLog,
+) -> Result<Vec<GrowthSample>, BenchError> {
     let (mut growth, mut done) = (Vec::new(), 0);
     while done < invoices {
         let made = invoices::make(cluster, invoices.div_ceil(POINTS).min(invoices - done), false).await?;
@@ -139,7 +146,7 @@ async fn fill(cluster: &Cluster, invoices: usize, story: &Story) -> Result<Vec<G
             disk_bytes: sizes.iter().map(|size| size.disk_bytes).max().unwrap_or(0),
             payments_per_s: made.per_s,
         };
-        story.say(format!(
+        progress.say(format!(
             "open: {done} created, {:.0}/s; the largest replica has {} MiB in memory, {} MiB on disk.",
             made.per_s,
             point.resident_bytes >> 20,
@@ -155,7 +162,7 @@ async fn expire(
     cluster: &Cluster,
     invoices: usize,
     (seconds, per_s): (u64, f64),
-    story: &Story,
+    progress: &ProgressLog,
 ) -> Result<ExpiryResults, BenchError> {
     let open = || async {
         let status = cluster.replicas[0].client.status().await.map_err(ClusterError::from)?;
@@ -165,7 +172,7 @@ async fn expire(
     #[allow(clippy::cast_precision_loss, reason = "the duration is an estimate")]
     let making = Duration::from_secs_f64(invoices as f64 / per_s * 1.5 + 3.0);
     let moment = Instant::now() + making;
-    story.say(format!("open: creating {invoices} more invoices that expire in {} s.", making.as_secs()));
+    progress.say(format!("open: creating {invoices} more invoices that expire in {} s.", making.as_secs()));
     let request = || AddInvoiceRequest {
         expiry_secs: moment.saturating_duration_since(Instant::now()).as_secs().max(1),
         ..invoices::request(false)
@@ -181,7 +188,7 @@ async fn expire(
         tokio::time::sleep(CALL_EVERY).await;
     }
     let ended_after_s = moment.elapsed().as_secs_f64();
-    story.say(format!("open: all invoices of the batch had expired after {ended_after_s:.1} s."));
+    progress.say(format!("open: all invoices of the batch had expired after {ended_after_s:.1} s."));
     Ok(ExpiryResults { invoices, ended_after_s, calls })
 }
 

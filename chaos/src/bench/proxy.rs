@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError, fetch, until},
-    story::Story,
+    progress::ProgressLog,
 };
 use serde::Serialize;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub struct ProxyResults {
     pub killed_peer: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<ProxyResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ProxyResults, BenchError> {
     let htlcs = if options.quick { 1_000 } else { HTLCS_MAX * CHANNELS as usize };
     let restarts = if options.quick { 2 } else { options.kills };
     let options = Options { proxies: true, channels: CHANNELS, ..options.clone() };
@@ -51,17 +51,17 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<ProxyRes
     let mint = PaymentGenerator::open(&cluster).await?;
     let mut driver = LoadDriver::open(&cluster).await?;
 
-    story.say(format!("proxy: hot restart, {restarts} times."));
+    progress.say(format!("proxy: hot restart, {restarts} times."));
     let handed_over = unheld(&mut cluster, restarts, true).await?;
-    story.say(format!("proxy: SIGKILL, and the standby takes over, {restarts} times."));
+    progress.say(format!("proxy: SIGKILL, and the standby takes over, {restarts} times."));
     let killed = unheld(&mut cluster, restarts, false).await?;
-    story.say(format!("proxy: SIGKILL, and a peer takes over, {restarts} times."));
+    progress.say(format!("proxy: SIGKILL, and a peer takes over, {restarts} times."));
     for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
         proxy.restart_as_peers(END_WITHIN).await?;
     }
     let killed_peer = unheld(&mut cluster, restarts, false).await?;
 
-    story.say(format!("proxy: {htlcs} pending HTLCs at one node, with all replicas down."));
+    progress.say(format!("proxy: {htlcs} pending HTLCs at one node, with all replicas down."));
     let payments = mint.make(htlcs, PaymentShape::SingleAt(0)).await?;
     for replica in &mut cluster.replicas {
         replica.process.kill().await.map_err(ClusterError::from)?;

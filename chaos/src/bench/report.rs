@@ -6,7 +6,7 @@ use super::{
     ProxyResults, Quantiles, RestartResult, RollingRestartResults, SaturationResults, ThroughputResults,
     setup,
 };
-use crate::story::Story;
+use crate::progress::ProgressLog;
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 use serde::Serialize;
 
@@ -75,51 +75,51 @@ impl Report {
     }
 
     /// Prints the report as Markdown.
-    pub(super) fn print(&self, story: &Story) {
-        story.print("");
-        self.print_machine(story);
+    pub(super) fn print(&self, progress: &ProgressLog) {
+        progress.print("");
+        self.print_machine(progress);
         if let Some(idle) = &self.idle {
-            print_idle(story, idle);
+            print_idle(progress, idle);
         }
         if let Some(latency) = &self.latency {
-            print_latency(story, latency);
+            print_latency(progress, latency);
         }
         if let Some(throughput) = &self.throughput {
-            print_throughput(story, throughput);
+            print_throughput(progress, throughput);
         }
         if let Some(failover) = &self.failover {
-            print_failover(story, failover);
+            print_failover(progress, failover);
         }
         if let Some(restarts) = &self.restarts {
-            print_restarts(story, restarts);
+            print_restarts(progress, restarts);
         }
         if let Some(api) = &self.api {
-            print_api(story, api);
+            print_api(progress, api);
         }
         if let Some(clients) = &self.clients {
-            print_clients(story, clients);
+            print_clients(progress, clients);
         }
         if let Some(history) = &self.history {
-            print_history(story, history);
+            print_history(progress, history);
         }
         if let Some(LostDiskResults { invoices, came_back }) = &self.lost_disk {
             let who = format!("\nAutomatic rejoin after a disk loss, with {invoices} invoices");
-            print_catch_up(story, &who, came_back);
+            print_catch_up(progress, &who, came_back);
         }
         if let Some(open) = &self.open {
-            print_open(story, open);
+            print_open(progress, open);
         }
         if let Some(proxy) = &self.proxy {
-            print_proxy(story, proxy);
+            print_proxy(progress, proxy);
         }
         if self.quick || !self.machine.release_build {
-            story.print("\nThese figures are not meaningful: this run used --quick or a debug build.");
+            progress.print("\nThese figures are not meaningful: this run used --quick or a debug build.");
         }
     }
 
-    fn print_machine(&self, story: &Story) {
+    fn print_machine(&self, progress: &ProgressLog) {
         let machine = &self.machine;
-        story.print(&format!(
+        progress.print(&format!(
             "{} cores of {}, {} MiB, Linux {}, {}; 4 KiB write with fdatasync: p50 {} ms, p99 {} ms. {}, version {}, commit {}.",
             machine.cores,
             machine.cpu,
@@ -133,7 +133,7 @@ impl Report {
             machine.commit,
         ));
         for (what, value) in &self.settings {
-            story.print(&format!("- {what}: {value}"));
+            progress.print(&format!("- {what}: {value}"));
         }
     }
 }
@@ -168,7 +168,7 @@ fn row(name: &str, count: usize, quantiles: &Quantiles) -> Vec<String> {
     row
 }
 
-fn print_idle(story: &Story, idle: &IdleResults) {
+fn print_idle(progress: &ProgressLog, idle: &IdleResults) {
     let mut all = table(&["Idle cluster", "CPU, % of a core", "memory MiB"]);
     for replica in &idle.replicas {
         let role = if replica.leads { "leader" } else { "follower" };
@@ -178,25 +178,25 @@ fn print_idle(story: &Story, idle: &IdleResults) {
             mib(replica.resident_bytes),
         ]);
     }
-    story.print(&format!("\n{all}"));
-    story.print(&format!("{} front nodes, {} s.", idle.front_nodes, idle.seconds));
+    progress.print(&format!("\n{all}"));
+    progress.print(&format!("{} front nodes, {} s.", idle.front_nodes, idle.seconds));
 }
 
-fn print_latency(story: &Story, latency: &LatencyResults) {
+fn print_latency(progress: &ProgressLog, latency: &LatencyResults) {
     let mut table =
         table(&["Intercepted → SETTLE, low load (ms)", "payments", "p50", "p90", "p95", "p99", "max"]);
     let (leader, follower) = (&latency.owner_is_leader, &latency.owner_is_follower);
     table.add_row(row("link owner is leader", leader.count, leader));
     table.add_row(row("link owner is follower", follower.count, follower));
-    story.print(&format!("\n{table}"));
+    progress.print(&format!("\n{table}"));
     let cpu = latency.cpu.iter().map(|share| format!("{} {:.1}", share.process, share.cores * 100.0));
-    story.print(&format!("CPU, percent of a core: {}.", cpu.collect::<Vec<_>>().join(", ")));
+    progress.print(&format!("CPU, percent of a core: {}.", cpu.collect::<Vec<_>>().join(", ")));
     if latency.failed > 0 {
-        story.print(&format!("{} payments failed.", latency.failed));
+        progress.print(&format!("{} payments failed.", latency.failed));
     }
 }
 
-fn print_throughput(story: &Story, throughput: &ThroughputResults) {
+fn print_throughput(progress: &ProgressLog, throughput: &ThroughputResults) {
     let mut rates = table(&["Saturation", "payments/s", "in flight", "p50 ms", "p90", "p95", "p99", "max"]);
     for (name, saturation) in
         [("single-part", &throughput.single), ("4 parts over 2 nodes", &throughput.four_parts)]
@@ -205,9 +205,9 @@ fn print_throughput(story: &Story, throughput: &ThroughputResults) {
         row.extend(five(&saturation.offered_to_settled));
         rates.add_row(row);
     }
-    story.print(&format!("\n{rates}"));
-    print_saturation(story, "single-part", &throughput.single);
-    print_saturation(story, "4 parts", &throughput.four_parts);
+    progress.print(&format!("\n{rates}"));
+    print_saturation(progress, "single-part", &throughput.single);
+    print_saturation(progress, "4 parts", &throughput.four_parts);
     let mut made =
         table(&["Invoice creation", "per second", "concurrent calls", "p50 ms", "p90", "p95", "p99", "max"]);
     for creation in &throughput.invoices {
@@ -215,14 +215,14 @@ fn print_throughput(story: &Story, throughput: &ThroughputResults) {
         row.extend(five(&creation.answered));
         made.add_row(row);
     }
-    story.print(&format!("\n{made}"));
-    story.print(&format!(
+    progress.print(&format!("\n{made}"));
+    progress.print(&format!(
         "The LND nodes received {} msat of {} msat that were paid.",
         throughput.received_msat, throughput.expected_msat
     ));
 }
 
-pub(super) fn print_saturation(story: &Story, name: &str, saturation: &SaturationResults) {
+pub(super) fn print_saturation(progress: &ProgressLog, name: &str, saturation: &SaturationResults) {
     let counts = &saturation.counts;
     // Unlike the payment rate, CPU time per payment does not depend on other load on the machine.
     let us_per_payment = |share: &CpuShare| share.cores / saturation.payments_per_s.max(1e-6) * 1e6;
@@ -238,7 +238,7 @@ pub(super) fn print_saturation(story: &Story, name: &str, saturation: &Saturatio
             format!("{}: {}/s, p99 {} ms", trial.window, number(trial.payments_per_s), number(trial.p99_ms))
         })
         .collect();
-    story.print(&format!(
+    progress.print(&format!(
         "{name}: {} of {} payments settled in {:.1} s, locked in → settled p50 {} ms, p99 {} ms. CPU time per payment, µs: {}.{}",
         counts.settled,
         counts.payments,
@@ -249,24 +249,24 @@ pub(super) fn print_saturation(story: &Story, name: &str, saturation: &Saturatio
         if tried.is_empty() { String::new() } else { format!(" Tried: {}.", tried.join("; ")) },
     ));
     for (reason, count) in &counts.reasons {
-        story.print(&format!("  {count} parts not settled: {reason}"));
+        progress.print(&format!("  {count} parts not settled: {reason}"));
     }
 }
 
-fn print_failover(story: &Story, failover: &[FailoverResults]) {
+fn print_failover(progress: &ProgressLog, failover: &[FailoverResults]) {
     let mut all = table(&["Until the next HTLC is settled (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
     for kind in failover {
         all.add_row(row(kind.what, kind.times, &kind.answered));
     }
-    story.print(&format!("\n{all}"));
+    progress.print(&format!("\n{all}"));
     let mut unheld = table(&["Interceptor slot empty (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
     for kind in failover.iter().filter(|kind| kind.unheld.count > 0) {
         unheld.add_row(row(kind.what, kind.unheld.count, &kind.unheld));
     }
-    story.print(&format!("\n{unheld}"));
+    progress.print(&format!("\n{unheld}"));
 }
 
-fn print_api(story: &Story, api: &ApiResults) {
+fn print_api(progress: &ProgressLog, api: &ApiResults) {
     let mut all = table(&["Applications (ms)", "n", "p50", "p90", "p95", "p99", "max"]);
     for (what, calls) in [
         ("stored invoices", &api.stored),
@@ -287,22 +287,22 @@ fn print_api(story: &Story, api: &ApiResults) {
         everything.count,
         everything,
     ));
-    story.print(&format!("\n{all}"));
+    progress.print(&format!("\n{all}"));
 }
 
-fn print_clients(story: &Story, clients: &ClientResults) {
+fn print_clients(progress: &ProgressLog, clients: &ClientResults) {
     let mut others =
         table(&["AddInvoice by an active client (ms)", "calls", "p50", "p90", "p95", "p99", "max"]);
     let (before, with) = (&clients.others_before, &clients.others_with);
     others.add_row(row("without idle clients", before.count, before));
     others.add_row(row(&format!("with {} idle clients", clients.idle), with.count, with));
-    story.print(&format!("\n{others}"));
-    story.print(&format!(
+    progress.print(&format!("\n{others}"));
+    progress.print(&format!(
         "Replica memory: {} MiB without the idle clients, {} MiB with them.",
         mib(clients.resident_before),
         mib(clients.resident_with)
     ));
-    story.print(&format!(
+    progress.print(&format!(
         "{} of {} clients in a burst were served within {} ms; {} of {} silent clients were disconnected within {} ms.",
         clients.burst_served,
         clients.burst,
@@ -312,19 +312,19 @@ fn print_clients(story: &Story, clients: &ClientResults) {
         clients.silent_ms
     ));
     if let Some(error) = &clients.burst_error {
-        story.print(&format!("Example error from the burst: {error}"));
+        progress.print(&format!("Example error from the burst: {error}"));
     }
     let next = clients.next_call.as_deref().unwrap_or("answered");
-    story.print(&format!("The call after {} unread streams on one connection: {next}.", clients.unread));
+    progress.print(&format!("The call after {} unread streams on one connection: {next}.", clients.unread));
 }
 
-fn print_proxy(story: &Story, proxy: &ProxyResults) {
+fn print_proxy(progress: &ProgressLog, proxy: &ProxyResults) {
     let mut all = table(&["Restarts of a proxy (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
     all.add_row(row("interceptor slot empty: reload", proxy.handed_over.count, &proxy.handed_over));
     all.add_row(row("interceptor slot empty: SIGKILL", proxy.killed.count, &proxy.killed));
     all.add_row(row("interceptor slot empty: SIGKILL, peers", proxy.killed_peer.count, &proxy.killed_peer));
-    story.print(&format!("\n{all}"));
-    story.print(&format!(
+    progress.print(&format!("\n{all}"));
+    progress.print(&format!(
         "{} proxy restarts of each kind. Proxy memory: {} MiB when idle; with {} pending HTLCs, {} MiB.",
         proxy.restarts,
         mib(proxy.idle_bytes),
@@ -333,13 +333,13 @@ fn print_proxy(story: &Story, proxy: &ProxyResults) {
     ));
 }
 
-fn print_restarts(story: &Story, restarts: &RollingRestartResults) {
+fn print_restarts(progress: &ProgressLog, restarts: &RollingRestartResults) {
     let how = if restarts.abruptly { "Replica failures" } else { "Graceful restarts" };
     let mut all = table(&[&format!("{how}, under load (ms)"), "times", "p50", "p90", "p95", "p99", "max"]);
     all.add_row(row("interceptor slot empty", restarts.unheld.count, &restarts.unheld));
     all.add_row(row("latency of settled payments", restarts.answered.count, &restarts.answered));
-    story.print(&format!("\n{all}"));
-    story.print(&format!(
+    progress.print(&format!("\n{all}"));
+    progress.print(&format!(
         "{} restarts, {} payments at {}/s: {} settled, {} of them at a second front node; {} failed.",
         restarts.times,
         restarts.payments,
@@ -349,7 +349,7 @@ fn print_restarts(story: &Story, restarts: &RollingRestartResults) {
         restarts.failed
     ));
     for (reason, count) in &restarts.reasons {
-        story.print(&format!("  {count} failed: {reason}"));
+        progress.print(&format!("  {count} failed: {reason}"));
     }
 }
 
@@ -358,8 +358,8 @@ fn mib(bytes: u64) -> String {
     number(bytes as f64 / f64::from(1 << 20))
 }
 
-fn print_catch_up(story: &Story, who: &str, catch_up: &CatchUpResults) {
-    story.print(&format!(
+fn print_catch_up(progress: &ProgressLog, who: &str, catch_up: &CatchUpResults) {
+    progress.print(&format!(
         "{who}: a voter after {} s, {} MiB in memory, {} MiB on disk; {} payments/s and p99 {} ms during {} s of load.",
         number(catch_up.voter_s),
         mib(catch_up.resident_bytes),
@@ -370,7 +370,7 @@ fn print_catch_up(story: &Story, who: &str, catch_up: &CatchUpResults) {
     ));
 }
 
-fn print_each_restart(story: &Story, all: &[RestartResult]) {
+fn print_each_restart(progress: &ProgressLog, all: &[RestartResult]) {
     let mut restarts = table(&["Restart", "seconds until ready", "memory MiB"]);
     for restart in all {
         restarts.add_row([
@@ -379,10 +379,10 @@ fn print_each_restart(story: &Story, all: &[RestartResult]) {
             mib(restart.resident_bytes),
         ]);
     }
-    story.print(&format!("\n{restarts}"));
+    progress.print(&format!("\n{restarts}"));
 }
 
-fn print_growth(story: &Story, invoices: &str, rate: &str, points: &[GrowthSample]) {
+fn print_growth(progress: &ProgressLog, invoices: &str, rate: &str, points: &[GrowthSample]) {
     let mut growth = table(&[invoices, "memory MiB", "disk MiB", rate]);
     for point in points {
         growth.add_row([
@@ -392,11 +392,11 @@ fn print_growth(story: &Story, invoices: &str, rate: &str, points: &[GrowthSampl
             number(point.payments_per_s),
         ]);
     }
-    story.print(&format!("\n{growth}"));
+    progress.print(&format!("\n{growth}"));
 }
 
-fn print_open(story: &Story, open: &OpenInvoiceResults) {
-    print_growth(story, "Open invoices", "created/s", &open.growth);
+fn print_open(progress: &ProgressLog, open: &OpenInvoiceResults) {
+    print_growth(progress, "Open invoices", "created/s", &open.growth);
     let mut calls =
         table(&["With all invoices open (ms)", "calls", "p50", "p90", "p95", "p99", "max", "p99.9"]);
     for (name, times) in [
@@ -408,10 +408,10 @@ fn print_open(story: &Story, open: &OpenInvoiceResults) {
         row.push(number(times.p999_ms));
         calls.add_row(row);
     }
-    story.print(&format!("\n{calls}"));
-    print_each_restart(story, &open.restarts);
+    progress.print(&format!("\n{calls}"));
+    print_each_restart(progress, &open.restarts);
     let change = (open.full.per_s / open.empty.per_s - 1.0) * 100.0;
-    story.print(&format!(
+    progress.print(&format!(
         "New invoices: {}/s in the empty cluster, {}/s with {} open invoices ({change:+.1} %). {} streams moved, {} elections.",
         number(open.empty.per_s),
         number(open.full.per_s),
@@ -420,14 +420,14 @@ fn print_open(story: &Story, open: &OpenInvoiceResults) {
         open.elections
     ));
     let ExpiryResults { invoices, ended_after_s, .. } = &open.expiry;
-    story.print(&format!("Expiring {invoices} invoices at once took {} s.", number(*ended_after_s)));
+    progress.print(&format!("Expiring {invoices} invoices at once took {} s.", number(*ended_after_s)));
 }
 
-fn print_history(story: &Story, history: &HistoryResults) {
-    print_growth(story, "Settled invoices", "payments/s", &history.growth);
-    print_each_restart(story, &history.restarts);
+fn print_history(progress: &ProgressLog, history: &HistoryResults) {
+    print_growth(progress, "Settled invoices", "payments/s", &history.growth);
+    print_each_restart(progress, &history.restarts);
     for size in &history.replicas {
-        story.print(&format!(
+        progress.print(&format!(
             "{}: {} MiB in memory, {} MiB on disk after {} invoices.",
             size.replica,
             mib(size.resident_bytes),
@@ -435,14 +435,14 @@ fn print_history(story: &Story, history: &HistoryResults) {
             history.invoices
         ));
     }
-    print_catch_up(story, "Catch-up of a new replica", &history.catch_up);
+    print_catch_up(progress, "Catch-up of a new replica", &history.catch_up);
     let change = (history.full.payments_per_s / history.empty.payments_per_s - 1.0) * 100.0;
-    story.print(&format!(
+    progress.print(&format!(
         "Throughput: {} payments/s in the empty cluster, {} after {} invoices ({change:+.1} %).",
         number(history.empty.payments_per_s),
         number(history.full.payments_per_s),
         history.invoices
     ));
-    print_saturation(story, "empty", &history.empty);
-    print_saturation(story, "full", &history.full);
+    print_saturation(progress, "empty", &history.empty);
+    print_saturation(progress, "full", &history.full);
 }

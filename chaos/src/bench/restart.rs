@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterError, Replica},
-    story::Story,
+    progress::ProgressLog,
 };
 use mux_proto::lndsim::v1::{Verdict, verdict::Kind};
 use serde::Serialize;
@@ -66,11 +66,14 @@ pub struct RollingRestartResults {
     pub reasons: BTreeMap<String, u64>,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<RollingRestartResults, BenchError> {
+pub(super) async fn measure(
+    options: &Options,
+    progress: &ProgressLog,
+) -> Result<RollingRestartResults, BenchError> {
     let mut cluster = setup::start(options, "restart").await?;
     let times = if options.quick { cluster.replicas.len() } else { options.kills };
     let signal = if options.abruptly { "SIGKILL or SIGSTOP" } else { "SIGTERM" };
-    story.say(format!("restart: {signal} to each replica in turn, {times} times, under load."));
+    progress.say(format!("restart: {signal} to each replica in turn, {times} times, under load."));
     let mut payers = Payers {
         mint: PaymentGenerator::open(&cluster).await?,
         driver: LoadDriver::open(&cluster).await?,

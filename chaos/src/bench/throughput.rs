@@ -9,7 +9,7 @@ use super::{
     setup,
     usage::CpuShare,
 };
-use crate::{cluster::Cluster, story::Story};
+use crate::{cluster::Cluster, progress::ProgressLog};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -75,7 +75,10 @@ pub struct WindowTrial {
     pub p99_ms: f64,
 }
 
-pub(super) async fn measure(options: &Options, story: &Story) -> Result<ThroughputResults, BenchError> {
+pub(super) async fn measure(
+    options: &Options,
+    progress: &ProgressLog,
+) -> Result<ThroughputResults, BenchError> {
     let mut cluster = setup::start(options, "throughput").await?;
     setup::owners(&mut cluster).await?;
     let mint = PaymentGenerator::open(&cluster).await?;
@@ -86,13 +89,13 @@ pub(super) async fn measure(options: &Options, story: &Story) -> Result<Throughp
         settled: 0,
         parts: 0,
     };
-    let single = bench.saturate(PaymentShape::Single, options, story).await?;
-    let four_parts = bench.saturate(PaymentShape::Parts(PARTS), options, story).await?;
+    let single = bench.saturate(PaymentShape::Single, options, progress).await?;
+    let four_parts = bench.saturate(PaymentShape::Parts(PARTS), options, progress).await?;
     let (settled, parts) = (bench.settled, bench.parts);
     let expected_msat = bench.mint.received_msat(parts);
     setup::settled_everywhere(&cluster, settled).await?;
     let received_msat = setup::received_msat(&cluster).await?;
-    let invoices = invoices::measure(&cluster, options, story).await?;
+    let invoices = invoices::measure(&cluster, options, progress).await?;
     Ok(ThroughputResults { single, four_parts, invoices, received_msat, expected_msat })
 }
 
@@ -111,9 +114,9 @@ impl LoadedCluster<'_> {
         &mut self,
         shape: PaymentShape,
         options: &Options,
-        story: &Story,
+        progress: &ProgressLog,
     ) -> Result<SaturationResults, BenchError> {
-        story.say(format!("throughput: {shape:?}, searching for the best number of payments in flight."));
+        progress.say(format!("throughput: {shape:?}, searching for the best number of payments in flight."));
         let trial = if options.quick { Duration::from_millis(500) } else { TRIAL };
         let windows: Vec<usize> = match options.window {
             Some(window) => vec![window],
@@ -133,7 +136,7 @@ impl LoadedCluster<'_> {
         let best = best.unwrap_or(&tried[0]);
         let (window, expected) = (best.window, best.payments_per_s * 1.3);
         let seconds = Duration::from_secs(if options.quick { 1 } else { options.seconds });
-        story.say(format!("throughput: {shape:?}, {window} in flight, {} s.", seconds.as_secs()));
+        progress.say(format!("throughput: {shape:?}, {window} in flight, {} s.", seconds.as_secs()));
         let mut result = self.run(shape, window, seconds, expected).await?;
         let trial = |result: &SaturationResults| WindowTrial {
             window: result.window,

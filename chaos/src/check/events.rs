@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// An event that a subscriber received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReceivedEvent {
     /// The event's sequence number.
     pub sequence: u64,
     /// The event's content, in any format that is equal for equal events.
@@ -59,7 +59,9 @@ pub enum EventFault {
 ///
 /// # Errors
 /// Returns the first violation.
-pub fn check<'a>(subscribers: impl IntoIterator<Item = (&'a str, &'a [Seen])>) -> Result<(), EventFault> {
+pub fn check<'a>(
+    subscribers: impl IntoIterator<Item = (&'a str, &'a [ReceivedEvent])>,
+) -> Result<(), EventFault> {
     let mut known: BTreeMap<u64, &str> = BTreeMap::new();
     for (subscriber, events) in subscribers {
         for pair in events.windows(2) {
@@ -90,7 +92,7 @@ pub fn check<'a>(subscribers: impl IntoIterator<Item = (&'a str, &'a [Seen])>) -
 /// # Errors
 /// Returns the first violation.
 pub fn check_all<'a>(
-    subscribers: impl IntoIterator<Item = (&'a str, &'a [Seen])> + Clone,
+    subscribers: impl IntoIterator<Item = (&'a str, &'a [ReceivedEvent])> + Clone,
     newest: u64,
 ) -> Result<(), EventFault> {
     for (subscriber, events) in subscribers.clone() {
@@ -110,8 +112,11 @@ pub fn check_all<'a>(
 mod tests {
     use super::*;
 
-    fn seen(events: &[(u64, &str)]) -> Vec<Seen> {
-        events.iter().map(|(sequence, what)| Seen { sequence: *sequence, what: (*what).to_owned() }).collect()
+    fn seen(events: &[(u64, &str)]) -> Vec<ReceivedEvent> {
+        events
+            .iter()
+            .map(|(sequence, what)| ReceivedEvent { sequence: *sequence, what: (*what).to_owned() })
+            .collect()
     }
 
     fn faults(streams: &[&[(u64, &str)]]) -> Result<(), EventFault> {

@@ -1,7 +1,7 @@
 //! The history of calls that clients record while faults are injected.
 
 use super::invoice::{Action, InvoiceModel, Outcome};
-use super::linear::{Call, Stuck, check};
+use super::linear::{Call, NotLinearizable, check};
 use mux_raft::types::PaymentHash;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub struct LogicalTime(u64);
 
 /// A call that is waiting for its response. Dropping it leaves the outcome unknown.
 #[derive(Debug)]
-pub struct Pending {
+pub struct PendingCall {
     history: History,
     hash: PaymentHash,
     at: usize,
@@ -40,11 +40,11 @@ pub struct Pending {
 impl History {
     /// Records that a client is about to make a call.
     #[must_use]
-    pub fn invoke(&self, hash: PaymentHash, action: Action) -> Pending {
+    pub fn invoke(&self, hash: PaymentHash, action: Action) -> PendingCall {
         let mut calls = self.inner.calls.lock();
         let calls = calls.entry(hash).or_default();
         calls.push(Some(Call { action, invoked: self.now(), returned: None }));
-        Pending { history: self.clone(), hash, at: calls.len() - 1 }
+        PendingCall { history: self.clone(), hash, at: calls.len() - 1 }
     }
 
     /// Returns the current timestamp, for a call whose invoice is known only from its response.
@@ -77,7 +77,7 @@ impl History {
 
     /// Returns every invoice whose history is not linearizable, with the point where the search failed and the calls.
     #[must_use]
-    pub fn violations(&self, model: &InvoiceModel) -> Vec<(PaymentHash, Stuck, Vec<InvoiceCall>)> {
+    pub fn violations(&self, model: &InvoiceModel) -> Vec<(PaymentHash, NotLinearizable, Vec<InvoiceCall>)> {
         let stuck = |(hash, calls): (PaymentHash, Vec<InvoiceCall>)| {
             let stuck = check(model, &calls).err()?;
             Some((hash, stuck, calls))
@@ -90,7 +90,7 @@ impl History {
     }
 }
 
-impl Pending {
+impl PendingCall {
     /// Records the call's response.
     pub fn returned(self, outcome: Outcome) {
         let now = self.history.now();

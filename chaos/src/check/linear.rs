@@ -44,7 +44,7 @@ pub struct Call<Action, Outcome> {
 
 /// Evidence that a history is not linearizable: a call whose response fits no ordering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stuck {
+pub struct NotLinearizable {
     /// The index of the call in the history.
     pub call: usize,
     /// The largest number of calls that could be linearized before this call.
@@ -55,8 +55,8 @@ pub struct Stuck {
 /// and its response.
 ///
 /// # Errors
-/// Returns [`Stuck`] if no such ordering exists.
-pub fn check<M: Model>(model: &M, calls: &[Call<M::Action, M::Outcome>]) -> Result<(), Stuck> {
+/// Returns [`NotLinearizable`] if no such ordering exists.
+pub fn check<M: Model>(model: &M, calls: &[Call<M::Action, M::Outcome>]) -> Result<(), NotLinearizable> {
     let mut search = Search::new(model, calls);
     let mut at = search.events.first();
     while search.unanswered > 0 {
@@ -81,7 +81,7 @@ struct Search<'a, M: Model> {
     tried: HashSet<(BitSet, M::State)>,
     /// The number of completed calls that are not linearized yet.
     unanswered: usize,
-    worst: Stuck,
+    worst: NotLinearizable,
 }
 
 impl<'a, M: Model> Search<'a, M> {
@@ -95,7 +95,7 @@ impl<'a, M: Model> Search<'a, M> {
             taken: BitSet(vec![0; calls.len().div_ceil(64)]),
             tried: HashSet::new(),
             unanswered: calls.iter().filter(|call| call.returned.is_some()).count(),
-            worst: Stuck { call: 0, explained: 0 },
+            worst: NotLinearizable { call: 0, explained: 0 },
         }
     }
 
@@ -116,9 +116,9 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     /// Backtracks after reaching the response of a call that is not linearized. Returns the event to continue from.
-    fn give_back(&mut self, call: usize) -> Result<Option<usize>, Stuck> {
+    fn give_back(&mut self, call: usize) -> Result<Option<usize>, NotLinearizable> {
         if self.order.len() >= self.worst.explained {
-            self.worst = Stuck { call, explained: self.order.len() };
+            self.worst = NotLinearizable { call, explained: self.order.len() };
         }
         let (event, state) = self.order.pop().ok_or(self.worst)?;
         self.state = state;

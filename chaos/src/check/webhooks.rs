@@ -1,34 +1,34 @@
 //! Checks that a webhook receiver got every invoice change, in order for each invoice, and nothing else.
 
-use crate::receiver::Change;
+use crate::receiver::InvoiceChange;
 use mux_proto::mux::v1::{EventKind, InvoiceState, SubscribeEventsResponse};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The invoice changes that event subscribers received, by sequence number.
-pub type Changes = BTreeMap<u64, Change>;
+pub type Changes = BTreeMap<u64, InvoiceChange>;
 
 /// A violation in the deliveries to a webhook receiver.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WebhookFault {
     /// The receiver got a change that matches no event that subscribers received.
     #[error("delivered a change that no subscriber received: {0}")]
-    Invented(Change),
+    Invented(InvoiceChange),
     /// A change was delivered after a later change of the same invoice, or was repeated as if it were new.
     #[error("delivered out of order, after event {before} of the same invoice: {change}")]
     Order {
         /// The sequence number of the previously delivered event.
         before: u64,
         /// The change that was delivered out of order.
-        change: Change,
+        change: InvoiceChange,
     },
     /// A change was never delivered.
     #[error("change was never delivered: {0}")]
-    Missing(Change),
+    Missing(InvoiceChange),
 }
 
 /// Converts an event to the invoice state change defined in docs/webhooks.md. Returns `None` if the event is not one.
 #[must_use]
-pub fn change(event: &SubscribeEventsResponse) -> Option<Change> {
+pub fn change(event: &SubscribeEventsResponse) -> Option<InvoiceChange> {
     let (amount_msat, of_set) = match event.kind() {
         EventKind::Added | EventKind::Canceled | EventKind::Expired => (None, false),
         EventKind::Accepted | EventKind::Settling => (Some(event.amount_msat), true),
@@ -41,7 +41,7 @@ pub fn change(event: &SubscribeEventsResponse) -> Option<Change> {
         | EventKind::HtlcUnconfirmed
         | EventKind::Unspecified => return None,
     };
-    Some(Change {
+    Some(InvoiceChange {
         sequence: event.sequence,
         payment_hash: hex::encode(&event.hash),
         state: event.invoice_state().as_str_name().trim_start_matches("INVOICE_STATE_").to_owned(),
@@ -53,7 +53,7 @@ pub fn change(event: &SubscribeEventsResponse) -> Option<Change> {
 /// Compares the deliveries with the changes that happened. `told` lists each delivery once, in order of arrival. Every
 /// change after event `after` up to event `newest` must have been delivered; the others are optional.
 #[must_use]
-pub fn check(happened: &Changes, (after, newest): (u64, u64), told: &[Change]) -> Vec<WebhookFault> {
+pub fn check(happened: &Changes, (after, newest): (u64, u64), told: &[InvoiceChange]) -> Vec<WebhookFault> {
     let mut faults = Vec::new();
     let mut last: BTreeMap<&str, u64> = BTreeMap::new();
     for change in told {
@@ -76,16 +76,16 @@ pub fn check(happened: &Changes, (after, newest): (u64, u64), told: &[Change]) -
 mod tests {
     use super::*;
 
-    fn one(sequence: u64, hash: &str, state: &str) -> Change {
+    fn one(sequence: u64, hash: &str, state: &str) -> InvoiceChange {
         let (payment_hash, state) = (hash.to_owned(), state.to_owned());
-        Change { sequence, payment_hash, state, amount_msat: None, set_id: None }
+        InvoiceChange { sequence, payment_hash, state, amount_msat: None, set_id: None }
     }
 
-    fn all() -> Vec<Change> {
+    fn all() -> Vec<InvoiceChange> {
         vec![one(2, "a", "OPEN"), one(3, "b", "OPEN"), one(5, "a", "CANCELED"), one(9, "b", "EXPIRED")]
     }
 
-    fn faults(told: &[Change]) -> Vec<WebhookFault> {
+    fn faults(told: &[InvoiceChange]) -> Vec<WebhookFault> {
         let happened = all().into_iter().map(|change| (change.sequence, change)).collect();
         check(&happened, (2, 5), told)
     }
@@ -102,7 +102,7 @@ mod tests {
     fn what_is_missing_out_of_order_told_twice_or_invented_is_found() {
         let [first, second, third, _] = all().try_into().unwrap();
         assert_eq!(faults(&[first.clone(), third.clone()]), [WebhookFault::Missing(second.clone())]);
-        let order = |before, change: &Change| WebhookFault::Order { before, change: change.clone() };
+        let order = |before, change: &InvoiceChange| WebhookFault::Order { before, change: change.clone() };
         assert_eq!(faults(&[third.clone(), first.clone(), second.clone()]), [order(5, &first)]);
         assert_eq!(faults(&[second.clone(), third.clone(), third.clone()]), [order(5, &third)]);
         let other = one(3, "b", "SETTLED");
@@ -125,7 +125,8 @@ mod tests {
         assert_eq!(change(&event(EventKind::HtlcJoined, InvoiceState::Open)), None);
         assert_eq!(change(&event(EventKind::SetFailed, InvoiceState::Canceled)), None);
         assert_eq!(change(&event(EventKind::SetFailed, InvoiceState::Open)), Some(one(7, "ab", "OPEN")));
-        let held = Change { amount_msat: Some(5), set_id: Some("01".into()), ..one(7, "ab", "ACCEPTED") };
+        let held =
+            InvoiceChange { amount_msat: Some(5), set_id: Some("01".into()), ..one(7, "ab", "ACCEPTED") };
         assert_eq!(change(&event(EventKind::Accepted, InvoiceState::Accepted)), Some(held));
     }
 }

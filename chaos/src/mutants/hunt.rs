@@ -1,5 +1,5 @@
 use super::report::MutantResult;
-use crate::sim::command::Child;
+use crate::sim::command::SeedProcess;
 use mux_raft::mutant::Mutant;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -130,8 +130,13 @@ impl MutantRunner {
 
     /// Runs one seed and returns its problem, if any.
     fn problem(&self, seed: u64, mutant: Option<Mutant>) -> Option<SeedFailure> {
-        let child =
-            Child { seed, time: self.time, trace: false, mutant: mutant.map(Mutant::name), doctored: false };
+        let child = SeedProcess {
+            seed,
+            time: self.time,
+            trace: false,
+            mutant: mutant.map(Mutant::name),
+            doctored: false,
+        };
         problem_of(child.run().map(|report| report.outcome.violations))
     }
 }

@@ -4,14 +4,17 @@
 //! available except during outages and faults that target the node itself.
 
 use super::faults::FaultRecord;
-use crate::check::ways::Openings;
+use crate::check::availability::AvailabilityIntervals;
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeMap;
 
 /// Returns the periods during which each node had to be available.
-pub(super) fn open(nodes: &[NodePubkey], faults: &[FaultRecord]) -> BTreeMap<NodePubkey, Openings> {
+pub(super) fn open(
+    nodes: &[NodePubkey],
+    faults: &[FaultRecord],
+) -> BTreeMap<NodePubkey, AvailabilityIntervals> {
     let of = |(at, node): (usize, &NodePubkey)| {
-        let mut openings = Openings::since(0);
+        let mut openings = AvailabilityIntervals::since(0);
         for fault in faults.iter().filter(|fault| fault.hits.contains(&at)) {
             if let Some(felt_ms) = fault.kind.closes_for_ms() {
                 let ended_ms =

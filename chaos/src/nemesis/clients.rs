@@ -18,7 +18,7 @@ pub(crate) mod watcher;
 
 use crate::{
     check::{
-        history::{History, Pending},
+        history::{History, PendingCall},
         invoice::{Action, Outcome},
     },
     cluster::{CallError, ReplicaClient},
@@ -68,7 +68,7 @@ pub(crate) struct Clients {
 
 /// An operation that resolves an invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum InvoiceAction {
     Settle,
     Cancel,
 }
@@ -80,7 +80,7 @@ impl Clients {
     }
 
     /// Records the start of a call if its invoice is part of the history.
-    fn invoke(&self, hash: PaymentHash, action: Action) -> Option<Pending> {
+    fn invoke(&self, hash: PaymentHash, action: Action) -> Option<PendingCall> {
         let known = self.known.lock().contains(&hash);
         known.then(|| self.history.invoke(hash, action))
     }
@@ -100,7 +100,7 @@ impl Clients {
 
     /// Settles or cancels an invoice, retrying at random replicas until the call succeeds or is refused. Returns
     /// `false` if there was no definite result in time.
-    pub(crate) async fn insist(&self, hash: PaymentHash, deed: Deed, rng: &mut StdRng) -> bool {
+    pub(crate) async fn insist(&self, hash: PaymentHash, deed: InvoiceAction, rng: &mut StdRng) -> bool {
         let deadline = Instant::now() + TRY_FOR;
         while Instant::now() < deadline {
             let client = self.roster.any(rng);
@@ -112,18 +112,18 @@ impl Clients {
         false
     }
 
-    async fn attempt(&self, client: &ReplicaClient, hash: PaymentHash, deed: Deed) -> bool {
+    async fn attempt(&self, client: &ReplicaClient, hash: PaymentHash, deed: InvoiceAction) -> bool {
         let action = match deed {
-            Deed::Settle => Action::Settle,
-            Deed::Cancel => Action::Cancel,
+            InvoiceAction::Settle => Action::Settle,
+            InvoiceAction::Cancel => Action::Cancel,
         };
         let pending = self.invoke(hash, action);
         let result = match deed {
-            Deed::Settle => match self.preimage_of(&hash) {
+            InvoiceAction::Settle => match self.preimage_of(&hash) {
                 Some(preimage) => client.settle_with(&preimage).await.map(drop),
                 None => client.settle(hash).await.map(drop),
             },
-            Deed::Cancel => client.cancel(hash, "").await,
+            InvoiceAction::Cancel => client.cancel(hash, "").await,
         };
         let effect = effect(&result);
         if let Some(pending) = pending {

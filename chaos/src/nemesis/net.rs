@@ -11,7 +11,7 @@ mod zones;
 
 pub(crate) use conditions::{Condition, Direction, both};
 
-use crate::cluster::{Host, Site, Spot};
+use crate::cluster::{Host, Placement, Site};
 use async_trait::async_trait;
 use conditions::NetworkFaults;
 use parking_lot::Mutex;
@@ -114,7 +114,7 @@ impl Net {
     pub(crate) fn here(&self) -> IpAddr {
         match self.backend {
             NetworkBackend::Zones(_) => zones::HERE.into(),
-            NetworkBackend::Loopback(_) => Spot::here().ip,
+            NetworkBackend::Loopback(_) => Placement::here().ip,
         }
     }
 
@@ -201,10 +201,10 @@ fn used_kib(path: &Path) -> std::io::Result<u64> {
 
 #[async_trait]
 impl Site for Net {
-    async fn spot(&self, host: Host) -> std::io::Result<Spot> {
+    async fn spot(&self, host: Host) -> std::io::Result<Placement> {
         match &self.backend {
             NetworkBackend::Zones(zones) => zones.lock().spot(host),
-            NetworkBackend::Loopback(_) => Ok(Spot::here()),
+            NetworkBackend::Loopback(_) => Ok(Placement::here()),
         }
     }
 

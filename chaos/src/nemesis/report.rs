@@ -1,7 +1,7 @@
 //! The nemesis report, as text and as JSON.
 
 use super::{Arguments, faults::Kind, previous, verdict::Verdict, waits};
-use crate::{demo::percentile, provenance::Provenance, story::Story};
+use crate::{demo::percentile, progress::ProgressLog, provenance::Provenance};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde::Serialize;
 use std::{
@@ -145,7 +145,7 @@ impl Report {
     }
 
     /// Prints the report as text.
-    pub(super) fn print(&self, story: &Story) {
+    pub(super) fn print(&self, progress: &ProgressLog) {
         let mut table = Table::new();
         table.load_preset(UTF8_FULL_CONDENSED);
         table.set_header(["fault", "times", "skipped", "longest wait: n", "p50", "p95", "max"]);
@@ -168,27 +168,27 @@ impl Report {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
-        story.print(&format!("\n{table}"));
-        story.print(waits::TABLE_NOTE);
+        progress.print(&format!("\n{table}"));
+        progress.print(waits::TABLE_NOTE);
         if let Some(heal) = self.heal {
-            story.print(&format!(
+            progress.print(&format!(
                 "Recovery time after each round: p50 {} ms, p95 {} ms, max {} ms.",
                 heal.p50_ms, heal.p95_ms, heal.max_ms
             ));
         }
-        story.print(&format!(
+        progress.print(&format!(
             "Two versions ({}) ran side by side for {} of {:.0} seconds of faults.",
             self.versions,
             self.mixed_versions_seconds,
             self.minutes_run * 60.0
         ));
-        self.print_payments(story);
-        self.print_verdict(story);
+        self.print_payments(progress);
+        self.print_verdict(progress);
     }
 
-    fn print_payments(&self, story: &Story) {
+    fn print_payments(&self, progress: &ProgressLog) {
         let totals = &self.verdict.payments;
-        story.print(&format!(
+        progress.print(&format!(
             "{} payments ({} HTLCs): {} settled, {} failed as expected or allowed, {} failed although valid, {} settled partially, \
              {} unresolved. {} of {} forwards succeeded.",
             totals.payments,
@@ -201,43 +201,43 @@ impl Report {
             totals.forwards_passed,
             totals.forwards
         ));
-        story.print(&format!("{}.", self.verdict.ways));
-        story.print(&format!(
+        progress.print(&format!("{}.", self.verdict.ways));
+        progress.print(&format!(
             "{} calls on {} invoices, {} with unknown outcome; {} events per subscriber.",
             self.verdict.calls, self.verdict.invoices, self.verdict.calls_unknown, self.verdict.events
         ));
-        story.print(&self.verdict.webhooks.to_string());
+        progress.print(&self.verdict.webhooks.to_string());
     }
 
-    fn print_verdict(&self, story: &Story) {
+    fn print_verdict(&self, progress: &ProgressLog) {
         for left_out in &self.left_out {
-            story.print(&format!("SKIPPED: {}: {}", left_out.kind.name(), left_out.why));
+            progress.print(&format!("SKIPPED: {}: {}", left_out.kind.name(), left_out.why));
         }
         if let Some(why) = &self.no_zones_because {
-            story.print(&format!("ON LOOPBACK, WITHOUT NETWORK NAMESPACES: {why}"));
+            progress.print(&format!("ON LOOPBACK, WITHOUT NETWORK NAMESPACES: {why}"));
         }
         for violation in self.verdict.violations.iter().take(SHOWN_MAX) {
-            story.print(&format!("VIOLATION {}: {}", violation.rule, violation.evidence));
+            progress.print(&format!("VIOLATION {}: {}", violation.rule, violation.evidence));
         }
         for history in &self.verdict.histories {
-            story.print(history);
+            progress.print(history);
         }
         if !self.verdict.violations.is_empty() {
-            story.print(&format!("Seed {}. {}", self.seed, self.repeat));
-            story.print(&format!("Data, logs, payments.json and verdict.json: {}", self.dir.display()));
+            progress.print(&format!("Seed {}. {}", self.seed, self.repeat));
+            progress.print(&format!("Data, logs, payments.json and verdict.json: {}", self.dir.display()));
             return;
         }
         if self.counts {
-            story.print("All guarantees held.");
+            progress.print("All guarantees held.");
             return;
         }
         if !self.verdict.saw_something() {
-            story.print("No violations, but the run DOES NOT COUNT: it needs at least one call, event and settled payment");
+            progress.print("No violations, but the run DOES NOT COUNT: it needs at least one call, event and settled payment");
             return;
         }
         let never = self.faults_by_kind.iter().filter(|(_, count)| **count == 0);
         let never: Vec<_> = never.map(|(kind, _)| kind.name()).collect();
-        story.print(&format!(
+        progress.print(&format!(
             "No violations, but the run DOES NOT COUNT: these never happened: {}",
             never.join(", ")
         ));

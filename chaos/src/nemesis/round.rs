@@ -10,11 +10,11 @@ use super::{
     webhook::Webhook,
 };
 use crate::{
-    check::{events::Seen, history::History},
-    demo::{Job, Load, Mix},
+    check::{events::ReceivedEvent, history::History},
+    demo::{Job, JobMix, Load},
     ledger::Ledger,
-    payer::Patience,
-    story::Story,
+    payer::RetryPolicy,
+    progress::ProgressLog,
 };
 use std::{
     sync::{
@@ -49,7 +49,7 @@ const WATCHERS: u64 = 3;
 pub(super) struct RunContext {
     pub(super) roster: Roster,
     pub(super) ledger: Arc<Ledger>,
-    pub(super) story: Story,
+    pub(super) progress: ProgressLog,
     pub(super) seed: u64,
     /// `None` if the replicas run an external binary, which may not support webhooks.
     pub(super) webhook: Option<Webhook>,
@@ -81,11 +81,11 @@ pub(super) async fn run(
     schedule: &mut FaultSchedule,
     world: &RunContext,
     plan: &RoundPlan,
-    watched: &mut Vec<Option<Seen>>,
+    watched: &mut Vec<Option<ReceivedEvent>>,
 ) -> Result<RoundResults, NemesisError> {
     let who = if plan.auto_settle { "auto-settle is on" } else { "an application settles" };
     let how = if plan.alone { "isolated faults" } else { "overlapping faults" };
-    world.story.say(format!("Round {}: {:?} of {how}; {who}.", plan.number + 1, plan.duration));
+    world.progress.say(format!("Round {}: {:?} of {how}; {who}.", plan.number + 1, plan.duration));
     recovery::set_auto_settle(&world.roster, plan.auto_settle).await?;
     let (over, is_over) = watch::channel(false);
     let clients = Clients {
@@ -99,7 +99,7 @@ pub(super) async fn run(
         over: is_over,
     };
     let seed = |who| plan.seed(world, who);
-    let load = Load::new(&engine.cluster, world.ledger.clone(), Patience::default(), seed(1)).await?;
+    let load = Load::new(&engine.cluster, world.ledger.clone(), RetryPolicy::default(), seed(1)).await?;
     let load = load.remembering(PEOPLE);
     let (watchers, application) = watch_events(&clients, watched, seed(2));
     let mut work = JoinSet::new();
@@ -141,13 +141,13 @@ pub(super) async fn run(
     // The first subscriber of the next round resumes where this one stopped.
     results.changes = watchers.first().map(Watcher::changes).unwrap_or_default();
     verdict::check_history(&clients, &doubles, plan, &mut results).await;
-    world.story.say(results.summary());
+    world.progress.say(results.summary());
     Ok(results)
 }
 
 fn watch_events(
     clients: &Clients,
-    watched: &[Option<Seen>],
+    watched: &[Option<ReceivedEvent>],
     seed: u64,
 ) -> (Vec<Watcher>, AbortOnDropHandle<()>) {
     let mut watchers = Vec::new();
@@ -172,7 +172,7 @@ async fn pay(clients: Clients, load: Load, next: Arc<AtomicUsize>) {
         let job = if number.is_multiple_of(FORWARD_EVERY) {
             Job::Forward
         } else {
-            Mix { honest: false }.job(number)
+            JobMix { honest: false }.job(number)
         };
         // Invoice creation can fail while the cluster has no quorum. That does not count as a payment.
         let _ = load.run(job).await;

@@ -11,10 +11,10 @@ use super::{
     webhook::Webhook,
 };
 use crate::{
-    cluster::{Cluster, ClusterOptions, Executable, StartAs},
+    cluster::{Cluster, ClusterOptions, Executable, StartOptions},
     ledger::Ledger,
+    progress::ProgressLog,
     provenance::Provenance,
-    story::Story,
 };
 use mux_raft::machine::level::FIRST;
 use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
@@ -32,16 +32,16 @@ pub(super) async fn run(
 ) -> Result<ExitCode, NemesisError> {
     // Record the commit first, because the checkout may change during the run.
     drop(Provenance::here());
-    let story = Story::begin("Nemesis: injecting faults into three replica and two simulated LND processes.");
+    let progress =
+        ProgressLog::begin("Nemesis: injecting faults into three replica and two simulated LND processes.");
     let seed = arguments.seed.unwrap_or_default();
-    story.print(&format!("Seed {seed}. {}", report::repeat(&arguments, loopback.is_none())));
+    progress.print(&format!("Seed {seed}. {}", report::repeat(&arguments, loopback.is_none())));
     let (mut kinds, mut skipped) = kinds(&arguments, &net)?;
     match &loopback {
-        None => {
-            story.print("Every process runs in its own network namespace, and each replica in its own zone.")
-        }
+        None => progress
+            .print("Every process runs in its own network namespace, and each replica in its own zone."),
         Some(why) => {
-            story.print(&format!(
+            progress.print(&format!(
                 "ATTENTION: NO ZONES ({why}). All processes run on loopback instead of in network namespaces. \
                  Relays simulate partitions instead of dropping packets, and some fault kinds are skipped."
             ));
@@ -63,14 +63,14 @@ pub(super) async fn run(
     let slow = slow_disk(run, &cluster, &mut kinds, &mut skipped);
     let toolbox = FaultResources { previous: arguments.previous.clone(), slow };
     for left_out in &skipped {
-        story.print(&format!("ATTENTION: NO {}: {}.", left_out.kind.name().to_uppercase(), left_out.why));
+        progress.print(&format!("ATTENTION: NO {}: {}.", left_out.kind.name().to_uppercase(), left_out.why));
     }
     let roster = Roster::default();
     roster.set(&cluster);
-    let webhook = webhook(&cluster, site.here(), &roster, &story).await?;
-    let mut engine = FaultEngine::new(cluster, site, roster.clone(), toolbox, story.clone());
+    let webhook = webhook(&cluster, site.here(), &roster, &progress).await?;
+    let mut engine = FaultEngine::new(cluster, site, roster.clone(), toolbox, progress.clone());
     let world =
-        RunContext { roster, ledger: Arc::new(Ledger::default()), story: story.clone(), seed, webhook };
+        RunContext { roster, ledger: Arc::new(Ledger::default()), progress: progress.clone(), seed, webhook };
     let results = rounds(&mut engine, &world, kinds.clone(), &arguments).await;
     let verdict = match results {
         Ok(verdict) => verdict,
@@ -84,9 +84,9 @@ pub(super) async fn run(
         keep(&mut engine);
         report.write_evidence(engine.cluster.dir())?;
     }
-    report.print(&story);
+    report.print(&progress);
     if arguments.json {
-        story.print(&serde_json::to_string(&report).map_err(std::io::Error::from)?);
+        progress.print(&serde_json::to_string(&report).map_err(std::io::Error::from)?);
     }
     Ok(match (report.verdict.violations.is_empty(), report.counts) {
         (false, _) => ExitCode::from(VIOLATED),
@@ -101,13 +101,13 @@ async fn webhook(
     cluster: &Cluster,
     ip: IpAddr,
     roster: &Roster,
-    story: &Story,
+    progress: &ProgressLog,
 ) -> std::io::Result<Option<Webhook>> {
     let options = cluster.options();
     if options.start_as.binary.is_some() {
         return Ok(None);
     }
-    let webhook = Webhook::start(ip, roster.clone(), story.clone(), options.seed).await?;
+    let webhook = Webhook::start(ip, roster.clone(), progress.clone(), options.seed).await?;
     if !options.start_as.is_old() {
         // Wait now, because faults would delay the feature level upgrade that webhooks need.
         webhook.wait_registered().await;
@@ -142,10 +142,10 @@ fn keep(engine: &mut FaultEngine) {
 }
 
 /// Returns the older version that all replicas start with in a mixed-version run.
-fn older(arguments: &Arguments) -> StartAs {
+fn older(arguments: &Arguments) -> StartOptions {
     match &arguments.previous {
-        Some(binary) => StartAs { binary: Some(binary.clone()), ..StartAs::default() },
-        None => StartAs { feature_level_max: Some(FIRST), ..StartAs::default() },
+        Some(binary) => StartOptions { binary: Some(binary.clone()), ..StartOptions::default() },
+        None => StartOptions { feature_level_max: Some(FIRST), ..StartOptions::default() },
     }
 }
 

@@ -10,19 +10,19 @@ use super::{
 };
 use crate::{
     check::{
-        events::{self, Seen},
+        availability::{AvailabilityCounts, TAKEN_WITHIN_MS, judge as judge_ways},
+        events::{self, ReceivedEvent},
         history::InvoiceCall,
         invoice::{Action, InvoiceModel, Outcome},
-        linear::Stuck,
-        ways::{Counts, TAKEN_WITHIN_MS, judge as judge_ways},
+        linear::NotLinearizable,
         webhooks::Changes,
     },
     cluster::until,
     ledger::{
-        PartEnd, PaymentEnd, Totals,
+        PartOutcome, PaymentOutcome, Totals,
         check::{Violation, check},
     },
-    receiver::Change,
+    receiver::InvoiceChange,
 };
 use mux_raft::types::PaymentHash;
 use serde::Serialize;
@@ -48,7 +48,7 @@ pub(super) struct RoundResults {
     /// Number of events that each subscriber received.
     pub(super) events: usize,
     /// The invoice changes in those events.
-    pub(super) changes: Vec<Change>,
+    pub(super) changes: Vec<InvoiceChange>,
     /// Non-linearizable histories, formatted as text.
     pub(super) histories: Vec<String>,
 }
@@ -109,7 +109,7 @@ pub(super) struct Verdict {
     /// Payment downtime by cause, in milliseconds, ascending. See [`super::waits`].
     pub(super) waits_ms: BTreeMap<String, Vec<u64>>,
     /// Results of the check that payers with an available route could pay.
-    pub(super) ways: Counts,
+    pub(super) ways: AvailabilityCounts,
     /// Results of the webhook check.
     pub(super) webhooks: webhook::DeliveryStats,
     /// Invoice changes that one subscriber received.
@@ -182,7 +182,7 @@ pub(super) async fn check_events(
 
 /// Checks the event streams. Only subscribers that started from the beginning must have received the first event.
 fn judge_events(
-    seen: &[(&str, Vec<Seen>)],
+    seen: &[(&str, Vec<ReceivedEvent>)],
     from_start: &[bool],
     newest: u64,
 ) -> Result<(), events::EventFault> {
@@ -220,7 +220,7 @@ pub(super) async fn check_history(
 
 /// Records the result of the linearizability check. A check that did not complete counts as a violation.
 fn judge<E: std::fmt::Display>(
-    found: Result<Vec<(PaymentHash, Stuck, Vec<InvoiceCall>)>, E>,
+    found: Result<Vec<(PaymentHash, NotLinearizable, Vec<InvoiceCall>)>, E>,
     results: &mut RoundResults,
 ) {
     match found {
@@ -239,7 +239,7 @@ fn judge<E: std::fmt::Display>(
 }
 
 /// Formats a non-linearizable history, ordered by invocation time.
-fn readable(hash: PaymentHash, stuck: Stuck, calls: &[InvoiceCall]) -> String {
+fn readable(hash: PaymentHash, stuck: NotLinearizable, calls: &[InvoiceCall]) -> String {
     let mut numbered: Vec<_> = calls.iter().enumerate().collect();
     numbered.sort_by_key(|(_, call)| call.invoked);
     let mut text = format!(
@@ -266,16 +266,16 @@ pub(super) async fn reconcile(
     verdict: &mut Verdict,
     falsify: bool,
 ) -> Result<(), NemesisError> {
-    world.story.say("Reconciling the ledgers of payers, LND nodes and replicas.");
+    world.progress.say("Reconciling the ledgers of payers, LND nodes and replicas.");
     let mut payments = world.ledger.snapshot();
     let file = engine.cluster.dir().join("payments.json");
     std::fs::write(file, serde_json::to_vec(&payments).map_err(std::io::Error::from)?)?;
     let view = engine.cluster.take_books(&payments, REST_MAX).await?;
     let is_settled = |payment: &&mut crate::ledger::PaymentRecord| {
-        payment.ends == [PaymentEnd::Settled] && !payment.order.foreign
+        payment.ends == [PaymentOutcome::Settled] && !payment.order.foreign
     };
     if falsify && let Some(payment) = payments.iter_mut().find(is_settled) {
-        payment.parts.retain(|part| !matches!(part.end, Some(PartEnd::Settled { .. })));
+        payment.parts.retain(|part| !matches!(part.end, Some(PartOutcome::Settled { .. })));
     }
     verdict.violations.extend(check(&payments, &view));
     let nodes: Vec<_> = engine.cluster.lnds.iter().map(|lnd| lnd.node).collect();
@@ -298,8 +298,8 @@ mod tests {
 
     #[test]
     fn who_asked_for_everything_must_have_seen_the_first_event_and_who_went_on_need_not() {
-        let seen = |from: u64| -> Vec<Seen> {
-            (from..=5).map(|sequence| Seen { sequence, what: sequence.to_string() }).collect()
+        let seen = |from: u64| -> Vec<ReceivedEvent> {
+            (from..=5).map(|sequence| ReceivedEvent { sequence, what: sequence.to_string() }).collect()
         };
         let judge = |one, other| judge_events(&[("one", seen(1)), ("other", seen(2))], &[one, other], 5);
         assert_eq!(judge(true, false), Ok(()));

@@ -5,7 +5,7 @@
 use super::{
     Falsification,
     clients::{
-        hook::{self, Registered},
+        hook::{self, RegisteredWebhook},
         roster::Roster,
         watcher::Watcher,
     },
@@ -14,13 +14,13 @@ use super::{
 };
 use crate::{
     check::{
-        events::Seen,
+        events::ReceivedEvent,
         webhooks::{self, Changes},
     },
     cluster::{WaitError, until},
     ledger::check::Violation,
-    receiver::{Receiver, Whim},
-    story::Story,
+    progress::ProgressLog,
+    receiver::{DeliveryFault, Receiver},
 };
 use rand::{SeedableRng as _, rngs::StdRng};
 use serde::Serialize;
@@ -48,7 +48,7 @@ pub(super) struct Webhook {
     receiver: Arc<Receiver>,
     /// When set, the receiver stops rejecting and delaying deliveries.
     is_calm: Arc<AtomicBool>,
-    registered: watch::Receiver<Option<Registered>>,
+    registered: watch::Receiver<Option<RegisteredWebhook>>,
     _registering: AbortOnDropHandle<()>,
 }
 
@@ -86,18 +86,27 @@ impl Webhook {
     ///
     /// # Errors
     /// Fails if the receiver cannot listen.
-    pub(super) async fn start(ip: IpAddr, roster: Roster, story: Story, seed: u64) -> std::io::Result<Self> {
+    pub(super) async fn start(
+        ip: IpAddr,
+        roster: Roster,
+        progress: ProgressLog,
+        seed: u64,
+    ) -> std::io::Result<Self> {
         let is_calm = Arc::new(AtomicBool::new(false));
         let calm = Arc::clone(&is_calm);
         let whims = move |sequence, before| {
-            if calm.load(Ordering::Relaxed) { Whim::None } else { hook::whim(seed, sequence, before) }
+            if calm.load(Ordering::Relaxed) {
+                DeliveryFault::None
+            } else {
+                hook::whim(seed, sequence, before)
+            }
         };
         let receiver = Arc::new(Receiver::start(ip, Box::new(whims)).await?);
         let (sender, registered) = watch::channel(None);
         let (asks, expects) = (roster.clone(), Arc::clone(&receiver));
         let registering = AbortOnDropHandle::new(tokio::spawn(async move {
             let registered = hook::register(&asks, &expects, StdRng::seed_from_u64(seed)).await;
-            story.say(format!("A webhook is registered for all events after event {}.", registered.after));
+            progress.say(format!("A webhook is registered for all events after event {}.", registered.after));
             sender.send_replace(Some(registered));
         }));
         Ok(Self { roster, receiver, is_calm, registered, _registering: registering })
@@ -114,7 +123,7 @@ impl Webhook {
     pub(super) async fn judge(
         &self,
         engine: &mut FaultEngine,
-        last: Option<Seen>,
+        last: Option<ReceivedEvent>,
         doctor: &[Falsification],
         verdict: &mut Verdict,
     ) {
@@ -148,9 +157,9 @@ impl Webhook {
 
     async fn compare(
         &self,
-        registered: Registered,
+        registered: RegisteredWebhook,
         newest: u64,
-        last: Option<Seen>,
+        last: Option<ReceivedEvent>,
         doctor: &[Falsification],
         verdict: &mut Verdict,
     ) -> Result<(), WaitError> {

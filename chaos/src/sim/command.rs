@@ -8,7 +8,7 @@ mod batch;
 mod child;
 mod single;
 
-pub use child::{Child, Here};
+pub use child::{ChildArgs, SeedProcess};
 use clap::Parser;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -55,12 +55,12 @@ pub struct SimulateArgs {
     #[arg(long, hide = true)]
     doctor: bool,
     #[command(flatten)]
-    here: Here,
+    here: ChildArgs,
 }
 
 impl SimulateArgs {
-    fn child(&self, seed: u64) -> Child {
-        Child { seed, time: self.each(), trace: self.trace, mutant: None, doctored: self.doctor }
+    fn child(&self, seed: u64) -> SeedProcess {
+        SeedProcess { seed, time: self.each(), trace: self.trace, mutant: None, doctored: self.doctor }
     }
 
     fn each(&self) -> Duration {

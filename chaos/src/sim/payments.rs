@@ -209,15 +209,15 @@ impl Payments {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::events::Seen;
+    use crate::check::events::ReceivedEvent;
     use crate::check::invoice::{Action, Outcome};
     use crate::sim::swarm::RunConfig;
     use mux_raft::machine::model::InvoiceState;
 
-    fn seen(sequences: &[u64]) -> Vec<Seen> {
+    fn seen(sequences: &[u64]) -> Vec<ReceivedEvent> {
         sequences
             .iter()
-            .map(|sequence| Seen { sequence: *sequence, what: format!("event {sequence}") })
+            .map(|sequence| ReceivedEvent { sequence: *sequence, what: format!("event {sequence}") })
             .collect()
     }
 

@@ -27,15 +27,15 @@ pub use client::{CallError, ReplicaClient};
 pub use faults::{FaultCounts, Faults};
 pub use leaks::{LeakReport, fetch};
 pub use lnd::Lnd;
-pub use muxd_proxy::{Beside, Neighbour};
-pub use operator::Said;
+pub use muxd_proxy::{LndEndpoint, ProxyProcess};
+pub use operator::CommandOutput;
 pub use options::ClusterOptions;
 pub use process::{Executable, Process, ProcessError, die_with_parent};
 pub use quiesce::{InvoiceReads, read_all};
 pub use reads::Merchant;
-pub use relay::{TcpRelay, Way};
-pub use replica::{Replica, StartAs};
-pub use site::{Host, Loopback, Site, Spot};
+pub use relay::{RelayState, TcpRelay};
+pub use replica::{Replica, StartOptions};
+pub use site::{Host, Loopback, Placement, Site};
 pub use wait::{WaitError, until};
 
 use crate::payer::PeerError;
@@ -209,7 +209,7 @@ async fn plan(
     options: &ClusterOptions,
     dir: &Path,
     lnds: &[Lnd],
-) -> Result<(ClusterPlan, Vec<(Spot, SocketAddr)>), ClusterError> {
+) -> Result<(ClusterPlan, Vec<(Placement, SocketAddr)>), ClusterError> {
     let count = usize::from(options.replicas);
     let ports = ports::free(count * 3)?;
     let mut plan = ClusterPlan::loopback(dir.join("cluster"), options.replicas);
@@ -232,7 +232,7 @@ async fn place(
     site: &dyn Site,
     id: u64,
     ports: &[SocketAddr],
-) -> Result<(ReplicaPlan, (Spot, SocketAddr)), ClusterError> {
+) -> Result<(ReplicaPlan, (Placement, SocketAddr)), ClusterError> {
     let host = Host::Replica(id);
     let spot = site.spot(host).await?;
     let at = |port: usize| SocketAddr::new(spot.ip, ports[port].port());

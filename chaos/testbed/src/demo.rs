@@ -14,13 +14,13 @@ mod shop;
 
 pub use args::{Arguments, Command, DemoOptions, PayOptions, ShopOptions};
 pub use failover::{Kill, failover_ms, percentile};
-pub use load::{Job, Load, Mix};
+pub use load::{Job, JobMix, Load};
 
 use crate::{
     child,
     cluster::{Cluster, ClusterError, ClusterOptions, Executable},
     ledger::{Totals, check::Violation},
-    story::Story,
+    progress::ProgressLog,
 };
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use muxd::cli::Disguise;
@@ -117,17 +117,18 @@ async fn demo(options: DemoOptions) -> Result<ExitCode, DemoError> {
 }
 
 async fn run_and_report(options: &DemoOptions) -> Result<(Cluster, ExitCode), DemoError> {
-    let story =
-        Story::begin("Replicated Lightning multiplexer: one virtual node, two LND nodes, three replicas.");
+    let progress = ProgressLog::begin(
+        "Replicated Lightning multiplexer: one virtual node, two LND nodes, three replicas.",
+    );
     let mut setup = ClusterOptions::new(Executable::this()?);
     setup.dir.clone_from(&options.dir);
     setup.seed = options.seed;
     setup.lnd_proxies = true;
-    story.say(
+    progress.say(
         "Starting 2 simulated LND nodes, a proxy for each, and 3 replicas as separate processes on localhost.",
     );
     let mut cluster = Cluster::start(setup).await?;
-    let outcome = scenario::run(&mut cluster, options, &story).await;
+    let outcome = scenario::run(&mut cluster, options, &progress).await;
     let outcome = match outcome {
         Ok(outcome) => outcome,
         Err(error) => {
@@ -140,19 +141,19 @@ async fn run_and_report(options: &DemoOptions) -> Result<(Cluster, ExitCode), De
     if !balanced {
         cluster.keep_files();
     }
-    report::summary(&story, &outcome, &cluster, options.keep || options.dir.is_some() || !balanced);
+    report::summary(&progress, &outcome, &cluster, options.keep || options.dir.is_some() || !balanced);
     let endpoints = if options.keep {
         cluster.wait_newest_level(NEWEST_DEADLINE).await.map_err(ClusterError::from)?;
-        examples::commands(&story, &cluster);
+        examples::commands(&progress, &cluster);
         Some(report::endpoints(&cluster))
     } else {
         None
     };
     if options.keep {
-        story.say("The cluster keeps running until you press Ctrl-C or send SIGTERM.");
+        progress.say("The cluster keeps running until you press Ctrl-C or send SIGTERM.");
     }
     if options.json {
-        story.print(&report::json(&outcome, endpoints).to_string());
+        progress.print(&report::json(&outcome, endpoints).to_string());
     }
     Ok((cluster, if balanced { ExitCode::SUCCESS } else { ExitCode::FAILURE }))
 }

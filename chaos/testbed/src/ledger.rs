@@ -8,7 +8,7 @@ mod excluded_routes;
 pub mod leaks;
 mod view;
 
-pub use excluded_routes::{Closed, ClosedWay};
+pub use excluded_routes::{ExcludedRoute, ExclusionReason};
 pub use view::{ClusterView, HtlcView, InvoiceView, LndView, ReplicaView};
 
 use crate::payer::INCORRECT_DETAILS;
@@ -91,7 +91,7 @@ impl PartFailure {
 /// The outcome of one part, from the payer's side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum PartEnd {
+pub enum PartOutcome {
     /// The HTLC was settled.
     Settled {
         /// Whether the preimage matches the payment hash.
@@ -117,13 +117,13 @@ pub struct PartRecord {
     /// The time at which the HTLC was resolved; 0 while it is pending.
     pub ended_unix_ms: u64,
     /// The outcome; `None` while the HTLC is pending.
-    pub end: Option<PartEnd>,
+    pub end: Option<PartOutcome>,
 }
 
 /// The outcome of a payment, from the payer's side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum PaymentEnd {
+pub enum PaymentOutcome {
     /// Every part settled, with a valid preimage.
     Settled,
     /// No part settled.
@@ -131,7 +131,7 @@ pub enum PaymentEnd {
     /// No part settled, and no front node accepted any of the last attempts.
     NotSent(String),
     /// No part settled, and the payer has no usable route left: LND's `FAILURE_REASON_NO_ROUTE`.
-    NoRoute(Vec<ClosedWay>),
+    NoRoute(Vec<ExcludedRoute>),
     /// Some parts settled, some failed.
     Partial,
     /// The payer timed out while parts were in flight.
@@ -167,14 +167,14 @@ pub struct PaymentRecord {
     /// The time at which the payment finished; 0 while it is in flight.
     pub ended_unix_ms: u64,
     /// Every outcome that was recorded. More than one is a violation.
-    pub ends: Vec<PaymentEnd>,
+    pub ends: Vec<PaymentOutcome>,
 }
 
 impl PaymentRecord {
     /// Returns whether the payer received a valid preimage.
     #[must_use]
     pub fn has_preimage(&self) -> bool {
-        self.parts.iter().any(|part| part.end == Some(PartEnd::Settled { preimage_valid: true }))
+        self.parts.iter().any(|part| part.end == Some(PartOutcome::Settled { preimage_valid: true }))
     }
 
     /// Returns the total amount of the settled parts.
@@ -182,7 +182,7 @@ impl PaymentRecord {
     pub fn settled_msat(&self) -> u64 {
         self.parts
             .iter()
-            .filter(|part| matches!(part.end, Some(PartEnd::Settled { .. })))
+            .filter(|part| matches!(part.end, Some(PartOutcome::Settled { .. })))
             .map(|part| part.amount_msat)
             .sum()
     }
@@ -240,7 +240,7 @@ impl Ledger {
     }
 
     /// Records the outcome of a part.
-    pub fn part_ended(&self, id: PaymentId, part: usize, end: PartEnd) {
+    pub fn part_ended(&self, id: PaymentId, part: usize, end: PartOutcome) {
         let now = self.now_unix_ms();
         let part = &mut self.payments.lock()[id].parts[part];
         part.ended_unix_ms = now;
@@ -248,7 +248,7 @@ impl Ledger {
     }
 
     /// Records the outcome of a payment.
-    pub fn end(&self, id: PaymentId, end: PaymentEnd) {
+    pub fn end(&self, id: PaymentId, end: PaymentOutcome) {
         let now = self.now_unix_ms();
         let payment = &mut self.payments.lock()[id];
         payment.ended_unix_ms = now;
@@ -318,22 +318,22 @@ impl Totals {
     fn add(&mut self, payment: &PaymentRecord) {
         if payment.order.foreign {
             self.forwards += 1;
-            self.forwards_passed += u64::from(payment.ends.first() == Some(&PaymentEnd::Settled));
+            self.forwards_passed += u64::from(payment.ends.first() == Some(&PaymentOutcome::Settled));
             return;
         }
         self.payments += 1;
         self.htlcs += payment.parts.len() as u64;
         self.settled_msat += payment.settled_msat();
         match payment.ends.first() {
-            Some(PaymentEnd::Settled) => self.settled += 1,
-            Some(PaymentEnd::Failed(_) | PaymentEnd::NotSent(_) | PaymentEnd::NoRoute(_)) => {
+            Some(PaymentOutcome::Settled) => self.settled += 1,
+            Some(PaymentOutcome::Failed(_) | PaymentOutcome::NotSent(_) | PaymentOutcome::NoRoute(_)) => {
                 self.failed += 1;
                 if payment.order.expect == Expectation::Settle {
                     self.failed_unintended += 1;
                 }
             }
-            Some(PaymentEnd::Partial) => self.partial += 1,
-            Some(PaymentEnd::Undecided) | None => self.undecided += 1,
+            Some(PaymentOutcome::Partial) => self.partial += 1,
+            Some(PaymentOutcome::Undecided) | None => self.undecided += 1,
         }
     }
 }

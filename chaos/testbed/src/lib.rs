@@ -10,5 +10,5 @@ pub mod ledger;
 pub mod lndsim;
 pub mod payer;
 pub mod receiver;
-#[path = "progress.rs"]
-pub mod story;
+
+pub mod progress;

@@ -32,7 +32,7 @@ mod tests;
 
 pub use failure::{Action, INCORRECT_DETAILS, MPP_TIMEOUT, TEMPORARY_CHANNEL_FAILURE};
 pub use lnd::LndPeer;
-pub use outcomes::Ends;
+pub use outcomes::OutcomeRegistry;
 pub use plan::{Deviation, PaymentPlan};
 
 use crate::ledger::{Ledger, PaymentId};
@@ -118,7 +118,7 @@ pub trait FrontPeer: Send + Sync {
 
 /// A payer's retry limits and timeouts.
 #[derive(Clone, Debug)]
-pub struct Patience {
+pub struct RetryPolicy {
     /// Maximum number of attempts per part.
     pub attempts_per_part: u32,
     /// Delay before the first retry; doubles up to `backoff_max`.
@@ -131,7 +131,7 @@ pub struct Patience {
     pub give_up_after: Duration,
 }
 
-impl Default for Patience {
+impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
             attempts_per_part: 60,
@@ -148,7 +148,7 @@ impl Default for Patience {
 pub struct Payer {
     peers: Arc<Vec<Arc<dyn FrontPeer>>>,
     ledger: Arc<Ledger>,
-    patience: Patience,
+    patience: RetryPolicy,
     /// The wallets of a remembering payer; `None` for a forgiving one.
     crowd: Option<wallet::WalletPool>,
     rng: Arc<parking_lot::Mutex<StdRng>>,
@@ -157,7 +157,12 @@ pub struct Payer {
 impl Payer {
     /// Creates a payer with channels to these front nodes. The seed determines how it splits amounts and picks hints.
     #[must_use]
-    pub fn new(peers: Vec<Arc<dyn FrontPeer>>, ledger: Arc<Ledger>, patience: Patience, seed: u64) -> Self {
+    pub fn new(
+        peers: Vec<Arc<dyn FrontPeer>>,
+        ledger: Arc<Ledger>,
+        patience: RetryPolicy,
+        seed: u64,
+    ) -> Self {
         Self {
             peers: Arc::new(peers),
             ledger,
@@ -169,7 +174,7 @@ impl Payer {
 
     /// Returns a copy of this payer with a different retry policy.
     #[must_use]
-    pub fn with_patience(&self, patience: Patience) -> Self {
+    pub fn with_patience(&self, patience: RetryPolicy) -> Self {
         Self { patience, ..self.clone() }
     }
 

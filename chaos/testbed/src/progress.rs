@@ -8,18 +8,18 @@ use std::{
 
 /// Prints progress lines, prefixed with the elapsed time. Cheap to clone.
 #[derive(Clone)]
-pub struct Story {
+pub struct ProgressLog {
     began: Arc<Instant>,
     quiet: bool,
 }
 
-impl Story {
+impl ProgressLog {
     /// Prints the title and starts the clock.
     #[must_use]
     pub fn begin(title: &str) -> Self {
-        let story = Self { began: Arc::new(Instant::now()), quiet: false };
-        story.print(title);
-        story
+        let progress = Self { began: Arc::new(Instant::now()), quiet: false };
+        progress.print(title);
+        progress
     }
 
     /// Creates an instance that prints nothing, for tests.

@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The payload of a delivery: a change of an invoice's state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Change {
+pub struct InvoiceChange {
     /// The event's sequence number.
     pub sequence: u64,
     /// The invoice's payment hash, in hex.
@@ -36,7 +36,7 @@ pub struct Change {
     pub set_id: Option<String>,
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for InvoiceChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "event {}: invoice {} is {}", self.sequence, self.payment_hash, self.state)?;
         self.amount_msat.map_or(Ok(()), |amount| write!(f, " with {amount} msat"))
@@ -45,7 +45,7 @@ impl fmt::Display for Change {
 
 /// A fault that the receiver injects into one delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Whim {
+pub enum DeliveryFault {
     /// Accept the delivery immediately.
     #[default]
     None,
@@ -56,13 +56,13 @@ pub enum Whim {
 }
 
 /// Chooses the fault for a delivery, given the event's sequence number and the number of earlier attempts.
-pub type FaultPolicy = Box<dyn Fn(u64, u32) -> Whim + Send + Sync>;
+pub type FaultPolicy = Box<dyn Fn(u64, u32) -> DeliveryFault + Send + Sync>;
 
 /// A record of the deliveries received.
 #[derive(Clone, Debug, Default)]
 pub struct DeliveryLog {
     /// The accepted changes in order of acceptance, without duplicates.
-    pub told: Vec<Change>,
+    pub told: Vec<InvoiceChange>,
     /// Number of duplicate deliveries.
     pub repeated: u64,
     /// Number of deliveries rejected on purpose.
@@ -97,12 +97,12 @@ struct DeliveryState {
 #[derive(Default)]
 struct MessageHistory {
     came: u32,
-    taken: Option<Change>,
+    taken: Option<InvoiceChange>,
 }
 
 #[derive(Deserialize)]
 struct Message {
-    data: Change,
+    data: InvoiceChange,
 }
 
 impl Receiver {
@@ -175,9 +175,9 @@ async fn take(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap, b
     };
     let whim = shared.book.lock().receive(&id, change.sequence, &shared.whims);
     match whim {
-        Whim::None => {}
-        Whim::Busy => return StatusCode::SERVICE_UNAVAILABLE,
-        Whim::Slow(pause) => tokio::time::sleep(pause).await,
+        DeliveryFault::None => {}
+        DeliveryFault::Busy => return StatusCode::SERVICE_UNAVAILABLE,
+        DeliveryFault::Slow(pause) => tokio::time::sleep(pause).await,
     }
     shared.book.lock().enter(id, change);
     StatusCode::NO_CONTENT
@@ -185,7 +185,7 @@ async fn take(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap, b
 
 /// Verifies the signature and returns the message ID and payload. Ignores the timestamp's age, because tests skew
 /// clocks.
-fn read(key: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<(String, Change), String> {
+fn read(key: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<(String, InvoiceChange), String> {
     let header = |name: &str| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value.ok_or_else(|| format!("the delivery has no {name} header"))
@@ -205,20 +205,20 @@ fn read(key: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<(String, Change)
 
 impl DeliveryState {
     /// Counts a delivery attempt and chooses its fault.
-    fn receive(&mut self, id: &str, sequence: u64, whims: &FaultPolicy) -> Whim {
+    fn receive(&mut self, id: &str, sequence: u64, whims: &FaultPolicy) -> DeliveryFault {
         let known = self.by_id.entry(id.to_owned()).or_default();
         let whim = whims(sequence, known.came);
         known.came += 1;
         match whim {
-            Whim::None => {}
-            Whim::Busy => self.notes.turned_away += 1,
-            Whim::Slow(_) => self.notes.kept_waiting += 1,
+            DeliveryFault::None => {}
+            DeliveryFault::Busy => self.notes.turned_away += 1,
+            DeliveryFault::Slow(_) => self.notes.kept_waiting += 1,
         }
         whim
     }
 
     /// Records an accepted delivery.
-    fn enter(&mut self, id: String, change: Change) {
+    fn enter(&mut self, id: String, change: InvoiceChange) {
         let known = self.by_id.entry(id).or_default();
         match &known.taken {
             None => {
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn what_comes_again_is_told_once_and_may_not_say_something_else() {
-        let change = |state: &str| Change {
+        let change = |state: &str| InvoiceChange {
             sequence: 7,
             payment_hash: "ab".into(),
             state: state.into(),

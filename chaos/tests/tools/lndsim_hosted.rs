@@ -1,7 +1,7 @@
 //! Tests of the simulated LND without sockets, where each request carries its own connection ID.
 
 use crate::sim_support::{MemoryNetwork, PATIENCE, TokioClock, eventually, simulate, soon};
-use mux_chaos::lndsim::{Config, Hosted, MemoryJournal, core::Command};
+use mux_chaos::lndsim::{Config, InProcessNode, MemoryJournal, core::Command};
 use mux_proto::{
     lndsim::v1::{self as ctl, Power, cut_streams_request::Mode, restart_request::Phase},
     lnrpc::{
@@ -27,7 +27,7 @@ struct Fixture {
     clock: TokioClock,
     config: Config,
     journal: MemoryJournal,
-    lnd: Hosted,
+    lnd: InProcessNode,
 }
 
 /// An interceptor stream that is being opened. LND sends the response head together with the first HTLC.
@@ -40,7 +40,7 @@ impl Fixture {
     fn new() -> Self {
         let (wires, clock) = (MemoryNetwork::default(), TokioClock::new());
         let (config, journal) = (Config::new("alice"), MemoryJournal::default());
-        let lnd = Hosted::start(&config, &journal, clock.wall_ms()).unwrap();
+        let lnd = InProcessNode::start(&config, &journal, clock.wall_ms()).unwrap();
         wires.listen(ADDRESS, lnd.routes());
         Self { wires, clock, config, journal, lnd }
     }
@@ -156,7 +156,7 @@ fn a_killed_node_is_silent_and_its_successor_has_what_was_in_the_journal() {
         assert_eq!(state(&mut client).await, Err(Code::Unavailable));
         rig.lnd.command(mine).unwrap_err();
 
-        let again = Hosted::start(&rig.config, &rig.journal, rig.clock.wall_ms()).unwrap();
+        let again = InProcessNode::start(&rig.config, &rig.journal, rig.clock.wall_ms()).unwrap();
         rig.wires.listen(ADDRESS, again.routes());
         assert_eq!(state(&mut client).await, Ok(WalletState::ServerActive));
         assert_eq!((again.identity_pubkey(), again.macaroon()), (&*pubkey, rig.lnd.macaroon()));

@@ -3,9 +3,9 @@
 
 use crate::sim_support::{MemoryLog, MemoryNetwork, NoPeers, TokioClock, eventually, simulate, soon};
 use mux_chaos::{
-    ledger::{Ledger, PaymentEnd, PaymentId},
-    lndsim::{Config as LndConfig, Hosted, MemoryJournal},
-    payer::{FrontPeer, LndPeer, Patience, Payer, PaymentPlan},
+    ledger::{Ledger, PaymentId, PaymentOutcome},
+    lndsim::{Config as LndConfig, InProcessNode, MemoryJournal},
+    payer::{FrontPeer, LndPeer, Payer, PaymentPlan, RetryPolicy},
 };
 use mux_proto::{
     lndsim::v1::HtlcEntry,
@@ -47,14 +47,14 @@ const AMOUNT_MSAT: u64 = 50_000;
 struct Lnd {
     config: LndConfig,
     journal: MemoryJournal,
-    running: Hosted,
+    running: InProcessNode,
 }
 
 impl Lnd {
     fn start(alias: &str, (wires, clock): (&MemoryNetwork, TokioClock)) -> Self {
         let config = LndConfig { seed: 7, ..LndConfig::new(alias) };
         let journal = MemoryJournal::default();
-        let running = Hosted::start(&config, &journal, clock.wall_ms()).unwrap();
+        let running = InProcessNode::start(&config, &journal, clock.wall_ms()).unwrap();
         let lnd = Self { config, journal, running };
         lnd.serve(wires);
         lnd
@@ -63,7 +63,7 @@ impl Lnd {
     /// Restarts the node, which loses everything that is not in its journal.
     fn restart(&mut self, (wires, clock): (&MemoryNetwork, TokioClock)) {
         self.running.kill();
-        self.running = Hosted::start(&self.config, &self.journal, clock.wall_ms()).unwrap();
+        self.running = InProcessNode::start(&self.config, &self.journal, clock.wall_ms()).unwrap();
         self.serve(wires);
     }
 
@@ -126,7 +126,7 @@ impl World {
             let controls = wires.channel(&format!("{alias}:control"));
             peers.push(Arc::new(LndPeer::over(controls).await.unwrap()));
         }
-        let payer = Payer::new(peers, Arc::new(Ledger::default()), Patience::default(), 1);
+        let payer = Payer::new(peers, Arc::new(Ledger::default()), RetryPolicy::default(), 1);
         let world = Self { wires, clock, lnds, replica, node, payer, _dir: dir };
         world.both_links_up().await;
         world
@@ -174,7 +174,7 @@ impl World {
         async move { payer.pay(&plan).await.unwrap() }
     }
 
-    fn end_of(&self, payment: PaymentId) -> Vec<PaymentEnd> {
+    fn end_of(&self, payment: PaymentId) -> Vec<PaymentOutcome> {
         self.payer.ledger().payment(payment).ends
     }
 
@@ -239,7 +239,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
 
         let invoice = world.add().await;
         let payment = soon(world.pay(&invoice)).await;
-        assert_eq!(world.end_of(payment), [PaymentEnd::Settled]);
+        assert_eq!(world.end_of(payment), [PaymentOutcome::Settled]);
         world.until(&invoice, InvoiceState::Settled).await;
         for lnd in &world.lnds {
             let htlcs = lnd.htlcs();
@@ -256,7 +256,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
         let settle = SettleInvoiceRequest { hash: invoice.hash.clone(), ..SettleInvoiceRequest::default() };
         soon(world.invoices().settle_invoice(settle)).await.unwrap();
         let payment = soon(paying).await.unwrap();
-        assert_eq!(world.end_of(payment), [PaymentEnd::Settled]);
+        assert_eq!(world.end_of(payment), [PaymentOutcome::Settled]);
         world.until(&invoice, InvoiceState::Settled).await;
         let offers: Vec<u32> = world.lnds.iter().map(|lnd| lnd.htlcs()[1].offers).collect();
         assert_eq!(offers, [2, 1], "one was offered again");
@@ -275,11 +275,11 @@ fn payments_go_on_where_lnd_needs_long_for_a_list_of_its_channels() {
         world.lnds[ALICE].restart((&wires, clock));
         let invoice = world.add().await;
         let payment = timeout(Duration::from_secs(120), world.pay(&invoice)).await.unwrap();
-        assert_eq!(world.end_of(payment), [PaymentEnd::Settled]);
+        assert_eq!(world.end_of(payment), [PaymentOutcome::Settled]);
         // After the first channel list, LND's events identify new HTLCs.
         let invoice = world.add().await;
         let payment = soon(world.pay(&invoice)).await;
-        assert_eq!(world.end_of(payment), [PaymentEnd::Settled]);
+        assert_eq!(world.end_of(payment), [PaymentOutcome::Settled]);
         world.stop().await;
     });
 }

@@ -1,7 +1,7 @@
 //! The merchant application for rounds without auto-settle. For each accepted HTLC set it either settles, immediately
 //! or after a delay, or cancels the invoice.
 
-use super::{Clients, Deed};
+use super::{Clients, InvoiceAction};
 use mux_raft::types::PaymentHash;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(crate) async fn run(clients: Clients, mut accepted: mpsc::Receiver<PaymentHa
 async fn deal_with(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
     let known = clients.known.lock().contains(&hash);
     // Always settle invoices outside the history, because their payers expect that.
-    let deed = if known && rng.random_bool(0.15) { Deed::Cancel } else { Deed::Settle };
+    let deed = if known && rng.random_bool(0.15) { InvoiceAction::Cancel } else { InvoiceAction::Settle };
     if known && rng.random_bool(clients.overlooks) {
         return;
     }

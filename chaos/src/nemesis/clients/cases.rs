@@ -1,7 +1,7 @@
 //! Invoices whose complete history is recorded. Each is created, looked up at all replicas, paid once or twice, and
 //! settled or cancelled while the payment is in flight.
 
-use super::{CallEffect, Clients, Deed, TRY_AGAIN, TRY_FOR, effect};
+use super::{CallEffect, Clients, InvoiceAction, TRY_AGAIN, TRY_FOR, effect};
 use crate::{
     check::invoice::{Action, Outcome},
     ledger::Expectation,
@@ -117,11 +117,11 @@ impl ScenarioRunner<'_> {
                 let slow = plan("history, cancelled in flight", 3).slowly(soon / 2);
                 tokio::join!(self.pay(&slow), async {
                     tokio::time::sleep(soon).await;
-                    self.clients.insist(hash, Deed::Cancel, &mut other).await;
+                    self.clients.insist(hash, InvoiceAction::Cancel, &mut other).await;
                 });
             }
             InvoiceScenario::PayCanceled => {
-                let certain = self.clients.insist(hash, Deed::Cancel, &mut other).await;
+                let certain = self.clients.insist(hash, InvoiceAction::Cancel, &mut other).await;
                 let expect = if certain { Expectation::Fail } else { Expectation::Any };
                 self.pay(&plan("history, cancelled before", 1).expecting(expect)).await;
             }

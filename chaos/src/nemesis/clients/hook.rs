@@ -1,7 +1,7 @@
 //! Registers a webhook and chooses the faults that its receiver applies to deliveries.
 
 use super::roster::Roster;
-use crate::receiver::{Receiver, Whim};
+use crate::receiver::{DeliveryFault, Receiver};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 
@@ -20,14 +20,14 @@ const TRY_AGAIN: Duration = Duration::from_millis(500);
 
 /// A registered webhook.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Registered {
+pub(crate) struct RegisteredWebhook {
     pub(crate) id: u64,
     /// The webhook receives every event after this sequence number.
     pub(crate) after: u64,
 }
 
 /// Registers a webhook, retrying at random replicas until it succeeds.
-pub(crate) async fn register(roster: &Roster, receiver: &Receiver, mut rng: StdRng) -> Registered {
+pub(crate) async fn register(roster: &Roster, receiver: &Receiver, mut rng: StdRng) -> RegisteredWebhook {
     let mut attempt = 0_u64;
     loop {
         attempt += 1;
@@ -38,21 +38,21 @@ pub(crate) async fn register(roster: &Roster, receiver: &Receiver, mut rng: StdR
             && let Some(webhook) = added.webhook
             && receiver.expect(&path, &added.secret).is_ok()
         {
-            return Registered { id: webhook.id, after: webhook.delivered_sequence };
+            return RegisteredWebhook { id: webhook.id, after: webhook.delivered_sequence };
         }
         tokio::time::sleep(TRY_AGAIN).await;
     }
 }
 
 /// Returns the receiver's fault for an event that was already delivered `before` times. Deterministic for a seed.
-pub(crate) fn whim(seed: u64, sequence: u64, before: u32) -> Whim {
+pub(crate) fn whim(seed: u64, sequence: u64, before: u32) -> DeliveryFault {
     let mut rng = StdRng::seed_from_u64(seed ^ (sequence << 8) ^ u64::from(before));
     match rng.random_range(0..100) {
-        chance if chance < BUSY && before < BUSY_MAX => Whim::Busy,
+        chance if chance < BUSY && before < BUSY_MAX => DeliveryFault::Busy,
         chance if (BUSY..BUSY + SLOW).contains(&chance) => {
-            Whim::Slow(Duration::from_millis(rng.random_range(0..SLOW_MAX_MS)))
+            DeliveryFault::Slow(Duration::from_millis(rng.random_range(0..SLOW_MAX_MS)))
         }
-        _ => Whim::None,
+        _ => DeliveryFault::None,
     }
 }
 
@@ -65,6 +65,6 @@ mod tests {
         let all = |seed, before| (1..1_000).map(|event| whim(seed, event, before)).collect::<Vec<_>>();
         assert_eq!(all(7, 0), all(7, 0));
         assert_ne!(all(7, 0), all(8, 0));
-        assert!(all(7, 0).contains(&Whim::Busy) && !all(7, BUSY_MAX).contains(&Whim::Busy));
+        assert!(all(7, 0).contains(&DeliveryFault::Busy) && !all(7, BUSY_MAX).contains(&DeliveryFault::Busy));
     }
 }

@@ -2,8 +2,8 @@
 
 use super::Clients;
 use crate::{
-    ledger::{PaymentEnd, unix_ms},
-    payer::{Patience, Payer, PaymentPlan},
+    ledger::{PaymentOutcome, unix_ms},
+    payer::{Payer, PaymentPlan, RetryPolicy},
 };
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use mux_raft::types::NodePubkey;
@@ -39,11 +39,11 @@ pub(crate) async fn run(
     let (sender, mut invoices) = mpsc::channel(AHEAD);
     let mut minting = JoinSet::new();
     minting.spawn(mint(clients.clone(), sender, StdRng::from_rng(&mut rng)));
-    let quick = Patience {
+    let quick = RetryPolicy {
         backoff: ATTEMPT_EVERY,
         backoff_max: ATTEMPT_EVERY,
         attempts_per_part: u32::MAX,
-        ..Patience::default()
+        ..RetryPolicy::default()
     };
     let payer = payer.forgiving().with_patience(quick);
     while !clients.is_over()
@@ -51,7 +51,7 @@ pub(crate) async fn run(
     {
         let plan = PaymentPlan::new("probe", invoice, 1).stateless().only_through(front);
         if let Ok(id) = payer.pay(&plan).await
-            && payer.ledger().payment(id).ends.first() == Some(&PaymentEnd::Settled)
+            && payer.ledger().payment(id).ends.first() == Some(&PaymentOutcome::Settled)
         {
             beats.lock().push(unix_ms());
         }

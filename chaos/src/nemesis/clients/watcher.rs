@@ -3,8 +3,8 @@
 
 use super::roster::Roster;
 use crate::{
-    check::{events::Seen, webhooks},
-    receiver::Change,
+    check::{events::ReceivedEvent, webhooks},
+    receiver::InvoiceChange,
 };
 use mux_proto::mux::v1::{EventKind, SubscribeEventsResponse};
 use mux_raft::types::PaymentHash;
@@ -31,8 +31,8 @@ pub(crate) struct Watcher {
     name: String,
     /// Whether the subscriber requested all events from the first one.
     from_start: bool,
-    seen: Arc<Mutex<Vec<Seen>>>,
-    changes: Arc<Mutex<Vec<Change>>>,
+    seen: Arc<Mutex<Vec<ReceivedEvent>>>,
+    changes: Arc<Mutex<Vec<InvoiceChange>>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -42,7 +42,7 @@ impl Watcher {
     pub(crate) fn start(
         name: &str,
         roster: Roster,
-        before: Option<Seen>,
+        before: Option<ReceivedEvent>,
         seed: u64,
     ) -> (Self, mpsc::Receiver<PaymentHash>) {
         let (accepted, receiver) = mpsc::channel(ACCEPTED);
@@ -79,12 +79,12 @@ impl Watcher {
     }
 
     /// Returns the received events, preceded by the event that the subscriber resumed after, if any.
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<ReceivedEvent> {
         self.seen.lock().clone()
     }
 
     /// Returns the invoice changes. They cover at least the events that an earlier call of [`Watcher::seen`] returned.
-    pub(crate) fn changes(&self) -> Vec<Change> {
+    pub(crate) fn changes(&self) -> Vec<InvoiceChange> {
         self.changes.lock().clone()
     }
 }
@@ -92,7 +92,7 @@ impl Watcher {
 #[cfg(test)]
 impl Watcher {
     /// Creates a subscriber that has received these events and receives no more.
-    pub(crate) fn having(name: &str, seen: Vec<Seen>) -> Self {
+    pub(crate) fn having(name: &str, seen: Vec<ReceivedEvent>) -> Self {
         let task = AbortOnDropHandle::new(tokio::spawn(std::future::pending()));
         let (seen, changes) = (Arc::new(Mutex::new(seen)), Arc::default());
         Self { name: name.to_owned(), from_start: true, seen, changes, _task: task }
@@ -102,8 +102,8 @@ impl Watcher {
 struct WatcherTask {
     roster: Roster,
     rng: StdRng,
-    seen: Arc<Mutex<Vec<Seen>>>,
-    changes: Arc<Mutex<Vec<Change>>>,
+    seen: Arc<Mutex<Vec<ReceivedEvent>>>,
+    changes: Arc<Mutex<Vec<InvoiceChange>>>,
     accepted: mpsc::Sender<PaymentHash>,
     last: u64,
 }
@@ -132,7 +132,7 @@ impl WatcherTask {
         self.last = event.sequence;
         // Record the change first, so that a subscriber resuming after the last recorded event misses no change.
         self.changes.lock().extend(webhooks::change(&event));
-        self.seen.lock().push(Seen { sequence: event.sequence, what: text(&event) });
+        self.seen.lock().push(ReceivedEvent { sequence: event.sequence, what: text(&event) });
         if event.kind() == EventKind::Accepted
             && let Ok(hash) = PaymentHash::try_from(event.hash.as_ref())
         {

@@ -34,7 +34,7 @@ impl FaultEngine {
         let Some((what, target, stage)) = self.try_begin(planned).await? else {
             return Ok(false);
         };
-        self.story.say(format!("{}: {what}", planned.kind.name()));
+        self.progress.say(format!("{}: {what}", planned.kind.name()));
         let lies_behind = matches!(stage, Stage::Dead(ref ids) if ids.is_empty());
         let ended_ms = if lies_behind { unix_ms() } else { 0 };
         let concerns = standing.concerned(target);

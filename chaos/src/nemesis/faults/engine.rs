@@ -11,7 +11,7 @@ use crate::{
     cluster::{Cluster, ClusterError},
     ledger::{check::Violation, unix_ms},
     nemesis::{clients::roster::Roster, net::Net},
-    story::Story,
+    progress::ProgressLog,
 };
 use serde::Serialize;
 use std::{
@@ -114,7 +114,7 @@ pub(crate) struct FaultEngine {
     pub(super) net: Arc<Net>,
     pub(super) roster: Roster,
     pub(super) toolbox: FaultResources,
-    pub(super) story: Story,
+    pub(super) progress: ProgressLog,
     pub(super) active: Vec<ActiveFault>,
     /// Id of the next new replica.
     pub(super) next_id: u64,
@@ -143,14 +143,14 @@ impl FaultEngine {
         net: Arc<Net>,
         roster: Roster,
         toolbox: FaultResources,
-        story: Story,
+        progress: ProgressLog,
     ) -> Self {
         let next_id = cluster.replicas.iter().map(|replica| replica.id).max().unwrap_or(0) + 1;
         Self {
             net,
             roster,
             toolbox,
-            story,
+            progress,
             active: Vec::new(),
             next_id,
             upgrade: UpgradePhase::default(),
@@ -240,7 +240,7 @@ impl FaultEngine {
     }
 
     pub(super) fn violate(&mut self, rule: &'static str, evidence: String) {
-        self.story.say(format!("VIOLATION {rule}: {evidence}"));
+        self.progress.say(format!("VIOLATION {rule}: {evidence}"));
         self.violations.push(Violation { rule, evidence });
     }
 

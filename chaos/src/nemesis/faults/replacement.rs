@@ -71,7 +71,7 @@ impl FaultEngine {
                     return Ok(true);
                 }
                 let id = others[usize::try_from(replacing.chance).unwrap_or(0) % others.len()];
-                self.story.say(format!("replica-{} is a voter; removing replica-{id}", replacing.new));
+                self.progress.say(format!("replica-{} is a voter; removing replica-{id}", replacing.new));
                 let removing = self.remove(id, replacing.chance);
                 replacing.step = Step::Removing(id, removing);
                 Ok(true)

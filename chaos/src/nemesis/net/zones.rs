@@ -6,7 +6,7 @@
 //! one address to another, in one direction or both.
 
 use super::conditions::{Condition, Direction};
-use crate::cluster::{Host, Spot};
+use crate::cluster::{Host, Placement};
 use std::{
     collections::BTreeSet,
     io::{Error, Write as _},
@@ -59,7 +59,7 @@ impl Zones {
     }
 
     /// Returns the namespace and address of a host, creating the namespace if needed.
-    pub(super) fn spot(&mut self, host: Host) -> std::io::Result<Spot> {
+    pub(super) fn spot(&mut self, host: Host) -> std::io::Result<Placement> {
         let name = self.name(host);
         if self.made.insert(host) {
             let number = number(host)?;
@@ -90,7 +90,7 @@ impl Zones {
             Host::Lnd(_) => String::new(),
         };
         let enter = ["nsenter".into(), format!("--net=/run/netns/{name}").into(), "--".into()].to_vec();
-        Ok(Spot { ip: own(host)?.into(), zone, enter })
+        Ok(Placement { ip: own(host)?.into(), zone, enter })
     }
 
     /// Returns the address of a host's relay.

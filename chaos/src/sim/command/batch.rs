@@ -2,7 +2,7 @@ mod summary;
 
 use super::single::SeedReport;
 use super::{SimulateArgs, to_f64};
-use crate::check::ways;
+use crate::check::availability;
 use crate::provenance::Provenance;
 use crate::sim::coverage::{Coverage, Requirement};
 use crate::sim::swarm::FaultKind;
@@ -37,7 +37,7 @@ struct Totals {
     healed_ms: Vec<(u64, u64)>,
     failures: Vec<SeedViolation>,
     payments: PaymentCounts,
-    ways: ways::Counts,
+    ways: availability::AvailabilityCounts,
 }
 
 impl Totals {

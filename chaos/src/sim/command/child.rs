@@ -12,7 +12,7 @@ const LOOK: Duration = Duration::from_millis(5);
 
 /// One seed to run in a new process of the same program.
 #[derive(Clone, Debug)]
-pub struct Child {
+pub struct SeedProcess {
     /// The seed.
     pub seed: u64,
     /// The simulated duration of the fault phase.
@@ -27,7 +27,7 @@ pub struct Child {
 
 /// The hidden arguments of a child process. Programs that start child processes include them in their own arguments.
 #[derive(Clone, Debug, Args)]
-pub struct Here {
+pub struct ChildArgs {
     /// Run this one seed in the current process
     #[arg(long, hide = true, requires = "here_seconds")]
     here: Option<u64>,
@@ -39,7 +39,7 @@ pub struct Here {
     here_doctor: bool,
 }
 
-impl Here {
+impl ChildArgs {
     /// Runs the seed if this is a child process. Every program that starts child processes must call this first.
     #[must_use]
     pub fn run(&self) -> Option<ExitCode> {
@@ -54,7 +54,7 @@ impl Here {
     }
 }
 
-impl Child {
+impl SeedProcess {
     /// Runs the seed. An error explains why there is no report, which is as serious as a violation.
     pub(crate) fn run(&self) -> Result<SeedReport, String> {
         let (report, trace) = self.run_to_end(self.errors())?;

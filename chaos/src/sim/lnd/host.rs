@@ -1,7 +1,7 @@
 use super::peer::{PeerQueue, SimPeer};
 use super::sidecar::{self, ProxyAddresses, SeenForwards};
 use crate::lndsim::core::Command;
-use crate::lndsim::{Config, ConnId, Hosted, MemoryJournal};
+use crate::lndsim::{Config, ConnId, InProcessNode, MemoryJournal};
 use crate::payer::FrontPeer;
 use crate::sim::host::{CrashKind, Host, HostClock, HostId};
 use crate::sim::net::{ConnectionId, Network, Port};
@@ -51,7 +51,7 @@ impl Chain {
 }
 
 /// A running LND node.
-pub type RunningLnd = Arc<Hosted>;
+pub type RunningLnd = Arc<InProcessNode>;
 
 /// A node's host, with the database that outlives its processes.
 pub struct LndHost {
@@ -84,7 +84,8 @@ impl LndHost {
     /// Panics if the alias and seed do not hash to a valid key, which is practically impossible.
     #[must_use]
     pub fn new(host: HostId, config: Config, like: &LndSetup, chain: Chain, network: &Network) -> Self {
-        let (pubkey, macaroon) = Hosted::identity(&config).expect("the hash should be a valid secret key");
+        let (pubkey, macaroon) =
+            InProcessNode::identity(&config).expect("the hash should be a valid secret key");
         let node = pubkey.parse().expect("the public key should be valid hex");
         let this = Self {
             host: Host::new(host, network.clone()),
@@ -246,7 +247,7 @@ struct LndProcess {
 
 impl LndProcess {
     async fn run(self, port: Port, clock: HostClock) {
-        let node = Hosted::start(&self.config, &self.journal, clock.wall_ms());
+        let node = InProcessNode::start(&self.config, &self.journal, clock.wall_ms());
         // An in-memory node cannot fail to start, and a panic is reported as a violation.
         let node = Arc::new(node.expect("an in-memory node should start"));
         if node.state().channels.iter().all(|channel| channel.chan_id != FORWARD_CHANNEL) {
@@ -279,7 +280,7 @@ impl LndProcess {
         // The standby only reports that it is waiting to become the leader.
         let waiting = Config { standby: true, ..self.config.clone() };
         let waiting = self.standby.map(|address| {
-            let other = Hosted::start(&waiting, &MemoryJournal::default(), clock.wall_ms());
+            let other = InProcessNode::start(&waiting, &MemoryJournal::default(), clock.wall_ms());
             let other = other.expect("an in-memory node should start");
             port.listen(&address, other.routes(), Arc::new(|_, _| ()));
             other

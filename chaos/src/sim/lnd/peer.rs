@@ -1,6 +1,6 @@
-use crate::lndsim::Hosted;
+use crate::lndsim::InProcessNode;
 use crate::lndsim::core::{Command, Rejected, Reply};
-use crate::payer::{Ends, FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, PeerError};
+use crate::payer::{FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, OutcomeRegistry, PeerError};
 use async_trait::async_trait;
 use mux_raft::types::{BlockHeight, NodePubkey};
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use tokio::sync::{Notify, oneshot};
 pub struct PeerQueue {
     inner: Arc<Mutex<Inner>>,
     wanted: Arc<Notify>,
-    ends: Ends,
+    ends: OutcomeRegistry,
 }
 
 #[derive(Default)]
@@ -60,7 +60,7 @@ impl PeerQueue {
 
     /// Serves requests for as long as the node runs. Each request is executed and answered in one step, so a crash
     /// cannot separate the two.
-    pub(super) async fn serve(&self, node: &Hosted) {
+    pub(super) async fn serve(&self, node: &InProcessNode) {
         loop {
             while let Some(wish) = self.next() {
                 carry_out(node, wish);
@@ -79,7 +79,7 @@ impl PeerQueue {
         self.inner.lock().wishes.pop_front()
     }
 
-    fn tell(&self, node: &Hosted) {
+    fn tell(&self, node: &InProcessNode) {
         let mut inner = self.inner.lock();
         let news: Vec<_> = node.outcomes_since(inner.told);
         inner.told += news.len();
@@ -88,7 +88,7 @@ impl PeerQueue {
     }
 }
 
-fn carry_out(node: &Hosted, wish: PeerRequest) {
+fn carry_out(node: &InProcessNode, wish: PeerRequest) {
     // The caller may have stopped waiting, so send errors are ignored.
     match wish {
         PeerRequest::Height(answer) => {

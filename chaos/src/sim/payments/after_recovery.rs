@@ -1,7 +1,7 @@
 use super::{InFlightGuard, Payments};
 use crate::cluster::ReplicaClient;
-use crate::ledger::PaymentEnd;
-use crate::payer::{FrontPeer, Patience, Payer, PaymentPlan};
+use crate::ledger::PaymentOutcome;
+use crate::payer::{FrontPeer, Payer, PaymentPlan, RetryPolicy};
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -22,7 +22,7 @@ const AMOUNT_MSAT: u64 = 90_000;
 const PAY_AGAIN: usize = 6;
 
 /// The retry policy for rejected HTLCs.
-const PATIENCE: Patience = Patience {
+const PATIENCE: RetryPolicy = RetryPolicy {
     attempts_per_part: 12,
     backoff: Duration::from_millis(200),
     backoff_max: Duration::from_secs(1),
@@ -93,7 +93,7 @@ async fn try_to_pay(payer: &Payer, replica: &ReplicaClient) -> Result<(), String
     let plan = PaymentPlan::new("fresh", made.payment_request, 1);
     let payment = payer.pay(&plan).await.map_err(|error| error.to_string())?;
     let ends = payer.ledger().payment(payment).ends;
-    if ends == [PaymentEnd::Settled] { Ok(()) } else { Err(format!("{ends:?}")) }
+    if ends == [PaymentOutcome::Settled] { Ok(()) } else { Err(format!("{ends:?}")) }
 }
 
 impl Payments {

@@ -4,7 +4,7 @@ use super::{after_recovery, replica_views};
 use crate::cluster::ReplicaClient;
 use crate::nemesis::clients::watcher::Watcher;
 use crate::nemesis::clients::{Clients, application, roster::Roster};
-use crate::payer::{FrontPeer, Patience, Payer};
+use crate::payer::{FrontPeer, Payer, RetryPolicy};
 use crate::sim::host::{Host, HostId};
 use crate::sim::net::{ChannelSettings, KeepAlive, Network, Port, SimChannel};
 use crate::sim::random;
@@ -166,7 +166,7 @@ impl PaymentsProcess {
             over: shared.over.subscribe(),
         };
         tokio::spawn(application::run(clients.clone(), accepted, rng.random()));
-        let patience = Patience {
+        let patience = RetryPolicy {
             attempts_per_part: 12,
             backoff: Duration::from_millis(200),
             backoff_max: Duration::from_secs(4),

@@ -2,8 +2,8 @@ use super::kind::PaymentKind;
 use super::{InFlightGuard, Payments};
 use crate::check::invoice::{Action, Outcome};
 use crate::ledger::check::HOLD_LABEL;
-use crate::ledger::{Expectation, PaymentEnd};
-use crate::nemesis::clients::{Clients, Deed};
+use crate::ledger::{Expectation, PaymentOutcome};
+use crate::nemesis::clients::{Clients, InvoiceAction};
 use crate::payer::{Deviation, Payer, PaymentPlan};
 use crate::sim::lnd;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState, add_invoice_request::What};
@@ -148,7 +148,7 @@ impl PaymentRunner {
             }
             PaymentKind::Again => {
                 let Ok(first) = self.payer.pay(&plan("paid once", 1)).await else { return };
-                let paid = self.payer.ledger().payment(first).ends == [PaymentEnd::Settled];
+                let paid = self.payer.ledger().payment(first).ends == [PaymentOutcome::Settled];
                 let mut again = plan("paid again", 1).deviating(Deviation::AlreadyPaid);
                 // If the first payment did not settle, the second one may.
                 again.expect = (!paid).then_some(Expectation::Any);
@@ -164,7 +164,9 @@ impl PaymentRunner {
                 if deviation == Deviation::TooSoon && self.payments.shared.plan.blocks_jump {
                     bad.expect = Some(Expectation::Any);
                 }
-                if deviation == Deviation::Canceled && !self.clients.insist(hash, Deed::Cancel, rng).await {
+                if deviation == Deviation::Canceled
+                    && !self.clients.insist(hash, InvoiceAction::Cancel, rng).await
+                {
                     bad.expect = Some(Expectation::Any);
                 }
                 self.pay(&bad).await;
@@ -180,7 +182,7 @@ impl PaymentRunner {
                 let mut other = StdRng::from_rng(rng);
                 tokio::join!(self.pay(&slow), async {
                     tokio::time::sleep(soon).await;
-                    self.clients.insist(hash, Deed::Cancel, &mut other).await;
+                    self.clients.insist(hash, InvoiceAction::Cancel, &mut other).await;
                 });
             }
             PaymentKind::Held(parts) => self.pay(&plan(HOLD_LABEL, parts).expecting(Expectation::Any)).await,
@@ -249,7 +251,7 @@ async fn deal_with_held(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
         tokio::time::sleep(LOOK_EVERY.mul_f64(rng.random_range(0.1..1.0))).await;
         let client = clients.roster.any(&mut rng);
         if let Ok(Some(InvoiceState::Accepted)) = clients.look(&client, hash).await {
-            let deed = if rng.random_bool(0.2) { Deed::Cancel } else { Deed::Settle };
+            let deed = if rng.random_bool(0.2) { InvoiceAction::Cancel } else { InvoiceAction::Settle };
             clients.insist(hash, deed, &mut rng).await;
         }
     }

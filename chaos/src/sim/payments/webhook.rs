@@ -1,9 +1,9 @@
 //! The simulated cluster's webhook and its receiver.
 
 use crate::check::webhooks::{self, Changes};
-use crate::nemesis::clients::hook::{self, Registered};
+use crate::nemesis::clients::hook::{self, RegisteredWebhook};
 use crate::nemesis::clients::roster::Roster;
-use crate::receiver::{Receiver, Whim};
+use crate::receiver::{DeliveryFault, Receiver};
 use crate::sim::net::Port;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -19,14 +19,14 @@ pub const RECEIVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0
 #[derive(Clone)]
 pub(super) struct WebhookReceiver {
     receiver: Arc<Receiver>,
-    registered: Arc<Mutex<Option<Registered>>>,
+    registered: Arc<Mutex<Option<RegisteredWebhook>>>,
 }
 
 impl WebhookReceiver {
     /// Creates a receiver that misbehaves at random until the fault phase is over.
     pub(super) fn new(seed: u64, over: watch::Receiver<bool>) -> Self {
         let whims = move |sequence, before| {
-            if *over.borrow() { Whim::None } else { hook::whim(seed, sequence, before) }
+            if *over.borrow() { DeliveryFault::None } else { hook::whim(seed, sequence, before) }
         };
         let receiver = Arc::new(Receiver::at(RECEIVER, Box::new(whims)));
         Self { receiver, registered: Arc::default() }

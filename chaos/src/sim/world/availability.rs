@@ -1,8 +1,8 @@
-//! Tracks when each front node was available, and runs the check in [`crate::check::ways`].
+//! Tracks when each front node was available, and runs the check in [`crate::check::availability`].
 
 use super::World;
 use super::replica_host::ReplicaHost;
-use crate::check::ways::{Counts, Openings, judge};
+use crate::check::availability::{AvailabilityCounts, AvailabilityIntervals, judge};
 use crate::ledger::{LndView, PaymentRecord};
 use crate::sim::host::{HostClock, HostId};
 use crate::sim::lnd::LndHost;
@@ -20,12 +20,12 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 /// The availability history of the front nodes.
 #[derive(Debug, Default)]
 pub(super) struct AvailabilityTracker {
-    open: BTreeMap<NodePubkey, Openings>,
+    open: BTreeMap<NodePubkey, AvailabilityIntervals>,
     /// The time until which each node may not have noticed that its client is gone.
     deaf_until: BTreeMap<NodePubkey, SimTime>,
     /// The working majority at the previous check.
     worked: Vec<HostId>,
-    counts: Counts,
+    counts: AvailabilityCounts,
 }
 
 impl AvailabilityTracker {
@@ -36,7 +36,7 @@ impl AvailabilityTracker {
     }
 
     /// Returns the results of the availability check.
-    pub(super) fn into_counts(self) -> Counts {
+    pub(super) fn into_counts(self) -> AvailabilityCounts {
         self.counts
     }
 }

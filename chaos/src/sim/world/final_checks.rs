@@ -4,7 +4,7 @@
 use super::direct_payments::is_own;
 use super::replica_host::ReplicaHost;
 use super::{HEALED_WITHIN, LOOK, World};
-use crate::ledger::{ClusterView, HtlcView, LndView, PartEnd, PartRecord, PaymentRecord, check};
+use crate::ledger::{ClusterView, HtlcView, LndView, PartOutcome, PartRecord, PaymentRecord, check};
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostClock;
 use crate::sim::lnd::LndHost;
@@ -367,7 +367,7 @@ fn leave_out_claimed(
         let sent = payment.parts.len();
         let is_claimed = |part: &PartRecord| claimed.contains(&(part.front, part.chan_id, part.htlc_id));
         payment.parts.retain(|part| !is_claimed(part));
-        let is_settled = |part: &PartRecord| matches!(part.end, Some(PartEnd::Settled { .. }));
+        let is_settled = |part: &PartRecord| matches!(part.end, Some(PartOutcome::Settled { .. }));
         payment.parts.len() == sent || payment.parts.iter().any(is_settled)
     });
     u64::try_from(claimed.len()).unwrap_or(u64::MAX)

@@ -8,6 +8,7 @@ use super::World;
 use super::ghost_htlcs::is_over;
 use super::replica_host::ReplicaHost;
 use crate::sim::coverage::Condition;
+use crate::sim::lnd::FORWARD_CHANNEL;
 use crate::sim::net::SentFail;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
@@ -214,15 +215,19 @@ impl World {
     /// Checks that forwarded HTLCs are resumed, with or without a leader.
     pub(super) fn look_at_resumes(&mut self) {
         for (chan_id, htlc_id) in self.network.take_kept() {
-            // A replayed HTLC may already be resolved. The replica checks with LND first and does not resume it in that
-            // case.
+            // The simulated nodes share their channel ids, so another node may have an unrelated HTLC with this key.
             let nodes = self.lnds.iter().enumerate();
-            let found =
-                nodes.filter_map(|(at, lnd)| Some((at, lnd.running()?.htlc(chan_id, htlc_id)?))).next();
-            let waits = |at| self.backends.may_wait_for_list(at, self.now);
-            // LND does not list a closing channel, and cannot forward from it.
-            let found = found.filter(|(_, entry)| entry.closing_unix_ms == 0);
-            if found.is_none_or(|(at, entry)| entry.offers > 1 || entry.r#final.is_some() || waits(at)) {
+            let entries = nodes.filter_map(|(at, lnd)| Some((at, lnd.running()?.htlc(chan_id, htlc_id)?)));
+            let mut forwards = entries.filter(|(_, entry)| {
+                entry.outgoing_requested_chan_id == FORWARD_CHANNEL && entry.r#final.is_none()
+            });
+            // The replica may wait for LND's channel list, which omits closing channels. A replay may already be resolved.
+            let is_overdue = forwards.any(|(at, entry)| {
+                entry.offers == 1
+                    && entry.closing_unix_ms == 0
+                    && !self.backends.may_wait_for_list(at, self.now)
+            });
+            if !is_overdue {
                 continue;
             }
             let text = format!("a forwarded HTLC was not resumed in time: chan {chan_id} htlc {htlc_id}");

@@ -1,4 +1,4 @@
-use crate::check::ways;
+use crate::check::availability;
 use crate::sim::coverage::Counts;
 use crate::sim::net::Traffic;
 use crate::sim::payments::Payments;
@@ -28,7 +28,7 @@ pub struct Outcome {
     /// The outcomes of payments.
     pub payments: PaymentCounts,
     /// The results of the availability check.
-    pub ways: ways::Counts,
+    pub ways: availability::AvailabilityCounts,
     /// The network traffic counters.
     pub traffic: Traffic,
     /// The number of injected faults by kind.
@@ -119,7 +119,7 @@ pub struct ProposalCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::{Expectation, FailureSource, PartFailure, PaymentEnd, PaymentOrder};
+    use crate::ledger::{Expectation, FailureSource, PartFailure, PaymentOrder, PaymentOutcome};
     use crate::sim::swarm::RunConfig;
     use mux_raft::types::PaymentHash;
 
@@ -139,24 +139,28 @@ mod tests {
             })
         };
         let failed = || {
-            PaymentEnd::Failed(PartFailure { source: FailureSource::FrontNode, code: 0, data: String::new() })
+            PaymentOutcome::Failed(PartFailure {
+                source: FailureSource::FrontNode,
+                code: 0,
+                data: String::new(),
+            })
         };
-        let not_sent = || PaymentEnd::NotSent("nobody takes it".into());
+        let not_sent = || PaymentOutcome::NotSent("nobody takes it".into());
         for (expect, end) in [
-            (Expectation::Settle, PaymentEnd::Settled),
-            (Expectation::Any, PaymentEnd::Settled),
+            (Expectation::Settle, PaymentOutcome::Settled),
+            (Expectation::Any, PaymentOutcome::Settled),
             (Expectation::Settle, failed()),
             (Expectation::Settle, not_sent()),
             (Expectation::Fail, failed()),
             (Expectation::Any, not_sent()),
             (Expectation::FailWith(15), failed()),
-            (Expectation::Settle, PaymentEnd::Partial),
-            (Expectation::Settle, PaymentEnd::Undecided),
+            (Expectation::Settle, PaymentOutcome::Partial),
+            (Expectation::Settle, PaymentOutcome::Undecided),
         ] {
             payments.ledger().end(begin(expect, false), end);
         }
         begin(Expectation::Settle, false);
-        payments.ledger().end(begin(Expectation::Settle, true), PaymentEnd::Settled);
+        payments.ledger().end(begin(Expectation::Settle, true), PaymentOutcome::Settled);
         payments.ledger().end(begin(Expectation::Settle, true), failed());
 
         let mut counts = PaymentCounts::of(&payments);

@@ -5,7 +5,7 @@ use super::direct_payments::is_own;
 use super::link_guarantees::{LinkFindings, Links, look_at_gates};
 use super::set_timeouts::SetTimeouts;
 use super::{World, decisions};
-use crate::ledger::{LndView, PaymentEnd, PaymentRecord};
+use crate::ledger::{LndView, PaymentOutcome, PaymentRecord};
 use crate::sim::coverage::{Condition, Coverage};
 use crate::sim::host::HostClock;
 use crate::sim::time::SimTime;
@@ -193,16 +193,16 @@ fn condition_of_payment(payment: &PaymentRecord) -> Option<Condition> {
     let [end] = payment.ends.as_slice() else { return None };
     match (payment.order.label.as_str(), end) {
         ("overpaid", _) if payment.has_preimage() => Some(Condition::Overpaid),
-        ("any amount", PaymentEnd::Settled) => Some(Condition::AnyAmountPaid),
-        ("stateless", PaymentEnd::Settled) => Some(Condition::StatelessPaid),
-        ("two-phase", PaymentEnd::Settled) => Some(Condition::TwoPhasePaid),
-        ("held", PaymentEnd::Settled) => Some(Condition::HeldPaid),
-        ("held", PaymentEnd::Failed(_)) => Some(Condition::HeldReturned),
-        ("given", PaymentEnd::Settled) => Some(Condition::GivenPaid),
-        ("cancelled in flight", PaymentEnd::Failed(_)) => Some(Condition::CanceledInFlight),
-        ("paid again", PaymentEnd::Failed(_)) => Some(Condition::PaidAgain),
-        ("probe", PaymentEnd::Failed(_)) => Some(Condition::ProbeFailed),
-        ("expired", PaymentEnd::Failed(_)) => Some(Condition::ExpiredFailed),
+        ("any amount", PaymentOutcome::Settled) => Some(Condition::AnyAmountPaid),
+        ("stateless", PaymentOutcome::Settled) => Some(Condition::StatelessPaid),
+        ("two-phase", PaymentOutcome::Settled) => Some(Condition::TwoPhasePaid),
+        ("held", PaymentOutcome::Settled) => Some(Condition::HeldPaid),
+        ("held", PaymentOutcome::Failed(_)) => Some(Condition::HeldReturned),
+        ("given", PaymentOutcome::Settled) => Some(Condition::GivenPaid),
+        ("cancelled in flight", PaymentOutcome::Failed(_)) => Some(Condition::CanceledInFlight),
+        ("paid again", PaymentOutcome::Failed(_)) => Some(Condition::PaidAgain),
+        ("probe", PaymentOutcome::Failed(_)) => Some(Condition::ProbeFailed),
+        ("expired", PaymentOutcome::Failed(_)) => Some(Condition::ExpiredFailed),
         _ => None,
     }
 }

@@ -146,6 +146,7 @@ impl World {
             Step::RestartCluster => {
                 let running: Vec<_> = (0..self.hosts.len()).filter(|at| self.hosts[*at].is_up()).collect();
                 running.iter().for_each(|at| self.end_process(*at, CrashKind::Killed));
+                self.expects_no_takeovers();
                 running.iter().for_each(|at| self.start(*at));
             }
             Step::Lnd(at, command) => {

@@ -1,7 +1,7 @@
 //! Injects random faults within the limits of the guarantees: at most a minority of replicas at a time, and any number
 //! of LND nodes.
 
-use super::{Cluster, ClusterError, Way};
+use super::{Cluster, ClusterError, RelayState};
 use crate::payer::PeerError;
 use mux_proto::lndsim::v1::{
     ChannelRef, CutStreamsRequest, Power, RestartRequest, SetHeightRequest, SetStageLimitRequest, Stage,
@@ -104,9 +104,9 @@ impl Faults {
         let replica = self.rng.random_range(0..cluster.ways.len());
         let lnd = self.rng.random_range(0..cluster.ways[replica].len());
         let (way, what) = if self.rng.random_bool(0.5) {
-            (Way::Cut, "connection cut")
+            (RelayState::Cut, "connection cut")
         } else {
-            (Way::Stalled, "connection stalled")
+            (RelayState::Stalled, "connection stalled")
         };
         cluster.ways[replica][lnd].set(way);
         self.count(what);
@@ -118,7 +118,7 @@ impl Faults {
         if let Some((replica, lnd, until)) = self.way
             && (at_once || Instant::now() >= until)
         {
-            cluster.ways[replica][lnd].set(Way::Open);
+            cluster.ways[replica][lnd].set(RelayState::Open);
             self.way = None;
         }
     }

@@ -1,9 +1,9 @@
 //! One simulated LND node: its process, its addresses, its control port.
 
-use super::{Beside, ClusterError, ClusterOptions, Host, Neighbour, Process, until};
+use super::{ClusterError, ClusterOptions, Host, LndEndpoint, Process, ProxyProcess, until};
 use crate::{
     ledger::LndView,
-    lndsim::server::Ready,
+    lndsim::server::ReadyInfo,
     payer::{FrontPeer as _, LndPeer, PeerError, lnd::connect_control},
 };
 use mux_proto::lndsim::v1::{
@@ -42,7 +42,7 @@ pub struct Lnd {
     /// The running process.
     pub process: Process,
     /// The `muxd proxy` that replicas connect to instead of the node, if any.
-    pub proxy: Option<Beside>,
+    pub proxy: Option<ProxyProcess>,
     number: u32,
 }
 
@@ -61,8 +61,8 @@ impl Lnd {
         let proxy = if options.lnd_proxies {
             let spot = options.site.spot(Host::Lnd(number)).await?;
             let (grpc, tls_cert, macaroon) = (ready.grpc, &*ready.tls_cert, &*ready.macaroon);
-            let own = Neighbour { alias: &alias, grpc, tls_cert, macaroon };
-            Some(Beside::start(&options.executable, (&spot, dir), &own, 0)?)
+            let own = LndEndpoint { alias: &alias, grpc, tls_cert, macaroon };
+            Some(ProxyProcess::start(&options.executable, (&spot, dir), &own, 0)?)
         } else {
             None
         };
@@ -133,7 +133,11 @@ fn alias(number: u32) -> String {
     name.map_or_else(|| format!("lnd-{number}"), ToString::to_string)
 }
 
-async fn launch(options: &ClusterOptions, dir: &Path, number: u32) -> Result<(Process, Ready), ClusterError> {
+async fn launch(
+    options: &ClusterOptions,
+    dir: &Path,
+    number: u32,
+) -> Result<(Process, ReadyInfo), ClusterError> {
     let alias = alias(number);
     let name = format!("lnd-{alias}");
     let own = dir.join(&name);
@@ -165,7 +169,7 @@ async fn launch(options: &ClusterOptions, dir: &Path, number: u32) -> Result<(Pr
     let ready = until(&format!("{alias} serves"), START_DEADLINE, || {
         let ready = std::fs::read(&ready_file)
             .ok()
-            .and_then(|bytes| serde_json::from_slice::<Ready>(&bytes).ok())
+            .and_then(|bytes| serde_json::from_slice::<ReadyInfo>(&bytes).ok())
             // Ignore a file left by an earlier process.
             .filter(|ready| ready.pid == pid);
         std::future::ready(ready)

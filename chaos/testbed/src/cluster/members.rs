@@ -1,6 +1,6 @@
 //! Adds replicas to a cluster and removes them permanently.
 
-use super::{Cluster, ClusterError, Replica, StartAs, place, ports, replica::ReplicaSetup, until};
+use super::{Cluster, ClusterError, Replica, StartOptions, place, ports, replica::ReplicaSetup, until};
 use muxd::init::ReplicaFiles;
 use std::{ffi::OsStr, path::Path, sync::Arc, time::Duration};
 use tokio::net::TcpStream;
@@ -49,7 +49,8 @@ impl Cluster {
         let (listener, address) = (plan.raft_listen, plan.raft_address.clone());
         let placed = ReplicaSetup { plan, files, reached, spot, site: Arc::clone(&self.options.site) };
         // A replica that is added during an upgrade runs the new version.
-        let start_as = StartAs { binary: None, feature_level_max: None, ..self.options.start_as.clone() };
+        let start_as =
+            StartOptions { binary: None, feature_level_max: None, ..self.options.start_as.clone() };
         let started = Replica::start(&self.options.executable, start_as, placed, self.dir())?;
         self.replicas.push(started);
         // A replica must be reachable before it can be added.

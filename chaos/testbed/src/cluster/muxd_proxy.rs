@@ -1,7 +1,7 @@
 //! Runs a `muxd proxy` next to an LND node.
 
 use super::successor::{STANDBY, Successor, TAKEOVER};
-use super::{ClusterError, Executable, Process, ProcessError, Spot, fetch, ports, until};
+use super::{ClusterError, Executable, Placement, Process, ProcessError, fetch, ports, until};
 use rustix::process::Signal;
 use std::{
     ffi::OsString,
@@ -13,7 +13,7 @@ use std::{
 const PEER: [&str; 2] = ["--standby", "peer"];
 
 /// A `muxd proxy`, running or temporarily down.
-pub struct Beside {
+pub struct ProxyProcess {
     /// The display name.
     pub name: String,
     /// The address that replicas connect to.
@@ -36,7 +36,7 @@ pub struct Beside {
 }
 
 /// Connection details of the LND node behind a proxy.
-pub struct Neighbour<'a> {
+pub struct LndEndpoint<'a> {
     /// The node's display name.
     pub alias: &'a str,
     /// The node's gRPC address.
@@ -47,15 +47,15 @@ pub struct Neighbour<'a> {
     pub macaroon: &'a Path,
 }
 
-impl Beside {
+impl ProxyProcess {
     /// Starts a proxy with the given number of required interceptors in addition to the cluster.
     ///
     /// # Errors
     /// [`ClusterError`] if the ports, the configuration file or the process cannot be set up.
     pub fn start(
         executable: &Executable,
-        (spot, dir): (&Spot, &Path),
-        lnd: &Neighbour<'_>,
+        (spot, dir): (&Placement, &Path),
+        lnd: &LndEndpoint<'_>,
         interceptors: usize,
     ) -> Result<Self, ClusterError> {
         let free = ports::free(interceptors + 2)?;

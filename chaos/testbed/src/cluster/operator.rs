@@ -9,7 +9,7 @@ const COMMAND_MAX: Duration = Duration::from_secs(90);
 
 /// The exit code and output of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct CommandOutput {
     /// The exit code, or `None` if a signal killed the command.
     pub code: Option<i32>,
     /// Standard output: the result.
@@ -18,7 +18,7 @@ pub struct Said {
     pub err: String,
 }
 
-impl Said {
+impl CommandOutput {
     /// Returns whether the command exited with code 0.
     #[must_use]
     pub fn done(&self) -> bool {
@@ -31,7 +31,11 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError::Process`] if it cannot be started or does not exit in time.
-    pub async fn muxcli<S: AsRef<OsStr>>(&self, at: usize, arguments: &[S]) -> Result<Said, ClusterError> {
+    pub async fn muxcli<S: AsRef<OsStr>>(
+        &self,
+        at: usize,
+        arguments: &[S],
+    ) -> Result<CommandOutput, ClusterError> {
         let config = self.replicas[at].dir.join("muxd.toml");
         let arguments = arguments.iter().map(S::as_ref);
         let target = [OsStr::new("__muxcli"), OsStr::new("--config"), config.as_os_str()];
@@ -42,12 +46,12 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`Cluster::muxcli`].
-    pub async fn muxd<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<Said, ClusterError> {
+    pub async fn muxd<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<CommandOutput, ClusterError> {
         let arguments = arguments.iter().map(S::as_ref);
         self.run(std::iter::once(OsStr::new("__muxd")).chain(arguments)).await
     }
 
-    async fn run(&self, arguments: impl Iterator<Item = &OsStr>) -> Result<Said, ClusterError> {
+    async fn run(&self, arguments: impl Iterator<Item = &OsStr>) -> Result<CommandOutput, ClusterError> {
         let name = "command";
         let system = |source| ProcessError::System { name: name.to_owned(), source };
         let mut child = Command::new(self.options.executable.path())
@@ -66,6 +70,6 @@ impl Cluster {
         let still = |_| ProcessError::StillRunning { name: name.to_owned(), pid, within: COMMAND_MAX };
         let output = ended.map_err(still)?.map_err(system)?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(Said { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
+        Ok(CommandOutput { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
     }
 }

@@ -1,6 +1,6 @@
 //! Options for starting a cluster.
 
-use super::{Executable, Loopback, Site, StartAs};
+use super::{Executable, Loopback, Site, StartOptions};
 use std::{path::PathBuf, sync::Arc};
 
 /// The size, location and non-default settings of a cluster.
@@ -33,7 +33,7 @@ pub struct ClusterOptions {
     /// Random seed for the simulated LND nodes.
     pub seed: u64,
     /// The version and clock offset of the replicas, until they are [upgraded](super::Cluster::upgrade_replica).
-    pub start_as: StartAs,
+    pub start_as: StartOptions,
     /// Where the processes run, and the network between them.
     pub site: Arc<dyn Site>,
     /// Load-test mode: the LND nodes keep no journal, and the payer does not subscribe to individual outcomes.
@@ -58,7 +58,7 @@ impl ClusterOptions {
             lnds_directly_too: false,
             spare_lnds: 0,
             seed: 1,
-            start_as: StartAs::default(),
+            start_as: StartOptions::default(),
             site: Arc::new(Loopback),
             for_load: false,
         }

@@ -16,7 +16,7 @@ const CHUNK: usize = 16 * 1024;
 
 /// The state of a relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum RelayState {
     /// All traffic passes.
     Open,
     /// No traffic passes, but connections stay open, as with a dead router.
@@ -28,7 +28,7 @@ pub enum Way {
 /// A TCP relay between one replica and one LND. Stops accepting connections when dropped.
 pub struct TcpRelay {
     address: SocketAddr,
-    way: watch::Sender<Way>,
+    way: watch::Sender<RelayState>,
     _relay: AbortOnDropHandle<()>,
 }
 
@@ -36,7 +36,7 @@ impl TcpRelay {
     pub(super) async fn start(target: SocketAddr) -> std::io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
-        let (way, watched) = watch::channel(Way::Open);
+        let (way, watched) = watch::channel(RelayState::Open);
         let relay = AbortOnDropHandle::new(tokio::spawn(accept(listener, target, watched)));
         Ok(Self { address, way, _relay: relay })
     }
@@ -46,15 +46,15 @@ impl TcpRelay {
     }
 
     /// Sets the relay's state, for both existing and new connections.
-    pub fn set(&self, way: Way) {
+    pub fn set(&self, way: RelayState) {
         self.way.send_replace(way);
     }
 }
 
-async fn accept(listener: TcpListener, target: SocketAddr, way: watch::Receiver<Way>) {
+async fn accept(listener: TcpListener, target: SocketAddr, way: watch::Receiver<RelayState>) {
     loop {
         let Ok((client, _)) = listener.accept().await else { continue };
-        if *way.borrow() == Way::Cut {
+        if *way.borrow() == RelayState::Cut {
             continue;
         }
         tokio::spawn(relay(client, target, way.clone()));
@@ -62,7 +62,7 @@ async fn accept(listener: TcpListener, target: SocketAddr, way: watch::Receiver<
 }
 
 /// Relays one connection until either side closes it or the relay is cut.
-async fn relay(client: TcpStream, target: SocketAddr, mut way: watch::Receiver<Way>) {
+async fn relay(client: TcpStream, target: SocketAddr, mut way: watch::Receiver<RelayState>) {
     let Ok(server) = TcpStream::connect(target).await else { return };
     // Disable Nagle's algorithm, because tests measure latency through the relay.
     let _ = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));
@@ -73,15 +73,15 @@ async fn relay(client: TcpStream, target: SocketAddr, mut way: watch::Receiver<W
     tokio::select! {
         () = forth => {}
         () = back => {}
-        _ = way.wait_for(|way| *way == Way::Cut) => {}
+        _ = way.wait_for(|way| *way == RelayState::Cut) => {}
     }
 }
 
-async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut way: watch::Receiver<Way>) {
+async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut way: watch::Receiver<RelayState>) {
     let mut chunk = vec![0; CHUNK];
     loop {
         let read = from.read(&mut chunk).await;
-        if way.wait_for(|way| *way == Way::Open).await.is_err() {
+        if way.wait_for(|way| *way == RelayState::Open).await.is_err() {
             return;
         }
         match read {
@@ -126,11 +126,11 @@ mod tests {
         let proxy = TcpRelay::start(echo().await).await.unwrap();
         let mut stream = TcpStream::connect(proxy.address()).await.unwrap();
         assert!(answers(&mut stream, Duration::from_secs(5)).await);
-        proxy.set(Way::Stalled);
+        proxy.set(RelayState::Stalled);
         assert!(!answers(&mut stream, Duration::from_millis(100)).await);
-        proxy.set(Way::Open);
+        proxy.set(RelayState::Open);
         assert!(answers(&mut stream, Duration::from_secs(5)).await);
-        proxy.set(Way::Cut);
+        proxy.set(RelayState::Cut);
         let mut rest = Vec::new();
         let end = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut rest)).await;
         assert!(end.is_ok(), "the connection ends");

@@ -1,6 +1,6 @@
 //! One replica: its process, addresses and API client.
 
-use super::{ClusterError, Executable, Host, Process, ProcessError, ReplicaClient, Site, Spot};
+use super::{ClusterError, Executable, Host, Placement, Process, ProcessError, ReplicaClient, Site};
 use muxd::init::{ReplicaFiles, ReplicaPlan};
 use std::{
     ffi::OsString,
@@ -11,7 +11,7 @@ use std::{
 
 /// The version and clock offset that a replica is started with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StartAs {
+pub struct StartOptions {
     /// Emulates an older version that supports feature levels up to this one. `None` means the current version.
     pub feature_level_max: Option<u16>,
     /// A different `muxd` binary to run. If set, the other fields are ignored.
@@ -20,7 +20,7 @@ pub struct StartAs {
     pub wall_offset_ms: i64,
 }
 
-impl StartAs {
+impl StartOptions {
     /// Returns whether these options select an older version.
     #[must_use]
     pub fn is_old(&self) -> bool {
@@ -47,12 +47,12 @@ pub struct Replica {
     /// The running process.
     pub process: Process,
     /// The options for the next start.
-    pub start_as: StartAs,
+    pub start_as: StartOptions,
     /// Whether the current process was started as an older version.
     was_old: bool,
     config: PathBuf,
     logs: PathBuf,
-    spot: Spot,
+    spot: Placement,
     site: Arc<dyn Site>,
 }
 
@@ -61,14 +61,14 @@ pub(super) struct ReplicaSetup {
     pub(super) plan: ReplicaPlan,
     pub(super) files: ReplicaFiles,
     pub(super) reached: SocketAddr,
-    pub(super) spot: Spot,
+    pub(super) spot: Placement,
     pub(super) site: Arc<dyn Site>,
 }
 
 impl Replica {
     pub(super) fn start(
         executable: &Executable,
-        start_as: StartAs,
+        start_as: StartOptions,
         placed: ReplicaSetup,
         dir: &Path,
     ) -> Result<Self, ClusterError> {
@@ -119,9 +119,9 @@ impl Replica {
 fn launch(
     name: &str,
     executable: &Executable,
-    start_as: &StartAs,
+    start_as: &StartOptions,
     config: &Path,
-    (spot, logs): (&Spot, &Path),
+    (spot, logs): (&Placement, &Path),
 ) -> Result<Process, ProcessError> {
     let run: [OsString; 3] = ["run".into(), "--config".into(), config.into()];
     if let Some(binary) = &start_as.binary {

@@ -29,7 +29,7 @@ impl fmt::Display for Host {
 
 /// Where one process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Spot {
+pub struct Placement {
     /// The IP address to listen on.
     pub ip: IpAddr,
     /// The zone for the replicas' configuration; may be empty.
@@ -39,7 +39,7 @@ pub struct Spot {
     pub enter: Vec<OsString>,
 }
 
-impl Spot {
+impl Placement {
     /// Returns the default placement: loopback, without a wrapper command.
     #[must_use]
     pub fn here() -> Self {
@@ -54,7 +54,7 @@ pub trait Site: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// The process cannot be placed.
-    async fn spot(&self, host: Host) -> std::io::Result<Spot>;
+    async fn spot(&self, host: Host) -> std::io::Result<Placement>;
 
     /// Returns the address at which other processes reach this listener. Called once per listener.
     ///
@@ -78,8 +78,8 @@ pub struct Loopback;
 
 #[async_trait]
 impl Site for Loopback {
-    async fn spot(&self, _host: Host) -> std::io::Result<Spot> {
-        Ok(Spot::here())
+    async fn spot(&self, _host: Host) -> std::io::Result<Placement> {
+        Ok(Placement::here())
     }
 
     async fn reached(&self, _host: Host, listener: SocketAddr) -> std::io::Result<SocketAddr> {

@@ -3,35 +3,35 @@
 use super::{DemoError, PayOptions};
 use crate::{
     cluster::{Cluster, ClusterError},
-    ledger::{Ledger, PaymentEnd},
-    payer::{FrontPeer, LndPeer, Patience, Payer, PaymentPlan},
-    story::Story,
+    ledger::{Ledger, PaymentOutcome},
+    payer::{FrontPeer, LndPeer, Payer, PaymentPlan, RetryPolicy},
+    progress::ProgressLog,
 };
 use muxd::macaroon::Standard;
 use std::{process::ExitCode, sync::Arc};
 
 /// Prints example commands that are ready to copy and paste.
-pub(super) fn commands(story: &Story, cluster: &Cluster) {
+pub(super) fn commands(progress: &ProgressLog, cluster: &Cluster) {
     let Some(replica) = cluster.replicas.first() else { return };
     let all: Vec<_> = cluster.replicas.iter().map(|replica| replica.grpc.to_string()).collect();
     let lnds: Vec<_> = cluster.lnds.iter().map(|lnd| format!("--lnd {}", lnd.control_address)).collect();
-    story.print("\nTry:");
-    story.print(&format!("  export MUXCLI_RPC={}", all.join(",")));
-    story.print(&format!("  export MUXCLI_TLS_CERT={}", cluster.tls_cert.display()));
-    story.print(&format!("  export MUXCLI_MACAROON={}", cluster.macaroon.display()));
+    progress.print("\nTry:");
+    progress.print(&format!("  export MUXCLI_RPC={}", all.join(",")));
+    progress.print(&format!("  export MUXCLI_TLS_CERT={}", cluster.tls_cert.display()));
+    progress.print(&format!("  export MUXCLI_MACAROON={}", cluster.macaroon.display()));
     // Suggest the profile that this program was built with: another one would take minutes to compile.
     let run = if cfg!(debug_assertions) { "cargo run --bin" } else { "cargo run --release --bin" };
-    story.print(&format!("  {run} muxcli -- status"));
-    story.print(&format!("  {run} muxcli -- invoice add 2500sat --description tea"));
-    story.print(&format!("  {run} demo -- pay {} --parts 2 INVOICE", lnds.join(" ")));
-    story.print(&format!("  curl http://{}/metrics", replica.metrics));
-    story.print(&format!("  kill -9 {}    # {}", replica.process.pid(), replica.name));
-    story.print(&format!("  tail -f {}", replica.process.log().display()));
-    story.print("\nFor lncli and other LND clients (docs/connect-your-application.md):");
-    story.print(&format!("  export LNCLI_RPCSERVER={}", replica.grpc));
-    story.print(&format!("  export LNCLI_TLSCERTPATH={}", cluster.tls_cert.display()));
+    progress.print(&format!("  {run} muxcli -- status"));
+    progress.print(&format!("  {run} muxcli -- invoice add 2500sat --description tea"));
+    progress.print(&format!("  {run} demo -- pay {} --parts 2 INVOICE", lnds.join(" ")));
+    progress.print(&format!("  curl http://{}/metrics", replica.metrics));
+    progress.print(&format!("  kill -9 {}    # {}", replica.process.pid(), replica.name));
+    progress.print(&format!("  tail -f {}", replica.process.log().display()));
+    progress.print("\nFor lncli and other LND clients (docs/connect-your-application.md):");
+    progress.print(&format!("  export LNCLI_RPCSERVER={}", replica.grpc));
+    progress.print(&format!("  export LNCLI_TLSCERTPATH={}", cluster.tls_cert.display()));
     let macaroon = cluster.lnd_macaroon(Standard::Admin);
-    story.print(&format!("  export LNCLI_MACAROONPATH={}", macaroon.display()));
+    progress.print(&format!("  export LNCLI_MACAROONPATH={}", macaroon.display()));
 }
 
 /// Runs `demo pay`.
@@ -42,12 +42,12 @@ pub(super) async fn pay(options: PayOptions) -> Result<ExitCode, DemoError> {
         peers.push(Arc::new(peer));
     }
     let ledger = Arc::new(Ledger::default());
-    let payer = Payer::new(peers, ledger.clone(), Patience::default(), rand::random());
+    let payer = Payer::new(peers, ledger.clone(), RetryPolicy::default(), rand::random());
     let mut plan = PaymentPlan::new("by hand", options.invoice, options.parts);
     plan.amount_msat = options.amount_msat;
     let id = payer.pay(&plan).await?;
     let record = ledger.payment(id);
     println!("{}", serde_json::to_string_pretty(&record).map_err(std::io::Error::from)?);
-    let settled = record.ends.first() == Some(&PaymentEnd::Settled);
+    let settled = record.ends.first() == Some(&PaymentOutcome::Settled);
     Ok(if settled { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

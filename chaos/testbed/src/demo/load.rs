@@ -4,8 +4,8 @@
 use super::DemoError;
 use crate::{
     cluster::{Cluster, ClusterError, Merchant, ReplicaClient, until},
-    ledger::{Expectation, Ledger, PaymentEnd},
-    payer::{Deviation, FrontPeer, Patience, Payer, PaymentPlan},
+    ledger::{Expectation, Ledger, PaymentOutcome},
+    payer::{Deviation, FrontPeer, Payer, PaymentPlan, RetryPolicy},
 };
 use mux_proto::{
     lndsim::v1::OpenChannelRequest,
@@ -51,12 +51,12 @@ pub enum Job {
 
 /// Maps sequence numbers to jobs so that every stretch of the load contains all kinds of payments.
 #[derive(Clone, Copy, Debug)]
-pub struct Mix {
+pub struct JobMix {
     /// Whether to leave out invalid payments.
     pub honest: bool,
 }
 
-impl Mix {
+impl JobMix {
     const CHEATS: [Deviation; 9] = [
         Deviation::WrongSecret,
         Deviation::TooLittle,
@@ -107,7 +107,7 @@ impl Load {
     pub async fn new(
         cluster: &Cluster,
         ledger: Arc<Ledger>,
-        patience: Patience,
+        patience: RetryPolicy,
         seed: u64,
     ) -> Result<Self, DemoError> {
         let mut forward_channels = Vec::new();
@@ -212,11 +212,11 @@ impl Load {
     /// [`DemoError`] if the invoice cannot be used.
     pub async fn insist(&self, invoice: AddInvoiceResponse, front: NodePubkey) -> Result<(), DemoError> {
         let plan = PaymentPlan::new("stored, one route only", invoice.payment_request, 1).only_through(front);
-        let quick = Patience {
+        let quick = RetryPolicy {
             backoff: INSIST_EVERY,
             backoff_max: INSIST_EVERY,
             attempts_per_part: u32::MAX,
-            ..Patience::default()
+            ..RetryPolicy::default()
         };
         self.payer.forgiving().with_patience(quick).pay(&plan).await?;
         Ok(())
@@ -234,7 +234,7 @@ impl Load {
             Deviation::AlreadyPaid => {
                 let first = self.payer.pay(&honest).await?;
                 // If the first payment did not succeed in time, the second one is allowed to.
-                if self.payer.ledger().payment(first).ends != [PaymentEnd::Settled] {
+                if self.payer.ledger().payment(first).ends != [PaymentOutcome::Settled] {
                     expect = Some(Expectation::Any);
                 }
             }

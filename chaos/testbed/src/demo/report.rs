@@ -1,7 +1,7 @@
 //! The demo's final output: a summary table and an optional JSON line.
 
 use super::{Outcome, percentile};
-use crate::{cluster::Cluster, story::Story};
+use crate::{cluster::Cluster, progress::ProgressLog};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use muxd::macaroon::Standard;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 const SHOWN_MAX: usize = 20;
 
 /// Prints the summary.
-pub(super) fn summary(story: &Story, outcome: &Outcome, cluster: &Cluster, files_stay: bool) {
+pub(super) fn summary(progress: &ProgressLog, outcome: &Outcome, cluster: &Cluster, files_stay: bool) {
     let totals = &outcome.totals;
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
@@ -41,20 +41,20 @@ pub(super) fn summary(story: &Story, outcome: &Outcome, cluster: &Cluster, files
     if let Some(column) = table.column_mut(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    story.print(&format!("\n{table}"));
+    progress.print(&format!("\n{table}"));
     for violation in outcome.violations.iter().take(SHOWN_MAX) {
-        story.print(&format!("VIOLATION {}: {}", violation.rule, violation.evidence));
+        progress.print(&format!("VIOLATION {}: {}", violation.rule, violation.evidence));
     }
     if outcome.violations.is_empty() && outcome.refused == 0 {
-        story
+        progress
             .print("The ledger balances: the payers, the LND nodes and all replicas agree on every payment.");
     } else {
-        story.print("The ledger does NOT balance.");
+        progress.print("The ledger does NOT balance.");
     }
     if files_stay {
-        story.print(&format!("Data and logs: {}", cluster.dir().display()));
+        progress.print(&format!("Data and logs: {}", cluster.dir().display()));
     } else {
-        story.print("Data and logs are deleted. Use `--dir DIR` to keep them, or `--keep` to leave the cluster running.");
+        progress.print("Data and logs are deleted. Use `--dir DIR` to keep them, or `--keep` to leave the cluster running.");
     }
 }
 

@@ -3,13 +3,13 @@
 use super::{
     DemoError, DemoOptions, Outcome,
     failover::{Kill, failover_ms},
-    load::{Job, Load, Mix},
+    load::{Job, JobMix, Load},
 };
 use crate::{
     cluster::Cluster,
     ledger::{Ledger, check::check, unix_ms},
-    payer::Patience,
-    story::Story,
+    payer::RetryPolicy,
+    progress::ProgressLog,
 };
 use mux_raft::types::NodePubkey;
 use std::{sync::Arc, time::Duration};
@@ -34,15 +34,15 @@ const REST_DEADLINE: Duration = Duration::from_secs(60);
 pub(super) async fn run(
     cluster: &mut Cluster,
     options: &DemoOptions,
-    story: &Story,
+    progress: &ProgressLog,
 ) -> Result<Outcome, DemoError> {
-    print_roles(cluster, story).await;
+    print_roles(cluster, progress).await;
     let ledger = Arc::new(Ledger::default());
-    let load = Load::new(cluster, ledger.clone(), Patience::default(), options.seed).await?;
-    let mut scenario = Scenario { cluster, load, ledger, story, next: 0, kills: Vec::new() };
+    let load = Load::new(cluster, ledger.clone(), RetryPolicy::default(), options.seed).await?;
+    let mut scenario = Scenario { cluster, load, ledger, progress, next: 0, kills: Vec::new() };
     if options.payments > 0 {
         let third = options.payments / 3;
-        story.say("Paying stored and stateless invoices in one to four parts through both nodes. Some payments are deliberately invalid.");
+        progress.say("Paying stored and stateless invoices in one to four parts through both nodes. Some payments are deliberately invalid.");
         scenario.pay_without_faults(third).await?;
         scenario.without(Victim::Leader, third).await?;
         scenario.without(Victim::LinkOwner, options.payments - 2 * third).await?;
@@ -50,7 +50,7 @@ pub(super) async fn run(
     scenario.check_ledger().await
 }
 
-async fn print_roles(cluster: &mut Cluster, story: &Story) {
+async fn print_roles(cluster: &mut Cluster, progress: &ProgressLog) {
     let leader =
         cluster.leader().await.map_or_else(|| "unknown".into(), |at| cluster.replicas[at].name.clone());
     let mut links = Vec::new();
@@ -60,10 +60,14 @@ async fn print_roles(cluster: &mut Cluster, story: &Story) {
         let owner = owner.map_or_else(|| "unknown".into(), |at| cluster.replicas[at].name.clone());
         links.push(format!("{alias}'s HTLCs go to {owner}"));
     }
-    story.say(format!("Ready: the leader is {leader}, {}.", links.join(", ")));
+    progress.say(format!("Ready: the leader is {leader}, {}.", links.join(", ")));
     let metrics: Vec<_> =
         cluster.replicas.iter().map(|replica| format!("http://{}/metrics", replica.metrics)).collect();
-    story.say(format!("Data and logs are in {}, metrics at {}.", cluster.dir().display(), metrics.join(" ")));
+    progress.say(format!(
+        "Data and logs are in {}, metrics at {}.",
+        cluster.dir().display(),
+        metrics.join(" ")
+    ));
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +80,7 @@ struct Scenario<'a> {
     cluster: &'a mut Cluster,
     load: Load,
     ledger: Arc<Ledger>,
-    story: &'a Story,
+    progress: &'a ProgressLog,
     /// Sequence number of the next payment.
     next: usize,
     kills: Vec<Kill>,
@@ -105,7 +109,7 @@ impl Scenario<'_> {
         }
         let before = (payments - waiting) / 4;
         self.begin(before, &mut running).await;
-        self.story.say(format!(
+        self.progress.say(format!(
             "Killing {} ({}) with {} payments in flight.",
             kill.replica,
             kill.role,
@@ -128,7 +132,7 @@ impl Scenario<'_> {
         self.cluster.wait_ready(READY_DEADLINE).await.map_err(crate::cluster::ClusterError::from)?;
         let leader = self.cluster.leader().await;
         let leader = leader.map_or_else(|| "unknown".into(), |at| self.cluster.replicas[at].name.clone());
-        self.story.say(format!(
+        self.progress.say(format!(
             "{} has restarted and caught up. The leader is {leader}.",
             self.cluster.replicas[at].name
         ));
@@ -141,10 +145,10 @@ impl Scenario<'_> {
         let slots = Arc::new(Semaphore::new(CONCURRENT.saturating_sub(running.len()).max(1)));
         let mut left = payments;
         while left > 0 {
-            let job = Mix { honest: false }.job(self.next);
+            let job = JobMix { honest: false }.job(self.next);
             // Paying an invoice twice counts as two payments.
             let cost = if job == Job::Cheat(crate::payer::Deviation::AlreadyPaid) { 2 } else { 1 };
-            let job = if cost > left { Mix { honest: true }.job(self.next) } else { job };
+            let job = if cost > left { JobMix { honest: true }.job(self.next) } else { job };
             left -= cost.min(left);
             if self.next.is_multiple_of(5) {
                 let load = self.load.clone();
@@ -213,7 +217,7 @@ impl Scenario<'_> {
                 text.push_str(&format!(", {count} {what}"));
             }
         }
-        self.story.say(text + ".");
+        self.progress.say(text + ".");
     }
 
     async fn print_failover(&self, kill: &Kill) -> Result<(), DemoError> {
@@ -226,13 +230,13 @@ impl Scenario<'_> {
             }
         }
         if !told.is_empty() {
-            self.story.say(format!("Payments resumed without {}: {}.", kill.replica, told.join(", ")));
+            self.progress.say(format!("Payments resumed without {}: {}.", kill.replica, told.join(", ")));
         }
         Ok(())
     }
 
     async fn check_ledger(self) -> Result<Outcome, DemoError> {
-        self.story.say(
+        self.progress.say(
             "Checking the ledger: comparing the records of the payers, the LND nodes and every replica.",
         );
         let payments = self.ledger.snapshot();

@@ -3,8 +3,8 @@
 use super::{DemoError, ShopOptions};
 use crate::{
     cluster::{ClusterError, Merchant, ReplicaClient},
-    ledger::{Ledger, PaymentEnd, PaymentRecord},
-    payer::{FrontPeer, LndPeer, Patience, Payer, PaymentPlan},
+    ledger::{Ledger, PaymentOutcome, PaymentRecord},
+    payer::{FrontPeer, LndPeer, Payer, PaymentPlan, RetryPolicy},
 };
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use serde_json::json;
@@ -60,7 +60,7 @@ async fn payer(options: &ShopOptions) -> Result<Payer, DemoError> {
         let peer = LndPeer::connect(&address.to_string()).await.map_err(ClusterError::from)?;
         peers.push(Arc::new(peer));
     }
-    let payer = Payer::new(peers, Arc::new(Ledger::default()), Patience::default(), rand::random());
+    let payer = Payer::new(peers, Arc::new(Ledger::default()), RetryPolicy::default(), rand::random());
     Ok(payer.remembering(PAYERS))
 }
 
@@ -90,7 +90,8 @@ fn count(no_invoice: &mut BTreeMap<String, u64>, ended: Result<OrderResult, toki
 /// Prints the results as one JSON object. The exit code is 0 only if every order was paid.
 fn report(ledger: &Ledger, seconds: f64, no_invoice: &BTreeMap<String, u64>) -> ExitCode {
     let payments = ledger.snapshot();
-    let unpaid: Vec<_> = payments.iter().filter(|payment| payment.ends != [PaymentEnd::Settled]).collect();
+    let unpaid: Vec<_> =
+        payments.iter().filter(|payment| payment.ends != [PaymentOutcome::Settled]).collect();
     let took_ms = |payment: &&PaymentRecord| payment.ended_unix_ms.saturating_sub(payment.started_unix_ms);
     let slow: Vec<_> = payments.iter().filter(|payment| took_ms(payment) > SLOW_MS).collect();
     let (paid, all) = (payments.len() - unpaid.len(), payments.len());

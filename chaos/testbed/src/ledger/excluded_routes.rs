@@ -4,17 +4,17 @@ use serde::Serialize;
 
 /// A front node from an invoice's route hints that the payer does not try.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ClosedWay {
+pub struct ExcludedRoute {
     /// The front node.
     pub front: NodePubkey,
     /// The reason for excluding it.
-    pub why: Closed,
+    pub why: ExclusionReason,
 }
 
 /// The reason why a payer does not try a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Closed {
+pub enum ExclusionReason {
     /// The front node currently accepts no HTLC from this payer. Holds its error message.
     Unavailable(String),
     /// The payer's last attempt on this route failed, in this payment or an earlier one.

@@ -1,6 +1,6 @@
 //! The gRPC services around the [`Core`], with its clock, connections and journal.
 //!
-//! [`Hosted`] is a node without sockets or files, for single-threaded simulations. It exposes LND's services and the
+//! [`InProcessNode`] is a node without sockets or files, for single-threaded simulations. It exposes LND's services and the
 //! control API as routes. [`Server::start`] serves a node on two ports: LND's services with TLS, and the control API in
 //! plaintext. Every input goes through `node::Node::apply`, which writes the journal before any effect is visible. As
 //! in LND, a stream's response headers are sent only with its first message (see `lazy_headers`).
@@ -29,9 +29,9 @@ mod tls;
 
 pub use config::Config;
 pub use conn::ConnId;
-pub use in_process::Hosted;
+pub use in_process::InProcessNode;
 pub use journal::MemoryJournal;
-pub use running::{Ready, Running, Server, StartError};
+pub use running::{ReadyInfo, RunningNode, Server, StartError};
 
 #[cfg(doc)]
 use super::core::Core;

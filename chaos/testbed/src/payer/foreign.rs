@@ -7,7 +7,7 @@ use super::{
     part,
 };
 use crate::ledger::{
-    Expectation, FailureSource, PartEnd, PartFailure, PartRecord, PaymentEnd, PaymentId, PaymentOrder,
+    Expectation, FailureSource, PartFailure, PartOutcome, PartRecord, PaymentId, PaymentOrder, PaymentOutcome,
 };
 use mux_raft::types::{PaymentHash, Preimage};
 use rand::RngCore as _;
@@ -37,24 +37,29 @@ pub(super) async fn pay(payer: &Payer, peer: usize, outgoing_chan_id: u64, amoun
     let htlc = ForeignHtlc { hash, preimage, onion, outgoing_chan_id, amount_msat };
     let sent = retry(payer, id, peer, &htlc);
     let end = match tokio::time::timeout(payer.patience.give_up_after, sent).await {
-        Err(_) => PaymentEnd::Undecided,
-        Ok(Err(error)) => PaymentEnd::NotSent(error.to_string()),
-        Ok(Ok(PartEnd::Settled { .. })) => PaymentEnd::Settled,
-        Ok(Ok(PartEnd::Failed(failure))) => PaymentEnd::Failed(failure),
+        Err(_) => PaymentOutcome::Undecided,
+        Ok(Err(error)) => PaymentOutcome::NotSent(error.to_string()),
+        Ok(Ok(PartOutcome::Settled { .. })) => PaymentOutcome::Settled,
+        Ok(Ok(PartOutcome::Failed(failure))) => PaymentOutcome::Failed(failure),
     };
     payer.ledger.end(id, end);
     id
 }
 
 /// Sends the HTLC, and retries temporary failures for a limited time.
-async fn retry(payer: &Payer, id: PaymentId, peer: usize, htlc: &ForeignHtlc) -> Result<PartEnd, PeerError> {
+async fn retry(
+    payer: &Payer,
+    id: PaymentId,
+    peer: usize,
+    htlc: &ForeignHtlc,
+) -> Result<PartOutcome, PeerError> {
     let started = Instant::now();
     loop {
         let sent = send(payer, id, peer, htlc).await;
         let again = match &sent {
-            Ok(PartEnd::Failed(failure)) => failure::action(failure) != Action::GiveUp,
+            Ok(PartOutcome::Failed(failure)) => failure::action(failure) != Action::GiveUp,
             Err(PeerError::Unavailable(_)) => true,
-            Ok(PartEnd::Settled { .. }) | Err(PeerError::Refused(_)) => false,
+            Ok(PartOutcome::Settled { .. }) | Err(PeerError::Refused(_)) => false,
         };
         if !again || started.elapsed() > payer.patience.retry_for {
             return sent;
@@ -76,7 +81,7 @@ async fn send(
     id: PaymentId,
     peer: usize,
     foreign: &ForeignHtlc,
-) -> Result<PartEnd, PeerError> {
+) -> Result<PartOutcome, PeerError> {
     /// The CLTV delta of a typical forwarding hop.
     const CLTV_DELTA: u32 = 80;
     const FINAL_CLTV: u32 = 83;
@@ -108,9 +113,11 @@ async fn send(
     let outcome = front.outcome(key).await;
     // The virtual node is not on this route, so a failure packet from it would be a bug.
     let end = match outcome {
-        HtlcOutcome::Packet(_) => {
-            PartEnd::Failed(PartFailure { source: FailureSource::Unreadable, code: 0, data: String::new() })
-        }
+        HtlcOutcome::Packet(_) => PartOutcome::Failed(PartFailure {
+            source: FailureSource::Unreadable,
+            code: 0,
+            data: String::new(),
+        }),
         other => part::end_of(other, &foreign.hash, None),
     };
     payer.ledger.part_ended(id, part, end.clone());

@@ -3,7 +3,7 @@
 //! One task subscribes to the node's HTLC outcomes and passes each to the task that waits for it. After a reconnect it
 //! resumes by sequence number, so no outcome is missed.
 
-use super::{BlockHeight, FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, PeerError, outcomes::Ends};
+use super::{BlockHeight, FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, PeerError, outcomes::OutcomeRegistry};
 use async_trait::async_trait;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, GetStateRequest, SubscribeOutcomesRequest, control_client::ControlClient,
@@ -30,7 +30,7 @@ pub const MESSAGE_LEN_MAX: usize = 256 << 20;
 pub struct LndPeer {
     node: NodePubkey,
     control: ControlClient<PeerChannel>,
-    ends: Ends,
+    ends: OutcomeRegistry,
     _follower: Option<AbortOnDropHandle<()>>,
 }
 
@@ -69,7 +69,7 @@ impl LndPeer {
         let node = state.identity_pubkey.parse().map_err(|error| {
             PeerError::Refused(format!("the simulated LND returned an invalid public key: {error}"))
         })?;
-        Ok(Self { node, control, ends: Ends::default(), _follower: None })
+        Ok(Self { node, control, ends: OutcomeRegistry::default(), _follower: None })
     }
 
     fn following(self) -> Self {
@@ -135,7 +135,7 @@ async fn deadline<T>(call: impl Future<Output = Result<tonic::Response<T>, Statu
 }
 
 /// Delivers all outcomes from the first one on, resubscribing forever.
-async fn follow(mut control: ControlClient<PeerChannel>, ends: Ends) {
+async fn follow(mut control: ControlClient<PeerChannel>, ends: OutcomeRegistry) {
     let mut next = 1;
     loop {
         if let Ok(response) = control.subscribe_outcomes(SubscribeOutcomesRequest { from_seq: next }).await {

@@ -1,8 +1,8 @@
 //! Tests of the payer against a simulated LND that has no interceptor client.
 
-use super::{Ledger, LndPeer, Patience, Payer, tests::invoice_over};
+use super::{Ledger, LndPeer, Payer, RetryPolicy, tests::invoice_over};
 use crate::{
-    ledger::{FailureSource, PaymentEnd},
+    ledger::{FailureSource, PaymentOutcome},
     lndsim::{Config, Server},
     payer::{FrontPeer, PaymentPlan},
 };
@@ -22,15 +22,16 @@ async fn forwards_pass_and_the_virtual_node_is_nobody_without_an_interceptor() {
     let room = OpenChannelRequest { capacity_sat: 1_000_000, local_sat: 1_000_000, ..Default::default() };
     let out = control.open_channel(room).await.unwrap().into_inner().chan_id;
     let ledger = Arc::new(Ledger::default());
-    let payer = Payer::new(vec![peer.clone() as Arc<dyn FrontPeer>], ledger.clone(), Patience::default(), 1);
+    let payer =
+        Payer::new(vec![peer.clone() as Arc<dyn FrontPeer>], ledger.clone(), RetryPolicy::default(), 1);
 
     let passed = payer.pay_foreign(0, out, 50_000).await;
-    assert_eq!(ledger.payment(passed).ends, [PaymentEnd::Settled], "{:?}", ledger.payment(passed));
+    assert_eq!(ledger.payment(passed).ends, [PaymentOutcome::Settled], "{:?}", ledger.payment(passed));
 
     let plan = PaymentPlan::new("nobody there", invoice_over(&[peer.node()]), 1);
     let refused = payer.pay(&plan).await.unwrap();
     let record = ledger.payment(refused);
-    let [PaymentEnd::Failed(failure)] = record.ends.as_slice() else { panic!("{record:?}") };
+    let [PaymentOutcome::Failed(failure)] = record.ends.as_slice() else { panic!("{record:?}") };
     assert_eq!((failure.source, failure.code), (FailureSource::FrontNode, UNKNOWN_NEXT_PEER));
     assert_eq!(record.parts.len(), 1, "permanent: not tried again");
     lnd.stop().await;

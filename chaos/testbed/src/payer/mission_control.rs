@@ -6,7 +6,7 @@
 //! own channel and the hop from the route hint.
 
 use super::bolt4;
-use crate::ledger::{FailureSource, PartEnd, PartFailure};
+use crate::ledger::{FailureSource, PartFailure, PartOutcome};
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -108,14 +108,14 @@ impl MissionControl {
 
     /// Records the outcome of an attempt (`interpretResult` in result_interpretation.go, `applyPaymentResult` in
     /// missioncontrol.go).
-    pub fn learn(&mut self, now: Duration, way: &CandidateRoute, end: &PartEnd) -> RetryDecision {
+    pub fn learn(&mut self, now: Duration, way: &CandidateRoute, end: &PartOutcome) -> RetryDecision {
         match end {
-            PartEnd::Settled { .. } => {
+            PartOutcome::Settled { .. } => {
                 self.own_channel_worked(way);
                 self.last_hop_worked(way);
                 RetryDecision::TryOn
             }
-            PartEnd::Failed(PartFailure { source, code, .. }) => match source {
+            PartOutcome::Failed(PartFailure { source, code, .. }) => match source {
                 FailureSource::VirtualNode => self.payee_failed(now, way, *code),
                 FailureSource::FrontNode | FailureSource::Downstream => {
                     self.front_node_failed(now, way, *code);

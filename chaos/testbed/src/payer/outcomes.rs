@@ -14,11 +14,11 @@ enum Slot {
 
 /// The HTLC outcomes of one node. Clones share the same state.
 #[derive(Clone, Default)]
-pub struct Ends {
+pub struct OutcomeRegistry {
     slots: Arc<Mutex<HashMap<HtlcKey, Slot>>>,
 }
 
-impl Ends {
+impl OutcomeRegistry {
     /// Records an outcome that the node reported. Only the first outcome of an HTLC is kept.
     pub fn deliver(&self, outcome: Outcome) {
         let key = HtlcKey { chan_id: outcome.chan_id, htlc_id: outcome.htlc_id };

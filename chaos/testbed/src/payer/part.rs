@@ -1,7 +1,7 @@
 //! Sends one part of a payment: builds the onion, locks in the HTLC, and waits for and decodes the outcome.
 
 use super::{HtlcOutcome, NewHtlc, Payer, PeerError, failure, onion, plan::Route, wallet::Wallet};
-use crate::ledger::{ClosedWay, PartEnd, PartFailure, PartRecord, PaymentId};
+use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PartRecord, PaymentId};
 use mux_raft::types::{PaymentHash, Preimage};
 use std::{
     collections::BTreeMap,
@@ -33,10 +33,10 @@ pub(super) struct PaymentPiece {
 
 /// The outcome of one attempt.
 pub(super) enum Attempt {
-    Ended(PartEnd),
+    Ended(PartOutcome),
     NotTaken(PeerError),
     /// The payer has no usable route left.
-    NoWay(Vec<ClosedWay>),
+    NoWay(Vec<ExcludedRoute>),
     /// The payment was closed before the attempt was sent.
     Withdrawn,
 }
@@ -70,7 +70,7 @@ async fn try_send(
     id: PaymentId,
     route: &Route,
     piece: &PaymentPiece,
-) -> Result<PartEnd, PeerError> {
+) -> Result<PartOutcome, PeerError> {
     let hint = &route.hints[piece.hint];
     let peer = payer
         .peer_of(hint.front)
@@ -130,16 +130,16 @@ pub(super) fn end_of(
     outcome: HtlcOutcome,
     hash: &PaymentHash,
     secrets: Option<&onion::HopSecrets>,
-) -> PartEnd {
+) -> PartOutcome {
     match outcome {
-        HtlcOutcome::Settled(bytes) => PartEnd::Settled {
+        HtlcOutcome::Settled(bytes) => PartOutcome::Settled {
             preimage_valid: <[u8; 32]>::try_from(bytes.as_ref())
                 .is_ok_and(|bytes| Preimage(bytes).payment_hash() == *hash),
         },
         HtlcOutcome::FailedBy(source, code) => {
-            PartEnd::Failed(PartFailure { source, code, data: String::new() })
+            PartOutcome::Failed(PartFailure { source, code, data: String::new() })
         }
-        HtlcOutcome::Packet(packet) => PartEnd::Failed(
+        HtlcOutcome::Packet(packet) => PartOutcome::Failed(
             secrets.map_or_else(failure::unreadable, |secrets| failure::decode(&packet, secrets)),
         ),
     }

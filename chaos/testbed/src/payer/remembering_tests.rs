@@ -2,7 +2,7 @@
 
 use super::tests::{ScriptedPeer, invoice, payer, temporary};
 use super::*;
-use crate::ledger::{Closed, FailureSource, PaymentEnd};
+use crate::ledger::{ExclusionReason, FailureSource, PaymentOutcome};
 use std::time::Duration;
 
 /// With LND's defaults, a failure at a direct peer stops excluding the route after about three minutes.
@@ -15,9 +15,9 @@ async fn pay(payer: &Payer, amount_msat: u64, fronts: &[u8]) -> crate::ledger::P
 }
 
 fn refused_by(record: &crate::ledger::PaymentRecord) -> Vec<NodePubkey> {
-    let [PaymentEnd::NoRoute(ways)] = record.ends.as_slice() else { panic!("{record:?}") };
-    let refused = |why: &Closed| {
-        matches!(why, Closed::Remembered { source: FailureSource::FrontNode, code, .. }
+    let [PaymentOutcome::NoRoute(ways)] = record.ends.as_slice() else { panic!("{record:?}") };
+    let refused = |why: &ExclusionReason| {
+        matches!(why, ExclusionReason::Remembered { source: FailureSource::FrontNode, code, .. }
             if *code == TEMPORARY_CHANNEL_FAILURE)
     };
     ways.iter().filter(|way| refused(&way.why)).map(|way| way.front).collect()
@@ -29,16 +29,16 @@ async fn a_front_node_that_refused_is_left_out_for_minutes_by_all_payments() {
     let payer = payer(&peers).remembering(1);
     let mut paid = 0;
     while peers[0].taken.lock().is_empty() {
-        assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentEnd::Settled], "over the other one");
+        assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentOutcome::Settled], "over the other one");
         paid += 1;
         assert!(paid < 50, "it begins with any of them");
     }
     for _ in 0..20 {
-        assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentEnd::Settled]);
+        assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentOutcome::Settled]);
     }
     assert_eq!(peers[0].taken.lock().len(), 1);
     tokio::time::sleep(FORGOTTEN_AFTER).await;
-    assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentEnd::Settled]);
+    assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentOutcome::Settled]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -50,7 +50,7 @@ async fn without_a_way_a_payment_fails_at_once_and_somebody_else_pays_the_next_o
     assert_eq!(began.elapsed(), Duration::ZERO);
     assert_eq!(refused_by(&record), [peers[0].node(), peers[1].node()]);
     assert_eq!(record.parts.len(), 2);
-    assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentEnd::Settled], "it remembers nothing");
+    assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentOutcome::Settled], "it remembers nothing");
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,7 +58,7 @@ async fn each_payer_has_a_memory_of_its_own() {
     let peers = [ScriptedPeer::new(1, vec![temporary()])];
     let payer = payer(&peers).remembering(1_000);
     assert_eq!(refused_by(&pay(&payer, 10_000, &[1]).await), [peers[0].node()]);
-    assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentEnd::Settled]);
+    assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentOutcome::Settled]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,9 +67,9 @@ async fn a_node_that_is_down_is_asked_once_and_not_remembered() {
     let peers = [ScriptedPeer::new(1, vec![down()])];
     let payer = payer(&peers).remembering(1);
     let record = pay(&payer, 10_000, &[1]).await;
-    let [PaymentEnd::NoRoute(ways)] = record.ends.as_slice() else { panic!("{record:?}") };
-    assert!(matches!(&ways[0].why, Closed::Unavailable(why) if why.contains("down")), "{ways:?}");
-    assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentEnd::Settled]);
+    let [PaymentOutcome::NoRoute(ways)] = record.ends.as_slice() else { panic!("{record:?}") };
+    assert!(matches!(&ways[0].why, ExclusionReason::Unavailable(why) if why.contains("down")), "{ways:?}");
+    assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentOutcome::Settled]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,7 +77,7 @@ async fn an_amount_without_a_way_is_tried_in_halves() {
     let peers = [ScriptedPeer::new(1, vec![temporary()])];
     let payer = payer(&peers).remembering(1);
     let record = pay(&payer, 40_000_001, &[1]).await;
-    assert_eq!(record.ends, [PaymentEnd::Settled], "{record:?}");
+    assert_eq!(record.ends, [PaymentOutcome::Settled], "{record:?}");
     let amounts: Vec<u64> = record.parts.iter().map(|part| part.amount_msat).collect();
     assert_eq!(amounts, [40_000_001, 20_000_000, 20_000_001]);
 }
@@ -88,6 +88,6 @@ async fn mpp_timeout_is_tried_again_at_once_over_the_same_way() {
     let peers = [ScriptedPeer::new(1, vec![timeout])];
     let payer = payer(&peers).remembering(1);
     let began = tokio::time::Instant::now();
-    assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentEnd::Settled]);
+    assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentOutcome::Settled]);
     assert_eq!((peers[0].taken.lock().len(), began.elapsed()), (2, Duration::from_millis(1)));
 }

@@ -7,7 +7,7 @@ use super::{
     part::{self, Attempt, PaymentContext, PaymentPiece},
     plan::Route,
 };
-use crate::ledger::{ClosedWay, PartEnd, PartFailure, PaymentEnd, PaymentId};
+use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PaymentId, PaymentOutcome};
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use rand::Rng as _;
 use std::{
@@ -33,7 +33,7 @@ pub(super) struct PaymentRun<'a> {
     invalid_preimage: bool,
     last_failure: Option<PartFailure>,
     last_error: String,
-    no_way: Option<Vec<ClosedWay>>,
+    no_way: Option<Vec<ExcludedRoute>>,
 }
 
 impl<'a> PaymentRun<'a> {
@@ -54,7 +54,7 @@ impl<'a> PaymentRun<'a> {
     }
 
     /// Sends and retries the parts, and returns the payment's outcome.
-    pub(super) async fn finish(mut self) -> PaymentEnd {
+    pub(super) async fn finish(mut self) -> PaymentOutcome {
         let shared = self.shared.clone();
         let (payer, id) = (self.payer, self.id);
         let mut under_way: FuturesUnordered<BoxFuture<'_, (PaymentPiece, Attempt)>> = FuturesUnordered::new();
@@ -64,7 +64,7 @@ impl<'a> PaymentRun<'a> {
         let deadline = self.started + payer.patience.give_up_after;
         loop {
             match tokio::time::timeout_at(deadline, under_way.next()).await {
-                Err(_) => return PaymentEnd::Undecided,
+                Err(_) => return PaymentOutcome::Undecided,
                 Ok(None) => return self.end(),
                 Ok(Some((piece, ended))) => {
                     for piece in self.react(piece, ended) {
@@ -99,15 +99,15 @@ impl<'a> PaymentRun<'a> {
     /// left.
     fn react(&mut self, piece: PaymentPiece, ended: Attempt) -> Vec<PaymentPiece> {
         let (action, closed) = match ended {
-            Attempt::Ended(PartEnd::Settled { preimage_valid }) => {
-                self.remember(&piece, &PartEnd::Settled { preimage_valid });
+            Attempt::Ended(PartOutcome::Settled { preimage_valid }) => {
+                self.remember(&piece, &PartOutcome::Settled { preimage_valid });
                 self.settled_msat += piece.amount_msat;
                 self.invalid_preimage |= !preimage_valid;
                 self.close();
                 return Vec::new();
             }
-            Attempt::Ended(PartEnd::Failed(failure)) => {
-                let next = self.remember(&piece, &PartEnd::Failed(failure.clone()));
+            Attempt::Ended(PartOutcome::Failed(failure)) => {
+                let next = self.remember(&piece, &PartOutcome::Failed(failure.clone()));
                 let action = next.unwrap_or_else(|| failure::action(&failure));
                 self.last_failure = Some(failure);
                 (action, BTreeMap::new())
@@ -157,7 +157,7 @@ impl<'a> PaymentRun<'a> {
     }
 
     /// Records the outcome in the wallet and returns the next action, or `None` for a forgiving payer.
-    fn remember(&self, piece: &PaymentPiece, end: &PartEnd) -> Option<Action> {
+    fn remember(&self, piece: &PaymentPiece, end: &PartOutcome) -> Option<Action> {
         let wallet = self.shared.wallet.as_ref()?;
         let next = wallet.learn(&self.shared.route, piece, end, self.payer.ledger.now_unix_ms());
         Some(if next == RetryDecision::GiveUp { Action::GiveUp } else { Action::Again })
@@ -165,7 +165,7 @@ impl<'a> PaymentRun<'a> {
 
     /// Splits a piece that has no route into two halves (`RequestRoute`, payment_session.go), or fails the payment if
     /// it cannot be split.
-    fn halve(&mut self, piece: &PaymentPiece, ways: Vec<ClosedWay>) -> Vec<PaymentPiece> {
+    fn halve(&mut self, piece: &PaymentPiece, ways: Vec<ExcludedRoute>) -> Vec<PaymentPiece> {
         let half = piece.amount_msat / 2;
         if half >= SHARD_MIN_MSAT && self.shared.route.multi_part {
             let part = |amount_msat| PaymentPiece { amount_msat, wait: Duration::ZERO, ..piece.clone() };
@@ -180,22 +180,22 @@ impl<'a> PaymentRun<'a> {
         self.shared.closed.store(true, Ordering::Release);
     }
 
-    fn end(self) -> PaymentEnd {
+    fn end(self) -> PaymentOutcome {
         if self.settled_msat >= self.shared.route.total_msat && !self.invalid_preimage {
-            return PaymentEnd::Settled;
+            return PaymentOutcome::Settled;
         }
         if self.settled_msat > 0 {
-            return PaymentEnd::Partial;
+            return PaymentOutcome::Partial;
         }
         if let Some(ways) = self.no_way {
             if let (Some(crowd), Some(wallet)) = (&self.payer.crowd, &self.shared.wallet) {
                 crowd.replace(wallet);
             }
-            return PaymentEnd::NoRoute(ways);
+            return PaymentOutcome::NoRoute(ways);
         }
         match self.last_failure {
-            Some(failure) => PaymentEnd::Failed(failure),
-            None => PaymentEnd::NotSent(self.last_error),
+            Some(failure) => PaymentOutcome::Failed(failure),
+            None => PaymentOutcome::NotSent(self.last_error),
         }
     }
 }

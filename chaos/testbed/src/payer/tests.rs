@@ -1,7 +1,7 @@
 //! Tests of the payer against scripted front nodes.
 
 use super::*;
-use crate::ledger::{Expectation, FailureSource, PaymentEnd};
+use crate::ledger::{Expectation, FailureSource, PaymentOutcome};
 use lightning_invoice::PaymentSecret as InvoiceSecret;
 use lightning_invoice::{Currency, InvoiceBuilder, RouteHint, RouteHintHop, RoutingFees};
 use mux_raft::types::Preimage;
@@ -103,11 +103,11 @@ fn signed(amount_msat: Option<u64>, fronts: &[NodePubkey]) -> String {
 
 pub(super) fn payer(peers: &[Arc<ScriptedPeer>]) -> Payer {
     let peers = peers.iter().map(|peer| peer.clone() as Arc<dyn FrontPeer>).collect();
-    let patience = Patience {
+    let patience = RetryPolicy {
         backoff: Duration::from_millis(1),
         give_up_after: Duration::from_secs(5),
         attempts_per_part: 4,
-        ..Patience::default()
+        ..RetryPolicy::default()
     };
     Payer::new(peers, Arc::new(Ledger::default()), patience, 1)
 }
@@ -122,7 +122,7 @@ async fn parts_go_over_every_front_node_and_add_up() {
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("two parts", invoice(Some(10_000), &[1, 2]), 2)).await.unwrap();
     let record = payer.ledger().payment(id);
-    assert_eq!(record.ends, [PaymentEnd::Settled]);
+    assert_eq!(record.ends, [PaymentOutcome::Settled]);
     assert_eq!(record.settled_msat(), 10_000);
     for peer in &peers {
         let taken = peer.taken.lock();
@@ -139,7 +139,7 @@ async fn temporary_failure_is_tried_over_another_hint() {
         [ScriptedPeer::new(1, vec![temporary(); 3].into_iter().collect()), ScriptedPeer::new(2, vec![])];
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("one part", invoice(Some(10_000), &[1, 2]), 1)).await.unwrap();
-    assert_eq!(payer.ledger().payment(id).ends, [PaymentEnd::Settled]);
+    assert_eq!(payer.ledger().payment(id).ends, [PaymentOutcome::Settled]);
     assert_eq!(peers[1].taken.lock().len(), 1);
 }
 
@@ -149,7 +149,7 @@ async fn attempts_are_bounded() {
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("hopeless", invoice(Some(10_000), &[1]), 1)).await.unwrap();
     let record = payer.ledger().payment(id);
-    assert!(matches!(record.ends.as_slice(), [PaymentEnd::Failed(_)]));
+    assert!(matches!(record.ends.as_slice(), [PaymentOutcome::Failed(_)]));
     assert_eq!(record.parts.len(), 4);
 }
 
@@ -159,7 +159,7 @@ async fn front_node_that_is_down_is_no_end() {
     let peers = [ScriptedPeer::new(1, vec![down(), down()])];
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("later", invoice(None, &[1]), 1).of(77)).await.unwrap();
-    assert_eq!(payer.ledger().payment(id).ends, [PaymentEnd::Settled]);
+    assert_eq!(payer.ledger().payment(id).ends, [PaymentOutcome::Settled]);
 }
 
 #[tokio::test]
@@ -168,7 +168,7 @@ async fn wrong_preimage_is_not_a_settled_payment() {
     let payer = payer(&peers);
     let id = payer.pay(&PaymentPlan::new("cheated", invoice(Some(10_000), &[1]), 1)).await.unwrap();
     let record = payer.ledger().payment(id);
-    assert_eq!(record.ends, [PaymentEnd::Partial]);
+    assert_eq!(record.ends, [PaymentOutcome::Partial]);
     assert!(!record.has_preimage());
 }
 
@@ -179,7 +179,7 @@ async fn nothing_more_is_sent_once_a_part_is_settled() {
     payer.patience.backoff = Duration::from_millis(300);
     let id = payer.pay(&PaymentPlan::new("torn", invoice(Some(10_000), &[1, 2]), 2)).await.unwrap();
     let record = payer.ledger().payment(id);
-    assert_eq!(record.ends, [PaymentEnd::Partial], "{record:?}");
+    assert_eq!(record.ends, [PaymentOutcome::Partial], "{record:?}");
     assert_eq!(record.parts.len(), 2, "an attempt that waits is withdrawn: {record:?}");
 }
 

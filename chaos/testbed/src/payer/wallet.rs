@@ -6,7 +6,7 @@
 use super::mission_control::{CandidateRoute, MissionControl, RetryDecision};
 use super::part::PaymentPiece;
 use super::plan::Route;
-use crate::ledger::{Closed, ClosedWay, PartEnd};
+use crate::ledger::{ExcludedRoute, ExclusionReason, PartOutcome};
 use mux_raft::types::NodePubkey;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ struct PaymentHistory {
     began: Instant,
     control: MissionControl,
     /// The last failure through each front node, to explain why a route is excluded.
-    failures: BTreeMap<NodePubkey, Closed>,
+    failures: BTreeMap<NodePubkey, ExclusionReason>,
 }
 
 impl Default for PaymentHistory {
@@ -81,28 +81,28 @@ impl Wallet {
         &self,
         route: &Route,
         piece: &PaymentPiece,
-        end: &PartEnd,
+        end: &PartOutcome,
         unix_ms: u64,
     ) -> RetryDecision {
         let Some(way) = way(route, piece.amount_msat, piece.hint) else { return RetryDecision::GiveUp };
         let mut memory = self.0.lock();
-        if let PartEnd::Failed(failure) = end {
+        if let PartOutcome::Failed(failure) = end {
             let (source, code) = (failure.source, failure.code);
-            memory.failures.insert(way.front, Closed::Remembered { source, code, unix_ms });
+            memory.failures.insert(way.front, ExclusionReason::Remembered { source, code, unix_ms });
         }
         let now = memory.began.elapsed();
         memory.control.learn(now, &way, end)
     }
 
     /// Returns the reason why each route is excluded for a piece.
-    pub(super) fn closed_ways(&self, route: &Route, piece: &PaymentPiece) -> Vec<ClosedWay> {
+    pub(super) fn closed_ways(&self, route: &Route, piece: &PaymentPiece) -> Vec<ExcludedRoute> {
         let memory = self.0.lock();
         let why = |hint: usize, front| {
-            let now = piece.closed.get(&hint).cloned().map(Closed::Unavailable);
-            now.or_else(|| memory.failures.get(&front).cloned()).unwrap_or(Closed::Unknown)
+            let now = piece.closed.get(&hint).cloned().map(ExclusionReason::Unavailable);
+            now.or_else(|| memory.failures.get(&front).cloned()).unwrap_or(ExclusionReason::Unknown)
         };
         let ways = route.hints.iter().enumerate();
-        ways.map(|(at, hint)| ClosedWay { front: hint.front, why: why(at, hint.front) }).collect()
+        ways.map(|(at, hint)| ExcludedRoute { front: hint.front, why: why(at, hint.front) }).collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The machine-readable summary of all seeds.
 
 use super::Totals;
-use crate::check::ways;
+use crate::check::availability;
 use crate::provenance::Provenance;
 use crate::sim::command::{SimulateArgs, to_f64};
 use crate::sim::coverage::Requirement;
@@ -57,7 +57,7 @@ pub(super) struct JsonSummary<'a> {
     entries: u64,
     acknowledged: u64,
     payments: PaymentCounts,
-    ways: &'a ways::Counts,
+    ways: &'a availability::AvailabilityCounts,
     healed_ms_max: u64,
     /// The recovery time of each seed that recovered, in milliseconds, in ascending order.
     healed_ms: Vec<u64>,

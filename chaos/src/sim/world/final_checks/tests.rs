@@ -1,5 +1,5 @@
 use super::*;
-use crate::ledger::{Expectation, InvoiceView, PartEnd, PaymentOrder, ReplicaView};
+use crate::ledger::{Expectation, InvoiceView, PartOutcome, PaymentOrder, ReplicaView};
 use mux_proto::lndsim::v1::{ClientAnswer, FinalResolution};
 use mux_raft::types::{NodePubkey, PaymentHash};
 
@@ -44,7 +44,7 @@ fn left_of(htlc: HtlcEntry, is_decided: bool, htlcs: Vec<HtlcView>) -> (usize, u
         amount_msat: 1,
         sent_unix_ms: 0,
         ended_unix_ms: 0,
-        end: Some(PartEnd::Settled { preimage_valid: true }),
+        end: Some(PartOutcome::Settled { preimage_valid: true }),
     };
     let failed = |part: PartRecord| PartRecord { end: None, ..part };
     let payment = |htlc_id| PaymentRecord {

@@ -1,7 +1,7 @@
 //! Rules that compare the records of the LND nodes with those of the payer and the cluster.
 
 use super::{CheckContext, is_decided_too_late, is_lost_by_lnd, name};
-use crate::ledger::{HtlcView, PartEnd};
+use crate::ledger::{HtlcView, PartOutcome};
 use mux_proto::mux::v1::InvoiceState;
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ pub(super) fn money_agrees(books: &mut CheckContext<'_>) {
             let key = (part.front, part.chan_id, part.htlc_id);
             if payment.order.foreign {
                 foreign.insert(key);
-            } else if matches!(part.end, Some(PartEnd::Settled { .. })) {
+            } else if matches!(part.end, Some(PartOutcome::Settled { .. })) {
                 settled_parts.insert(key);
             }
         }

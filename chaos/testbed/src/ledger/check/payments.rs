@@ -1,7 +1,7 @@
 //! Rules about payments as the payer sees them.
 
 use super::CheckContext;
-use crate::ledger::{Expectation, FailureSource, PartEnd, PaymentEnd, PaymentRecord};
+use crate::ledger::{Expectation, FailureSource, PartOutcome, PaymentOutcome, PaymentRecord};
 use crate::payer::MPP_TIMEOUT;
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ const FINAL_BLOCKS_MIN: u32 = 77;
 pub(super) fn one_end_each(books: &mut CheckContext<'_>) {
     for (id, payment) in books.payments.iter().enumerate() {
         match payment.ends.as_slice() {
-            [PaymentEnd::Undecided] | [] => {
+            [PaymentOutcome::Undecided] | [] => {
                 let open: Vec<_> = payment
                     .parts
                     .iter()
@@ -47,29 +47,29 @@ pub(super) fn ends_are_as_they_must_be(books: &mut CheckContext<'_>) {
         if payment
             .parts
             .iter()
-            .any(|part| part.end == Some(crate::ledger::PartEnd::Settled { preimage_valid: false }))
+            .any(|part| part.end == Some(crate::ledger::PartOutcome::Settled { preimage_valid: false }))
         {
             books.report("invalid_preimage", what.clone());
         }
         match (payment.order.expect, end) {
             // If LND failed a part silently, the cluster counted both that part and its replacement, which can complete
             // the set.
-            (Expectation::Fail | Expectation::FailWith(_), PaymentEnd::Settled | PaymentEnd::Partial)
+            (Expectation::Fail | Expectation::FailWith(_), PaymentOutcome::Settled | PaymentOutcome::Partial)
                 if !lost_a_part(books, &payment.order.hash) =>
             {
                 books.report("bad_payment_was_settled", what);
             }
-            (Expectation::FailWith(code), PaymentEnd::Failed(failure))
+            (Expectation::FailWith(code), PaymentOutcome::Failed(failure))
                 // A payment that cannot be validated at the moment is failed back with `mpp_timeout`, whether valid or
                 // not.
                 if failure.source == FailureSource::VirtualNode && ![code, MPP_TIMEOUT].contains(&failure.code) =>
             {
                 books.report("wrong_failure", format!("{what}: expected {code:#06x}, got {failure:?}"));
             }
-            (_, PaymentEnd::Failed(failure)) if failure.source == FailureSource::Unreadable => {
+            (_, PaymentOutcome::Failed(failure)) if failure.source == FailureSource::Unreadable => {
                 books.report("unreadable_failure", what);
             }
-            (Expectation::Settle | Expectation::Any, PaymentEnd::Partial)
+            (Expectation::Settle | Expectation::Any, PaymentOutcome::Partial)
                 if !lost_a_part(books, &payment.order.hash) =>
             {
                 books.report("partial_payment", format!("{what}: {:?}", payment.parts));
@@ -94,7 +94,7 @@ pub(super) fn honest_payments_are_taken(books: &mut CheckContext<'_>) {
         }
         let expiry = entries.iter().map(|(_, entry)| entry.outgoing_expiry).min().unwrap_or(0);
         for part in &payment.parts {
-            let Some(PartEnd::Failed(failure)) = &part.end else { continue };
+            let Some(PartOutcome::Failed(failure)) = &part.end else { continue };
             let at_once = part.ended_unix_ms.saturating_sub(part.sent_unix_ms) < REFUSED_AT_ONCE_MS;
             let Some(height) = at_once.then(|| failure.height()).flatten() else { continue };
             if expiry >= height + FINAL_BLOCKS_MIN {
@@ -115,7 +115,7 @@ pub(super) fn honest_payments_are_taken(books: &mut CheckContext<'_>) {
 pub(super) fn one_paid_payment_per_hash(books: &mut CheckContext<'_>) {
     let mut paid = BTreeMap::new();
     for payment in books.payments {
-        if payment.ends.first() == Some(&PaymentEnd::Settled) {
+        if payment.ends.first() == Some(&PaymentOutcome::Settled) {
             *paid.entry(payment.order.hash).or_insert(0_u32) += 1;
         }
     }

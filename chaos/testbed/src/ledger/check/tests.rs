@@ -2,8 +2,8 @@
 
 use super::{Violation, check};
 use crate::ledger::{
-    ClusterView, Expectation, FailureSource, HtlcView, InvoiceView, LndView, PartEnd, PartFailure,
-    PartRecord, PaymentEnd, PaymentOrder, PaymentRecord, ReplicaView,
+    ClusterView, Expectation, FailureSource, HtlcView, InvoiceView, LndView, PartFailure, PartOutcome,
+    PartRecord, PaymentOrder, PaymentOutcome, PaymentRecord, ReplicaView,
 };
 use mux_proto::{
     lndsim::v1::{ClientAnswer, FinalResolution, HtlcEntry},
@@ -29,7 +29,7 @@ fn part(number: u8, amount_msat: u64) -> PartRecord {
         amount_msat,
         sent_unix_ms: 1,
         ended_unix_ms: 2,
-        end: Some(PartEnd::Settled { preimage_valid: true }),
+        end: Some(PartOutcome::Settled { preimage_valid: true }),
     }
 }
 
@@ -94,7 +94,7 @@ fn balanced() -> (Vec<PaymentRecord>, ClusterView) {
         parts: vec![part(1, 100), part(2, 200)],
         started_unix_ms: 1,
         ended_unix_ms: 2,
-        ends: vec![PaymentEnd::Settled],
+        ends: vec![PaymentOutcome::Settled],
     };
     let view = ClusterView {
         replicas: vec![replica(1), replica(2), replica(3)],
@@ -134,8 +134,8 @@ fn balanced_books_have_no_violation() {
 #[test]
 fn every_payment_has_exactly_one_end() {
     assert_breaks("payment_without_end", |payment, _| payment.ends.clear());
-    assert_breaks("payment_without_end", |payment, _| payment.ends = vec![PaymentEnd::Undecided]);
-    assert_breaks("payment_with_several_ends", |payment, _| payment.ends.push(PaymentEnd::Settled));
+    assert_breaks("payment_without_end", |payment, _| payment.ends = vec![PaymentOutcome::Undecided]);
+    assert_breaks("payment_with_several_ends", |payment, _| payment.ends.push(PaymentOutcome::Settled));
 }
 
 #[test]
@@ -143,14 +143,14 @@ fn bad_payment_must_fail_in_the_right_voice() {
     assert_breaks("bad_payment_was_settled", |payment, _| payment.order.expect = Expectation::Fail);
     assert_breaks("wrong_failure", |payment, _| {
         payment.order.expect = Expectation::FailWith(0x400f);
-        payment.ends = vec![PaymentEnd::Failed(failure(FailureSource::VirtualNode, 0x2002))];
+        payment.ends = vec![PaymentOutcome::Failed(failure(FailureSource::VirtualNode, 0x2002))];
     });
     let (mut payments, view) = balanced();
     payments[0].order.expect = Expectation::FailWith(0x400f);
-    payments[0].ends = vec![PaymentEnd::Failed(failure(FailureSource::VirtualNode, 23))];
+    payments[0].ends = vec![PaymentOutcome::Failed(failure(FailureSource::VirtualNode, 23))];
     assert!(!rules(&check(&payments, &view)).contains(&"wrong_failure"), "given back for another reason");
     assert_breaks("unreadable_failure", |payment, _| {
-        payment.ends = vec![PaymentEnd::Failed(failure(FailureSource::Unreadable, 0))];
+        payment.ends = vec![PaymentOutcome::Failed(failure(FailureSource::Unreadable, 0))];
     });
 }
 
@@ -162,10 +162,10 @@ fn refuse(payment: &mut PaymentRecord, view: &mut ClusterView, height: u32) {
         data: format!("{:016x}{height:08x}", 100),
     };
     for part in &mut payment.parts {
-        part.end = Some(PartEnd::Failed(refused.clone()));
+        part.end = Some(PartOutcome::Failed(refused.clone()));
         part.ended_unix_ms = part.sent_unix_ms + 1_000;
     }
-    payment.ends = vec![PaymentEnd::Failed(refused)];
+    payment.ends = vec![PaymentOutcome::Failed(refused)];
     for lnd in &mut view.lnds {
         lnd.htlcs[0] = HtlcEntry {
             chan_id: 5,
@@ -209,15 +209,15 @@ fn an_honest_payment_is_refused_only_when_blocks_have_come() {
 #[test]
 fn a_preimage_must_be_the_hashs() {
     assert_breaks("invalid_preimage", |payment, _| {
-        payment.parts[0].end = Some(PartEnd::Settled { preimage_valid: false });
+        payment.parts[0].end = Some(PartOutcome::Settled { preimage_valid: false });
     });
 }
 
 #[test]
 fn partial_payment_is_reported_unless_lnd_lost_the_part() {
     let lose = |payment: &mut PaymentRecord| {
-        payment.parts[1].end = Some(PartEnd::Failed(failure(FailureSource::Upstream, 0x4008)));
-        payment.ends = vec![PaymentEnd::Partial];
+        payment.parts[1].end = Some(PartOutcome::Failed(failure(FailureSource::Upstream, 0x4008)));
+        payment.ends = vec![PaymentOutcome::Partial];
     };
     assert_breaks("partial_payment", |payment, view| {
         lose(payment);
@@ -251,8 +251,8 @@ fn lose_as_dust(view: &mut ClusterView) {
 fn only_dust_is_lost_after_its_settle_and_only_if_that_came_in_time() {
     let rejects = |rule: &str, change: fn(&mut ClusterView)| {
         assert_breaks(rule, |payment, view| {
-            payment.parts[1].end = Some(PartEnd::Failed(failure(FailureSource::Upstream, 0x4008)));
-            payment.ends = vec![PaymentEnd::Partial];
+            payment.parts[1].end = Some(PartOutcome::Failed(failure(FailureSource::Upstream, 0x4008)));
+            payment.ends = vec![PaymentOutcome::Partial];
             lose_as_dust(view);
             each_replica(view, |invoice| {
                 invoice.state = InvoiceState::Partial;
@@ -282,8 +282,8 @@ fn only_dust_is_lost_after_its_settle_and_only_if_that_came_in_time() {
 /// Simulates that the second part's channel closed as the set was decided: no SETTLE arrived in time, and LND lost it
 /// as dust.
 fn lose_under_way(payment: &mut PaymentRecord, view: &mut ClusterView) {
-    payment.parts[1].end = Some(PartEnd::Failed(failure(FailureSource::Upstream, 0x4008)));
-    payment.ends = vec![PaymentEnd::Partial];
+    payment.parts[1].end = Some(PartOutcome::Failed(failure(FailureSource::Upstream, 0x4008)));
+    payment.ends = vec![PaymentOutcome::Partial];
     let htlc = &mut view.lnds[1].htlcs[0];
     htlc.answers.clear();
     htlc.preimage_revealed = false;
@@ -310,7 +310,7 @@ fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
     // If the lost part is the only one, the payer never learns the preimage.
     payments[0].parts.remove(0);
     payments[0].order.total_msat = 200;
-    payments[0].ends = vec![PaymentEnd::Failed(failure(FailureSource::Upstream, 0x4008))];
+    payments[0].ends = vec![PaymentOutcome::Failed(failure(FailureSource::Upstream, 0x4008))];
     view.lnds[0].htlcs.clear();
     each_replica(&mut view, |invoice| {
         invoice.htlcs.remove(0);
@@ -411,7 +411,7 @@ fn nothing_is_revealed_without_a_decision_nor_paid_twice() {
     });
     assert_breaks("decided_without_preimage", |payment, _| {
         for part in &mut payment.parts {
-            part.end = Some(PartEnd::Failed(failure(FailureSource::FrontNode, 0x1007)));
+            part.end = Some(PartOutcome::Failed(failure(FailureSource::FrontNode, 0x1007)));
         }
     });
     for (state, is_wrong) in [(InvoiceState::Accepted, true), (InvoiceState::Settling, false)] {
@@ -428,7 +428,7 @@ fn nothing_is_revealed_without_a_decision_nor_paid_twice() {
 #[test]
 fn money_must_be_the_same_on_both_sides() {
     assert_breaks("received_unpaid", |payment, _| {
-        payment.parts[0].end = Some(PartEnd::Failed(failure(FailureSource::FrontNode, 0x1007)));
+        payment.parts[0].end = Some(PartOutcome::Failed(failure(FailureSource::FrontNode, 0x1007)));
     });
     assert_breaks("paid_unreceived", |_, view| {
         view.lnds[0].htlcs[0].node_paid = false;

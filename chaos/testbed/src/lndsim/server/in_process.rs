@@ -28,13 +28,13 @@ use super::{
 };
 
 /// An in-process node without sockets. Dropping it kills it like [`Self::kill`]; the journal survives.
-pub struct Hosted {
+pub struct InProcessNode {
     pub(super) node: Arc<Node>,
     identity_pubkey: String,
     _timers: AbortOnDropHandle<()>,
 }
 
-impl Hosted {
+impl InProcessNode {
     /// Starts a node on the current runtime and its clock. The node uses no threads, files, sockets or unseeded
     /// randomness, and ignores the configuration for those. `unix_ms` is the current wall-clock time.
     ///
@@ -191,7 +191,7 @@ impl Hosted {
     }
 }
 
-impl Drop for Hosted {
+impl Drop for InProcessNode {
     fn drop(&mut self) {
         self.kill();
     }

@@ -15,7 +15,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use super::{
     super::core::{Command, Core, Rejected, Reply},
     config::Config,
-    in_process::Hosted,
+    in_process::InProcessNode,
     listener, macaroon,
     tls::Tls,
 };
@@ -61,7 +61,7 @@ impl StartError {
 
 /// The contents of `ready.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Ready {
+pub struct ReadyInfo {
     /// The address of LND's services.
     pub grpc: SocketAddr,
     /// The address of the control API.
@@ -84,7 +84,7 @@ impl Server {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start(config: Config) -> Result<Running, StartError> {
+    pub async fn start(config: Config) -> Result<RunningNode, StartError> {
         let temporary = match &config.dir {
             Some(_) => None,
             None => Some(tempfile::tempdir().map_err(StartError::disk)?),
@@ -93,15 +93,15 @@ impl Server {
         let dir = dir.expect("the directory is either configured or temporary");
         std::fs::create_dir_all(&dir).map_err(StartError::disk)?;
         let before = std::fs::read(dir.join(READY_FILE)).ok();
-        let before: Option<Ready> = before.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let before: Option<ReadyInfo> = before.and_then(|bytes| serde_json::from_slice(&bytes).ok());
 
         let tls = Arc::new(Tls::load_or_create(&dir, &config.alias)?);
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_us = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
-        let node = Hosted::in_dir(&config, &dir, Arc::clone(&tls), unix_us)?;
+        let node = InProcessNode::in_dir(&config, &dir, Arc::clone(&tls), unix_us)?;
         let listener = bind(config.listen, before.as_ref().map(|ready| ready.grpc)).await?;
         let control = bind(config.control, before.as_ref().map(|ready| ready.control)).await?;
-        let ready = Ready {
+        let ready = ReadyInfo {
             grpc: listener.local_addr().map_err(StartError::disk)?,
             control: control.local_addr().map_err(StartError::disk)?,
             identity_pubkey: node.identity_pubkey().to_owned(),
@@ -115,7 +115,7 @@ impl Server {
         let new = dir.join("ready.tmp");
         std::fs::write(&new, text).map_err(StartError::disk)?;
         std::fs::rename(&new, dir.join(READY_FILE)).map_err(StartError::disk)?;
-        Ok(Running { node, ready, dir, tls, tasks, _temporary: temporary })
+        Ok(RunningNode { node, ready, dir, tls, tasks, _temporary: temporary })
     }
 }
 
@@ -131,7 +131,7 @@ async fn bind(wanted: SocketAddr, before: Option<SocketAddr>) -> Result<TcpListe
 }
 
 fn spawn(
-    hosted: &Hosted,
+    hosted: &InProcessNode,
     config: &Config,
     (listener, tls): (TcpListener, &Arc<Tls>),
     control: TcpListener,
@@ -161,19 +161,19 @@ fn spawn(
 type ServerFuture = std::pin::Pin<Box<dyn Future<Output = Result<(), tonic::transport::Error>> + Send>>;
 
 /// A node that serves on real ports. Dropping it kills it like [`Self::kill`]; the journal survives.
-pub struct Running {
-    node: Hosted,
-    ready: Ready,
+pub struct RunningNode {
+    node: InProcessNode,
+    ready: ReadyInfo,
     dir: PathBuf,
     tls: Arc<Tls>,
     tasks: JoinSet<()>,
     _temporary: Option<tempfile::TempDir>,
 }
 
-impl Running {
+impl RunningNode {
     /// Returns the node's addresses, public key and file paths.
     #[must_use]
-    pub fn ready(&self) -> &Ready {
+    pub fn ready(&self) -> &ReadyInfo {
         &self.ready
     }
 
@@ -255,7 +255,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningNode {
     fn drop(&mut self) {
         self.node.kill();
         self.tasks.abort_all();

@@ -13,15 +13,15 @@ fn way(front: u8, amount_msat: u64) -> CandidateRoute {
     CandidateRoute { front: node(front), payee: node(99), amount_msat, fee_msat: 0, cltv_delta: 80 }
 }
 
-fn failed(source: FailureSource, code: u16) -> PartEnd {
-    PartEnd::Failed(PartFailure { source, code, data: String::new() })
+fn failed(source: FailureSource, code: u16) -> PartOutcome {
+    PartOutcome::Failed(PartFailure { source, code, data: String::new() })
 }
 
-fn refused() -> PartEnd {
+fn refused() -> PartOutcome {
     failed(FailureSource::FrontNode, bolt4::TEMPORARY_CHANNEL_FAILURE)
 }
 
-const SETTLED: PartEnd = PartEnd::Settled { preimage_valid: true };
+const SETTLED: PartOutcome = PartOutcome::Settled { preimage_valid: true };
 
 /// Builds results from one node to up to three others, like `estimatorTestContext` (probability_apriori_test.go).
 fn from_one_node(results: &[(u8, PairResult)]) -> MissionControl {

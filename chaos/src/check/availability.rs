@@ -23,8 +23,8 @@
 //! throughout, if its channel was closed, or if too few blocks remained before expiry.
 
 use crate::ledger::{
-    Closed, ClosedWay, Expectation, FailureSource, LndView, PartEnd, PartFailure, PartRecord, PaymentEnd,
-    PaymentRecord,
+    ExcludedRoute, ExclusionReason, Expectation, FailureSource, LndView, PartFailure, PartOutcome,
+    PartRecord, PaymentOutcome, PaymentRecord,
 };
 use crate::payer::{INCORRECT_DETAILS, MPP_TIMEOUT};
 use mux_proto::lndsim::v1::{HtlcEntry, htlc_failure::Speaker, outcome};
@@ -43,13 +43,13 @@ const BLOCKS_ENOUGH: u32 = 77;
 
 /// The intervals during which a front node was available, in Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Openings {
+pub struct AvailabilityIntervals {
     /// The start and end of each interval, in order.
     stretches: Vec<(u64, u64)>,
     is_open: bool,
 }
 
-impl Openings {
+impl AvailabilityIntervals {
     /// Creates a record for a node that is available from `unix_ms` on.
     #[must_use]
     pub fn since(unix_ms: u64) -> Self {
@@ -84,7 +84,7 @@ impl Openings {
 /// The outcomes of valid payments and the HTLCs that front nodes rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Counts {
+pub struct AvailabilityCounts {
     /// Valid payments, meaning those that follow their invoice.
     pub right: u64,
     /// Valid payments that settled.
@@ -105,7 +105,7 @@ pub struct Counts {
     pub in_bad_words: u64,
 }
 
-impl Counts {
+impl AvailabilityCounts {
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         self.right += other.right;
@@ -121,7 +121,7 @@ impl Counts {
     }
 }
 
-impl fmt::Display for Counts {
+impl fmt::Display for AvailabilityCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let failed = self.right - self.settled;
         let unheld = |percent| crate::demo::percentile(&self.unheld_ms, percent);
@@ -150,7 +150,7 @@ impl fmt::Display for Counts {
 #[derive(Debug, Default)]
 pub struct AvailabilityReport {
     /// The counts of all outcomes.
-    pub counts: Counts,
+    pub counts: AvailabilityCounts,
     /// A description of each violation.
     pub unexcused: Vec<String>,
 }
@@ -161,7 +161,7 @@ pub struct AvailabilityReport {
 pub fn judge(
     payments: &[PaymentRecord],
     lnds: &[LndView],
-    open: &BTreeMap<NodePubkey, Openings>,
+    open: &BTreeMap<NodePubkey, AvailabilityIntervals>,
     taken_within_ms: u64,
 ) -> AvailabilityReport {
     let mut judge = AvailabilityChecker { open, taken_within_ms, judged: AvailabilityReport::default() };
@@ -188,7 +188,7 @@ pub fn judge(
 }
 
 struct AvailabilityChecker<'a> {
-    open: &'a BTreeMap<NodePubkey, Openings>,
+    open: &'a BTreeMap<NodePubkey, AvailabilityIntervals>,
     taken_within_ms: u64,
     judged: AvailabilityReport,
 }
@@ -229,14 +229,14 @@ impl AvailabilityChecker<'_> {
         counts.right += 1;
         let end = payment.ends.first();
         let count = match end {
-            Some(PaymentEnd::Settled) => &mut counts.settled,
-            Some(PaymentEnd::NotSent(_)) => &mut counts.nobody_there,
-            Some(PaymentEnd::NoRoute(ways)) => {
-                let is_away = |way: &ClosedWay| matches!(way.why, Closed::Unavailable(_));
+            Some(PaymentOutcome::Settled) => &mut counts.settled,
+            Some(PaymentOutcome::NotSent(_)) => &mut counts.nobody_there,
+            Some(PaymentOutcome::NoRoute(ways)) => {
+                let is_away = |way: &ExcludedRoute| matches!(way.why, ExclusionReason::Unavailable(_));
                 if ways.iter().all(is_away) { &mut counts.nobody_there } else { &mut counts.remembered }
             }
             _ if !had_a_way => &mut counts.not_open,
-            Some(PaymentEnd::Failed(_) | PaymentEnd::Partial | PaymentEnd::Undecided) | None => {
+            Some(PaymentOutcome::Failed(_) | PaymentOutcome::Partial | PaymentOutcome::Undecided) | None => {
                 counts.unexcused += 1;
                 let (label, hash) = (&payment.order.label, payment.order.hash);
                 return self.blame(format!(
@@ -251,7 +251,7 @@ impl AvailabilityChecker<'_> {
 /// Returns the failures that make a payer's node penalize the virtual node itself (see `payer::mission_control`).
 fn bad_words(payment: &PaymentRecord) -> impl Iterator<Item = &PartFailure> {
     let failures = payment.parts.iter().filter_map(|part| match &part.end {
-        Some(PartEnd::Failed(failure)) => Some(failure),
+        Some(PartOutcome::Failed(failure)) => Some(failure),
         _ => None,
     });
     failures.filter(|failure| {
@@ -280,7 +280,7 @@ fn closed_hashes(lnds: &[LndView]) -> BTreeSet<&[u8]> {
 
 /// Returns whether the virtual node failed the payment at a height that left too few blocks before expiry.
 fn blocks_ran_out(payment: &PaymentRecord, lnds: &[LndView]) -> bool {
-    let Some(PaymentEnd::Failed(failure)) = payment.ends.first() else { return false };
+    let Some(PaymentOutcome::Failed(failure)) = payment.ends.first() else { return false };
     let Some(height) = failure.height() else { return false };
     let of_it = |htlc: &&HtlcEntry| htlc.payment_hash.as_ref() == payment.order.hash.0;
     let expiries = lnds.iter().flat_map(|lnd| &lnd.htlcs).filter(of_it).map(|htlc| htlc.outgoing_expiry);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::ledger::{ClosedWay, PartRecord, PaymentOrder};
+use crate::ledger::{ExcludedRoute, PartRecord, PaymentOrder};
 use mux_proto::lndsim::v1::{ClientAnswer, HtlcFailure, Outcome};
 use mux_raft::types::PaymentHash;
 
@@ -12,7 +12,7 @@ fn failure(code: u16) -> PartFailure {
 }
 
 /// Creates a payment that runs from 10 s to 12 s, with one part through each of these nodes.
-fn payment(end: PaymentEnd, over: &[NodePubkey]) -> PaymentRecord {
+fn payment(end: PaymentOutcome, over: &[NodePubkey]) -> PaymentRecord {
     let order = PaymentOrder {
         label: "test".into(),
         hash: HASH,
@@ -38,19 +38,19 @@ fn lnd(htlcs: Vec<HtlcEntry>) -> LndView {
     LndView { alias: "alice".into(), node: NODE, htlcs, complaints: Vec::new() }
 }
 
-fn open(node: NodePubkey, from_ms: u64) -> BTreeMap<NodePubkey, Openings> {
-    BTreeMap::from([(node, Openings::since(from_ms))])
+fn open(node: NodePubkey, from_ms: u64) -> BTreeMap<NodePubkey, AvailabilityIntervals> {
+    BTreeMap::from([(node, AvailabilityIntervals::since(from_ms))])
 }
 
 #[test]
 fn a_node_is_open_between_looks_that_found_it_so() {
-    let mut openings = Openings::default();
+    let mut openings = AvailabilityIntervals::default();
     for (at, is_open) in [(100, false), (200, true), (300, true), (400, false), (500, true), (600, true)] {
         openings.look(at, is_open);
     }
     assert!(openings.cover(200, 300) && openings.cover(500, 600) && openings.cover(250, 260));
     assert!(!openings.cover(100, 200) && !openings.cover(300, 500) && !openings.cover(600, 601));
-    let mut openings = Openings::since(0);
+    let mut openings = AvailabilityIntervals::since(0);
     openings.close(100, 200);
     openings.close(150, 300);
     assert!(openings.cover(0, 100) && openings.cover(300, 900));
@@ -59,26 +59,26 @@ fn a_node_is_open_between_looks_that_found_it_so() {
 
 #[test]
 fn a_payment_that_failed_over_open_nodes_has_no_excuse() {
-    let judged = |end: PaymentEnd, over: &[NodePubkey], from_ms| {
+    let judged = |end: PaymentOutcome, over: &[NodePubkey], from_ms| {
         judge(&[payment(end, over)], &[], &open(NODE, from_ms), 1_000).counts
     };
-    let timeout = || PaymentEnd::Failed(failure(MPP_TIMEOUT));
-    assert_eq!(judged(PaymentEnd::Settled, &[NODE], 0).settled, 1);
-    for end in [timeout(), PaymentEnd::Undecided, PaymentEnd::Partial] {
+    let timeout = || PaymentOutcome::Failed(failure(MPP_TIMEOUT));
+    assert_eq!(judged(PaymentOutcome::Settled, &[NODE], 0).settled, 1);
+    for end in [timeout(), PaymentOutcome::Undecided, PaymentOutcome::Partial] {
         assert_eq!(judged(end, &[NODE], 9_000).unexcused, 1);
     }
     let counts = judged(timeout(), &[NODE], 9_001);
     assert_eq!((counts.unexcused, counts.not_open), (0, 1), "the cluster had no time to take the stream");
     assert_eq!(judged(timeout(), &[NODE, OTHER], 0).not_open, 1, "the other one was away");
-    assert_eq!(judged(PaymentEnd::NotSent("down".into()), &[], 0).nobody_there, 1);
+    assert_eq!(judged(PaymentOutcome::NotSent("down".into()), &[], 0).nobody_there, 1);
 }
 
 #[test]
 fn who_remembers_refusals_is_counted_apart() {
-    let ways = |why| PaymentEnd::NoRoute(vec![ClosedWay { front: NODE, why }]);
+    let ways = |why| PaymentOutcome::NoRoute(vec![ExcludedRoute { front: NODE, why }]);
     let counts = |end| judge(&[payment(end, &[])], &[], &open(NODE, 0), 1_000).counts;
-    assert_eq!(counts(ways(Closed::Unavailable("down".into()))).nobody_there, 1);
-    let refused = Closed::Remembered { source: FailureSource::FrontNode, code: 0x1007, unix_ms: 9 };
+    assert_eq!(counts(ways(ExclusionReason::Unavailable("down".into()))).nobody_there, 1);
+    let refused = ExclusionReason::Remembered { source: FailureSource::FrontNode, code: 0x1007, unix_ms: 9 };
     let counts = counts(ways(refused));
     assert_eq!((counts.remembered, counts.right, counts.unexcused), (1, 1, 0));
 }
@@ -87,7 +87,7 @@ fn who_remembers_refusals_is_counted_apart() {
 fn channels_that_are_closed_and_blocks_that_run_out_excuse_a_payment() {
     let refused = |height: u32| {
         let data = format!("{:016x}{height:08x}", 1_000);
-        PaymentEnd::Failed(PartFailure { data, ..failure(INCORRECT_DETAILS) })
+        PaymentOutcome::Failed(PartFailure { data, ..failure(INCORRECT_DETAILS) })
     };
     let htlc =
         HtlcEntry { payment_hash: HASH.0.to_vec().into(), outgoing_expiry: 1_000, ..HtlcEntry::default() };
@@ -115,11 +115,11 @@ fn an_open_node_refuses_nothing_for_want_of_a_client_for_long() {
 
 #[test]
 fn words_that_cost_a_node_its_name_are_noticed() {
-    let mut said = payment(PaymentEnd::Settled, &[NODE]);
+    let mut said = payment(PaymentOutcome::Settled, &[NODE]);
     // temporary_node_failure (NODE|2).
-    said.parts[0].end = Some(PartEnd::Failed(failure(0x2002)));
+    said.parts[0].end = Some(PartOutcome::Failed(failure(0x2002)));
     assert_eq!(judge(&[said.clone()], &[], &BTreeMap::new(), 1_000).counts.in_bad_words, 1);
-    said.parts[0].end = Some(PartEnd::Failed(failure(MPP_TIMEOUT)));
+    said.parts[0].end = Some(PartOutcome::Failed(failure(MPP_TIMEOUT)));
     assert_eq!(judge(&[said], &[], &BTreeMap::new(), 1_000).counts.in_bad_words, 0);
 
     let failed = |speaker: Speaker, in_nodes_name: bool| {
