@@ -3,9 +3,9 @@ rule_files: [mux.rules.yaml]
 evaluation_interval: 15s
 
 tests:
-  - name: a rolling upgrade is quiet, but for one that is not ended
+  - name: a rolling upgrade fires no alert unless it stalls
     interval: 15s
-    # Each replica is away for a minute, and leadership moves with it.
+    # Each replica is down for one minute, and leadership moves at each restart.
     input_series:
       - {series: 'mux_ready{job="mux",instance="mux-0"}', values: '1x40 _x4 1x2000'}
       - {series: 'mux_ready{job="mux",instance="mux-1"}', values: '1x30 _x4 1x2010'}
@@ -28,10 +28,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: mux, severity: warning}
             exp_annotations:
-              summary: "mux: an upgrade was begun and not ended"
+              summary: "mux: replicas have been running different versions for 4 hours"
               runbook_url: deploy/runbooks/MuxVersionsDiffer.md
 
-  - name: a lost replica, then a lost majority, then all
+  - name: loss of one replica, then of a majority, then of all replicas
     interval: 15s
     input_series:
       - {series: 'mux_ready{job="mux",instance="mux-0"}', values: '1x80 0x40 _x400'}
@@ -40,7 +40,7 @@ tests:
       - {series: 'mux_raft_has_quorum{job="mux",instance="mux-0"}', values: '1x80 0x40 _x400'}
       - {series: 'mux_raft_replication_lag_entries{job="mux",instance="mux-0",peer="2"}', values: '0x120 _x400'}
       - {series: 'mux_raft_replication_lag_entries{job="mux",instance="mux-0",peer="3"}', values: '0x120 _x400'}
-      # Another cluster does not hide it.
+      # A second, healthy cluster must not suppress the alert.
       - {series: 'mux_raft_has_quorum{job="other",instance="other-0"}', values: '1x600'}
     alert_rule_test:
       - {eval_time: 5m, alertname: MuxReplicaMissing}
@@ -49,7 +49,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: mux, severity: warning}
             exp_annotations:
-              summary: "mux: only 2 replicas are ready; the next failure may stop the cluster"
+              summary: "mux: only 2 replicas are ready; another failure may stop the cluster"
               runbook_url: deploy/runbooks/MuxReplicaMissing.md
       - {eval_time: 19m, alertname: MuxNoQuorum}
       - eval_time: 22m
@@ -57,14 +57,14 @@ tests:
         exp_alerts: &no_quorum
           - exp_labels: {job: mux, severity: critical}
             exp_annotations:
-              summary: "mux: no majority of the replicas, so no payment is decided"
+              summary: "mux: the cluster has no quorum and cannot accept new payments"
               runbook_url: deploy/runbooks/MuxNoQuorum.md
       - {eval_time: 45m, alertname: MuxNoQuorum, exp_alerts: *no_quorum}
 
   - name: LND nodes and their payments
     interval: 15s
     input_series:
-      # The leader knows; the others say 0.
+      # Only the leader reports this value. Followers report 0.
       - {series: 'mux_lnd_stream_missing_seconds{job="mux",instance="mux-0",node="alice"}', values: '0x8 5+15x20'}
       - {series: 'mux_lnd_stream_missing_seconds{job="mux",instance="mux-1",node="alice"}', values: '0x40'}
       - {series: 'mux_front_node_healthy{job="mux",instance="mux-0",node="alice"}', values: '1x8 0x60'}
@@ -81,38 +81,38 @@ tests:
         exp_alerts:
           - exp_labels: {job: mux, node: alice, severity: critical}
             exp_annotations:
-              summary: "mux: no replica serves LND alice, which refuses every new payment"
+              summary: "mux: no replica holds the interceptor stream of LND alice, so it fails every new HTLC"
               runbook_url: deploy/runbooks/MuxNoStream.md
       - eval_time: 4m
         alertname: MuxPaymentNearDeadline
         exp_alerts:
           - exp_labels: {job: mux, node: alice, severity: critical}
             exp_annotations:
-              summary: "mux: LND alice ends a held payment by itself in 9 blocks"
+              summary: "mux: LND alice will automatically fail a held payment in 9 blocks"
               runbook_url: deploy/runbooks/MuxPaymentNearDeadline.md
       - eval_time: 4m
         alertname: MuxMoneyAtStake
         exp_alerts:
           - exp_labels: {job: mux, alarm: decided_part_lost, severity: critical}
             exp_annotations:
-              summary: "mux: a payment needs a person (decided_part_lost )"
+              summary: "mux: funds are at risk and a payment needs an operator (decided_part_lost )"
               runbook_url: deploy/runbooks/MuxMoneyAtStake.md
       - eval_time: 22m
         alertname: MuxMoneyAtStake
         exp_alerts:
           - exp_labels: {job: mux, alarm: unconfirmed, node: bob, severity: critical}
             exp_annotations:
-              summary: "mux: a payment needs a person (unconfirmed bob)"
+              summary: "mux: funds are at risk and a payment needs an operator (unconfirmed bob)"
               runbook_url: deploy/runbooks/MuxMoneyAtStake.md
       - eval_time: 8m
         alertname: MuxFrontNodeUnused
         exp_alerts:
           - exp_labels: {job: mux, node: alice, severity: warning}
             exp_annotations:
-              summary: "mux: new invoices do not name LND alice"
+              summary: "mux: the route hints of new invoices omit LND alice"
               runbook_url: deploy/runbooks/MuxFrontNodeUnused.md
 
-  - name: what ends, and what is slow
+  - name: resource limits, expiry, latency and errors
     interval: 1m
     input_series:
       - {series: 'mux_ready{job="mux",instance="mux-0"}', values: '1x100'}
@@ -120,7 +120,7 @@ tests:
       - {series: 'mux_data_dir_size_bytes{job="mux",instance="mux-0"}', values: '100x100'}
       - {series: 'process_open_fds{job="mux",instance="mux-0"}', values: '10x100'}
       - {series: 'process_max_fds{job="mux",instance="mux-0"}', values: '1000x100'}
-      # Another program with few descriptors left is none of ours.
+      # Another program that is low on file descriptors must not trigger the alert.
       - {series: 'process_open_fds{job="db",instance="db-0"}', values: '990x100'}
       - {series: 'process_max_fds{job="db",instance="db-0"}', values: '1000x100'}
       - {series: 'mux_certificate_expiry_timestamp_seconds{job="mux",instance="mux-0",certificate="api"}', values: '864000x100'}
@@ -132,7 +132,7 @@ tests:
       - {series: 'mux_state_differs{job="mux",instance="mux-0",peer="3"}', values: '0 1x100'}
       - {series: 'mux_reload_failures_total{job="mux",instance="mux-0"}', values: '0x10 1x90'}
       - {series: 'mux_grpc_server_handled_total{job="mux",instance="mux-0",method="a",code="Ok"}', values: '0+85x100'}
-      # A client of LND that asks for what cannot be is no failure.
+      # Invalid requests to the LND-compatible API do not count as failures.
       - {series: 'mux_grpc_server_handled_total{job="mux",instance="mux-0",method="lnrpc.Lightning/LookupInvoice",code="Unknown"}', values: '0+5x100'}
       - {series: 'mux_grpc_server_handled_total{job="mux",instance="mux-0",method="a",code="Unavailable"}', values: '0+10x100'}
       - {series: 'kube_cronjob_created{namespace="pay",cronjob="mux-backup"}', values: '-90000x100'}
@@ -142,21 +142,21 @@ tests:
         exp_alerts:
           - exp_labels: {job: mux, instance: mux-0, what: disk, severity: warning}
             exp_annotations:
-              summary: "mux: 14% of the disk of mux-0 is left"
+              summary: "mux: mux-0 has only 14% of its disk left"
               runbook_url: deploy/runbooks/MuxRoomEnds.md
       - eval_time: 90m
         alertname: MuxCertificateEnds
         exp_alerts:
           - exp_labels: {job: mux, certificate: api, severity: warning}
             exp_annotations:
-              summary: "mux: certificate api ends in 9d 22h 30m 0s"
+              summary: "mux: certificate api expires in 9d 22h 30m 0s"
               runbook_url: deploy/runbooks/MuxCertificateEnds.md
       - eval_time: 30m
         alertname: MuxSlow
         exp_alerts:
           - exp_labels: {job: mux, instance: mux-0, what: disk, severity: warning}
             exp_annotations:
-              summary: "mux: disk slows decisions down (mux-0)"
+              summary: "mux: Raft commits are delayed by the disk (mux-0)"
               runbook_url: deploy/runbooks/MuxSlow.md
       - eval_time: 30m
         alertname: MuxClockWrong
@@ -170,7 +170,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: mux, peer: "3", severity: critical}
             exp_annotations:
-              summary: "mux: the state of replica 3 is wrong; it was told to stop"
+              summary: "mux: the state of replica 3 has diverged, and the leader ordered it to stop"
               runbook_url: deploy/runbooks/MuxStateDiffers.md
       - {eval_time: 10m, alertname: MuxReloadFails}
       - eval_time: 15m
@@ -178,31 +178,31 @@ tests:
         exp_alerts:
           - exp_labels: {job: mux, instance: mux-0, severity: warning}
             exp_annotations:
-              summary: "mux: mux-0 cannot use a new certificate or macaroon"
+              summary: "mux: mux-0 cannot load a new certificate or macaroon"
               runbook_url: deploy/runbooks/MuxReloadFails.md
       - eval_time: 30m
         alertname: MuxApiFails
         exp_alerts:
           - exp_labels: {job: mux, severity: warning}
             exp_annotations:
-              summary: "mux: 10% of the applications' calls fail"
+              summary: "mux: 10% of API calls are failing"
               runbook_url: deploy/runbooks/MuxApiFails.md
       - eval_time: 30m
         alertname: MuxBackupOld
         exp_alerts:
           - exp_labels: {namespace: pay, cronjob: mux-backup, severity: warning}
             exp_annotations:
-              summary: "mux-backup: no good backup for a day"
+              summary: "mux-backup: no backup has succeeded for a day"
               runbook_url: deploy/runbooks/MuxBackupOld.md
 
   - name: backups without Kubernetes
     interval: 4m
     input_series:
-      # Stored once, told to one replica, which restarts later.
+      # One replica records a single backup, and later resets the metric when it restarts.
       - {series: 'mux_backup_stored_timestamp_seconds{job="mux",instance="a"}', values: '0x14 3600x260 0x200'}
       - {series: 'mux_backup_stored_timestamp_seconds{job="mux",instance="b"}', values: '0x500'}
       - {series: 'mux_ready{job="mux",instance="a"}', values: '1x500'}
-      # A cluster that is not a day old, and one that the chart's CronJob saves.
+      # Neither of these must fire: a cluster that is less than a day old, and one that the chart's CronJob backs up.
       - {series: 'mux_backup_stored_timestamp_seconds{job="new",instance="a"}', values: '_x150 0x350'}
       - {series: 'mux_ready{job="new",instance="a"}', values: '_x150 1x350'}
       - {series: 'mux_backup_stored_timestamp_seconds{job="pods",namespace="pay",instance="mux-0"}', values: '0x500'}
@@ -214,17 +214,17 @@ tests:
         exp_alerts:
           - exp_labels: {job: mux, severity: warning}
             exp_annotations:
-              summary: "mux: no good backup for a day"
+              summary: "mux: no backup has succeeded for a day"
               runbook_url: deploy/runbooks/MuxBackupOld.md
 
-  - name: proxies beside LND nodes
+  - name: proxies next to LND nodes
     interval: 15s
     input_series:
       - {series: 'mux_proxy_seat_held{job="lnd",instance="alice"}', values: '1x8 0x40'}
       - {series: 'mux_proxy_seat_held{job="lnd",instance="bob"}', values: '1x48'}
       - {series: 'mux_proxy_clients{job="lnd",instance="bob",client="firewall"}', values: '1x8 0x40'}
       - {series: 'mux_proxy_htlcs{job="lnd",instance="bob",client="firewall"}', values: '0x12 3x36'}
-      # Nothing waits for this one.
+      # No HTLCs are waiting for this client.
       - {series: 'mux_proxy_clients{job="lnd",instance="bob",client="cluster"}', values: '0x48'}
       - {series: 'mux_proxy_htlcs{job="lnd",instance="bob",client="cluster"}', values: '0x48'}
     alert_rule_test:
@@ -234,11 +234,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: lnd, instance: alice, client: LND, severity: critical}
             exp_annotations:
-              summary: "alice: HTLCs fail or wait, because the proxy misses LND"
+              summary: "alice: HTLCs are failing or waiting because the proxy is disconnected from LND"
               runbook_url: deploy/runbooks/MuxProxyAway.md
           - exp_labels: {job: lnd, instance: bob, client: firewall, severity: critical}
             exp_annotations:
-              summary: "bob: HTLCs fail or wait, because the proxy misses firewall"
+              summary: "bob: HTLCs are failing or waiting because the proxy is disconnected from firewall"
               runbook_url: deploy/runbooks/MuxProxyAway.md
 
   - name: standby proxies

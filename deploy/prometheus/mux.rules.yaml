@@ -1,10 +1,11 @@
-# Alerts for the replicas of a Lightning multiplexer. `critical`: payments fail or money is at stake now. `warning`: today.
-# `job` tells clusters apart; every replica of one has the same. Each alert has its page in deploy/runbooks.
+# Alert rules for the Lightning multiplexer. Each alert has a runbook in deploy/runbooks.
+# `critical` means that payments are failing or funds are at risk now. `warning` needs a response on the same day.
+# The `job` label identifies a cluster, so all replicas of one cluster must have the same value.
 groups:
   - name: mux
     rules:
       - alert: MuxNoQuorum
-        # The second part: replicas were seen within the hour, and none is left to say anything.
+        # The second clause fires if replicas reported metrics within the last hour but none does now.
         expr: |
           max by (job, namespace) (mux_raft_has_quorum) == 0
           or
@@ -12,14 +13,14 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no majority of the replicas, so no payment is decided"
+          summary: "{{ $labels.job }}: the cluster has no quorum and cannot accept new payments"
           runbook_url: deploy/runbooks/MuxNoQuorum.md
 
       - alert: MuxNoStream
         expr: max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no replica serves LND {{ $labels.node }}, which refuses every new payment"
+          summary: "{{ $labels.job }}: no replica holds the interceptor stream of LND {{ $labels.node }}, so it fails every new HTLC"
           runbook_url: deploy/runbooks/MuxNoStream.md
 
       - alert: MuxProxyAway
@@ -29,7 +30,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: HTLCs fail or wait, because the proxy misses {{ $labels.client }}"
+          summary: "{{ $labels.instance }}: HTLCs are failing or waiting because the proxy is disconnected from {{ $labels.client }}"
           runbook_url: deploy/runbooks/MuxProxyAway.md
 
       - alert: MuxPaymentNearDeadline
@@ -37,7 +38,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: LND {{ $labels.node }} ends a held payment by itself in {{ $value }} blocks"
+          summary: "{{ $labels.job }}: LND {{ $labels.node }} will automatically fail a held payment in {{ $value }} blocks"
           runbook_url: deploy/runbooks/MuxPaymentNearDeadline.md
 
       - alert: MuxMoneyAtStake
@@ -51,25 +52,25 @@ groups:
           label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", "")
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: a payment needs a person ({{ $labels.alarm }} {{ $labels.node }})"
+          summary: "{{ $labels.job }}: funds are at risk and a payment needs an operator ({{ $labels.alarm }} {{ $labels.node }})"
           runbook_url: deploy/runbooks/MuxMoneyAtStake.md
 
       - alert: MuxStateDiffers
         expr: max by (job, namespace, peer) (mux_state_differs) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the state of replica {{ $labels.peer }} is wrong; it was told to stop"
+          summary: "{{ $labels.job }}: the state of replica {{ $labels.peer }} has diverged, and the leader ordered it to stop"
           runbook_url: deploy/runbooks/MuxStateDiffers.md
 
       - alert: MuxReplicaMissing
-        # Members: those that a replica sees beside itself, and itself.
+        # The number of members is the number of peers that a replica reports, plus one for the replica itself.
         expr: |
           sum by (job, namespace) (mux_ready)
           < 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries))
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: only {{ $value }} replicas are ready; the next failure may stop the cluster"
+          summary: "{{ $labels.job }}: only {{ $value }} replicas are ready; another failure may stop the cluster"
           runbook_url: deploy/runbooks/MuxReplicaMissing.md
 
       - alert: MuxProxyNoStandby
@@ -85,11 +86,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: new invoices do not name LND {{ $labels.node }}"
+          summary: "{{ $labels.job }}: the route hints of new invoices omit LND {{ $labels.node }}"
           runbook_url: deploy/runbooks/MuxFrontNodeUnused.md
 
       - alert: MuxApiFails
-        # LND says Unknown to whoever asks for what cannot be; so do its services here.
+        # Like LND, the LND-compatible services return Unknown for invalid requests, so that code is not counted for them.
         expr: |
           sum by (job, namespace) (
             rate(mux_grpc_server_handled_total{code=~"Unavailable|Internal|DataLoss|DeadlineExceeded"}[5m])
@@ -99,11 +100,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of the applications' calls fail"
+          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of API calls are failing"
           runbook_url: deploy/runbooks/MuxApiFails.md
 
       - alert: MuxSlow
-        # Any of these ends in late answers, and in elections.
+        # Each of these conditions delays responses and can cause leader elections.
         expr: |
           label_replace(histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(mux_log_fsync_duration_seconds_bucket[5m]))) > 0.5, "what", "disk", "", "")
           or
@@ -113,7 +114,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.what }} slows decisions down ({{ $labels.instance }}{{ $labels.peer }})"
+          summary: "{{ $labels.job }}: Raft commits are delayed by the {{ $labels.what }} ({{ $labels.instance }}{{ $labels.peer }})"
           runbook_url: deploy/runbooks/MuxSlow.md
 
       - alert: MuxRoomEnds
@@ -124,7 +125,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of the {{ $labels.what }} of {{ $labels.instance }} is left"
+          summary: "{{ $labels.job }}: {{ $labels.instance }} has only {{ $value | humanizePercentage }} of its {{ $labels.what }} left"
           runbook_url: deploy/runbooks/MuxRoomEnds.md
 
       - alert: MuxClockWrong
@@ -140,14 +141,14 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: certificate {{ $labels.certificate }} ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: certificate {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}"
           runbook_url: deploy/runbooks/MuxCertificateEnds.md
 
       - alert: MuxReloadFails
         expr: sum by (job, namespace, instance) (increase(mux_reload_failures_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} cannot use a new certificate or macaroon"
+          summary: "{{ $labels.job }}: {{ $labels.instance }} cannot load a new certificate or macaroon"
           runbook_url: deploy/runbooks/MuxReloadFails.md
 
       - alert: MuxVersionsDiffer
@@ -155,12 +156,13 @@ groups:
         for: 4h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: an upgrade was begun and not ended"
+          summary: "{{ $labels.job }}: replicas have been running different versions for 4 hours"
           runbook_url: deploy/runbooks/MuxVersionsDiffer.md
 
       - alert: MuxBackupOld
-        # From kube-state-metrics: the chart's CronJob. Without Kubernetes, where no series has a namespace, what replicas were told
-        # of backups that are stored; they forget it at a restart.
+        # On Kubernetes, the first clause checks the chart's CronJob through kube-state-metrics. Elsewhere, series have no namespace
+        # label, and the second clause uses the backup time that the replicas report. A restart resets that metric, so the clause
+        # takes its maximum over one day.
         expr: |
           time() - max by (namespace, cronjob) (
             kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}
@@ -171,5 +173,5 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cronjob }}{{ $labels.job }}: no good backup for a day"
+          summary: "{{ $labels.cronjob }}{{ $labels.job }}: no backup has succeeded for a day"
           runbook_url: deploy/runbooks/MuxBackupOld.md

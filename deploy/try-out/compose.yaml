@@ -1,4 +1,4 @@
-# A cluster to try out, with simulated LND nodes: `docker compose -f deploy/try-out/compose.yaml up`. See README.md.
+# A demo cluster with simulated LND nodes. Start it with `docker compose -f deploy/try-out/compose.yaml up`. See README.md.
 name: mux-try-out
 
 x-programs: &programs
@@ -14,9 +14,9 @@ x-replica: &replica
     files: {condition: service_completed_successfully}
     alice: {condition: service_started}
     bob: {condition: service_started}
-  # Until the files of the others are there.
+  # A replica exits and restarts until the other containers have written the files that it needs.
   restart: on-failure
-  # Names of containers that are not there yet.
+  # Use a short DNS timeout, because replicas look up containers that may not have started yet.
   dns_opt: ["timeout:1", "attempts:3"]
 
 services:

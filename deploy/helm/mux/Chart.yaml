@@ -4,6 +4,6 @@ description: Receives Lightning payments over several LND nodes, with a cluster 
 type: application
 version: 0.1.0
 appVersion: 0.7.0
-# The pause before a pod's end (lifecycle.preStop.sleep) and the budget that lets unhealthy pods go are known from here on.
+# The chart uses lifecycle.preStop.sleep and unhealthyPodEvictionPolicy. Kubernetes 1.30 is the first version that enables both.
 kubeVersion: ">=1.30.0-0"
 keywords: [lightning, lnd, payments, raft]

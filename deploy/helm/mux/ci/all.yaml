@@ -1,4 +1,4 @@
-# Everything that can be switched on.
+# Enables every optional feature.
 image: {repository: registry.example/mux, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
 imagePullSecrets: [{name: registry}]
 replicas: 5

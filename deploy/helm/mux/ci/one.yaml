@@ -1,4 +1,4 @@
-# The least that can be installed, as for a try-out.
+# The smallest possible installation, such as for a demo.
 image: {repository: registry.example/mux}
 replicas: 1
 cluster: {network: regtest, existingSecret: mux-cluster}

@@ -1,17 +1,18 @@
-# `muxd proxy` in LND's own pod, as a patch of the StatefulSet or Deployment that runs LND:
+# A patch for LND's StatefulSet or Deployment that adds `muxd proxy` to LND's pod:
 #
 #   kubectl create secret generic mux-proxy --from-file=proxy.toml --from-file=mux-proxy.macaroon
 #   kubectl patch statefulset lnd --patch-file lnd-sidecar.yaml
 #
-# Put your image, LND's user and the name of its volume in place, or let the chart do it (lndProxy in its values). In proxy.toml
-# LND's files are then below /lnd, and the macaroon is /etc/mux-proxy/mux-proxy.macaroon. Needs Kubernetes 1.29, which knows
-# sidecars.
+# Before you apply it, fill in your image, LND's user id and the name of LND's volume, or let the chart do so with its lndProxy
+# values. In proxy.toml, refer to LND's files under /lnd and to the macaroon as /etc/mux-proxy/mux-proxy.macaroon. Sidecar
+# containers require Kubernetes 1.29 or later.
 spec:
   template:
     spec:
       initContainers:
-        # Two equal proxies, which start before LND and stop after it. Either one is active and serves ports 10019 and 9102; the other
-        # is its standby. They need separate containers because an OOM kill or the death of PID 1 ends a whole container.
+        # Two equivalent proxies, which start before LND and stop after it. One is active and serves ports 10019 and 9102, and the
+        # other is its standby. They need separate containers because an OOM kill or the exit of PID 1 terminates a whole
+        # container.
         - name: mux-proxy
           restartPolicy: Always
           image: registry.example/mux:0.7.0
@@ -26,7 +27,7 @@ spec:
             requests: {cpu: 50m, memory: 32Mi}
             limits: {memory: 256Mi}
           securityContext: &security
-            # LND's: nobody else may read its key.
+            # Must be LND's user id, because only that user can read LND's TLS key.
             runAsUser: 1000
             runAsNonRoot: true
             allowPrivilegeEscalation: false

@@ -2,13 +2,16 @@
 {{- default .Chart.Name .Values.nameOverride | trunc 40 | trimSuffix "-" }}
 {{- end }}
 
-{{- /* Short enough for the names that are made of it: a CronJob's may have 52 characters. Services and replicas take no dots. */}}
+{{- /*
+The base name of all objects. It is truncated so that derived names fit the CronJob limit of 52 characters. Dots are replaced
+because Service names and replica names cannot contain them.
+*/}}
 {{- define "mux.fullname" -}}
 {{- $name := include "mux.name" . }}
 {{- $full := ternary .Release.Name (printf "%s-%s" .Release.Name $name) (contains $name .Release.Name) }}
 {{- $full = .Values.fullnameOverride | default $full | replace "." "-" | trunc 40 | trimSuffix "-" }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]*$" $full) }}
-{{- fail (printf "fullnameOverride: %q cannot name a Service: begin with a lower-case letter, go on with those, digits and '-'" $full) }}
+{{- fail (printf "fullnameOverride: %q is not a valid Service name: it must start with a lower-case letter and contain only lower-case letters, digits and '-'" $full) }}
 {{- end }}
 {{- $full }}
 {{- end }}
@@ -26,7 +29,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
 {{- define "mux.image" -}}
-{{- $repository := required "image.repository: where did you push the image that deploy/image/Containerfile builds?" .Values.image.repository }}
+{{- $repository := required "image.repository is required: build the image from deploy/image/Containerfile, push it, and set this value to its repository" .Values.image.repository }}
 {{- if .Values.image.digest }}
 {{- printf "%s@%s" $repository .Values.image.digest }}
 {{- else }}
@@ -35,12 +38,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
 {{- define "mux.secret" -}}
-{{- required "cluster.existingSecret: `muxd init --kubernetes` makes it" .Values.cluster.existingSecret | quote }}
+{{- required "cluster.existingSecret is required: create the Secret with `muxd init --kubernetes` and set this value to its name" .Values.cluster.existingSecret | quote }}
 {{- end }}
 
 {{- /*
-Who a pod is. This is the only place that turns a pod's ordinal into an identity: the key of the pod in members and zones,
-and the keys of muxd.toml that are its own.
+Maps a pod's ordinal to its replica identity, which no other template derives. Returns the pod's key in cluster.initial_members
+and cluster.zones, and the muxd.toml settings that are specific to the pod.
 */}}
 {{- define "mux.identity" -}}
 {{- $id := add1 .ordinal }}
@@ -52,7 +55,7 @@ cluster:
 {{- else }}
 {{- range .root.Values.cluster.replicaIds }}
 {{- if eq (int .) (int $id) }}
-{{- fail (printf "cluster.replicaIds: give %s an id, too: %d, with which it would begin, is another pod's" (include "mux.pod" $) (int $id)) }}
+{{- fail (printf "cluster.replicaIds: add an id for pod %s, because its default id %d is already assigned to another pod" (include "mux.pod" $) (int $id)) }}
 {{- end }}
 {{- end }}
 key: {{ include "mux.pod" . }}
@@ -66,7 +69,10 @@ raft:
 {{- end }}
 {{- end }}
 
-{{- /* The names by which replicas believe each other, of all that there may be: a certificate is not made anew for each. */}}
+{{- /*
+The DNS names by which replicas authenticate each other. The list covers every possible replica, so that scaling does not require
+a new certificate.
+*/}}
 {{- define "mux.identity.names" -}}
 {{- $ids := list }}
 {{- range concat (untilStep 1 8 1) .Values.cluster.replicaIds }}
@@ -77,7 +83,7 @@ raft:
 {{- end }}
 {{- end }}
 
-{{- /* Pods that are configured: a restored cluster begins with one. */}}
+{{- /* The number of pods to configure. A restored cluster starts with one. */}}
 {{- define "mux.count" -}}
 {{- ternary 1 .Values.replicas .Values.restore.enabled }}
 {{- end }}
@@ -86,11 +92,11 @@ raft:
 {{ include "mux.fullname" .root }}-{{ .ordinal }}
 {{- end }}
 
-{{- /* What muxd.toml says on every pod alike. */}}
+{{- /* The muxd.toml settings that all pods share. */}}
 {{- define "mux.config" -}}
 cluster:
   name: {{ .Values.cluster.name | quote }}
-  network: {{ required "cluster.network: that of the LND nodes, such as mainnet" .Values.cluster.network }}
+  network: {{ required "cluster.network is required: set it to the Bitcoin network of your LND nodes, such as mainnet" .Values.cluster.network }}
   seed_file: /etc/mux/cluster/seed
 raft:
   listen: 0.0.0.0:7401
@@ -119,7 +125,7 @@ shutdown:
   grace_secs: {{ sub .Values.terminationGracePeriodSeconds 10 }}
 {{- end }}
 
-{{- /* A pod's muxd.toml. */}}
+{{- /* Renders the muxd.toml of one pod. */}}
 {{- define "mux.toml" -}}
 {{- $root := .root }}
 {{- $identity := include "mux.identity" . | fromYaml }}
@@ -135,7 +141,7 @@ shutdown:
 {{- end }}
 {{- $own := dict "cluster" $identity.cluster "raft" ($identity.raft | default dict) }}
 {{- $both := dict "cluster" (dict "initial_members" $members "zones" $zones) }}
-{{- /* A section with nothing below it is null. */}}
+{{- /* YAML parses an empty section as null, so convert it to an empty map. */}}
 {{- $given := dict }}
 {{- range $section, $keys := $root.Values.config }}
 {{- $_ := set $given $section ($keys | default dict | deepCopy) }}
@@ -145,11 +151,11 @@ shutdown:
 {{- include "mux.toml.frontNodes" $root }}
 {{- end }}
 
-{{- /* Scalars first: what follows a table's head belongs to it. */}}
+{{- /* Renders a TOML table. Scalars come first, because any key after a subtable's header would belong to that subtable. */}}
 {{- define "mux.toml.table" -}}
 {{- $path := .path }}
 {{- range $key, $value := .table }}
-{{- /* null, as elsewhere with Helm: the default. */}}
+{{- /* Omit null values so that muxd uses its default, as is usual with Helm. */}}
 {{- if not (or (kindIs "map" $value) (kindIs "invalid" $value)) }}
 {{ $key }} = {{ $value | toJson }}
 {{- end }}
@@ -198,12 +204,12 @@ capabilities:
   drop: [ALL]
 {{- end }}
 
-{{- /* The certificates of authorities that replicas and muxcli believe, with cert-manager. */}}
+{{- /* The path of the CA bundle that replicas and muxcli trust when cert-manager is enabled. */}}
 {{- define "mux.authorities" -}}
 /etc/mux/{{ ternary "replicas" "authorities" (empty .Values.certManager.authorities) }}/ca.crt
 {{- end }}
 
-{{- /* For muxcli outside the replicas' pods: where it asks, and with what. No more of the Secret than that. */}}
+{{- /* The API address and credentials for muxcli in Jobs and tests. These pods mount only the Secret keys that they need. */}}
 {{- define "mux.client.env" -}}
 - name: MUXCLI_RPC
   value: {{ include "mux.fullname" . }}.{{ .Release.Namespace }}.svc:10009
@@ -242,7 +248,10 @@ capabilities:
       {{- end }}
 {{- end }}
 
-{{- /* What muxd reads: all below /etc/mux. Directories are mounted whole, so that renewed files arrive while it runs. */}}
+{{- /*
+Mounts the files that muxd reads, all under /etc/mux. Whole directories are mounted, so that Kubernetes updates renewed files in a
+running pod.
+*/}}
 {{- define "mux.replica.mounts" -}}
 - name: config
   mountPath: /etc/mux/config
@@ -301,7 +310,7 @@ capabilities:
 {{- end }}
 {{- end }}
 
-{{- /* An alias may hold what a volume's name may not. */}}
+{{- /* Names a front node's volume after its public key, because an alias may contain characters that volume names cannot. */}}
 {{- define "mux.lnd.volume" -}}
 {{ .pubkey | lower | trunc 16 }}
 {{- end }}
@@ -318,7 +327,7 @@ resources:
 
 {{- define "mux.certificate" -}}
 issuerRef:
-  name: {{ required "certManager.issuerRef.name: a CA issuer" .Values.certManager.issuerRef.name }}
+  name: {{ required "certManager.issuerRef.name is required when certManager.enabled is true: set it to a CA issuer that is dedicated to this cluster" .Values.certManager.issuerRef.name }}
   kind: {{ .Values.certManager.issuerRef.kind | default "Issuer" }}
   group: {{ .Values.certManager.issuerRef.group | default "cert-manager.io" }}
 duration: {{ .Values.certManager.duration }}
@@ -329,7 +338,7 @@ privateKey:
   rotationPolicy: Always
 {{- end }}
 
-{{- /* restic, between two steps of mux: where its repository is and what opens it. */}}
+{{- /* The shared fields of the restic containers in the backup and restore Jobs, including the repository and its password. */}}
 {{- define "mux.restic" -}}
 image: {{ .Values.backup.image }}
 securityContext:
@@ -379,7 +388,7 @@ volumeMounts:
 {{- end }}
 {{- end }}
 
-{{- /* The rest of a container that runs muxcli. */}}
+{{- /* The shared fields of a container that runs muxcli. */}}
 {{- define "mux.client" -}}
 image: {{ include "mux.image" . }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}

@@ -8,7 +8,7 @@ metadata:
     {{- include "mux.labels" . | nindent 4 }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
-  # While a backup is restored there is nothing to save, and the job needs the volume.
+  # Suspended during a restore, when there is no cluster to back up and the restore Job needs the backup volume.
   suspend: {{ .Values.restore.enabled }}
   concurrencyPolicy: Forbid
   successfulJobsHistoryLimit: 1
@@ -45,7 +45,7 @@ spec:
                 - name: work
                   mountPath: /work
                 {{- include "mux.client.mounts" . | nindent 16 }}
-            # Locks that it removes are those of processes that ended.
+            # `restic unlock` removes only stale locks, left by processes that have exited.
             - name: store
               command: [sh, -ec]
               args:
@@ -57,7 +57,7 @@ spec:
                   restic restore latest --host "$CLUSTER" --target /work/restored
               {{- include "mux.restic" . | nindent 14 }}
           containers:
-            # What came back from the repository is checked in full.
+            # Verifies the whole backup that the previous container downloaded from the repository.
             - name: check
               image: {{ include "mux.image" . }}
               command: [muxcli]

@@ -1,6 +1,6 @@
 {{- if .Values.certManager.enabled }}
 {{- $name := include "mux.fullname" . }}
-# What clients see.
+# The certificate that the API presents to clients.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -18,10 +18,11 @@ spec:
     {{- range .Values.certManager.dnsNames }}
     - {{ . }}
     {{- end }}
-  # muxcli in a replica's pod.
+  # For muxcli inside a replica's pod, which connects over loopback.
   ipAddresses: [127.0.0.1]
 ---
-# What replicas show each other. One for all: the pods of a set mount the same Secrets, so each could read the others' anyway.
+# The certificate that replicas present to each other. They share one, because the pods of a StatefulSet mount the same Secrets
+# and could read each other's keys anyway.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:

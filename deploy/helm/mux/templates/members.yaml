@@ -1,7 +1,7 @@
 {{- if not .Values.restore.enabled }}
 {{- $name := include "mux.fullname" . }}
-# Before an upgrade: tells the cluster which replicas there will be. New ones then join by themselves, and others leave while
-# their pods still run. If that is refused, nothing has changed, and the upgrade ends.
+# Declares the desired members before an upgrade. New replicas then join automatically, and surplus replicas leave while their
+# pods are still running. If the cluster rejects the request, the upgrade fails without changing anything.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -9,7 +9,7 @@ metadata:
   labels:
     {{- include "mux.labels" . | nindent 4 }}
   annotations:
-    # Argo CD runs it before every sync, the first one included.
+    # Argo CD runs this hook before every sync, including the first.
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed,hook-succeeded
@@ -18,7 +18,7 @@ spec:
   activeDeadlineSeconds: 240
   podFailurePolicy:
     rules:
-      # Refused: it would be again.
+      # These exit codes mean that the request was rejected, so a retry would fail too.
       - action: FailJob
         onExitCodes:
           containerName: members
@@ -53,7 +53,8 @@ spec:
               mountPath: /etc/mux/former
               readOnly: true
       volumes:
-        # As it is until the upgrade; none: there is no cluster yet. Then nothing else may be there either.
+        # The configuration from before the upgrade. Before the first install, neither this ConfigMap nor the Secrets may exist
+        # yet, so all volumes are optional.
         - name: former
           configMap:
             name: {{ $name }}

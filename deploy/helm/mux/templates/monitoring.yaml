@@ -10,7 +10,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # The label `job`, by which rules and dashboards tell clusters apart.
+  # Sets the `job` label, which the alert rules and dashboards use to distinguish clusters.
   jobLabel: app.kubernetes.io/instance
   selector:
     matchLabels:

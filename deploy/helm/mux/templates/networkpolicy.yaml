@@ -1,5 +1,5 @@
 {{- if .Values.networkPolicy.enabled }}
-{{- /* LND's own port is open for those that `muxcli front-node add` has brought, or will. */}}
+{{- /* Always allow LND's default port, for nodes that are added with `muxcli front-node add`. */}}
 {{- $ports := dict "10009" true }}
 {{- range .Values.networkPolicy.lndPorts }}
 {{- $_ := set $ports (toString .) true }}
@@ -9,7 +9,7 @@
 {{- end }}
 {{- range .Values.frontNodes }}
 {{- range .endpoints }}
-{{- /* An IPv6 address without brackets ends with no port. */}}
+{{- /* Match only addresses with a port. The last group of an IPv6 address without brackets is not a port. */}}
 {{- if regexMatch "^([a-z]+://)?(\\[.*\\]|[^:]*):[0-9]+/?$" . }}
 {{- $_ := set $ports (regexFind "[0-9]+$" (trimSuffix "/" .)) true }}
 {{- end }}
@@ -30,7 +30,7 @@ spec:
       {{- include "mux.selector" . | nindent 6 }}
       app.kubernetes.io/component: replica
   policyTypes: [Ingress, Egress]
-  # Numbers: pods that are taken over from other manifests may have no names for their ports.
+  # Ports are given by number, because pods adopted from other manifests may not have named ports.
   ingress:
     - from: &replicas
         - podSelector:
@@ -40,7 +40,7 @@ spec:
       ports:
         - port: 7401
     - from:
-        # Backups and tests of this release.
+        # The Jobs and test pods of this release.
         - podSelector:
             matchLabels:
               {{- include "mux.selector" . | nindent 14 }}
@@ -67,7 +67,7 @@ spec:
         - port: 53
           protocol: TCP
     {{- with keys $ports | sortAlpha }}
-    # The LND nodes and receivers of webhooks, wherever they are, and the collector of traces.
+    # LND nodes, webhook receivers and the trace collector, at any address.
     - ports:
         {{- range . }}
         - port: {{ . }}

@@ -1,4 +1,6 @@
-{{- /* A cluster of one has nothing to spare, and a budget would only keep its node from being drained. */}}
+{{- /*
+A single-replica cluster gets no PodDisruptionBudget: it has no redundancy to protect, and a budget would only block node drains.
+*/}}
 {{- if gt (int .Values.replicas) 1 }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -8,7 +10,7 @@ metadata:
     {{- include "mux.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
-  # A replica that does not work may always be moved.
+  # An unhealthy replica can always be evicted.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:

@@ -1,6 +1,6 @@
 {{- if .Values.restore.enabled }}
 {{- $name := include "mux.fullname" . }}
-# The StatefulSet takes the volume over by its name.
+# The StatefulSet later adopts this PersistentVolumeClaim, because the name matches its claim template.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

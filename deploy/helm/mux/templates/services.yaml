@@ -1,5 +1,5 @@
 {{- $name := include "mux.fullname" . }}
-# For clients.
+# The Service for API clients.
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,13 +20,13 @@ spec:
       port: 10009
       targetPort: 10009
     {{- with (.Values.config.lnurl | default dict).listen }}
-    # Lightning addresses, for the ingress of their domain.
+    # Serves Lightning addresses. Point the Ingress of their domain at this port.
     - name: lnurl
       port: {{ splitList ":" . | last }}
       targetPort: {{ splitList ":" . | last }}
     {{- end }}
 ---
-# Names for the pods.
+# The headless Service that gives each pod a DNS name.
 apiVersion: v1
 kind: Service
 metadata:
@@ -35,7 +35,7 @@ metadata:
     {{- include "mux.labels" . | nindent 4 }}
 spec:
   clusterIP: None
-  # A replica becomes ready by finding the others.
+  # Replicas must resolve each other's names before they can become ready.
   publishNotReadyAddresses: true
   selector:
     {{- include "mux.selector" . | nindent 4 }}

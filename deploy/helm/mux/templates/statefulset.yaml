@@ -12,7 +12,7 @@ spec:
     matchLabels:
       {{- include "mux.selector" . | nindent 6 }}
       app.kubernetes.io/component: replica
-  # A cluster is founded, and found again after an outage, by replicas that run at the same time.
+  # Pods must start in parallel, because no replica becomes ready without a quorum, both at bootstrap and after an outage.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -32,7 +32,7 @@ spec:
         {{- end }}
       annotations:
         kubectl.kubernetes.io/default-container: muxd
-        # Without members: more or fewer of them is no reason to restart the others.
+        # The checksum excludes the member list, so that scaling does not restart the existing replicas.
         checksum/config: {{ printf "%s%s%s" (include "mux.config" .) (toJson .Values.config) (toJson .Values.frontNodes) | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
@@ -45,7 +45,8 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      # A lost answer costs a second, not five: replicas look each other up when there is trouble.
+      # Retry a lost DNS query after 1 s instead of the default 5 s, because replicas resolve each other's names during a
+      # failover.
       dnsConfig:
         options:
           - name: timeout
@@ -95,7 +96,7 @@ spec:
                   fieldPath: metadata.name
             - name: MUXD_CONFIG
               value: /etc/mux/config/$(POD_NAME).toml
-            # `kubectl exec {{ $name }}-0 -- muxcli status` needs no flags.
+            # Lets `kubectl exec {{ $name }}-0 -- muxcli status` work without connection flags.
             - name: MUXCLI_CONFIG
               value: /etc/mux/config/$(POD_NAME).toml
             {{- if .Values.certManager.enabled }}
@@ -113,7 +114,7 @@ spec:
             {{- include "mux.containerSecurity" . | nindent 12 }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
-          # Neither depends on other replicas: an outage of the network must not restart them all.
+          # The startup and liveness probes do not depend on other replicas, so a network outage does not restart all pods.
           startupProbe:
             httpGet:
               path: /livez
@@ -136,7 +137,7 @@ spec:
             failureThreshold: 2
           lifecycle:
             preStop:
-              # Clients go elsewhere first. What SIGTERM starts then is the same as `muxcli drain`.
+              # Give clients time to switch to other replicas. SIGTERM then starts the same graceful shutdown as `muxcli drain`.
               sleep:
                 seconds: 3
           volumeMounts:

@@ -1,4 +1,4 @@
-# `helm test`: the cluster answers, has a quorum, makes an invoice and cancels it.
+# The pod for `helm test`. It checks that the cluster responds and has a quorum, then creates an invoice and cancels it.
 apiVersion: v1
 kind: Pod
 metadata:
