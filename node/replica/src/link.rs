@@ -1,16 +1,19 @@
-//! The links: one per front node and replica, from LND's interceptor stream to the log and back.
+//! Links connect each front node's interceptor stream to the Raft log. Every replica runs one link per front node.
 //!
-//! Links send by level, not by edge: what is outstanding on the stream is compared with the verdicts in
-//! applied state after every apply, snapshot, reconnect and on a timer. What decides is pure
-//! (`LinkCore`, `Ownership`); what touches LND, tasks and clocks is thin and around it.
+//! Links are level-triggered: they compare the HTLCs that are outstanding on the stream with the decisions in the
+//! applied state after every apply, snapshot and reconnect, and on a timer. The decision logic (`LinkCore`,
+//! `Ownership`) is pure. A thin layer around it handles LND, tasks and clocks.
 //!
-//! * [`Links`]: starts and stops everything; one supervisor per front node.
-//! * [`LinksConfig`], and an [`HtlcScreener`](muxd_lightning::screen::HtlcScreener): what it is given.
-//! * [`LinkStatus`]: what it shows.
+//! * [`Links`] starts and stops one supervisor per front node.
+//! * [`LinksConfig`] and an [`HtlcScreener`](muxd_lightning::screen::HtlcScreener) are its inputs.
+//! * [`LinkStatus`] reports the state of a link.
 //!
-//! Inside: `targets` says which front nodes there are links to, `seats` that each has one; `supervisor` is the task of a link,
-//! `core` what it decides about HTLCs, `lnd_calls` what it asks of LND beside the stream. `spans`: traces.
-//! `replay_guard` keeps LND from forwarding an HTLC twice.
+//! Internal modules:
+//!
+//! * `targets` selects the front nodes to connect to, and `node_locks` ensures one supervisor for each.
+//! * `assign` is the leader's task that chooses link owners.
+//! * `supervisor` is the task of one link, and `core` is its HTLC logic.
+//! * `lnd_calls` has the LND calls other than the interceptor stream, and `spans` has the tracing spans.
 
 mod assign;
 mod backoff;
@@ -18,7 +21,7 @@ mod config;
 mod core;
 mod links;
 mod lnd_calls;
-mod seats;
+mod node_locks;
 mod spans;
 mod status;
 mod supervisor;

@@ -1,11 +1,11 @@
-//! Links over real gRPC, against a scripted LND: what only a transport shows.
+//! Tests of the links' transport behaviour, over real gRPC against a scripted LND.
 
 use crate::link_support::payments::{CHANNEL, HEIGHT, SCID, TIME, TestScreener, foreign, hash, request};
 use crate::link_support::{ANSWERS_WINDOW_BYTES, FakeLnd, Listener, MACAROON, NARROW_MACAROON, NODE, until};
 use mux_proto::lnrpc::{Channel, LookupHtlcResolutionResponse, WalletState};
 use mux_proto::routerrpc::ResolveHoldForwardAction::{Fail, Resume, ResumeModified, Settle};
 use mux_raft::consensus::Consensus as _;
-use mux_raft::local::{LocalConsensus, Weather};
+use mux_raft::local::{LocalConsensus, SimulatedOutcome};
 use mux_raft::machine::Command;
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy, InvoiceState};
 use muxd::NodeWiring;
@@ -73,7 +73,7 @@ fn start(
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        // The end of a test that failed waits for the link that it holds up.
+        // Unblock the link. Otherwise a failed test would hang while its runtime shuts down.
         self.screener.let_go();
     }
 }
@@ -88,7 +88,7 @@ impl Rig {
     }
 
     async fn until_phase(&self, phase: LinkPhase) {
-        // The link may know that its stream is there a moment before LND's own task does.
+        // The link may see its stream as open slightly before the fake LND's task does.
         let streams = matches!(phase, LinkPhase::Up | LinkPhase::Degraded);
         until(&format!("{phase:?}"), || self.phase() == phase && (!streams || self.lnd.is_held())).await;
     }
@@ -132,8 +132,8 @@ async fn a_taken_slot_is_tried_again_until_it_is_free() {
     let endpoints = vec![(listener.address.to_string(), "tls.cert")];
     let rig = start(lnd, Some(listener), dir, endpoints);
     until("several refusals", || rig.lnd.script.lock().streams_refused >= 3).await;
-    // On a loaded machine a refusal can come after the answer to the probe: the slot is then taken as held
-    // for a moment. It must not stay so.
+    // On a busy machine, the refusal can arrive after the response to the probe. The link then briefly treats the slot
+    // as held, and must correct that.
     until("the refusal is understood, and no session is left of it", || {
         let front = rig.log.state().read(|state| state.front_node(&NODE).cloned());
         rig.phase() == LinkPhase::Opening && front.is_some_and(|front| front.session.is_none())
@@ -178,7 +178,7 @@ async fn a_node_whose_chain_backend_stands_still_is_used_as_ever() {
     rig.lnd.script.lock().info_withheld = true;
     rig.lnd.offer(request(1, 0));
     until("settled", || rig.lnd.actions() == [(0, Settle)]).await;
-    // Also on another stream, and longer than a node may be silent.
+    // The link must also work on a new stream, and for longer than `answer_timeout`.
     rig.lnd.kill_stream();
     until("opened again", || rig.lnd.script.lock().streams_opened == 2 && rig.lnd.is_held()).await;
     rig.lnd.offer(request(2, 1));
@@ -211,7 +211,7 @@ async fn an_htlc_for_another_does_not_wait_until_it_is_known_what_lnd_it_is_and_
     rig.lnd.offer(request(1, 5));
     rig.lnd.offer(foreign(6));
     until("it passes", || rig.lnd.actions() == [(6, Resume)]).await;
-    // One that was paid out before.
+    // Replay a forward that was already paid out.
     rig.lnd.offer_ghost(foreign(2));
     rig.lnd.offer(foreign(7));
     until("the next one passes", || rig.lnd.actions() == [(6, Resume), (7, Resume)]).await;
@@ -237,7 +237,7 @@ async fn a_replica_that_starts_while_the_chain_backend_stands_still_knows_the_no
     assert!(next.lnd.script.lock().info_withheld, "it never said who it is");
 }
 
-/// LND's list of channels waits for its chain backend as `GetInfo` does, its record of ended HTLCs does not.
+/// `ListChannels` waits for LND's chain backend, as `GetInfo` does. `LookupHtlcResolution` does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_htlc_for_another_that_ended_does_not_pass_though_lnd_does_not_list_its_channels() {
     let rig = rig().await;
@@ -275,7 +275,7 @@ async fn an_expired_certificate_of_lnd_is_as_good_and_the_next_one_is_asked_for_
     let address = listener.address;
     let mut rig = start(lnd.clone(), Some(listener), dir, vec![(address.to_string(), "tls.cert")]);
     rig.until_phase(LinkPhase::Up).await;
-    // LND starts again with a certificate of its own making.
+    // LND restarts with a newly generated certificate.
     drop(rig.listener.take());
     until("lost", || rig.phase() != LinkPhase::Up).await;
     lnd.script.lock().offers = None;
@@ -327,7 +327,7 @@ async fn another_certificate_or_macaroon_is_refused_by_name() {
     rig.until_phase(LinkPhase::Up).await;
 }
 
-/// Its connection is as good as ever.
+/// The connection stays healthy, so no reconnect reloads the macaroon.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_macaroon_that_lacks_the_interceptor_is_replaced_without_a_restart() {
     let lnd = FakeLnd::new(HEIGHT);
@@ -359,7 +359,8 @@ async fn a_macaroon_that_was_replaced_and_withdrawn_costs_no_stream() {
     assert_eq!((rig.phase(), rig.lnd.script.lock().streams_opened), (LinkPhase::Up, 1));
 }
 
-/// It holds the stream as soon as LND has it: to ask for another would leave the node without one.
+/// The replica holds the slot as soon as LND accepts the stream. Reopening it would leave the node without an
+/// interceptor.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_not_given_up_because_lnds_database_is_busy() {
     let lnd = FakeLnd::new(HEIGHT);
@@ -416,11 +417,11 @@ async fn reading_goes_on_while_lnd_reads_no_answers() {
     rig.lnd.script.lock().answers_unread = true;
     (0..COUNT).for_each(|index| rig.lnd.offer(foreign(index)));
     rig.lnd.offer(request(1, COUNT));
-    // It came last: once it is decided, everything before it has been read.
+    // This HTLC was sent last, so once it is decided, the link has read all earlier ones.
     until("all are read", || rig.state_of(1) == Some(InvoiceState::Settling)).await;
     let streams = rig.lnd.script.lock().streams_opened;
     assert_eq!(streams, 1, "nothing had to be offered again");
-    // An answer takes more than one byte.
+    // Each response is larger than one byte, so fewer responses than bytes fit into the flow-control window.
     let taken = rig.lnd.actions().len();
     assert!(taken < usize::try_from(ANSWERS_WINDOW_BYTES).unwrap(), "{taken} answers went out: not held up");
     rig.lnd.script.lock().answers_unread = false;
@@ -438,7 +439,7 @@ async fn without_a_quorum_the_slot_is_freed_and_then_held_degraded() {
     rig.lnd.offer(request(1, 0));
     until("settled", || rig.lnd.actions().len() == 1).await;
     until_channels_are_listed(&rig.lnd).await;
-    rig.log.set_weather(Weather::NoQuorum);
+    rig.log.set_weather(SimulatedOutcome::NoQuorum);
     rig.lnd.offer(foreign(1));
     until("resumed", || rig.lnd.actions().contains(&(1, Resume))).await;
     rig.until_phase(LinkPhase::Yielding).await;
@@ -452,7 +453,7 @@ async fn without_a_quorum_the_slot_is_freed_and_then_held_degraded() {
     let mut answered = rig.lnd.actions()[2..].to_vec();
     answered.sort_by_key(|(htlc, _)| *htlc);
     assert_eq!(answered, [(0, Settle), (2, Resume)]);
-    rig.log.set_weather(Weather::Fair);
+    rig.log.set_weather(SimulatedOutcome::Fair);
     rig.until_phase(LinkPhase::Up).await;
     until("the held one is settled", || rig.lnd.actions().last() == Some(&(3, Settle))).await;
 }
@@ -496,7 +497,8 @@ async fn a_node_that_is_removed_and_comes_back_is_served_once_its_former_link_ha
     };
     rig.log.commit(Command::PutFrontNodeAccess { node: NODE, alias: "fake".into(), policy, access }, None);
     until("it is back", || !rig.links.status().is_empty()).await;
-    // Connecting takes milliseconds; a link that does not wait is in LND's way long before this.
+    // Connecting takes milliseconds, so a link that did not wait for the lock would have contacted LND within this
+    // time.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(rig.phase(), LinkPhase::Disconnected, "the former link is still there");
     assert_eq!(rig.lnd.script.lock().streams_refused, 0);

@@ -1,9 +1,11 @@
-//! Two replicas and one front node: who holds the stream.
+//! Tests of which of two replicas holds the stream of one front node.
 
 use crate::link_support::payments::{HEIGHT, SCID, TIME, TestScreener, request};
 use crate::link_support::{FakeLnd, Listener, MACAROON, NODE, PATIENCE, until};
 use mux_proto::routerrpc::ResolveHoldForwardAction::Settle;
-use mux_raft::consensus::{Awaited, Committed, Consensus, Member, ProposeError, RaftStatus, StateCell};
+use mux_raft::consensus::{
+    Committed, Consensus, Member, ProposeError, RaftStatus, StateCell, TakeoverRequests,
+};
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::machine::{Command, RequestId};
@@ -14,25 +16,26 @@ use muxd::lnd::{EndpointConfig, FrontNodeConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
-/// One log, seen by one of several replicas.
-struct View {
+/// One replica's view of a shared Raft log.
+struct ReplicaView {
     log: Arc<LocalConsensus>,
     status: watch::Sender<RaftStatus>,
-    /// Barriers fail: it has not caught up.
+    /// Whether read barriers fail, as on a replica that has not caught up.
     behind: AtomicBool,
-    /// No link can be given to another replica.
+    /// Whether `AssignLink` proposals fail, so that no link can move.
     stays: AtomicBool,
-    awaited: watch::Sender<Awaited>,
-    /// Whose process has ended, as it seems.
+    awaited: watch::Sender<TakeoverRequests>,
+    /// The replicas that appear to have crashed.
     gone: watch::Sender<BTreeSet<ReplicaId>>,
-    /// Who hears that this one waits for a stream.
+    /// The replica that is notified when this one waits for a stream.
     holder: OnceLock<Arc<Self>>,
 }
 
-impl View {
+impl ReplicaView {
     fn new(log: &Arc<LocalConsensus>, id: ReplicaId) -> Arc<Self> {
         let voter = Member { address: "local".into(), voter: true, ..Member::default() };
         let status = RaftStatus {
@@ -42,7 +45,7 @@ impl View {
             leads: id == 1,
             quorum: true,
             members: BTreeMap::from([(1, voter.clone()), (2, voter)]),
-            // Whatever is in the log, everybody has it.
+            // Replica 2 always appears to have acknowledged every entry.
             matched: BTreeMap::from([(2, u64::MAX)]),
             ..RaftStatus::default()
         };
@@ -60,7 +63,7 @@ impl View {
 }
 
 #[async_trait::async_trait]
-impl Consensus for View {
+impl Consensus for ReplicaView {
     async fn propose(
         &self,
         command: Command,
@@ -111,12 +114,46 @@ impl Consensus for View {
         self.gone.subscribe()
     }
 
-    fn awaited(&self) -> watch::Receiver<Awaited> {
+    fn awaited(&self) -> watch::Receiver<TakeoverRequests> {
         self.awaited.subscribe()
     }
 
     fn leave(&self) {
         self.log.leave();
+    }
+}
+
+/// A runtime for one replica, whose clock a test can stop and advance. While the clock is stopped, the replica reacts to
+/// events but none of its timeouts elapses, however slow the machine is.
+struct ManualClock {
+    runtime: Handle,
+    /// Dropping this sender shuts the runtime down.
+    _shutdown: std::sync::mpsc::Sender<()>,
+}
+
+impl ManualClock {
+    fn new() -> Self {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let (shutdown, dropped) = std::sync::mpsc::channel();
+        // A running blocking task also prevents tokio from advancing a paused clock automatically.
+        let running = runtime.spawn_blocking(move || dropped.recv());
+        let clock = Self { runtime: runtime.handle().clone(), _shutdown: shutdown };
+        std::thread::spawn(move || runtime.block_on(running));
+        clock
+    }
+
+    async fn stop(&self) {
+        self.runtime.spawn(async { tokio::time::pause() }).await.unwrap();
+    }
+
+    /// Advances the stopped clock in steps, and gives the replica and LND real time to react to each.
+    async fn advance(&self, ms: u64) {
+        const STEP_MS: u64 = 50;
+        for _ in 0..ms / STEP_MS {
+            let step = Duration::from_millis(STEP_MS);
+            self.runtime.spawn(tokio::time::advance(step)).await.unwrap();
+            tokio::time::sleep(step).await;
+        }
     }
 }
 
@@ -151,13 +188,25 @@ impl Rig {
         Self { lnd, log, links: BTreeMap::new(), config, _listener: listener, _dir: dir }
     }
 
-    fn start(&mut self, id: ReplicaId) -> Arc<View> {
-        let view = View::new(&self.log, id);
+    fn start(&mut self, id: ReplicaId) -> Arc<ReplicaView> {
+        let view = ReplicaView::new(&self.log, id);
         self.start_as(id, Arc::clone(&view));
         view
     }
 
-    fn start_as(&mut self, id: ReplicaId, view: Arc<View>) {
+    /// Starts replica 1, waits until it owns the link, and stops its clock.
+    async fn start_owner_with_stopped_clock(&mut self) -> (Arc<ReplicaView>, ManualClock) {
+        let clock = ManualClock::new();
+        let view = {
+            let _entered = clock.runtime.enter();
+            self.start(1)
+        };
+        until("up", || self.phase(1) == LinkPhase::Up).await;
+        clock.stop().await;
+        (view, clock)
+    }
+
+    fn start_as(&mut self, id: ReplicaId, view: Arc<ReplicaView>) {
         let links = Links::start(self.config.clone(), view, Arc::new(TestScreener::default()));
         self.links.insert(id, links);
     }
@@ -170,7 +219,7 @@ impl Rig {
         until(&format!("{one:?}, {two:?}"), || (self.phase(1), self.phase(2)) == (one, two)).await;
     }
 
-    /// LND was told to settle the only HTLC this often, and nothing else.
+    /// Waits until LND has received exactly `times` responses, all of which settle the test's only HTLC.
     async fn until_settles(&self, times: usize) {
         until(&format!("{times} settles"), || self.lnd.actions().len() >= times).await;
         assert_eq!(self.lnd.actions(), vec![(0, Settle); times]);
@@ -184,58 +233,55 @@ impl Rig {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_former_owner_closes_at_once_and_the_warm_standby_takes_over() {
     let mut rig = Rig::new().await;
-    rig.start(1);
-    until("up", || rig.phase(1) == LinkPhase::Up).await;
+    let (_owner, _clock) = rig.start_owner_with_stopped_clock().await;
     rig.start(2);
     rig.until_phases(LinkPhase::Up, LinkPhase::Standby).await;
-    let started = Instant::now();
+    // No time passes for the owner, so it must release the stream without waiting for a timeout.
     rig.assign(2);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
     assert!(rig.lnd.is_held());
 }
 
-/// A slow message, or no way to LND: meanwhile it would fail every HTLC.
+/// The successor may learn of the assignment late, or be unable to reach LND. With an empty slot, LND would fail every
+/// HTLC.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_kept_until_the_successor_knocks() {
     let mut rig = Rig::new().await;
     rig.log.commit(Command::raise_feature_level(), None);
-    let owner = rig.start(1);
-    until("up", || rig.phase(1) == LinkPhase::Up).await;
+    let (owner, clock) = rig.start_owner_with_stopped_clock().await;
     owner.status.send_modify(|status| {
         status.members.entry(2).and_modify(|next| next.reached = Some(BTreeSet::new()));
     });
     rig.assign(2);
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    clock.advance(500).await;
     assert!(rig.lnd.is_held());
-    let next = View::new(&rig.log, 2);
+    let next = ReplicaView::new(&rig.log, 2);
     next.holder.set(owner).ok().unwrap();
-    let started = Instant::now();
+    // The owner's clock stays stopped, so only the successor's attempt can make it release the stream.
     rig.start_as(2, next);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
 }
 
-/// He has died, or a leader is being elected: until there is another, nobody would have it.
+/// While the successor is down or a leader is being elected, no other replica would take the stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_kept_while_its_successor_cannot_take_it() {
     let mut rig = Rig::new().await;
     rig.log.commit(Command::raise_feature_level(), None);
-    let owner = rig.start(1);
-    until("up", || rig.phase(1) == LinkPhase::Up).await;
+    let (owner, clock) = rig.start_owner_with_stopped_clock().await;
     owner.status.send_modify(|status| {
         status.members.entry(2).and_modify(|next| next.reached = Some(BTreeSet::new()));
     });
     owner.gone.send_replace(BTreeSet::from([2]));
     rig.assign(2);
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    clock.advance(300).await;
     assert!(rig.lnd.is_held());
     owner.gone.send_replace(BTreeSet::new());
     owner.status.send_modify(|status| (status.leads, status.quorum) = (false, false));
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    clock.advance(300).await;
     assert!(rig.lnd.is_held());
     owner.status.send_modify(|status| status.quorum = true);
-    let next = View::new(&rig.log, 2);
+    clock.advance(100).await;
+    let next = ReplicaView::new(&rig.log, 2);
     next.holder.set(owner).ok().unwrap();
     rig.start_as(2, next);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
@@ -252,7 +298,7 @@ async fn a_handover_gives_the_link_away_and_ends_when_its_stream_is_closed() {
     rig.links[&1].handover().await;
     assert_eq!(rig.phase(1), LinkPhase::Standby);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    // Given back to one that drains, the link goes away again.
+    // A link that is assigned back to a draining replica moves away again.
     rig.assign(1);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
     let owner = || rig.log.state().read(|state| state.front_node(&NODE).unwrap().assigned);
@@ -268,7 +314,7 @@ async fn a_replayed_settled_htlc_is_settled_by_the_one_that_drains_and_by_its_su
     rig.until_phases(LinkPhase::Up, LinkPhase::Standby).await;
     rig.lnd.offer(request(1, 0));
     rig.until_settles(1).await;
-    // The handover drags on: as long as the link is here, it is served.
+    // Delay the handover. The draining replica must serve the link for as long as it holds it.
     view.stays.store(true, Ordering::SeqCst);
     let draining = rig.links[&1].clone();
     let handover = tokio::spawn(async move { draining.handover_within(PATIENCE * 2).await });
@@ -277,7 +323,7 @@ async fn a_replayed_settled_htlc_is_settled_by_the_one_that_drains_and_by_its_su
     rig.until_settles(2).await;
     let held_by_the_other = || rig.phase(2) != LinkPhase::Standby;
     assert!(!handover.is_finished() && !held_by_the_other(), "the draining replica answered");
-    // LND offers it again also because the stream was lost.
+    // LND also replays the HTLC after the stream is lost.
     rig.lnd.kill_stream();
     until("held again", || rig.lnd.is_held() && rig.phase(1) == LinkPhase::Up).await;
     rig.lnd.offer(request(1, 0));
@@ -294,7 +340,7 @@ async fn a_replayed_settled_htlc_is_settled_by_the_one_that_drains_and_by_its_su
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_comes_back_opens_nothing_before_it_has_caught_up() {
     let mut rig = Rig::new().await;
-    let view = View::new(&rig.log, 1);
+    let view = ReplicaView::new(&rig.log, 1);
     view.behind.store(true, Ordering::SeqCst);
     rig.start_as(1, Arc::clone(&view));
     until("assigned", || {

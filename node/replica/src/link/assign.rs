@@ -1,9 +1,9 @@
-//! Who holds which front node's stream: the leader's task.
+//! The leader's task that assigns each front node's link to a replica.
 //!
-//! The assignment is in the log, so that every replica follows the same one. It decides only who connects;
-//! safety rests on sessions and on LND's single stream. What is decided is pure (`Planner`); this
-//! task feeds it and proposes what it says. A dead owner shows by its connections, one that stands still by
-//! not answering: [`RaftStatus::silent`](mux_raft::consensus::RaftStatus::silent).
+//! Assignments are in the Raft log, so all replicas follow the same ones. They only determine which replica connects:
+//! safety depends on sessions and on LND's single interceptor slot. The pure `Planner` makes the decisions, and this
+//! task proposes them. A crashed owner is detected by its closed connections, and a stalled one by missing responses
+//! ([`RaftStatus::silent`](mux_raft::consensus::RaftStatus::silent)).
 
 mod liveness;
 mod planner;
@@ -18,12 +18,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use vacancy::Vacancies;
+use vacancy::VacancyTracker;
 
-/// How long one proposal may take; whatever is still needed then is proposed again.
+/// Timeout for one proposal. A command that is still needed afterwards is proposed again.
 const PROPOSAL_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Runs until stopped; does nothing unless this replica leads.
+/// Assigns links while this replica is the leader, until `stop` is cancelled.
 pub(crate) async fn run(
     config: Arc<LinksConfig>,
     consensus: Arc<dyn Consensus>,
@@ -33,13 +33,13 @@ pub(crate) async fn run(
     let started = Instant::now();
     let mut planner = Planner::new(Arc::clone(&config));
     let mut raft = consensus.status();
-    let (mut vacancies, ended) = (Vacancies::default(), consensus.gone());
-    // It may lead already.
+    let (mut vacancies, ended) = (VacancyTracker::default(), consensus.gone());
+    // Start with `leads` set, because this replica may already be the leader.
     let (beat, mut leads, mut pace) = (consensus.beat(), true, config.assign.interval);
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            // Whoever does not lead has nothing to do before that changes.
+            // A follower has nothing to do until its Raft status changes.
             () = beat.next(pace), if leads => {}
             Ok(()) = raft.changed() => {}
         }
@@ -57,7 +57,7 @@ pub(crate) async fn run(
         }
         let vacant = consensus.state().read(|state| vacancies.look(state, started.elapsed()));
         vacant.iter().for_each(show);
-        // While every stream is held there is less hurry.
+        // Poll half as often while every stream is held.
         let all_held = vacant.iter().all(|vacancy| vacancy.lasts.is_zero());
         pace = config.assign.interval * if all_held { 2 } else { 1 };
         planner.observe(&status, ended.borrow().clone(), now);
@@ -72,19 +72,18 @@ pub(crate) async fn run(
     }
 }
 
-fn show(vacancy: &vacancy::Vacancy) {
-    let vacancy::Vacancy { alias, lasts, is_alarming } = vacancy;
+fn show(vacancy: &vacancy::StreamVacancy) {
+    let vacancy::StreamVacancy { alias, lasts, is_alarming } = vacancy;
     metrics::gauge!("mux_lnd_stream_missing_seconds", "node" => alias.clone()).set(lasts.as_secs_f64());
     if *is_alarming {
         tracing::error!(
             front_node = %alias, seconds = lasts.as_secs(),
-            "ALARM: no replica holds this front node's interceptor stream: while LND runs it fails every new HTLC, and payers \
-             remember that for minutes. See that it runs and that replicas reach it (muxcli status)"
+            "ALARM: no replica holds this front node's interceptor stream, so LND fails every new HTLC and payers avoid the \n             node for minutes; check that LND is running and that the replicas can reach it (`muxcli status`)"
         );
     }
 }
 
-/// Somebody else judges now.
+/// Resets the gauges on a follower, because only the leader reports missing streams.
 fn show_none_vacant(state: &mux_raft::machine::State) {
     for front in state.front_nodes() {
         metrics::gauge!("mux_lnd_stream_missing_seconds", "node" => front.alias.clone()).set(0.0);
@@ -94,7 +93,7 @@ fn show_none_vacant(state: &mux_raft::machine::State) {
 async fn propose(consensus: &dyn Consensus, command: Command) {
     match timeout(PROPOSAL_DEADLINE, consensus.propose(command, None)).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "assignment was not proposed"),
-        Err(_) => tracing::debug!("assignment was not committed in time"),
+        Ok(Err(error)) => tracing::debug!(%error, "failed to propose a link assignment"),
+        Err(_) => tracing::debug!("timed out waiting for a link assignment to commit"),
     }
 }

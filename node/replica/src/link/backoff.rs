@@ -3,15 +3,15 @@ use muxd_front_node::LndError;
 use rand::Rng as _;
 use std::time::Duration;
 
-/// Pauses between tries: doubled after each failure up to a bound, and spread, so that replicas that lost a node
-/// together do not come back to it together.
+/// Exponential backoff for reconnects. Callers add jitter, so that replicas that lost a node together do not all
+/// reconnect at once.
 ///
-/// The bound is low, for a node that is back fails every HTLC until somebody holds its stream. Only where an operator has to
-/// act, and LND writes a line for each try, it is high.
+/// The limit is low, because a restarted node fails every HTLC until a replica holds its stream. It is high only for
+/// errors that need an operator, for which LND logs every attempt.
 #[derive(Debug)]
 pub(super) struct Backoff {
     next: Duration,
-    /// How long all pauses since the last success were together.
+    /// Sum of the delays since the last success.
     paused: Duration,
     timing: LinkTiming,
 }
@@ -21,13 +21,13 @@ impl Backoff {
         Self { next: timing.backoff_min, paused: Duration::ZERO, timing: *timing }
     }
 
-    /// It worked: the next failure is the first again.
+    /// Returns to the initial delay after a success.
     pub(super) fn reset(&mut self) {
         self.next = self.timing.backoff_min;
         self.paused = Duration::ZERO;
     }
 
-    /// How long to wait after one more failure; spread it with [`jitter`].
+    /// Records a failure and returns the delay before the next attempt. Apply [`jitter`] to the result.
     pub(super) fn failed(&mut self, error: &LndError) -> Duration {
         let timing = &self.timing;
         let longest = match error {
@@ -42,12 +42,12 @@ impl Backoff {
     }
 }
 
-/// Somewhere between this long and twice as long.
+/// Returns a random duration between `duration` and twice `duration`.
 pub(super) fn jitter(duration: Duration) -> Duration {
     spread(duration, rand::rng().random_range(0.0..1.0))
 }
 
-/// `chance`: 0 to 1.
+/// Extends `duration` by the fraction `chance`, which is between 0 and 1.
 fn spread(duration: Duration, chance: f64) -> Duration {
     duration.saturating_add(duration.mul_f64(chance))
 }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use muxd_front_node::Refusal;
 
-    /// The pauses of a node that is gone for this long, each with the time when it begins.
+    /// Returns the start time and length of each delay during an outage of length `gone_for`.
     fn pauses(gone_for: Duration, chance: f64, error: &LndError) -> Vec<(Duration, Duration)> {
         let mut backoff = Backoff::new(&LinkTiming::default());
         let (mut gone, mut pauses) = (Duration::ZERO, Vec::new());
@@ -104,6 +104,8 @@ mod tests {
     #[test]
     fn chance_spreads_over_as_long_again() {
         let second = Duration::from_secs(1);
-        assert!((0..1_000).map(|_| jitter(second)).all(|pause| (second..2 * second).contains(&pause)));
+        assert_eq!([0.0, 0.5, 1.0].map(|chance| spread(second, chance).as_millis()), [1_000, 1_500, 2_000]);
+        // This holds for every value that the random generator can return.
+        assert!((second..=2 * second).contains(&jitter(second)));
     }
 }

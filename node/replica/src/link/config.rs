@@ -4,52 +4,54 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What links and their assignment need to know.
+/// The configuration of the links and of their assignment to replicas.
 #[derive(Clone, Debug, Default)]
 pub struct LinksConfig {
-    /// The front nodes of this replica's configuration. Those that the log says how to reach come on top.
+    /// The front nodes in this replica's configuration. The replica also connects to those whose endpoints are in the
+    /// Raft log.
     pub front_nodes: Vec<FrontNodeConfig>,
-    /// What relative paths of macaroons in the log are relative to.
+    /// Base directory for relative macaroon paths in the Raft log.
     pub dir: PathBuf,
     /// LND's name of the cluster's network (`mainnet`, `testnet`, `testnet4`, `signet`, `simnet`, `regtest`).
     pub network: String,
-    /// Times, all local to a replica.
+    /// Timeouts and intervals, all local to this replica.
     pub timing: LinkTiming,
-    /// What happens to decided HTLCs that do not become final.
+    /// Settings for the protective force-close.
     pub rescue: RescueConfig,
-    /// How the leader assigns links.
+    /// Settings for the leader's link assignment.
     pub assign: AssignConfig,
 }
 
-/// Times of a link. Safety does not depend on them.
+/// The timeouts and intervals of a link. Safety does not depend on them.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkTiming {
-    /// Without quorum contact for this long the stream is closed, so that a majority side can take it.
+    /// Time without a quorum after which the stream is closed, so that a replica in the majority can take it.
     pub quorum_timeout: Duration,
-    /// Nobody took it for this long: it is opened again, degraded.
+    /// Time after closing the stream for lack of a quorum until it is reopened in degraded mode, if the slot is still
+    /// free.
     pub degraded_after: Duration,
-    /// How long a degraded stream stays open before it frees the slot.
+    /// Time for which a degraded stream stays open before it releases the interceptor slot.
     pub degraded_hold: Duration,
-    /// How long it then frees the slot.
+    /// Time for which the interceptor slot stays released between two degraded streams.
     pub degraded_pause: Duration,
-    /// How often the link reports into the log.
+    /// Interval between link reports to the Raft log.
     pub report_interval: Duration,
-    /// A node that answers nothing for this long counts as unreachable and its stream as dead.
+    /// Time without a response after which a node counts as unreachable and its stream as dead.
     pub answer_timeout: Duration,
-    /// How often a refused slot is tried again, at least.
+    /// Delay, before jitter, between attempts to take an occupied interceptor slot. The first attempts are faster.
     pub slot_retry: Duration,
-    /// First back-off after a connection or stream ended. It doubles up to one of the following, and each is spread over as
-    /// long again.
+    /// Initial backoff after a connection or stream ends. The backoff doubles up to `backoff_soon`, `backoff_later` or
+    /// `backoff_max`, and jitter adds up to 100%.
     pub backoff_min: Duration,
-    /// Longest back-off at first.
+    /// Maximum backoff at the start of an outage.
     pub backoff_soon: Duration,
-    /// How long that holds; a node that is started again is back by then.
+    /// Time for which `backoff_soon` applies. It should cover an LND restart.
     pub backoff_soon_for: Duration,
-    /// Longest back-off from then on.
+    /// Maximum backoff after `backoff_soon_for` has elapsed.
     pub backoff_later: Duration,
-    /// Longest back-off from a node that refuses this replica, or must not be used: an operator has to act.
+    /// Maximum backoff for errors that need an operator: the node rejects this replica or fails the preflight checks.
     pub backoff_max: Duration,
-    /// How often every HTLC without a known end is looked up.
+    /// Interval between lookups of all unresolved HTLCs.
     pub lookup_interval: Duration,
 }
 
@@ -73,12 +75,14 @@ impl Default for LinkTiming {
     }
 }
 
-/// See "Rescue": a SETTLE alone does not make LND go on chain for the money.
+/// Settings for the protective force-close. It is needed because a SETTLE alone does not make LND claim an HTLC on
+/// chain.
 #[derive(Clone, Copy, Debug)]
 pub struct RescueConfig {
-    /// Blocks before `incoming_expiry - 16` at which the alarm is raised. A value below the default is raised to it.
+    /// Number of blocks before `incoming_expiry - 16` at which the alarm is raised. A value below the default is raised
+    /// to it.
     pub margin_blocks: BlockHeight,
-    /// Also force-close the channel, if the macaroon permits it.
+    /// Whether to force-close the channel in addition to raising the alarm, if the macaroon permits it.
     pub force_close: bool,
 }
 
@@ -88,24 +92,24 @@ impl Default for RescueConfig {
     }
 }
 
-/// How the leader assigns links to replicas.
+/// Settings for how the leader assigns links to replicas.
 #[derive(Clone, Debug)]
 pub struct AssignConfig {
-    /// Zones of replicas; one that is not named is nowhere special.
+    /// The zone of each replica. A replica that is not listed is in no zone.
     pub zones: BTreeMap<ReplicaId, String>,
-    /// How often the leader looks.
+    /// Interval at which the leader checks the assignments. It is doubled while all streams are held.
     pub interval: Duration,
-    /// A replica whose acknowledgements are this much overdue is gone.
+    /// Time without an expected acknowledgement after which a replica counts as down.
     pub gone_after: Duration,
-    /// The same for one that has never acknowledged this leader.
+    /// The value that replaces `gone_after` for a replica that has never acknowledged this leader.
     pub never_heard_after: Duration,
-    /// A link that its owner reports down for this long is given to another replica.
+    /// Time for which a link may be down before it moves to another replica.
     pub down_after: Duration,
-    /// A session not reported on for this long is given to another replica.
+    /// Time without a link report after which the link moves to another replica.
     pub silent_after: Duration,
-    /// At most one move per node in this time (the first is immediate).
+    /// Minimum time between two non-urgent moves of one link. The first move is immediate.
     pub move_interval: Duration,
-    /// How long an imbalance of more than one link must last before a link is moved for it.
+    /// Time for which link counts must differ by more than one before a link is moved to balance them.
     pub balance_after: Duration,
 }
 

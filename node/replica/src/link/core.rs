@@ -1,89 +1,93 @@
-//! What decides on a link: pure, synchronous, without clock, tasks or network.
+//! The HTLC logic of a link: pure and synchronous, without clocks, tasks or network access.
 //!
-//! One [`LinkCore`] per front node and replica. It is told what happened (an HTLC was offered, state was
-//! applied, a proposal ended, time passed) together with the applied state, and puts what is to be done
-//! into a queue of [`Output`]s. Its invariants, each with a test of that name:
+//! Each replica has one [`LinkCore`] per front node. The core receives events (LND delivered an HTLC, an entry was
+//! applied, a proposal completed, time passed) together with the applied state, and queues [`Output`]s. To *offer* an
+//! HTLC means to propose it to the Raft log with `OfferHtlcs`. *Our* HTLCs are those for the virtual node; all others
+//! are *forwards*.
 //!
-//! * at most one answer per offer and stream, never one for a key that is not outstanding on the stream;
-//! * the recorded verdict comes first; a known key is never judged again;
-//! * nothing of ours is answered before the read barrier, except SETTLEs on a degraded stream;
-//! * a FAIL that is not in the log only for a key absent from state since this session came up and never
-//!   proposed from this stream, and only with a quorum;
-//! * HTLCs on chain are settled or left alone;
-//! * what is not there any more is not offered to the log, and not let pass, though LND offers it;
-//! * foreign HTLCs are resumed at once, whatever else is wrong (on chain they are left alone);
-//! * a foreign HTLC that may be a replay only gets a guarded resume;
-//! * a stream is held before the log knows of it, and nothing but recorded verdicts is answered to ours until it does;
-//! * after a standstill nothing is vouched for before LND was heard again.
+//! Tests cover each of these invariants:
+//!
+//! * Each delivery on a stream gets at most one response. A circuit key that is not outstanding on the stream gets
+//!   none.
+//! * A recorded decision takes precedence. An HTLC with a known circuit key is never validated again.
+//! * None of our HTLCs gets a response before the read barrier passes, except for SETTLEs on a degraded stream.
+//! * A FAIL that is not in the Raft log requires a quorum, and a circuit key that has been absent from the state since
+//!   this session started and was never proposed from this stream.
+//! * On-chain HTLCs are settled or get no response.
+//! * An HTLC that is no longer pending is neither offered nor resumed, even if LND replays it.
+//! * Forwards are resumed without waiting for a quorum, session or barrier. On-chain forwards get no response.
+//! * A forward that may be a replay only gets a guarded resume.
+//! * A stream is opened before the Raft log records its session. Until then, our HTLCs only get recorded decisions.
+//! * After a process stall, no report or offer is proposed until the link has caught up with LND's events.
 
 mod finals;
 mod offers;
 mod output;
 mod rescue;
 mod session;
-mod standstill;
+mod stall;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod unoffered;
-mod vetting;
+mod verification;
 
-use finals::Finals;
+use finals::ResolutionQueue;
 use mux_raft::consensus::{Committed, ProposeError};
 use mux_raft::machine::command::ChainTip;
 use mux_raft::machine::{Command, RequestId, State};
 use mux_raft::types::{BlockHeight, CircuitKey, NodePubkey, ReplicaId, SessionId};
 pub(crate) use muxd_lightning::htlc::HtlcId;
 use muxd_lightning::screen::HtlcScreener;
-pub(crate) use offers::Checked;
+pub(crate) use offers::ScreenResult;
 pub(crate) use output::{Action, Answer, Output};
-use rescue::Rescue;
+use rescue::RescueState;
 pub(crate) use rescue::{EndangeredHtlc, RESCUE_MARGIN_MIN};
-use standstill::Standstill;
+use stall::StallGuard;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use stream::StreamState;
 use tracing::Span;
-pub(crate) use vetting::{LookedUp, Vetted};
+pub(crate) use verification::{HtlcStatus, LookupResult};
 
-/// Milliseconds on a clock that never runs backwards; only differences mean anything.
+/// Milliseconds of a monotonic clock. Only differences are meaningful.
 pub(crate) type MonoMs = u64;
 
-/// How long after a proposal of certain or uncertain failure the next one follows.
+/// Delay before retrying a proposal that failed or whose outcome is unknown.
 const RETRY_MS: MonoMs = 50;
 
-/// The same after a refusal that time alone may lift.
+/// Delay before retrying after a rejection that may be temporary.
 const REJECTED_RETRY_MS: MonoMs = 250;
 
-/// What the core needs to know of its configuration.
+/// The settings that the core needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CoreConfig {
-    /// This replica.
+    /// The id of this replica.
     pub(crate) me: ReplicaId,
-    /// The front node.
+    /// The public key of the front node.
     pub(crate) node: NodePubkey,
-    /// Between two reports.
+    /// Interval between link reports.
     pub(crate) report_interval_ms: MonoMs,
-    /// Blocks before `incoming_expiry - 16` at which a decided HTLC raises the alarm.
+    /// Number of blocks before `incoming_expiry - 16` at which a decided HTLC raises the alarm.
     pub(crate) rescue_margin: BlockHeight,
-    /// Whether its channel is then closed.
+    /// Whether to force-close the HTLC's channel when the alarm is raised.
     pub(crate) force_close: bool,
 }
 
-/// See the module.
+/// The state machine of one link. The module documentation lists its invariants.
 pub(crate) struct LinkCore {
     config: CoreConfig,
     screener: Arc<dyn HtlcScreener>,
     stream: Option<StreamState>,
     quorum: bool,
-    proposals: BTreeMap<u64, Pending>,
+    proposals: BTreeMap<u64, PendingProposal>,
     next_id: u64,
-    finals: Finals,
-    rescue: Rescue,
-    standstill: Standstill,
+    finals: ResolutionQueue,
+    rescue: RescueState,
+    stall: StallGuard,
     tip: Option<ChainTip>,
     active_channels: Option<BTreeSet<u64>>,
-    /// When that was told last.
+    /// Time at which `active_channels` was last updated.
     channels_at: MonoMs,
     reported_at: MonoMs,
     report_due: bool,
@@ -92,22 +96,22 @@ pub(crate) struct LinkCore {
     outputs: VecDeque<Output>,
 }
 
-/// How a stream was opened.
+/// The mode in which an interceptor stream was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Opened {
-    /// By the log's assignment.
+pub(crate) enum StreamMode {
+    /// The Raft log assigns the link to this replica.
     Assigned,
-    /// Its owner is gone: the log is to hear of it.
-    InPlaceOfAnother,
-    /// There is no quorum, and only answers that are safe without one may be given.
+    /// This replica took the stream from a failed owner, and must claim the link in the Raft log.
+    Takeover,
+    /// There is no quorum, so only responses that are safe without one are allowed.
     Degraded,
-    /// It is not known yet whether this is the node that it should be: only HTLCs for others are dealt with.
+    /// The node has not passed the preflight checks yet, so only forwards are handled.
     Unchecked,
 }
 
-/// A proposal that has not ended.
+/// A proposal in flight.
 #[derive(Debug)]
-enum Pending {
+enum PendingProposal {
     LinkUp { stream: u64 },
     LinkDown,
     Report { stream: u64 },
@@ -124,9 +128,9 @@ impl LinkCore {
             quorum: false,
             proposals: BTreeMap::new(),
             next_id: 1,
-            finals: Finals::default(),
-            rescue: Rescue::default(),
-            standstill: Standstill::default(),
+            finals: ResolutionQueue::default(),
+            rescue: RescueState::default(),
+            stall: StallGuard::default(),
             tip: None,
             active_channels: None,
             channels_at: 0,
@@ -138,51 +142,51 @@ impl LinkCore {
         }
     }
 
-    /// What is to be done, in order.
+    /// Removes and returns the oldest queued output.
     pub(crate) fn next_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// The stream is held. `id` names it in the log. Told again once it is known that the node behind an unchecked one is the
-    /// right one.
-    pub(crate) fn stream_opened(&mut self, id: RequestId, how: Opened, state: &State, now: MonoMs) {
+    /// Handles a newly held stream. `id` identifies the stream in the Raft log. For an unchecked stream, the caller
+    /// calls this again after the node passes the preflight checks.
+    pub(crate) fn stream_opened(&mut self, id: RequestId, how: StreamMode, state: &State, now: MonoMs) {
         let number = self.fresh_id();
-        self.standstill.stream_changed();
+        self.stall.stream_changed();
         let unchecked = self.stream.take().filter(|stream| stream.unchecked);
         let mut stream = unchecked.unwrap_or_else(|| StreamState::new(number, id, now));
-        (stream.degraded, stream.unchecked) = (how == Opened::Degraded, how == Opened::Unchecked);
+        (stream.degraded, stream.unchecked) = (how == StreamMode::Degraded, how == StreamMode::Unchecked);
         let front = state.front_node(&self.config.node);
-        stream.claims = front.filter(|_| how == Opened::InPlaceOfAnother).map(|front| front.last_session);
+        stream.claims = front.filter(|_| how == StreamMode::Takeover).map(|front| front.last_session);
         self.stream = Some(stream);
         self.state_changed(state, now);
         self.pump(state, now);
     }
 
-    /// The stream ended. What was outstanding on it will be offered again by LND.
+    /// Handles the end of the stream. LND replays the outstanding HTLCs on the next stream.
     pub(crate) fn stream_closed(&mut self, state: &State, now: MonoMs) {
         self.stream = None;
-        self.standstill.stream_changed();
+        self.stall.stream_changed();
         self.finals.stream_ended();
         self.down_retry_at = now;
         self.pump(state, now);
     }
 
-    /// Something was applied. A report that is due soon goes along with it: a quiet cluster works once a second then, not once
-    /// for each front node.
+    /// Handles an applied entry. A report that is due soon is sent early, so that an idle cluster wakes up once per
+    /// second in total instead of once per front node.
     pub(crate) fn applied(&mut self, state: &State, now: MonoMs) {
         let soon = self.config.report_interval_ms.saturating_mul(3) / 4;
         self.report_due |= now.saturating_sub(self.reported_at) >= soon;
         self.state_changed(state, now);
     }
 
-    /// Something was applied, or a snapshot installed, or nobody knows.
+    /// Re-evaluates the session and all outstanding HTLCs. Call it whenever the applied state may have changed.
     pub(crate) fn state_changed(&mut self, state: &State, now: MonoMs) {
         self.watch_session(state);
         self.advance_all(state, now);
         self.pump(state, now);
     }
 
-    /// Whether a quorum is in contact.
+    /// Records whether this replica is in contact with a quorum.
     pub(crate) fn quorum(&mut self, quorum: bool, state: &State, now: MonoMs) {
         let regained = quorum && !self.quorum;
         self.quorum = quorum;
@@ -192,18 +196,18 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// Another leader, or another term: proposals under way may be lost, and sessions are unconfirmed.
+    /// Handles a new leader or term. Proposals in flight may be lost, and the session must be confirmed again.
     pub(crate) fn leader_changed(&mut self, state: &State, now: MonoMs) {
         let forgotten = std::mem::take(&mut self.proposals);
         for (id, pending) in forgotten {
             self.proposal_lost(id, pending, true, now);
         }
-        // The first of a term opens gates: it goes at once.
+        // Report immediately, because the settlement preconditions require a report in the current term.
         (self.report_due, self.report_retry_at) = (true, now);
         self.pump(state, now);
     }
 
-    /// The read barrier that was asked for on this stream passed, or did not.
+    /// Handles the result of the read barrier that was requested for `stream`.
     pub(crate) fn barrier(&mut self, stream: u64, passed: bool, state: &State, now: MonoMs) {
         let Some(current) = self.stream.as_mut().filter(|current| current.number == stream) else { return };
         current.barrier_done(passed, now);
@@ -213,7 +217,7 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// A proposal ended.
+    /// Handles the result of a proposal.
     pub(crate) fn proposed(
         &mut self,
         id: u64,
@@ -230,14 +234,14 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// The node's tip, confirmed just now; `None`: it has not been heard from lately.
+    /// Records the node's freshly confirmed chain tip. `None` means that the node has not confirmed it recently.
     pub(crate) fn tip(&mut self, tip: Option<ChainTip>, state: &State, now: MonoMs) {
         self.report_due |= tip.is_some() && tip != self.tip;
         self.tip = tip;
         self.pump(state, now);
     }
 
-    /// The channels that are active, under all their ids.
+    /// Records the active channels. The set contains all ids of each channel, including aliases.
     pub(crate) fn channels(&mut self, active: BTreeSet<u64>, state: &State, now: MonoMs) {
         self.set_channels(active, now);
         self.pump(state, now);
@@ -248,19 +252,20 @@ impl LinkCore {
         (self.active_channels, self.channels_at) = (Some(active), now);
     }
 
-    /// The stream that is held was taken from an owner that is gone, and the log has not said no.
+    /// Returns whether the stream was taken from a failed owner, and the claim is neither accepted nor rejected yet.
     pub(crate) fn has_claim(&self) -> bool {
         self.stream.as_ref().is_some_and(|stream| stream.claims.is_some())
     }
 
-    /// The stream is held, and the log names somebody else. (Without a quorum nobody can say whom.)
+    /// Returns whether this replica holds a checked stream that has neither a session nor a claim. A degraded stream
+    /// also needs a quorum, because the owner is unknown without one.
     pub(crate) fn may_claim(&self) -> bool {
         let is_known = |stream: &StreamState| !stream.unchecked && (self.quorum || !stream.degraded);
         let unclaimed = |stream: &StreamState| stream.up.is_none() && stream.claims.is_none();
         self.stream.as_ref().is_some_and(|stream| unclaimed(stream) && is_known(stream))
     }
 
-    /// Whom the log names is gone: the link is claimed in his place.
+    /// Claims the link in the Raft log, in place of an owner that is down.
     pub(crate) fn claim(&mut self, state: &State, now: MonoMs) {
         let last = state.front_node(&self.config.node).map(|front| front.last_session);
         if let Some(stream) = &mut self.stream {
@@ -269,67 +274,77 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// Time passed.
+    /// Runs the periodic checks.
     pub(crate) fn tick(&mut self, state: &State, now: MonoMs) {
         self.resume_overdue_forwards(state, now);
         self.state_changed(state, now);
         self.check_rescue(state, now);
     }
 
-    /// The session that is up on the stream.
+    /// Returns the stream's active session, if any.
     pub(crate) fn session(&self) -> Option<SessionId> {
         self.stream.as_ref().and_then(|stream| stream.up).map(|up| up.session)
     }
 
-    /// HTLCs of ours outstanding on the stream.
+    /// Returns the number of our HTLCs that are outstanding on the stream.
     pub(crate) fn held(&self) -> usize {
         self.stream.as_ref().map_or(0, |stream| stream.offers.len())
     }
 
-    /// Proposes what is due. Called at the end of every input.
+    /// Queues the proposals and queries that are due. Input handlers call this last.
     fn pump(&mut self, state: &State, now: MonoMs) {
-        self.notice_standstill(state, now);
-        self.pump_vetting(now);
+        self.detect_stall(state, now);
+        self.pump_verification(now);
         self.pump_finals(now);
         self.pump_session(state, now);
         self.pump_offers(state, now);
     }
 
-    fn propose(&mut self, pending: Pending, command: Command) {
+    fn propose(&mut self, pending: PendingProposal, command: Command) {
         let id = self.fresh_id();
         self.propose_as((id, Vec::new()), pending, command);
     }
 
-    fn propose_as(&mut self, (id, spans): (u64, Vec<Span>), pending: Pending, command: Command) {
+    fn propose_as(&mut self, (id, spans): (u64, Vec<Span>), pending: PendingProposal, command: Command) {
         self.proposals.insert(id, pending);
         self.outputs.push_back(Output::Propose { id, spans, command });
     }
 
-    fn proposal_done(&mut self, id: u64, pending: Pending, committed: Committed, state: &State, now: MonoMs) {
+    fn proposal_done(
+        &mut self,
+        id: u64,
+        pending: PendingProposal,
+        committed: Committed,
+        state: &State,
+        now: MonoMs,
+    ) {
         match pending {
-            Pending::LinkUp { stream } => self.link_up_done(stream, committed, state, now),
-            Pending::Report { stream } => self.report_done(stream, &committed.reply),
-            Pending::LinkDown => {}
-            Pending::Offers { stream, htlcs } => {
+            PendingProposal::LinkUp { stream } => self.link_up_done(stream, committed, state, now),
+            PendingProposal::Report { stream } => self.report_done(stream, &committed.reply),
+            PendingProposal::LinkDown => {}
+            PendingProposal::Offers { stream, htlcs } => {
                 self.offers_done((id, stream), &htlcs, &committed.reply, state, now);
             }
-            Pending::Finals { htlcs } => self.finals.done(&htlcs, &committed.reply, now),
+            PendingProposal::Finals { htlcs } => self.finals.done(&htlcs, &committed.reply, now),
         }
     }
 
-    /// `maybe`: it may be, or get, in the log all the same.
-    fn proposal_lost(&mut self, id: u64, pending: Pending, maybe: bool, now: MonoMs) {
+    /// Schedules the retry of a failed proposal. `maybe` means that the outcome is unknown, so the entry may still
+    /// commit.
+    fn proposal_lost(&mut self, id: u64, pending: PendingProposal, maybe: bool, now: MonoMs) {
         let retry_at = now.saturating_add(RETRY_MS);
         match pending {
-            Pending::LinkUp { stream } => {
+            PendingProposal::LinkUp { stream } => {
                 if let Some(current) = self.stream.as_mut().filter(|current| current.number == stream) {
                     current.link_up_retry_at = retry_at;
                 }
             }
-            Pending::LinkDown => self.down_retry_at = retry_at,
-            Pending::Report { .. } => self.report_retry_at = retry_at,
-            Pending::Offers { stream, htlcs } => self.offers_lost((id, stream), &htlcs, maybe, retry_at),
-            Pending::Finals { htlcs } => self.finals.lost(&htlcs, retry_at),
+            PendingProposal::LinkDown => self.down_retry_at = retry_at,
+            PendingProposal::Report { .. } => self.report_retry_at = retry_at,
+            PendingProposal::Offers { stream, htlcs } => {
+                self.offers_lost((id, stream), &htlcs, maybe, retry_at)
+            }
+            PendingProposal::Finals { htlcs } => self.finals.lost(&htlcs, retry_at),
         }
     }
 

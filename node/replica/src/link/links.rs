@@ -1,7 +1,7 @@
 use super::assign;
-use super::seats::Seats;
+use super::node_locks::NodeLocks;
 use super::status::LinkPhase;
-use super::supervisor::{Parts, Supervisor};
+use super::supervisor::{Supervisor, SupervisorContext};
 use super::targets;
 use super::{LinkStatus, LinksConfig};
 use crate::NodeWiring;
@@ -19,37 +19,37 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long a handover may take before the shutdown goes on without it.
+/// Maximum time for a handover, after which the shutdown continues without it.
 const HANDOVER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How often a handover looks whether it is done.
+/// Interval at which a handover checks whether it is complete.
 const HANDOVER_POLL: Duration = Duration::from_millis(20);
 
-/// How long the tasks have to end once they are told to.
+/// Maximum time to wait for the tasks to exit after they are cancelled.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How often the log is looked at for front nodes that came or went, at most.
+/// Minimum interval between checks of the state for added, changed or removed front nodes.
 const TARGETS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// All links of this replica, running. Clones are handles to the same links.
+/// A handle to all running links of this replica. Clones refer to the same links.
 #[derive(Clone)]
 pub struct Links {
-    running: Arc<RwLock<BTreeMap<NodePubkey, Running>>>,
-    seats: Arc<Seats>,
+    running: Arc<RwLock<BTreeMap<NodePubkey, RunningLink>>>,
+    node_locks: Arc<NodeLocks>,
     draining: watch::Sender<bool>,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
-/// One link.
-struct Running {
+/// A handle to one running link.
+struct RunningLink {
     front: FrontNodeConfig,
     status: Arc<RwLock<LinkStatus>>,
     stop: CancellationToken,
 }
 
-/// What every link is given.
-struct Shared {
+/// The dependencies that all links share.
+struct LinkDependencies {
     config: Arc<LinksConfig>,
     consensus: Arc<dyn Consensus>,
     screener: Arc<dyn HtlcScreener>,
@@ -57,14 +57,14 @@ struct Shared {
 }
 
 impl Links {
-    /// Starts a supervisor per front node, and the task that assigns links while this replica leads. Front nodes
-    /// that the log adds or removes are followed.
+    /// Starts a supervisor per front node, and the task that assigns links while this replica is the leader.
+    /// Supervisors are started and stopped as the Raft log adds and removes front nodes.
     #[must_use]
     pub fn start(config: LinksConfig, consensus: Arc<dyn Consensus>, screener: Arc<dyn Screener>) -> Self {
         Self::start_with(config, consensus, screener, NodeWiring::default())
     }
 
-    /// [`Links::start`] with parts replaced.
+    /// Starts the links like [`Links::start`], but with custom dependencies, such as a simulated network or clock.
     #[must_use]
     pub fn start_with(
         config: LinksConfig,
@@ -84,12 +84,12 @@ impl Links {
     ) -> Self {
         let links = Self {
             running: Arc::default(),
-            seats: Arc::default(),
+            node_locks: Arc::default(),
             draining: watch::Sender::new(false),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         };
-        let shared = Shared { config: Arc::new(config), consensus, screener, wiring };
+        let shared = LinkDependencies { config: Arc::new(config), consensus, screener, wiring };
         let (draining, stop) = (links.draining.subscribe(), links.stop.clone());
         let assign = assign::run(Arc::clone(&shared.config), Arc::clone(&shared.consensus), draining, stop);
         links.tasks.spawn(assign);
@@ -100,7 +100,7 @@ impl Links {
         links
     }
 
-    async fn follow_targets(self, shared: Shared) {
+    async fn follow_targets(self, shared: LinkDependencies) {
         let mut applied = shared.consensus.state().watch();
         loop {
             tokio::select! {
@@ -116,14 +116,14 @@ impl Links {
         }
     }
 
-    /// Starts and stops links as configuration and log demand.
-    fn follow(&self, shared: &Shared) {
+    /// Starts and stops links to match the configuration and the applied state.
+    fn follow(&self, shared: &LinkDependencies) {
         let wanted = shared.consensus.state().read(|state| targets::wanted(&shared.config, state));
         let mut running = self.running.write();
         running.retain(|node, link| {
             let stays = wanted.contains_key(node);
             if !stays {
-                tracing::info!(front_node = %link.front.alias, "front node removed: its link ends");
+                tracing::info!(front_node = %link.front.alias, "front node removed: stopping its link");
                 link.stop.cancel();
             }
             stays
@@ -131,9 +131,9 @@ impl Links {
         for (node, front) in wanted {
             let former = running.remove(&node);
             let link = match former {
-                Some(link) if targets::is_reached_alike(&link.front, &front) => Running { front, ..link },
+                Some(link) if targets::is_reached_alike(&link.front, &front) => RunningLink { front, ..link },
                 Some(link) => {
-                    tracing::info!(front_node = %front.alias, "front node changed: its link starts anew");
+                    tracing::info!(front_node = %front.alias, "front node changed: restarting its link");
                     link.stop.cancel();
                     self.start_link(shared, front)
                 }
@@ -143,11 +143,11 @@ impl Links {
         }
     }
 
-    /// Begins once the node's former link, if there was one, is over.
-    fn start_link(&self, shared: &Shared, front: FrontNodeConfig) -> Running {
+    /// Spawns a supervisor, which first waits for the node's previous link, if any, to stop.
+    fn start_link(&self, shared: &LinkDependencies, front: FrontNodeConfig) -> RunningLink {
         let status = Arc::new(RwLock::new(LinkStatus::new(front.node, &front.alias)));
         let stop = self.stop.child_token();
-        let parts = Parts {
+        let parts = SupervisorContext {
             front: front.clone(),
             config: Arc::clone(&shared.config),
             consensus: Arc::clone(&shared.consensus),
@@ -157,35 +157,35 @@ impl Links {
             draining: self.draining.subscribe(),
             stop: stop.clone(),
         };
-        let (seats, stopped) = (Arc::clone(&self.seats), stop.clone());
+        let (node_locks, stopped) = (Arc::clone(&self.node_locks), stop.clone());
         self.tasks.spawn(async move {
-            if let Some(seat) = stopped.run_until_cancelled(seats.take(parts.front.node)).await {
-                Supervisor::run(parts, seat).await;
+            if let Some(lock) = stopped.run_until_cancelled(node_locks.take(parts.front.node)).await {
+                Supervisor::run(parts, lock).await;
             }
         });
-        Running { front, status, stop }
+        RunningLink { front, status, stop }
     }
 
-    /// What this replica sees of every front node.
+    /// Returns this replica's view of every front node.
     #[must_use]
     pub fn status(&self) -> Vec<LinkStatus> {
         self.running.read().values().map(|link| link.status.read().clone()).collect()
     }
 
-    /// The front nodes as this replica reaches them.
+    /// Returns the settings with which this replica connects to each front node.
     #[must_use]
     pub fn front_nodes(&self) -> Vec<FrontNodeConfig> {
         self.running.read().values().map(|link| link.front.clone()).collect()
     }
 
-    /// Gives this replica's links to others (before a shutdown, or to drain it) and goes on giving away what
-    /// is assigned to it again. Returns once no stream is open here, or after a few seconds.
+    /// Transfers this replica's links to other replicas, for a shutdown or a drain. Links that are assigned to it later
+    /// are transferred too. Returns when this replica has no open stream, or after 5 seconds.
     pub async fn handover(&self) {
         self.handover_within(HANDOVER_DEADLINE).await;
     }
 
-    /// [`Self::handover`] with a deadline of its own. Returns the names of the front nodes whose stream is still
-    /// open here then.
+    /// Performs a [`Self::handover`] with a custom timeout. Returns the aliases of the front nodes whose streams are
+    /// still open on this replica.
     pub async fn handover_within(&self, limit: Duration) -> Vec<String> {
         self.draining.send_replace(true);
         let deadline = Instant::now() + limit;
@@ -202,22 +202,22 @@ impl Links {
         }
     }
 
-    /// Whether links are given away, by a [`Self::handover`] that was not taken back.
+    /// Returns whether a [`Self::handover`] was started and not cancelled by [`Self::resume`].
     #[must_use]
     pub fn is_draining(&self) -> bool {
         *self.draining.borrow()
     }
 
-    /// Takes links again after a [`Self::handover`].
+    /// Accepts links again after a [`Self::handover`].
     pub fn resume(&self) {
         self.draining.send_replace(false);
     }
 
-    /// Closes the streams and ends all tasks.
+    /// Closes the streams and stops all tasks.
     pub async fn stop(&self) {
         self.stop.cancel();
         if tokio::time::timeout(STOP_DEADLINE, self.tasks.wait()).await.is_err() {
-            tracing::warn!("links did not stop in time");
+            tracing::warn!("timed out waiting for the links to stop");
         }
     }
 }

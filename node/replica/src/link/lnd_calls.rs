@@ -1,12 +1,13 @@
-//! What a link asks of its front node beside the interceptor stream.
+//! The calls that a link makes to its front node, other than the interceptor stream.
 //!
-//! * `watch`: whether LND is there, its tip (`tips`) and its channels.
-//! * `vet`: whether HTLCs that it offered are there at all; `finals`: how they ended; `claims`: who took them on chain.
-//! * `rescue`: closes a channel, so that LND claims on chain.
+//! * `watch` monitors LND's liveness, chain tip (`tips`) and channels.
+//! * `lookup` checks whether delivered HTLCs are still pending.
+//! * `finals` finds their final resolutions, and `claims` verifies who spent them on chain.
+//! * `rescue` force-closes a channel, so that LND claims its HTLCs on chain.
 
 pub(super) mod claims;
 pub(super) mod finals;
+pub(super) mod lookup;
 pub(super) mod rescue;
 mod tips;
-pub(super) mod vet;
 pub(super) mod watch;

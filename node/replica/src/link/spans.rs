@@ -1,5 +1,5 @@
-//! The life of an HTLC as spans: offered, screened, proposed, answered. Nothing costs anything here while
-//! neither the log's level nor an exporter asks for it.
+//! Tracing spans for an HTLC's delivery, validation, proposal and response. They cost nothing unless the log level or
+//! an exporter enables them.
 
 use super::core::Answer;
 use mux_raft::trace::{self, TraceContext};
@@ -7,7 +7,7 @@ use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash};
 use muxd_front_node::FrontNodeConfig;
 use tracing::Span;
 
-/// From LND's offer to the answer. All HTLCs of a payment share a trace, at whatever replica they arrive.
+/// Creates the span from LND's delivery to the response. All HTLCs of a payment share one trace, across replicas.
 pub(super) fn htlc(node: &NodePubkey, key: &CircuitKey, hash: &PaymentHash) -> Span {
     let front_node = node.short();
     let span =
@@ -18,8 +18,8 @@ pub(super) fn htlc(node: &NodePubkey, key: &CircuitKey, hash: &PaymentHash) -> S
     span
 }
 
-/// A proposal made for several HTLCs, and what it carries to the leader. It belongs to the trace of the first payment that
-/// is recorded, and shows the way to those of the others.
+/// Creates the span of a proposal for several HTLCs, and the trace context to send to the leader. The span belongs to
+/// the trace of the first sampled payment, and links to the traces of the others.
 pub(super) fn proposal(htlcs: &[Span]) -> (Span, Option<TraceContext>) {
     let Some(first) = htlcs.iter().find(|htlc| trace::is_recorded(htlc)).or_else(|| htlcs.first()) else {
         return (Span::none(), None);
@@ -32,7 +32,7 @@ pub(super) fn proposal(htlcs: &[Span]) -> (Span, Option<TraceContext>) {
     (span, context)
 }
 
-/// The line of an answer. There is one for each HTLC, so it is for debugging.
+/// Logs a response. It uses the debug level, because there is one line per HTLC.
 pub(super) fn answered(front: &FrontNodeConfig, answer: &Answer) {
     if !tracing::enabled!(tracing::Level::DEBUG) {
         return;

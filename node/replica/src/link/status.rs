@@ -1,77 +1,78 @@
 use mux_raft::machine::command::ChainTip;
 use mux_raft::types::{NodePubkey, SessionId};
 
-/// What this replica sees of one front node. For people and for the choice of route hints.
+/// This replica's view of one front node, used for status output and to choose route hints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkStatus {
-    /// The front node.
+    /// The front node's public key.
     pub node: NodePubkey,
-    /// Its name.
+    /// The front node's alias.
     pub alias: String,
-    /// Where the link stands here.
+    /// The phase of the link on this replica.
     pub phase: LinkPhase,
-    /// `host:port` connected to.
+    /// The `host:port` of the current connection.
     pub endpoint: Option<String>,
     /// The session that this replica holds.
     pub session: Option<SessionId>,
-    /// HTLCs of ours offered and unanswered on this replica's stream.
+    /// Number of HTLCs for the virtual node that await a response on this replica's stream.
     pub held: usize,
-    /// The node's tip, if it told it lately.
+    /// The node's chain tip, if the node confirmed it recently.
     pub tip: Option<ChainTip>,
-    /// What the node can still receive over its active channels, if known. 0 if LND has not listed them for minutes.
+    /// Inbound liquidity of the node's active channels, if known. 0 if LND has not listed its channels for five
+    /// minutes.
     pub receivable_msat: Option<u64>,
-    /// Its channels as LND listed them last; kept while LND is away.
+    /// Totals from the latest channel list. They are kept while LND is unreachable.
     pub channels: Option<ChannelSums>,
-    /// When its last block was found: Unix time in seconds, by its header. 0: LND has not told.
+    /// Header timestamp of the node's last block, in Unix seconds. 0 if LND has not reported it yet.
     pub block_at_s: u64,
-    /// Whether payers can find a way to the node: it has a channel that is announced. `None`: not known.
+    /// Whether payers can find a route to the node, which needs an announced channel. `None` if unknown.
     pub is_public: Option<bool>,
-    /// Why it is not better than it is.
+    /// The latest connection or stream error, until the link recovers.
     pub last_error: Option<String>,
 }
 
-/// A front node's open channels together. Amounts in satoshi.
+/// Totals over a front node's open channels. Amounts are in satoshis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChannelSums {
-    /// Channels that can be used.
+    /// Number of usable channels.
     pub active: u32,
-    /// Channels whose peer is away, or that are about to close.
+    /// Number of channels whose peer is offline or that are about to close.
     pub inactive: u32,
-    /// What the node owns.
+    /// The node's own balance.
     pub local_sat: u64,
-    /// What its peers own.
+    /// The balance of the node's peers.
     pub remote_sat: u64,
-    /// In HTLCs that the node was offered.
+    /// The amount in pending incoming HTLCs.
     pub incoming_sat: u64,
-    /// In HTLCs that it offered.
+    /// The amount in pending outgoing HTLCs.
     pub outgoing_sat: u64,
 }
 
-/// Where a link stands at one replica.
+/// The phase of a link on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkPhase {
-    /// No connection.
+    /// The replica is not connected to LND.
     Disconnected,
-    /// LND must not be used as it is; an operator has to act.
+    /// LND failed the preflight checks or rejected the credentials. An operator must fix this.
     Refused,
-    /// Connected and ready; another replica owns the link.
+    /// The replica is connected and ready, but another replica owns the link.
     Standby,
-    /// This replica's to hold; the stream is being opened, or the slot is taken.
+    /// The replica should hold the stream, and is opening it or waiting for the interceptor slot.
     Opening,
-    /// Stream held, session not confirmed yet.
+    /// The replica holds the stream, but its session is not confirmed yet.
     Joining,
-    /// Stream held, session up.
+    /// The replica holds the stream and has an active session.
     Up,
-    /// Stream held without a quorum: only safe answers are given.
+    /// The replica holds the stream without a quorum, and only sends responses that are safe without one.
     Degraded,
-    /// Without a quorum the slot is left to others.
+    /// The replica has no quorum, and leaves the interceptor slot to other replicas.
     Yielding,
-    /// Stopped.
+    /// The link has stopped.
     Stopped,
 }
 
 impl LinkPhase {
-    /// For people.
+    /// Returns the name of the phase for display.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -106,7 +107,7 @@ impl LinkStatus {
         }
     }
 
-    /// One line for an operator.
+    /// Formats the status as one line for an operator.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = self.phase.as_str().to_owned();

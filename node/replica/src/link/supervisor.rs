@@ -1,36 +1,37 @@
-//! One front node at one replica: feeds the core with what happens and does what it says.
+//! The task that runs one link: it passes events to the core and executes the core's outputs.
 //!
-//! One task owns the core. Everything that can wait (LND, consensus, elliptic curves) runs beside it and
-//! comes back as an [`Event`], so that reading, answering and foreign HTLCs never wait for each other.
+//! One task owns the core. Everything that can block (LND calls, consensus, elliptic-curve operations) runs in other
+//! tasks and returns an [`JobResult`], so that reading HTLCs, responding and resuming forwards never wait for each other.
 //!
-//! * `stream`: LND's interceptor stream; `held`: what comes over it, and its end. `ownership`, `takeover`: whether and when it
-//!   should be this replica's; `steer`: opens and closes it by that; `sharing`: the same behind a proxy; `giving`: what goes to
-//!   others when this replica stops.
-//! * `outputs`: does what the core wants; `jobs`: what is waited for beside the task; `answers`: LND's messages.
-//! * `measure`: metrics. `told`: which troubles the log was told of.
+//! * `stream_events` handles the items and the end of the interceptor stream.
+//! * `ownership` and `takeover` decide whether and when this replica should hold the stream.
+//! * `stream_control` opens and closes the stream accordingly, and `proxy_stream` does so behind a proxy.
+//! * `handover` chooses new owners when this replica drains.
+//! * `outputs` executes the core's outputs, `jobs` runs the background work, and `answers` builds the responses to LND.
+//! * `link_metrics` records the metrics.
 
 mod answers;
-mod giving;
-mod held;
+mod handover;
 mod jobs;
-mod measure;
+mod link_metrics;
 mod outputs;
 mod ownership;
-mod sharing;
-mod steer;
+mod proxy_stream;
+mod stream_control;
+mod stream_events;
 mod takeover;
 
 use super::LinksConfig;
 use super::backoff::{Backoff, jitter};
-use super::core::{CoreConfig, LinkCore, MonoMs, Opened};
-use super::lnd_calls::finals::{self, Finding};
+use super::core::{CoreConfig, LinkCore, MonoMs, StreamMode};
+use super::lnd_calls::finals::{self, HtlcUpdate};
 use super::lnd_calls::rescue;
-use super::lnd_calls::watch::{self, Room, Sight};
-use super::seats::Seat;
+use super::lnd_calls::watch::{self, InboundLiquidity, NodeUpdate};
+use super::node_locks::NodeLock;
 use super::status::{LinkPhase, LinkStatus};
 use crate::NodeWiring;
-use jobs::{Event, Jobs};
-use measure::Measure;
+use jobs::{JobResult, Jobs};
+use link_metrics::LinkMetrics;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::ChainTip;
@@ -45,53 +46,55 @@ use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use takeover::{TakeOver, knock};
+use takeover::{TakeoverSchedule, knock};
 use tokio::sync::{mpsc, watch as state_watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Things that happened and were not looked at yet.
+/// Capacity of each of the supervisor's event queues.
 const EVENTS_QUEUED_MAX: usize = 4_096;
 
-/// The heartbeat of everything that goes by time.
+/// Tick interval while HTLCs are outstanding.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The same while no HTLC waits here: then nothing is urgent but what is told.
+/// Tick interval while no HTLC is outstanding. All urgent work is then triggered by events.
 const IDLE_TICK: Duration = Duration::from_millis(100);
 
-/// With many HTLCs outstanding they are compared with the state at most this often.
+/// Minimum interval between comparisons of the outstanding HTLCs with the state, when there are more than
+/// `SCAN_ALWAYS_MAX`.
 const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Up to this many are compared after every apply.
+/// Maximum number of outstanding HTLCs for which the comparison with the state runs after every apply.
 const SCAN_ALWAYS_MAX: usize = 256;
 
-/// The same for everything else that happens.
+/// Maximum number of events taken from a queue in one loop iteration.
 const EVENTS_PER_TURN: usize = 64;
 
-/// A tip that the node did not repeat for this long is not reported any more.
+/// Time after which a tip that the node has not confirmed again is no longer reported.
 const TIP_FRESH: Duration = Duration::from_secs(15);
 
-/// A stream that was held for this long was no failure: the next one is opened at once.
+/// Time after which a stream counts as stable. When a stable stream ends, the backoff is reset and the stream reopens
+/// immediately.
 const STREAM_GOOD_AFTER: Duration = Duration::from_secs(2);
 
-/// A node that has not listed its channels for this long counts as one without room: invoices name others. It does every 30 s,
-/// or every two minutes if it needs 10 s for it.
+/// Time without a channel list after which a node counts as having no inbound liquidity, so that invoices use other
+/// nodes. The list is normally refreshed every 30 s, or about every two minutes if the call takes 10 s.
 const CHANNELS_UNKNOWN_AFTER: Duration = Duration::from_secs(300);
 
-/// How often a replica that is not assigned tries a taken slot, without a quorum.
+/// Delay between attempts to take an occupied interceptor slot while there is no quorum.
 const DEGRADED_RETRY: Duration = Duration::from_secs(2);
 
-/// Whether everything committed when the quorum was regained is applied here.
+/// Whether this replica has applied every entry that was committed when it regained the quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CatchUp {
+enum CatchUpState {
     Needed,
     Asked,
     Done,
 }
 
-/// What the task is given.
-pub(super) struct Parts {
+/// The configuration and shared handles of a supervisor.
+pub(super) struct SupervisorContext {
     pub(super) front: FrontNodeConfig,
     pub(super) config: Arc<LinksConfig>,
     pub(super) consensus: Arc<dyn Consensus>,
@@ -102,52 +105,52 @@ pub(super) struct Parts {
     pub(super) stop: CancellationToken,
 }
 
-/// See the module.
+/// The task that runs one front node's link on this replica.
 pub(super) struct Supervisor {
-    parts: Parts,
-    seat: Arc<Seat>,
+    parts: SupervisorContext,
+    lock: Arc<NodeLock>,
     core: LinkCore,
     ownership: Ownership,
-    measure: Measure,
+    measure: LinkMetrics,
     jobs: Jobs,
     client: Option<LndClient>,
-    /// The node behind the client is the one that it should be.
+    /// Whether the connected node has passed the preflight checks.
     is_checked: bool,
     stream: Option<Stream>,
     held_since: Option<Instant>,
-    findings: Option<(mpsc::Receiver<Finding>, AbortOnDropHandle<()>)>,
+    findings: Option<(mpsc::Receiver<HtlcUpdate>, AbortOnDropHandle<()>)>,
     open_at: Instant,
-    /// The stream was opened again at once after LND had ended it.
+    /// Whether the one immediate reopen after LND ended the stream has been used.
     reopened: bool,
-    /// Replicas that are not connected any more.
+    /// Replicas whose connections to this replica have closed.
     gone: BTreeSet<ReplicaId>,
-    take_over: Option<TakeOver>,
-    /// Since when the link is this replica's.
+    take_over: Option<TakeoverSchedule>,
+    /// Time since which the link has been assigned to this replica.
     assigned_since: Option<Instant>,
-    /// Whose the stream that is held here has become, and when it was heard.
+    /// The new owner of the stream that this replica still holds, and the time at which this replica learned of it.
     successor: Option<(Option<ReplicaId>, Instant)>,
-    /// When the holder of a stream that is this replica's was last told so.
+    /// Time at which this replica last asked the previous owner to release the stream.
     awaits_since: Option<Instant>,
-    /// Since when nobody may have held the stream, as far as is known here.
+    /// Earliest time since which the interceptor slot may have been empty, as far as this replica knows.
     empty_since: Option<Instant>,
-    /// The next moment at which the stream is to be opened or closed.
+    /// Time of the next scheduled attempt to open, close or claim the stream.
     wake_at: Option<Instant>,
     backoff: Backoff,
     told: Told,
     tip_at: Option<Instant>,
-    /// When the node listed its channels, or was connected.
+    /// Time of the last channel list, or of the connection if that is later.
     listed_at: Instant,
     scanned_at: Instant,
     scan_due: bool,
     handover_at: Option<Instant>,
-    catch_up: CatchUp,
+    catch_up: CatchUpState,
     raft: RaftStatus,
     started: Instant,
 }
 
 impl Supervisor {
-    /// Runs the link until it is stopped. `seat`: the node's.
-    pub(super) async fn run(parts: Parts, seat: Arc<Seat>) {
+    /// Runs the link until it is stopped. The caller must pass the lock of this front node.
+    pub(super) async fn run(parts: SupervisorContext, lock: Arc<NodeLock>) {
         let (events_to, events) = mpsc::channel(EVENTS_QUEUED_MAX);
         let raft = parts.consensus.status().borrow().clone();
         let timing = parts.config.timing;
@@ -170,9 +173,9 @@ impl Supervisor {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
             ownership: Ownership::new(&timing),
             told: Told::default(),
-            measure: Measure::new(&parts.front.alias),
+            measure: LinkMetrics::new(&parts.front.alias),
             parts,
-            seat,
+            lock,
             jobs,
             client: None,
             is_checked: false,
@@ -194,25 +197,25 @@ impl Supervisor {
             scanned_at: now,
             scan_due: false,
             handover_at: None,
-            catch_up: CatchUp::Needed,
+            catch_up: CatchUpState::Needed,
             raft,
             started: now,
         };
         supervisor.work(events).await;
         supervisor.reaches(false);
         supervisor.close_stream();
-        supervisor.measure.room(Room::default());
+        supervisor.measure.room(InboundLiquidity::default());
         supervisor.set_status(LinkPhase::Stopped);
     }
 
-    async fn work(&mut self, mut events: mpsc::Receiver<Event>) {
-        let (sights_to, mut sights) = mpsc::channel(EVENTS_QUEUED_MAX);
+    async fn work(&mut self, mut events: mpsc::Receiver<JobResult>) {
+        let (updates_to, mut updates) = mpsc::channel(EVENTS_QUEUED_MAX);
         let config = Arc::clone(&self.parts.config);
         let NodeWiring { lnd, met, .. } = &self.parts.wiring;
         let dialer = Dialer::new(self.parts.front.clone(), &config.network, Arc::clone(lnd), met.clone());
         let clock = Arc::clone(&self.parts.wiring.clock);
         let _watcher = AbortOnDropHandle::new(tokio::spawn(async move {
-            watch::watch(dialer, &config.timing, (&config.network, clock), sights_to).await;
+            watch::watch(dialer, &config.timing, (&config.network, clock), updates_to).await;
         }));
         let stop = self.parts.stop.clone();
         let mut applied = self.parts.consensus.state().watch();
@@ -233,7 +236,7 @@ impl Supervisor {
                     }
                     happened.drain(..).for_each(|event| self.event(event));
                 }
-                Some(sight) = sights.recv() => self.sight(sight),
+                Some(node_update) = updates.recv() => self.node_update(node_update),
                 Some(items) = next_items(&mut self.stream) => self.stream_items(items),
                 Some(found) = next_findings(&mut self.findings) => {
                     found.into_iter().for_each(|finding| self.finding(finding));
@@ -262,14 +265,14 @@ impl Supervisor {
         MonoMs::try_from(self.started.elapsed().as_millis()).unwrap_or(MonoMs::MAX)
     }
 
-    /// Tells the core something, together with the applied state.
+    /// Calls the core with the applied state and the current time.
     fn tell<T>(&mut self, what: impl FnOnce(&mut LinkCore, &mux_raft::machine::State, MonoMs) -> T) -> T {
         let now = self.now();
         let core = &mut self.core;
         self.parts.consensus.state().read(|state| what(core, state, now))
     }
 
-    /// Whoever assigns links hears whether this replica could take the stream.
+    /// Publishes whether this replica can reach the node, for use in link assignment.
     fn reaches(&self, reached: bool) {
         self.parts.consensus.reaches(self.parts.front.node, reached);
     }
@@ -288,36 +291,36 @@ impl Supervisor {
         }
     }
 
-    fn event(&mut self, event: Event) {
+    fn event(&mut self, event: JobResult) {
         match event {
-            Event::Proposed { id, result } => {
+            JobResult::Proposed { id, result } => {
                 self.tell(|core, state, now| core.proposed(id, result, state, now))
             }
-            Event::Barrier { stream, passed } => {
+            JobResult::Barrier { stream, passed } => {
                 self.tell(|core, state, now| core.barrier(stream, passed, state, now));
             }
-            Event::Heard { number } => self.heard(number),
-            Event::NotHeard { number } => self.core.not_heard(number),
-            Event::LookedUp { number, vetted } => {
+            JobResult::Heard { number } => self.heard(number),
+            JobResult::NotHeard { number } => self.core.not_heard(number),
+            JobResult::LookedUp { number, vetted } => {
                 self.tell(|core, state, now| core.looked_up(number, vetted, state, now));
             }
-            Event::Screened(done) => {
+            JobResult::Screened(done) => {
                 self.tell(|core, state, now| core.screened(done, state, now));
             }
-            Event::ForceCloseEnded { chan_id } => self.force_close_ended(chan_id),
-            Event::MayClose(permitted) => {
+            JobResult::ForceCloseEnded { chan_id } => self.force_close_ended(chan_id),
+            JobResult::MayClose(permitted) => {
                 if self.core.closing_permitted(permitted) && !permitted {
-                    rescue::tell_forbidden(&self.parts.front.alias);
+                    rescue::warn_cannot_close(&self.parts.front.alias);
                 }
             }
-            Event::CaughtUp(passed) if self.catch_up == CatchUp::Asked => {
-                self.catch_up = if passed { CatchUp::Done } else { CatchUp::Needed };
+            JobResult::CaughtUp(passed) if self.catch_up == CatchUpState::Asked => {
+                self.catch_up = if passed { CatchUpState::Done } else { CatchUpState::Needed };
             }
-            Event::CaughtUp(_) => {}
+            JobResult::CaughtUp(_) => {}
         }
     }
 
-    /// Whatever LND said before it answered comes first.
+    /// Completes a round trip to LND, after passing all earlier HTLC events to the core.
     fn heard(&mut self, number: u64) {
         while let Some(finding) = self.findings.as_mut().and_then(|(findings, _)| findings.try_recv().ok()) {
             self.finding(finding);
@@ -325,9 +328,9 @@ impl Supervisor {
         self.tell(|core, state, now| core.heard(number, state, now));
     }
 
-    fn sight(&mut self, sight: Sight) {
-        match sight {
-            Sight::Connected { client, is_checked } => {
+    fn node_update(&mut self, node_update: NodeUpdate) {
+        match node_update {
+            NodeUpdate::Connected { client, is_checked } => {
                 self.parts.status.write().endpoint = Some(client.endpoint().to_owned());
                 tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected");
                 self.client = Some(*client);
@@ -335,25 +338,25 @@ impl Supervisor {
                 self.listed_at = Instant::now();
                 self.admitted();
             }
-            Sight::Admitted => {
-                tracing::info!(front_node = %self.parts.front.alias, "another macaroon is used");
+            NodeUpdate::Admitted => {
+                tracing::info!(front_node = %self.parts.front.alias, "switched to a new macaroon");
                 self.admitted();
             }
-            Sight::Checked { block_at_s } => {
+            NodeUpdate::Checked { block_at_s } => {
                 self.parts.status.write().block_at_s = block_at_s;
                 if !std::mem::replace(&mut self.is_checked, true) {
                     self.begin();
                 }
             }
-            Sight::Lost(error) => self.lost(&error),
-            Sight::Tip(tip) => {
+            NodeUpdate::Lost(error) => self.lost(&error),
+            NodeUpdate::Tip(tip) => {
                 self.tip_at = Some(Instant::now());
                 self.set_tip(Some(tip));
             }
-            Sight::Committed(chan_id, commitment) => {
+            NodeUpdate::Committed(chan_id, commitment) => {
                 self.tell(|core, state, now| core.committed(chan_id, &commitment, state, now));
             }
-            Sight::Channels { active, room, sums, is_public, listing, asked_at } => {
+            NodeUpdate::Channels { active, room, sums, is_public, listing, asked_at } => {
                 self.listed_at = Instant::now();
                 let mut status = self.parts.status.write();
                 status.receivable_msat = Some(room.receivable_msat);
@@ -370,7 +373,7 @@ impl Supervisor {
         }
     }
 
-    /// There is no reason left to wait.
+    /// Clears errors and backoff after a new connection or macaroon, and checks the macaroon's permissions.
     fn admitted(&mut self) {
         self.parts.status.write().last_error = None;
         self.told.forget();
@@ -405,7 +408,7 @@ impl Supervisor {
         }
         self.client = None;
         self.reaches(false);
-        self.measure.room(Room::default());
+        self.measure.room(InboundLiquidity::default());
         self.close_stream();
     }
 
@@ -414,12 +417,12 @@ impl Supervisor {
         self.tell(|core, state, now| core.tip(tip, state, now));
     }
 
-    fn finding(&mut self, finding: Finding) {
+    fn finding(&mut self, finding: HtlcUpdate) {
         match finding {
-            Finding::Event(event) => {
+            HtlcUpdate::Event(event) => {
                 self.tell(|core, state, now| core.htlc_event(&event, state, now));
             }
-            Finding::Final(htlc, outcome) => {
+            HtlcUpdate::Final(htlc, outcome) => {
                 self.tell(|core, state, now| core.final_known(htlc, outcome, state, now));
             }
         }
@@ -429,7 +432,7 @@ impl Supervisor {
         let leader_changed = status.leader != self.raft.leader || status.term != self.raft.term;
         let quorum = status.quorum;
         if !quorum {
-            self.catch_up = CatchUp::Needed;
+            self.catch_up = CatchUpState::Needed;
         }
         self.raft = status;
         if leader_changed && self.raft.leader.is_some() {
@@ -455,15 +458,15 @@ impl Supervisor {
         if status.receivable_msat.replace(0) != Some(0) {
             tracing::warn!(
                 front_node = %self.parts.front.alias,
-                "LND has not listed its channels for five minutes: new invoices name other front nodes, if there are any"
+                "LND has not listed its channels for five minutes; new invoices use other front nodes if possible"
             );
         }
     }
 }
 
 async fn next_findings(
-    findings: &mut Option<(mpsc::Receiver<Finding>, AbortOnDropHandle<()>)>,
-) -> Option<Vec<Finding>> {
+    findings: &mut Option<(mpsc::Receiver<HtlcUpdate>, AbortOnDropHandle<()>)>,
+) -> Option<Vec<HtlcUpdate>> {
     let (from, _) = match findings {
         Some(findings) => findings,
         None => return std::future::pending().await,

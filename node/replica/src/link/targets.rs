@@ -1,8 +1,8 @@
-//! Which front nodes this replica connects to, and how.
+//! Determines which front nodes this replica connects to, and with which settings.
 //!
-//! The log says which there are. How one is reached says this replica's configuration, if it names the node, else the
-//! log: so a replica that reaches a node another way than the others (a tunnel, another mount of the secrets) can
-//! say so.
+//! The Raft log defines the set of front nodes. A node's connection settings come from this replica's configuration if
+//! it lists the node, and otherwise from the Raft log. A replica can thus use its own tunnel or its own mount path for
+//! the secrets.
 
 use super::config::LinksConfig;
 use mux_raft::machine::State;
@@ -12,7 +12,7 @@ use muxd_front_node::{CertificateSource, EndpointConfig, FrontNodeConfig};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The configured ones that were not removed, and those that the log tells how to reach.
+/// Returns the configured front nodes that were not removed, and those whose connection settings are in the Raft log.
 pub(super) fn wanted(config: &LinksConfig, state: &State) -> BTreeMap<NodePubkey, FrontNodeConfig> {
     let here = |front: &&FrontNode| !config.front_nodes.iter().any(|known| known.node == front.node);
     let logged = state.front_nodes().filter(here).filter_map(|front| {
@@ -23,12 +23,12 @@ pub(super) fn wanted(config: &LinksConfig, state: &State) -> BTreeMap<NodePubkey
     own.map(|front| (front.node, front.clone())).chain(logged).collect()
 }
 
-/// Whether an operator removed it, whatever configurations say.
+/// Returns whether an operator removed the node. A removal overrides every configuration file.
 pub(crate) fn is_removed(state: &State, node: &NodePubkey) -> bool {
     state.front_node_mode(node) == FrontNodeMode::Removed
 }
 
-/// A front node in the words of a configuration.
+/// Converts a front node's record in the Raft log to its configuration.
 pub(crate) fn from_log(front: &FrontNode, access: &FrontNodeAccess, dir: &Path) -> FrontNodeConfig {
     let endpoints = access.endpoints.iter().map(|endpoint| EndpointConfig {
         address: endpoint.address.clone(),
@@ -44,7 +44,7 @@ pub(crate) fn from_log(front: &FrontNode, access: &FrontNodeAccess, dir: &Path) 
     }
 }
 
-/// Whether a running link may go on as it is.
+/// Returns whether the alias and connection settings are equal, in which case a running link needs no restart.
 pub(super) fn is_reached_alike(one: &FrontNodeConfig, other: &FrontNodeConfig) -> bool {
     one.alias == other.alias && one.endpoints == other.endpoints && one.macaroon == other.macaroon
 }

@@ -1,6 +1,6 @@
-//! A scripted LND over real gRPC and TLS: just enough for the links' transport. Like LND it withholds the
-//! response headers of an interceptor stream until the first HTLC, refuses a second client at once, and
-//! presents a self-signed certificate that says it is a CA.
+//! A scripted LND over real gRPC and TLS, with just enough behaviour to test the links' transport. Like LND, it
+//! withholds the response headers of an interceptor stream until the first HTLC, refuses a second interceptor
+//! immediately, and presents a self-signed certificate that is marked as a CA.
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses a part of it")]
 #![allow(clippy::unwrap_used, clippy::panic, missing_docs, reason = "a test's support may panic like a test")]
@@ -29,60 +29,60 @@ use tokio_stream::wrappers::{BroadcastStream, TcpListenerStream};
 use tonic::transport::{Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
 
-/// The macaroon that the fake wants.
+/// The macaroon that the fake LND accepts.
 pub const MACAROON: &[u8] = b"macaroon";
 
-/// One that does not permit the interceptor.
+/// A macaroon that permits everything except the interceptor.
 pub const NARROW_MACAROON: &[u8] = b"narrow";
 
-/// Identity of the fake.
+/// The public key of the fake LND.
 pub const NODE: NodePubkey = NodePubkey([2; 33]);
 
-/// Far enough from now.
+/// The offset from now at which test certificates expire.
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Longest that a test waits for anything.
+/// Timeout for every wait in a test.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What a client may send on a stream before the fake reads it; LND's is 64 KiB. Smaller, so that a test
-/// needs few answers to fill it.
+/// The flow-control window of a stream. It is smaller than LND's 64 KiB, so that a few responses fill it.
 pub const ANSWERS_WINDOW_BYTES: u32 = 1_024;
 
 type Answers = Vec<ForwardHtlcInterceptResponse>;
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// What the fake does, for the test to change while it runs.
+/// The behaviour and recorded calls of the fake LND. A test can change it at any time.
 pub struct Script {
     pub info: GetInfoResponse,
     pub wallet: WalletState,
-    /// What it wanted before is refused.
+    /// Whether [`MACAROON`] is rejected.
     pub is_revoked: bool,
-    /// Somebody else holds the slot.
+    /// Whether another client holds the interceptor slot.
     pub slot_taken: bool,
-    /// GetInfo is heard and not answered.
+    /// Whether `GetInfo` calls block.
     pub info_withheld: bool,
     pub infos_asked: usize,
-    /// The same of ListChannels.
+    /// Whether `ListChannels` calls block.
     pub channels_withheld: bool,
-    /// The same of LookupHtlcResolution.
+    /// Whether `LookupHtlcResolution` calls block.
     pub lookups_withheld: bool,
     pub lookups_asked: usize,
-    /// Answers are left unread; what the client may send meanwhile is [`ANSWERS_WINDOW_BYTES`].
+    /// Whether interceptor responses are left unread. The client can then send at most [`ANSWERS_WINDOW_BYTES`].
     pub answers_unread: bool,
-    /// Offers to the client on the stream; dropped: the stream ends.
+    /// The sender for HTLCs on the interceptor stream. Dropping it ends the stream.
     pub offers: Option<mpsc::UnboundedSender<Result<ForwardHtlcInterceptRequest, Status>>>,
-    /// Everything that clients answered.
+    /// All interceptor responses received so far.
     pub answers: Answers,
     pub streams_opened: usize,
     pub streams_refused: usize,
-    /// For LookupHtlcResolution.
+    /// The results of `LookupHtlcResolution`, by channel and HTLC index.
     pub records: BTreeMap<(u64, u64), LookupHtlcResolutionResponse>,
     pub channels: Vec<lnrpc::Channel>,
-    /// What was offered and has not ended: listed as pending, in channels that are active unless `channels` has them.
+    /// The delivered HTLCs that are listed as pending. Their channels are listed as active, unless `channels` defines
+    /// them.
     pub pending: BTreeMap<(u64, u64), lnrpc::Htlc>,
 }
 
-/// The fake: one node, with one or more listeners.
+/// A fake LND node with one or more listeners.
 #[derive(Clone)]
 pub struct FakeLnd {
     pub script: Arc<Mutex<Script>>,
@@ -90,11 +90,11 @@ pub struct FakeLnd {
     pub blocks: broadcast::Sender<BlockEpoch>,
 }
 
-/// One listener of a fake.
+/// One listening socket of a fake LND.
 pub struct Listener {
     pub address: SocketAddr,
     pub cert: PathBuf,
-    /// Its own, so that dropping it cuts every connection, as a crash would.
+    /// A dedicated runtime. Dropping it closes every connection, as a crash would.
     runtime: Option<tokio::runtime::Runtime>,
 }
 
@@ -151,7 +151,7 @@ impl FakeLnd {
         self.listen_until(dir, name, address, SystemTime::now() + DAY).await
     }
 
-    /// With a certificate that has ended.
+    /// Listens with an expired certificate.
     pub async fn listen_expired(&self, dir: &Path, name: &str) -> Listener {
         self.listen_until(dir, name, SocketAddr::from(([127, 0, 0, 1], 0)), SystemTime::now() - DAY).await
     }
@@ -170,7 +170,7 @@ impl FakeLnd {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let services = Server::builder()
-            // Of a stream, not of the connection: the other calls go on.
+            // Limit only the stream window, not the connection window, so that other calls continue.
             .initial_stream_window_size(ANSWERS_WINDOW_BYTES)
             .tls_config(ServerTlsConfig::new().identity(identity))
             .unwrap()
@@ -200,16 +200,16 @@ impl FakeLnd {
         script.offers.as_ref().expect("a client holds the stream").send(Ok(request)).unwrap();
     }
 
-    /// Offers an HTLC that ended long ago.
+    /// Replays an HTLC that is no longer pending.
     pub fn offer_ghost(&self, request: ForwardHtlcInterceptRequest) {
         let key = request.incoming_circuit_key.unwrap();
-        // Before the client can ask.
+        // Hold the lock until the HTLC is removed, so that the client cannot see it listed.
         let mut script = self.script.lock();
         script.offers.as_ref().expect("a client holds the stream").send(Ok(request)).unwrap();
         script.pending.remove(&(key.chan_id, key.htlc_id));
     }
 
-    /// Ends the stream as after a bad answer.
+    /// Ends the stream with the error that LND returns for an invalid response.
     pub fn kill_stream(&self) {
         let offers = self.script.lock().offers.take();
         let _ =
@@ -220,7 +220,7 @@ impl FakeLnd {
         self.script.lock().offers.is_some()
     }
 
-    /// What was answered to these HTLCs so far.
+    /// Returns the HTLC index and action of each response so far.
     pub fn actions(&self) -> Vec<(u64, routerrpc::ResolveHoldForwardAction)> {
         let script = self.script.lock();
         script
@@ -246,7 +246,7 @@ impl FakeLnd {
     }
 }
 
-/// A port that was in use a moment ago may take a moment to be free.
+/// Binds the address with retries, because a recently used port may not be free yet.
 async fn bind(address: SocketAddr) -> TcpListener {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     loop {
@@ -258,7 +258,7 @@ async fn bind(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// Waits until this is true.
+/// Waits until `condition` is true, and panics after [`PATIENCE`].
 pub async fn until(what: &str, condition: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !condition() {
@@ -296,7 +296,7 @@ impl chain::ChainNotifier for FakeLnd {
     ) -> Result<Response<Self::RegisterBlockEpochNtfnStream>, Status> {
         self.check(&request)?;
         let info = self.script.lock().info.clone();
-        // All bytes of it are the same, in either order.
+        // All bytes of the hash are equal, so the byte order does not matter.
         let tip =
             BlockEpoch { height: info.block_height, hash: hex::decode(&info.block_hash).unwrap().into() };
         let later = BroadcastStream::new(self.blocks.subscribe()).filter_map(Result::ok);
@@ -343,7 +343,7 @@ impl Router for FakeLnd {
                 script.offers = None;
             }
         });
-        // The headers go out with the first HTLC, not before.
+        // Like LND, send the response headers only with the first HTLC.
         let first = offered.recv().await.ok_or_else(|| Status::unavailable("EOF"))?;
         let rest = futures::stream::unfold(offered, |mut offered| async {
             offered.recv().await.map(|request| (request, offered))

@@ -1,5 +1,5 @@
-//! Payments as a scripted LND offers them, and a screener that takes its word: the first byte of the onion
-//! names the payment.
+//! Test HTLCs for the scripted LND, and a screener that accepts them all. The first byte of the onion identifies the
+//! payment.
 
 use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
 use mux_raft::machine::command::HtlcOffer;
@@ -27,18 +27,18 @@ pub struct TestScreener {
 }
 
 impl TestScreener {
-    /// Holds up whoever asks for a preimage, and with it the link.
+    /// Blocks every request for a preimage, and thereby the link.
     pub fn hold_up(&self) {
         *self.held_up.lock() = true;
     }
 
-    /// The opposite.
+    /// Unblocks the requests for a preimage.
     pub fn let_go(&self) {
         *self.held_up.lock() = false;
         self.let_go.notify_all();
     }
 
-    /// Somebody has asked for a preimage.
+    /// Returns whether a preimage has been requested.
     pub fn was_asked(&self) -> bool {
         self.asked.load(Ordering::SeqCst)
     }

@@ -2,32 +2,33 @@ use mux_raft::consensus::RaftStatus;
 use mux_raft::types::{LogIndex, ReplicaId};
 use std::collections::BTreeMap;
 
-/// A leader that was voted out had been silent for an election timeout already; if it lives, it
-/// acknowledges its successor within a round trip. (One that handed over does so at once.)
+/// Time after which a former leader that has not acknowledged its successor counts as down. It is short, because a
+/// leader that was voted out has already been silent for an election timeout, and a live one (such as one that
+/// transferred its leadership) acknowledges within a round trip.
 const FORMER_LEADER_GONE_AFTER_MS: u64 = 100;
 
-/// Which replicas acknowledge this leader. Pure; milliseconds of a monotonic clock.
+/// Tracks which followers acknowledge this leader's entries. Pure; times are milliseconds of a monotonic clock.
 #[derive(Debug)]
-pub(super) struct Liveness {
+pub(super) struct FollowerLiveness {
     gone_after_ms: u64,
     never_heard_after_ms: u64,
     lagging_after_ms: u64,
     term: Option<u64>,
     former_leader: Option<ReplicaId>,
-    followers: BTreeMap<ReplicaId, Follower>,
+    followers: BTreeMap<ReplicaId, FollowerProgress>,
 }
 
 #[derive(Debug)]
-struct Follower {
+struct FollowerProgress {
     matched: LogIndex,
     heard: bool,
-    /// An index it has yet to acknowledge, and since when.
+    /// A log index that the follower has not acknowledged yet, and the time at which the wait began.
     awaited: Option<(LogIndex, u64)>,
-    /// When it last acknowledged anything new, or was first looked at.
+    /// Time of the follower's last new acknowledgement, or the start of the current wait if that is later.
     progressed_at: u64,
 }
 
-impl Liveness {
+impl FollowerLiveness {
     pub(super) fn new(gone_after_ms: u64, never_heard_after_ms: u64, lagging_after_ms: u64) -> Self {
         Self {
             gone_after_ms,
@@ -44,7 +45,7 @@ impl Liveness {
         self.followers.clear();
     }
 
-    /// Who led before this replica does.
+    /// Records which replica was the leader before this one.
     pub(super) fn led_before(&mut self, leader: ReplicaId) {
         self.former_leader = Some(leader);
     }
@@ -57,10 +58,10 @@ impl Liveness {
         self.followers.retain(|id, _| raft.members.contains_key(id));
         for id in raft.members.keys().filter(|id| **id != raft.id) {
             let matched = raft.matched.get(id).copied().unwrap_or(0);
-            let follower = self.followers.entry(*id).or_insert_with(|| Follower {
+            let follower = self.followers.entry(*id).or_insert_with(|| FollowerProgress {
                 matched,
                 heard: false,
-                // Even one that has everything must acknowledge the new leader's first entry.
+                // Even an up-to-date follower must acknowledge the new leader's first entry.
                 awaited: Some((raft.last_log_index, now)),
                 progressed_at: now,
             });
@@ -80,7 +81,7 @@ impl Liveness {
         }
     }
 
-    /// It does not answer.
+    /// Returns whether the follower has stopped acknowledging entries.
     pub(super) fn is_gone(&self, id: ReplicaId, now: u64) -> bool {
         let Some(follower) = self.followers.get(&id) else { return false };
         let silence_max = match follower.heard {
@@ -91,7 +92,7 @@ impl Liveness {
         follower.awaited.is_some() && now.saturating_sub(follower.progressed_at) > silence_max
     }
 
-    /// It answers, but is behind.
+    /// Returns whether the follower has been behind for too long, even if it is making progress.
     pub(super) fn is_lagging(&self, id: ReplicaId, now: u64) -> bool {
         let awaited = self.followers.get(&id).and_then(|follower| follower.awaited);
         awaited.is_some_and(|(_, since)| now.saturating_sub(since) > self.lagging_after_ms)
@@ -118,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_follower_is_gone_when_acknowledgements_are_overdue() {
-        let mut live = Liveness::new(600, 300, 3_000);
+        let mut live = FollowerLiveness::new(600, 300, 3_000);
         live.observe(&raft(10, 10), 0);
         live.observe(&raft(10, 10), 5_000);
         assert!(!live.is_gone(2, 5_000), "a quiet log says nothing");
@@ -131,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_follower_never_heard_by_a_new_leader_is_gone_sooner() {
-        let mut live = Liveness::new(600, 300, 3_000);
+        let mut live = FollowerLiveness::new(600, 300, 3_000);
         live.observe(&raft(10, 0), 0);
         assert!(!live.is_gone(2, 300));
         assert!(live.is_gone(2, 301));
@@ -139,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_former_leader_that_does_not_acknowledge_its_successor_is_gone_at_once() {
-        let mut live = Liveness::new(600, 300, 3_000);
+        let mut live = FollowerLiveness::new(600, 300, 3_000);
         live.led_before(2);
         live.observe(&raft(10, 0), 0);
         assert!(!live.is_gone(2, 100));
@@ -150,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_follower_that_catches_up_is_lagging_not_gone() {
-        let mut live = Liveness::new(600, 300, 3_000);
+        let mut live = FollowerLiveness::new(600, 300, 3_000);
         for step in 0..20 {
             live.observe(&raft(1_000, step * 10), step * 250);
             assert!(!live.is_gone(2, step * 250));

@@ -1,4 +1,4 @@
-use super::liveness::Liveness;
+use super::liveness::FollowerLiveness;
 use crate::link::config::LinksConfig;
 use crate::link::targets::is_removed;
 use mux_raft::consensus::RaftStatus;
@@ -13,82 +13,85 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Moves away from a replica that is gone are not rationed like others, but not unlimited either.
+/// Minimum time between two urgent moves of one link, such as away from a failed or draining owner. Other moves wait
+/// for the longer `move_interval`.
 const GONE_MOVE_INTERVAL_MS: u64 = 1_000;
 
-/// A payer whom one front node refused, because its stream was just moved, tries the next one at once.
+/// Minimum time between the handovers of two links. A payer that one front node refused during its handover immediately
+/// tries the next node, which must not be moving too.
 const BETWEEN_HAND_OVERS_MS: u64 = 250;
 
-/// How long a move may be on its way into the log before the next link follows: else both would get there together.
+/// Maximum time that the next handover waits for an uncommitted move. Without the wait, both could commit together.
 const MOVING_MS: u64 = 3_000;
 
-/// How long standbys have to claim the links of an owner that is gone.
+/// Time that standbys have to claim the links of a crashed owner before the leader moves them.
 const CLAIM_TIME_MS: u64 = 300;
 
-/// Whoever has reported into the log for so long lives: acknowledgements wait for his disk, and payments do not. Reports come
-/// every second.
+/// An owner whose last link report is more recent than this counts as alive: a slow disk delays its acknowledgements,
+/// but not its payments. Owners report every second.
 const REPORTED_MS: u64 = 1_500;
 
-/// A front node that the log refuses is not proposed all the time.
+/// Minimum time between attempts to register front nodes, which limits the retries if the state machine rejects one.
 const REGISTER_INTERVAL_MS: u64 = 1_000;
 
-/// The next link of a replica that ends is given away when the former one is up elsewhere, or after this time: payers whom one
-/// front node refuses meanwhile must find another that does not.
+/// Maximum time that a draining replica's next handover waits for the previous link to come up on its new owner.
+/// Handovers are sequential so that a payer that one front node refuses can use another.
 const HAND_OVER_MS: u64 = 500;
 
-/// Decides who holds which link. Pure; milliseconds of a monotonic clock.
+/// Decides which replica owns each link. Pure; times are milliseconds of a monotonic clock.
 #[derive(Debug)]
 pub(super) struct Planner {
     config: Arc<LinksConfig>,
-    live: Liveness,
-    /// Whose connections have broken: standbys see it, too.
+    live: FollowerLiveness,
+    /// Replicas whose connections have closed. Standbys detect this too.
     ended: BTreeSet<ReplicaId>,
-    links: BTreeMap<NodePubkey, Memory>,
+    links: BTreeMap<NodePubkey, LinkHistory>,
     zones: BTreeMap<NodePubkey, String>,
-    /// Replicas that have another one's place in the configuration.
+    /// Maps each replacement replica to the replica whose member slot, and thus configured zone, it took over.
     seats: BTreeMap<ReplicaId, ReplicaId>,
     unbalanced_since: Option<u64>,
     registered_at: Option<u64>,
 }
 
-/// What is remembered of a link, by this leader.
+/// The current leader's observations of one link.
 #[derive(Debug, Default)]
-struct Memory {
+struct LinkHistory {
     moved_at: Option<u64>,
     assigned: Option<ReplicaId>,
-    /// When it was seen to have another owner, whoever gave it to him.
+    /// Time at which an owner change was last observed, whichever replica proposed it.
     changed_at: Option<u64>,
     down_since: Option<u64>,
-    /// Since when its owner does not answer.
+    /// Time since which the owner has been unresponsive.
     gone_since: Option<u64>,
-    /// The last report seen, and when it was first seen.
+    /// Log time of the latest link report, and the local time at which it was first observed.
     heard: Option<(LogTimeMs, u64)>,
-    /// When its owner was last seen to report.
+    /// Time at which a new report from the current owner was last observed.
     reported_at: Option<u64>,
-    /// Owners that could not bring it up.
+    /// Former owners that failed to bring the link up.
     tried: BTreeSet<ReplicaId>,
-    /// It was last taken from an owner that had it, for another reason than a failure.
+    /// Whether the last move was for a drain or for balancing, rather than because of a failure.
     by_choice: bool,
 }
 
-/// Why a link has to move.
+/// The reason to move a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reason {
+enum MoveReason {
     Unassigned,
     OwnerGone,
-    /// It does not answer when it is asked: nobody else will notice, and nothing waits for its disk.
+    /// The owner does not respond to direct requests, which do not wait for its disk. No standby detects this.
     OwnerSilent,
     Draining,
     Down,
     Silent,
 }
 
-/// It gives its links away: it said so to the leader, or is the leader itself (`draining`).
+/// Returns whether the replica is draining. `draining` is the leader's own flag; followers announce theirs to the
+/// leader.
 fn leaves(raft: &RaftStatus, draining: bool, id: ReplicaId) -> bool {
     raft.leaving.contains(&id) || (draining && id == raft.id)
 }
 
-/// How many links a replica has.
+/// Counts the links that a replica owns.
 fn links_of(owners: &BTreeMap<NodePubkey, Option<ReplicaId>>, id: ReplicaId) -> usize {
     if planted(Mutant::LinksPileUp) {
         return 0;
@@ -96,7 +99,7 @@ fn links_of(owners: &BTreeMap<NodePubkey, Option<ReplicaId>>, id: ReplicaId) -> 
     owners.values().filter(|owner| **owner == Some(id)).count()
 }
 
-/// Whether a replica could take a front node's stream, by its own word.
+/// Returns whether a replica reports that it can reach a front node, or `None` if that is unknown.
 fn reaches(raft: &RaftStatus, id: ReplicaId, node: &NodePubkey) -> Option<bool> {
     raft.members.get(&id)?.reaches(node)
 }
@@ -108,8 +111,11 @@ fn ms(duration: Duration) -> u64 {
 impl Planner {
     pub(super) fn new(config: Arc<LinksConfig>) -> Self {
         let assign = &config.assign;
-        let live =
-            Liveness::new(ms(assign.gone_after), ms(assign.never_heard_after), ms(assign.silent_after));
+        let live = FollowerLiveness::new(
+            ms(assign.gone_after),
+            ms(assign.never_heard_after),
+            ms(assign.silent_after),
+        );
         Self {
             live,
             ended: BTreeSet::new(),
@@ -122,7 +128,7 @@ impl Planner {
         }
     }
 
-    /// This replica does not lead: nothing it knew is worth anything.
+    /// Discards the observations, which become stale when this replica is not the leader.
     pub(super) fn reset(&mut self) {
         self.live.reset();
         self.links.clear();
@@ -130,18 +136,18 @@ impl Planner {
         self.registered_at = None;
     }
 
-    /// Who leads instead.
+    /// Records that another replica is the leader.
     pub(super) fn led_by(&mut self, leader: ReplicaId) {
         self.live.led_before(leader);
     }
 
-    /// `ended`: see [`Consensus::gone`](mux_raft::consensus::Consensus::gone).
+    /// Updates follower liveness. `ended` is the value of [`Consensus::gone`](mux_raft::consensus::Consensus::gone).
     pub(super) fn observe(&mut self, raft: &RaftStatus, ended: BTreeSet<ReplicaId>, now: u64) {
         self.ended = ended;
         self.live.observe(raft, now);
     }
 
-    /// What to propose.
+    /// Returns the commands that the leader should propose now.
     pub(super) fn plan(
         &mut self,
         state: &State,
@@ -166,28 +172,28 @@ impl Planner {
                 continue;
             }
             let Some(target) = self.choose(front, raft, &owners, draining, now) else { continue };
-            if front.assigned == Some(target) || (reason == Reason::Draining && hands_over) {
+            if front.assigned == Some(target) || (reason == MoveReason::Draining && hands_over) {
                 continue;
             }
             tracing::info!(front_node = %front.node.short(), owner = ?front.assigned, ?reason, "the link needs another owner");
-            hands_over |= reason == Reason::Draining && !planted(Mutant::GivesAllAtOnce);
+            hands_over |= reason == MoveReason::Draining && !planted(Mutant::GivesAllAtOnce);
             owners.insert(front.node, Some(target));
             commands.push(self.assign(front.node, target, now));
-            self.links.entry(front.node).or_default().by_choice = reason == Reason::Draining;
+            self.links.entry(front.node).or_default().by_choice = reason == MoveReason::Draining;
         }
         commands.extend(self.balance(state, raft, &owners, draining, now));
         commands
     }
 
-    /// Front nodes of the configuration that the log does not know, or knows with another alias or policy.
-    /// A former policy stays good for the invoices that announced it.
+    /// Returns commands that register the configured front nodes that are missing from the Raft log or have a different
+    /// alias or policy there. A previous policy stays valid for the invoices that announced it.
     fn register(&mut self, state: &State, now: u64) -> Vec<Command> {
         if self.registered_at.is_some_and(|at| now.saturating_sub(at) < REGISTER_INTERVAL_MS) {
             return Vec::new();
         }
         let differs = |front: &&FrontNodeConfig| match state.front_node(&front.node) {
             Some(known) => known.policy != front.policy || known.alias != front.alias,
-            // An operator's word on the running cluster counts more than a file.
+            // A removal by an operator takes precedence over the configuration file.
             None => !is_removed(state, &front.node),
         };
         let put = |front: &FrontNodeConfig| Command::PutFrontNode {
@@ -202,22 +208,24 @@ impl Planner {
         commands
     }
 
-    /// Standbys see the end of an owner's process before the leader misses its acknowledgements, and one of them has its
-    /// streams by now. The leader moves what none has claimed, unless its owner still reports: then only his disk is slow.
-    fn is_just_gone(&mut self, node: NodePubkey, reason: Reason, now: u64) -> bool {
-        // Nobody claims the links of one whose connections stand.
+    /// Returns whether the leader should wait before it moves the link of an owner that appears to be down.
+    ///
+    /// Standbys detect a crash before the leader misses acknowledgements, so one of them probably holds the stream and
+    /// is about to claim the link. An owner that still reports is not down: only its disk is slow.
+    fn is_just_gone(&mut self, node: NodePubkey, reason: MoveReason, now: u64) -> bool {
+        // Standbys do not claim the links of an owner whose connections are still open.
         let claim_time = |owner| if self.ended.contains(&owner) { CLAIM_TIME_MS } else { 0 };
         let claim_time_ms =
             self.links.get(&node).and_then(|link| link.assigned).map_or(CLAIM_TIME_MS, claim_time);
         let memory = self.links.entry(node).or_default();
         let since = |at: u64| now.saturating_sub(at);
-        reason == Reason::OwnerGone
+        reason == MoveReason::OwnerGone
             && (since(*memory.gone_since.get_or_insert(now)) < claim_time_ms
                 || memory.reported_at.is_some_and(|at| since(at) < REPORTED_MS))
     }
 
-    /// Whether a link was moved a moment ago, or is not up yet since then. A slow log may take long to move it, and its owner may
-    /// have been faster than this leader.
+    /// Returns whether a recent move is still in progress, or finished only a moment ago. This includes moves that a
+    /// slow Raft log has not committed yet, and moves that the owner proposed itself.
     fn is_handing_over(&self, now: u64) -> bool {
         self.links.values().any(|link| {
             let wait = match link.down_since {
@@ -257,45 +265,53 @@ impl Planner {
         }
     }
 
-    fn reason(&self, front: &FrontNode, raft: &RaftStatus, draining: bool, now: u64) -> Option<Reason> {
-        let Some(owner) = front.assigned else { return Some(Reason::Unassigned) };
+    fn reason(&self, front: &FrontNode, raft: &RaftStatus, draining: bool, now: u64) -> Option<MoveReason> {
+        let Some(owner) = front.assigned else { return Some(MoveReason::Unassigned) };
         if raft.silent.contains(&owner) {
-            return Some(Reason::OwnerSilent);
+            return Some(MoveReason::OwnerSilent);
         }
         let is_voter = raft.members.get(&owner).is_some_and(|member| member.voter);
         if !is_voter || self.live.is_gone(owner, now) || self.live.is_lagging(owner, now) {
-            return Some(Reason::OwnerGone);
+            return Some(MoveReason::OwnerGone);
         }
         if leaves(raft, draining, owner) {
-            return Some(Reason::Draining);
+            return Some(MoveReason::Draining);
         }
         let memory = self.links.get(&front.node)?;
         let since = |at: u64| now.saturating_sub(at);
         if memory.down_since.is_some_and(|at| since(at) > ms(self.config.assign.down_after)) {
-            return Some(Reason::Down);
+            return Some(MoveReason::Down);
         }
         let silent = memory.heard.is_some_and(|(_, at)| since(at) > ms(self.config.assign.silent_after));
-        silent.then_some(Reason::Silent)
+        silent.then_some(MoveReason::Silent)
     }
 
-    /// The first move is immediate; further ones are rationed, so that a node that nobody reaches is not
-    /// handed round. One that was made by choice and failed is no such sign.
-    fn may_move(&self, node: NodePubkey, reason: Reason, now: u64) -> bool {
+    /// Rate-limits the moves of one link, so that the link of an unreachable node does not cycle through the replicas.
+    /// The first move is immediate. If a link stays down after a voluntary move, the shorter limit applies.
+    fn may_move(&self, node: NodePubkey, reason: MoveReason, now: u64) -> bool {
         let Some(memory) = self.links.get(&node) else { return true };
         let Some(moved_at) = memory.moved_at else { return true };
         let interval = match reason {
-            Reason::Unassigned | Reason::OwnerGone | Reason::OwnerSilent | Reason::Draining => {
-                GONE_MOVE_INTERVAL_MS
-            }
-            Reason::Down if memory.by_choice => GONE_MOVE_INTERVAL_MS,
-            Reason::Down | Reason::Silent => ms(self.config.assign.move_interval),
+            MoveReason::Unassigned
+            | MoveReason::OwnerGone
+            | MoveReason::OwnerSilent
+            | MoveReason::Draining => GONE_MOVE_INTERVAL_MS,
+            MoveReason::Down if memory.by_choice => GONE_MOVE_INTERVAL_MS,
+            MoveReason::Down | MoveReason::Silent => ms(self.config.assign.move_interval),
         };
         now.saturating_sub(moved_at) >= interval
     }
 
-    /// The healthy voter with the fewest links; of those, one in the node's zone; of those, the one next
-    /// to the former owner. Those that could not bring the link up come last, and before them those that say that they do not
-    /// reach the node: no owner gives a stream to them while it lives. (At first nobody is connected yet.)
+    /// Chooses a new owner among the healthy voters. In order of priority, it prefers a replica that:
+    ///
+    /// 1. has not already failed to bring the link up;
+    /// 2. does not report the node as unreachable (ignored for the first assignment, when no replica has connected
+    ///    yet);
+    /// 3. has the fewest links;
+    /// 4. is in the node's zone;
+    /// 5. has the next id after the former owner.
+    ///
+    /// A live, draining owner never loses its link to a replica that reports the node as unreachable.
     fn choose(
         &self,
         front: &FrontNode,
@@ -331,7 +347,7 @@ impl Planner {
             .filter(move |id| !self.live.is_gone(*id, now) && !self.live.is_lagging(*id, now))
     }
 
-    /// Where front nodes run, by this replica's configuration or else by the log.
+    /// Updates the zones of the front nodes. This replica's configuration takes precedence over the Raft log.
     fn learn_zones(&mut self, state: &State) {
         let logged = state.front_nodes().filter_map(|front| {
             let access = state.front_node_access(&front.node)?;
@@ -354,8 +370,8 @@ impl Planner {
         Command::AssignLink { node, replica: Some(target) }
     }
 
-    /// One link from a replica with many to one with few, once the difference has been more than one for long enough: moves
-    /// cost reconnects. Only to a replica that says that it reaches the node.
+    /// Moves one link from a replica with many links to one with few that reports that it can reach the node. Each move
+    /// costs a reconnect, so the link counts must have differed by more than one for `balance_after`.
     fn balance(
         &mut self,
         state: &State,
@@ -381,13 +397,13 @@ impl Planner {
         if now.saturating_sub(since) < ms(self.config.assign.balance_after) {
             return None;
         }
-        let may_move = moves.into_iter().filter(|(_, node, ..)| self.may_move(*node, Reason::Down, now));
+        let may_move = moves.into_iter().filter(|(_, node, ..)| self.may_move(*node, MoveReason::Down, now));
         let (_, node, _, target) = may_move.min_by_key(|(more, node, owner, id)| {
             (Reverse(*more), self.same_zone(*node, *owner), !self.same_zone(*node, *id))
         })?;
         self.unbalanced_since = None;
         let command = self.assign(node, target, now);
-        // It was no failure of the former owner.
+        // The former owner did not fail, so it stays eligible.
         let memory = self.links.entry(node).or_default();
         memory.tried.clear();
         memory.by_choice = true;

@@ -1,4 +1,5 @@
-//! How long nobody has held a front node's stream, by the log. LND fails every new HTLC meanwhile.
+//! Measures how long a front node's stream has had no holder, according to the Raft log. LND fails every new HTLC
+//! during that time.
 
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, SESSION_FRESH_MS};
@@ -6,23 +7,24 @@ use mux_raft::types::NodePubkey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A take-over takes milliseconds, a restart of LND often minutes: this long, somebody should look.
+/// Time without a stream after which the alarm is raised. A takeover needs milliseconds, but an LND restart often needs
+/// minutes.
 const ALARM_AFTER: Duration = Duration::from_secs(10);
 
-/// The leader's memory of it. Pure; time is since any moment.
+/// The leader's record of the streams that no replica holds. Pure; times are relative to an arbitrary start.
 #[derive(Debug, Default)]
-pub(super) struct Vacancies {
+pub(super) struct VacancyTracker {
     since: BTreeMap<NodePubkey, Duration>,
     told: BTreeSet<NodePubkey>,
 }
 
-/// A front node's stream.
+/// The vacancy status of one front node's stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Vacancy {
+pub(super) struct StreamVacancy {
     pub(super) alias: String,
-    /// For how long nobody holds it; zero: somebody does.
+    /// Time for which no replica has held the stream. Zero if the stream is held.
     pub(super) lasts: Duration,
-    /// It lasts too long, for the first time.
+    /// Whether to raise the alarm now. This is true once per vacancy.
     pub(super) is_alarming: bool,
 }
 
@@ -31,9 +33,9 @@ fn is_held(front: &FrontNode, state: &State) -> bool {
     front.session.as_ref().is_some_and(|session| heard(session.heard_at_ms))
 }
 
-impl Vacancies {
-    /// Looks at every front node.
-    pub(super) fn look(&mut self, state: &State, now: Duration) -> Vec<Vacancy> {
+impl VacancyTracker {
+    /// Updates and returns the status of every front node.
+    pub(super) fn look(&mut self, state: &State, now: Duration) -> Vec<StreamVacancy> {
         let known: BTreeSet<NodePubkey> = state.front_nodes().map(|front| front.node).collect();
         self.since.retain(|node, _| known.contains(node));
         let mut all = Vec::with_capacity(known.len());
@@ -47,12 +49,12 @@ impl Vacancies {
             let since = self.since.get(&front.node);
             let lasts = since.map_or(Duration::ZERO, |since| now.saturating_sub(*since));
             let is_alarming = lasts >= ALARM_AFTER && self.told.insert(front.node);
-            all.push(Vacancy { alias: front.alias.clone(), lasts, is_alarming });
+            all.push(StreamVacancy { alias: front.alias.clone(), lasts, is_alarming });
         }
         all
     }
 
-    /// This replica does not lead: it does not judge.
+    /// Discards all records when this replica is not the leader.
     pub(super) fn forget(&mut self) {
         *self = Self::default();
     }
@@ -73,7 +75,7 @@ mod tests {
         let policy = FrontNodePolicy { scid: 2, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
         log.commit(Command::PutFrontNode { node, alias: "n".into(), policy }, None);
         log.commit(Command::AssignLink { node, replica: Some(1) }, None);
-        let mut vacancies = Vacancies::default();
+        let mut vacancies = VacancyTracker::default();
         let mut alarms = |log: &LocalConsensus, seconds: u64| {
             let now = Duration::from_secs(seconds);
             let all = log.state().read(|state| vacancies.look(state, now));

@@ -1,42 +1,42 @@
-//! How HTLCs ended, from LND's events and look-ups into the log.
+//! Proposes the final resolutions of HTLCs, from LND's events and lookups, to the Raft log.
 
-use super::{HtlcId, LinkCore, MonoMs, Pending, RETRY_MS};
+use super::{HtlcId, LinkCore, MonoMs, PendingProposal, RETRY_MS};
 use mux_raft::machine::command::{FINALS_PER_ENTRY_MAX, FinalOutcome, HtlcFinal};
 use mux_raft::machine::model::{FinalState, Htlc};
 use mux_raft::machine::{Command, Reply, State};
 use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A key that the log does not know yet is told again after this long.
+/// Delay before proposing a resolution again whose circuit key the state does not contain yet.
 const UNKNOWN_RETRY_MS: MonoMs = 250;
 
-/// And given up after this many times: the look-up loop, which starts from the log, finds it if it ever
-/// gets known.
+/// Maximum number of attempts for an unknown circuit key. If the key is recorded later, the periodic lookup of
+/// unresolved HTLCs finds its resolution.
 const UNKNOWN_TRIES_MAX: u32 = 2_400;
 
-/// An offer of unknown outcome can get into the log after the HTLC ended. Its end is told again after this
-/// long, so that no ghost of it is counted.
+/// Delay before repeating the resolution of an HTLC whose offer had an unknown outcome. That offer can commit after the
+/// resolution, and the resolved HTLC must not count towards its set.
 const REPEAT_AFTER_MS: MonoMs = 5_000;
 
-/// Ends that the log has to be told.
+/// The final resolutions that still have to be proposed.
 #[derive(Debug, Default)]
-pub(super) struct Finals {
-    due: BTreeMap<HtlcId, Due>,
-    /// Offers of these may land late.
+pub(super) struct ResolutionQueue {
+    due: BTreeMap<HtlcId, QueuedResolution>,
+    /// HTLCs with an offer of unknown outcome, which may still commit.
     late: BTreeSet<HtlcId>,
 }
 
 #[derive(Debug)]
-struct Due {
+struct QueuedResolution {
     outcome: FinalOutcome,
     not_before: MonoMs,
     tries: u32,
-    /// Told once, being repeated.
+    /// Whether the resolution has been committed once and is only being repeated.
     repeat: bool,
     in_flight: bool,
 }
 
-/// A later word never replaces a more definite one.
+/// Ranks outcomes by certainty. A queued outcome is only replaced by a more certain one.
 fn rank(outcome: FinalOutcome) -> u8 {
     match outcome {
         FinalOutcome::FailedByLnd => 0,
@@ -45,9 +45,9 @@ fn rank(outcome: FinalOutcome) -> u8 {
     }
 }
 
-impl Finals {
+impl ResolutionQueue {
     fn add(&mut self, htlc: HtlcId, outcome: FinalOutcome) {
-        let due = Due { outcome, not_before: 0, tries: 0, repeat: false, in_flight: false };
+        let due = QueuedResolution { outcome, not_before: 0, tries: 0, repeat: false, in_flight: false };
         match self.due.get_mut(&htlc) {
             Some(known) if rank(known.outcome) >= rank(outcome) => {}
             Some(known) => *known = due,
@@ -57,12 +57,12 @@ impl Finals {
         }
     }
 
-    /// Offers of these have an unknown outcome.
+    /// Records that the offer of these HTLCs has an unknown outcome.
     pub(super) fn may_be_offered_late(&mut self, htlcs: &[HtlcId]) {
         self.late.extend(htlcs);
     }
 
-    /// A new session makes late offers of the former one stale.
+    /// Stops tracking late offers, because the next session makes them stale.
     pub(super) fn stream_ended(&mut self) {
         self.late.clear();
     }
@@ -100,11 +100,11 @@ impl Finals {
 }
 
 impl LinkCore {
-    /// LND's event stream says something.
+    /// Handles an event from LND's HTLC event stream.
     pub(crate) fn htlc_event(&mut self, event: &HtlcEvent, state: &State, now: MonoMs) {
         let htlc = event.id;
         let ends = matches!(event.kind, HtlcEventKind::Final { .. } | HtlcEventKind::ForwardFailed);
-        let was_in_doubt = ends && self.is_in_doubt(htlc);
+        let was_unverified = ends && self.is_unverified(htlc);
         match event.kind {
             // This may be the peer's timeout spend. `lnd_calls::claims` verifies it and reports the result.
             HtlcEventKind::Final { settled: true, offchain: false } => self.forget(htlc),
@@ -115,25 +115,26 @@ impl LinkCore {
             HtlcEventKind::ForwardFailed => self.failed_by_lnd(htlc, state, now),
             HtlcEventKind::Other => {}
         }
-        if was_in_doubt {
-            // Whoever it was for, and whether or not the log knows it: it is not there, and an answer would end the stream.
+        if was_unverified {
+            // The HTLC is no longer pending, whether it is ours or a forward and whether or not it is in the Raft log.
+            // A response would make LND end the stream.
             self.forget(htlc);
         }
     }
 
-    /// The end of an HTLC is known, from an event or a look-up. Events of foreign HTLCs come here, too.
+    /// Handles a final resolution from an event or a lookup. Resolutions of forwards also arrive here, and are ignored.
     pub(crate) fn final_known(&mut self, htlc: HtlcId, outcome: FinalOutcome, state: &State, now: MonoMs) {
         if !self.is_news(htlc, outcome, state) {
             return;
         }
-        // LND dealt with it: an answer would end the stream.
+        // LND has resolved the HTLC, so a response would end the stream.
         self.forget(htlc);
         self.finals.add(htlc, outcome);
         self.pump(state, now);
     }
 
-    /// The same of one that LND offers all the same, and wants an answer to. `Unconfirmed` stands for an on-chain result that
-    /// `lnd_calls::claims` has yet to verify and report.
+    /// Queues the resolution of a stale HTLC that LND replayed and that still needs a response. `Unconfirmed` stands
+    /// for an on-chain result that `lnd_calls::claims` has yet to verify and report.
     pub(super) fn ended_before(&mut self, htlc: HtlcId, outcome: FinalOutcome, state: &State) {
         if outcome != FinalOutcome::Unconfirmed && self.is_news(htlc, outcome, state) {
             self.finals.add(htlc, outcome);
@@ -151,7 +152,8 @@ impl LinkCore {
         }
     }
 
-    /// LND failed it, by our answer or by itself. Only the latter is news.
+    /// Handles LND's report that it failed an HTLC. The failure is proposed only if LND failed it on its own, not on
+    /// our response.
     fn failed_by_lnd(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
         let known = state.htlc(&self.key(htlc));
         let on_chain = self
@@ -169,7 +171,8 @@ impl LinkCore {
         }
     }
 
-    /// Proposed from this stream, whether or not it is applied yet.
+    /// Returns whether the HTLC is being offered or was offered from this stream, even if that entry is not applied
+    /// yet.
     fn is_ours(&self, htlc: HtlcId) -> bool {
         self.is_being_offered(htlc)
             || self
@@ -179,8 +182,8 @@ impl LinkCore {
                 .is_some_and(|offer| offer.proposed)
     }
 
-    /// Ends of undecided HTLCs that the log has yet to hear of.
-    pub(super) fn has_untold_ends(&self, state: &State) -> bool {
+    /// Returns whether an undecided HTLC has a resolution that is not in the Raft log yet.
+    pub(super) fn has_unrecorded_resolutions(&self, state: &State) -> bool {
         let undecided = |htlc: &HtlcId| {
             state.htlc(&self.key(*htlc)).is_some_and(|known| known.verdict.is_none() && !known.gone)
         };
@@ -188,11 +191,12 @@ impl LinkCore {
     }
 
     pub(super) fn pump_finals(&mut self, now: MonoMs) {
-        let under_way = self.proposals.values().any(|pending| matches!(pending, Pending::Finals { .. }));
+        let under_way =
+            self.proposals.values().any(|pending| matches!(pending, PendingProposal::Finals { .. }));
         if under_way || !self.quorum || self.finals.due.is_empty() {
             return;
         }
-        // An end must not overtake the offer that it ends.
+        // A resolution must not reach the Raft log before the offer of the same HTLC.
         let due: Vec<HtlcId> = self
             .finals
             .due
@@ -211,7 +215,7 @@ impl LinkCore {
         }
         if !finals.is_empty() {
             let command = Command::HtlcFinals { node: self.config.node, finals };
-            self.propose(Pending::Finals { htlcs: due }, command);
+            self.propose(PendingProposal::Finals { htlcs: due }, command);
         }
     }
 }

@@ -1,9 +1,9 @@
-//! HTLCs from LND's offer to our answer.
+//! Processes intercepted HTLCs, from LND's delivery to the response.
 
 use super::session::is_channel_known;
-use super::stream::{Offered, Stage};
-use super::vetting::Burial;
-use super::{Action, Answer, HtlcId, LinkCore, MonoMs, Output, Pending, REJECTED_RETRY_MS};
+use super::stream::{OfferStage, OutstandingHtlc};
+use super::verification::StaleHtlcAction;
+use super::{Action, Answer, HtlcId, LinkCore, MonoMs, Output, PendingProposal, REJECTED_RETRY_MS};
 use crate::link::spans;
 use mux_raft::machine::archive::ArchivedInvoice;
 use mux_raft::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
@@ -16,41 +16,41 @@ use muxd_lightning::htlc::HtlcRequest;
 use muxd_lightning::screen::{ScreenContext, Screened, is_on_chain};
 use std::sync::Arc;
 
-/// Batches of offers under way at the same time. They are idempotent and independent of each other; what
-/// has an order (session before offers, offers before finals) waits for each other explicitly.
+/// Maximum number of offer batches in flight. Batches are idempotent and independent of each other. Where order matters
+/// (session before offers, offers before resolutions), the later proposal waits explicitly.
 const OFFER_BATCHES_MAX: usize = 4;
 
-/// Between two looks at an HTLC that the log has forgotten.
+/// Interval between archive lookups for an HTLC that is no longer in the in-memory state.
 const LOOK_AGAIN_MS: MonoMs = 1_000;
 
-/// How long after its offer an HTLC that is refused for a trouble of ours is answered, at the soonest.
+/// Minimum time between the delivery of an HTLC and its failure for a temporary problem in the cluster.
 pub(super) const TEMPORARY_AFTER_MS: MonoMs = 5_000;
 
-/// An HTLC of ours that could not be offered to the log for this long is given back, so that its payer tries another way: LND
-/// may need minutes to say whether it is there.
+/// Time after which one of our HTLCs is failed back if it could not be offered, so that the payer can try another
+/// route. LND may need minutes to confirm that an HTLC is pending.
 const UNOFFERED_MAX_MS: MonoMs = 60_000;
 
-/// So long after a restoration nothing is given back like that: the lost cluster may have decided it. What it knew has expired
-/// then.
+/// Time after the end of a restore during which `UNOFFERED_MAX_MS` does not apply, because the lost cluster may have
+/// decided the HTLC. All HTLCs that the lost cluster knew have expired by then.
 const LOST_HTLCS_LAST_MS: LogTimeMs = 15 * 24 * 3_600_000;
 
-/// What is known of an HTLC that had to be looked at.
+/// The result of the archive lookup and stateless validation of an HTLC.
 #[derive(Debug)]
-pub(crate) enum Checked {
-    /// It paid an invoice that is finished: its recorded verdict stands.
+pub(crate) enum ScreenResult {
+    /// The HTLC paid a finished invoice, so its recorded decision applies.
     Archived(Box<ArchivedInvoice>),
-    /// The log does not know it.
+    /// The HTLC is not in the archive, and was validated with this result.
     Screened(Screened),
 }
 
-/// Offers under way at the same time.
+/// Maximum number of offers in flight.
 pub(super) const OFFERS_UNDER_WAY_MAX: usize = OFFER_BATCHES_MAX * OFFERS_PER_ENTRY_MAX;
 
 impl LinkCore {
-    /// LND offers an HTLC, for the first time or again.
+    /// Handles an HTLC that LND delivers or replays.
     pub(crate) fn intercepted(&mut self, request: Arc<HtlcRequest>, state: &State, now: MonoMs) {
         let Some(htlc) = request.id else {
-            tracing::error!(front_node = %self.config.node.short(), "LND offered an HTLC without a key");
+            tracing::error!(front_node = %self.config.node.short(), "ignoring an intercepted HTLC that has no circuit key");
             return;
         };
         let on_chain = is_on_chain(request.auto_fail_height, request.incoming_expiry);
@@ -59,8 +59,9 @@ impl LinkCore {
         let is_first = !on_chain && self.stream.as_mut().is_some_and(|stream| stream.numbers.is_first(htlc));
         let is_new = self.is_new(htlc, is_first);
         if on_chain && let Some(stream) = &mut self.stream {
-            // Its resolver has looked at the chain: whatever was asked before is answered.
-            stream.doubts.remove(&htlc);
+            // LND's on-chain resolver delivered the HTLC, which proves that it exists. It needs no further
+            // verification.
+            stream.unverified.remove(&htlc);
         }
         let Some(hash) = hash.filter(|_| ours) else {
             let known = self.stream.as_ref().is_some_and(|stream| stream.up.is_some());
@@ -68,26 +69,31 @@ impl LinkCore {
                 return;
             }
             if on_chain {
-                // RESUME would end the stream; LND does without an answer.
+                // A RESUME would end the stream, and LND needs no response to an on-chain HTLC.
             } else if is_new || self.stream.is_none() {
                 self.resume(htlc, is_first, request, state);
             } else {
-                self.doubt(htlc, (hash.unwrap_or(PaymentHash([0; 32])), is_first), Some(request), now);
-                self.pump_vetting(now);
+                self.mark_unverified(
+                    htlc,
+                    (hash.unwrap_or(PaymentHash([0; 32])), is_first),
+                    Some(request),
+                    now,
+                );
+                self.pump_verification(now);
             }
             return;
         };
         let circuit = self.key(htlc);
         let Some(stream) = &mut self.stream else { return };
         let proposed = stream.offers.get(&htlc).is_some_and(|before| before.proposed);
-        let offer = Offered {
+        let offer = OutstandingHtlc {
             request,
             hash,
             on_chain,
             is_first,
             is_gone: false,
             since: now,
-            stage: Stage::Waiting,
+            stage: OfferStage::Waiting,
             proposed,
             proposal: None,
             retry_at: 0,
@@ -95,7 +101,7 @@ impl LinkCore {
         };
         stream.offers.insert(htlc, offer);
         if !is_new && !on_chain {
-            self.doubt(htlc, (hash, is_first), None, now);
+            self.mark_unverified(htlc, (hash, is_first), None, now);
         }
         self.advance(htlc, state, now);
         self.pump(state, now);
@@ -108,7 +114,7 @@ impl LinkCore {
         }
     }
 
-    /// Compares one outstanding HTLC with the state and does what can be done about it.
+    /// Compares one outstanding HTLC with the applied state, and takes the next step that is possible.
     pub(super) fn advance(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
         let key = self.key(htlc);
         let Some(offer) = self.stream.as_ref().and_then(|stream| stream.offers.get(&htlc)) else { return };
@@ -116,7 +122,7 @@ impl LinkCore {
             Some(known) if known.hash != offer.hash => {
                 tracing::error!(
                     circuit_key = %key, payment_hash = %offer.hash, known_payment_hash = %known.hash,
-                    "another hash under a known key"
+                    "ignoring an HTLC whose circuit key is recorded with a different payment hash"
                 );
                 self.forget(htlc);
             }
@@ -140,7 +146,7 @@ impl LinkCore {
     }
 
     fn advance_known(&mut self, htlc: HtlcId, known: &Htlc, state: &State, now: MonoMs) {
-        if known.final_state.is_final() && self.is_in_doubt(htlc) {
+        if known.final_state.is_final() && self.is_unverified(htlc) {
             return;
         }
         let Some(stream) = &mut self.stream else { return };
@@ -149,20 +155,21 @@ impl LinkCore {
         match verdict {
             Some(Verdict::Settle) if stream.barrier_passed || stream.degraded => {
                 let Some(invoice) = state.invoice(&known.hash) else {
-                    if std::mem::replace(&mut offer.stage, Stage::Held) != Stage::Held {
+                    if std::mem::replace(&mut offer.stage, OfferStage::Held) != OfferStage::Held {
                         tracing::error!(
                             circuit_key = %known.key, payment_hash = %known.hash,
-                            "no invoice for a decided HTLC"
+                            "cannot settle a decided HTLC: its invoice is missing from the state"
                         );
                     }
                     return;
                 };
                 if invoice.terms.kind == InvoiceKind::Hold && invoice.preimage.is_none() {
-                    // Decided by LND's word after a restoration: the application has to give it again.
-                    if std::mem::replace(&mut offer.stage, Stage::Held) != Stage::Held {
+                    // After a restore, the decision was taken from LND's records. The application must supply the
+                    // preimage again.
+                    if std::mem::replace(&mut offer.stage, OfferStage::Held) != OfferStage::Held {
                         tracing::error!(
                             circuit_key = %known.key, payment_hash = %known.hash,
-                            "CRITICAL: a decided hold invoice without its preimage; settle it again with its preimage"
+                            "CRITICAL: a decided hold invoice has no preimage; settle it again with its preimage"
                         );
                     }
                     return;
@@ -180,7 +187,7 @@ impl LinkCore {
                 }
             }
             Some(Verdict::Fail(reason)) if stream.barrier_passed && !offer.on_chain => {
-                // Payers try again at once, and would find the same trouble.
+                // Delay temporary failures, because payers retry immediately and would hit the same problem.
                 let waited_ms = now.saturating_sub(offer.since);
                 let may_wait = matches!(reason, FailReason::Temporary { .. })
                     && !offer.is_gone
@@ -190,14 +197,14 @@ impl LinkCore {
                 }
             }
             Some(Verdict::Settle | Verdict::Fail(_)) => {}
-            // The log is being told.
+            // The resolution of this stale HTLC is being proposed.
             None if offer.is_gone => {}
             None if stream.up.is_some() => {
-                let fresh = matches!(offer.stage, Stage::Waiting | Stage::Rejected { .. });
+                let fresh = matches!(offer.stage, OfferStage::Waiting | OfferStage::Rejected { .. });
                 if let Some(proposal) = recorded_offer(known, &offer.request, state).filter(|_| fresh) {
                     offer.proposal = Some(Box::new(proposal));
                     stream.enqueue(htlc);
-                } else if offer.stage == Stage::Waiting {
+                } else if offer.stage == OfferStage::Waiting {
                     self.screen(htlc, state, now);
                 }
             }
@@ -206,7 +213,7 @@ impl LinkCore {
     }
 
     fn advance_unknown(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
-        let (key, in_doubt) = (self.key(htlc), self.is_in_doubt(htlc));
+        let (key, in_doubt) = (self.key(htlc), self.is_unverified(htlc));
         let Some(stream) = &mut self.stream else { return };
         let up = stream.up.is_some_and(|up| state.applied().index >= up.index);
         let Some(offer) = stream.offers.get_mut(&htlc) else { return };
@@ -217,35 +224,36 @@ impl LinkCore {
         if !up && !planted(Mutant::ReplayUnbarred) {
             return;
         }
-        // Nobody can decide it: the log does not know it since the session is up, and takes offers of this session only.
+        // No replica can decide this HTLC: it has been absent from the state since the session started, and the state
+        // machine only accepts offers from this session.
         let may_fail = self.quorum && !offer.on_chain && !offer.proposed;
         let is_lost_log_over = state.restored().is_none_or(|restored| {
             restored.closed && state.time_ms() >= restored.closes_at_ms.saturating_add(LOST_HTLCS_LAST_MS)
         });
         let is_late = now.saturating_sub(offer.since) >= UNOFFERED_MAX_MS && is_lost_log_over;
         match &offer.stage {
-            Stage::Waiting => self.screen(htlc, state, now),
-            // It was known: if its invoice was finished, its verdict is in the archive.
-            Stage::Held if now >= offer.retry_at => {
+            OfferStage::Waiting => self.screen(htlc, state, now),
+            // The HTLC was in the state before. If its invoice has finished, the decision is in the archive.
+            OfferStage::Held if now >= offer.retry_at => {
                 offer.retry_at = now.saturating_add(LOOK_AGAIN_MS);
                 self.screen(htlc, state, now);
             }
-            Stage::Rejected { failure, cause } if may_fail && (!in_doubt || is_late) => {
+            OfferStage::Rejected { failure, cause } if may_fail && (!in_doubt || is_late) => {
                 let action = Action::Reject { failure: failure.clone(), cause: *cause };
                 self.answer(htlc, action, state, now);
             }
-            Stage::Queued if may_fail && is_late => {
+            OfferStage::Queued if may_fail && is_late => {
                 tracing::warn!(
                     circuit_key = %key, payment_hash = %offer.hash, in_doubt,
-                    "an HTLC could not be offered to the log for a minute: it is given back"
+                    "failing an HTLC back: could not propose it to the Raft log within 60 s"
                 );
                 self.answer(htlc, Action::Fail(FailReason::MppTimeout), state, now);
             }
-            Stage::Rejected { .. }
-            | Stage::Screening(_)
-            | Stage::Queued
-            | Stage::Proposed(_)
-            | Stage::Held => {}
+            OfferStage::Rejected { .. }
+            | OfferStage::Screening(_)
+            | OfferStage::Queued
+            | OfferStage::Proposed(_)
+            | OfferStage::Held => {}
         }
     }
 
@@ -257,48 +265,48 @@ impl LinkCore {
         let front = state.front_node(&self.config.node);
         let policy = front.and_then(|front| front.policy_of(offer.request.outgoing_requested_chan_id));
         let Some(policy) = policy else {
-            // In the range of virtual scids, but never announced by this cluster for this node.
+            // The scid is in the virtual range, but this cluster never announced it for this node.
             self.not_ours(htlc, state, now);
             return;
         };
-        // Without a height a refusal could not say which, and an HTLC of ours could not be judged.
+        // Validation needs the block height, and so does the failure message of a rejection.
         let height = state.height_for(&self.config.node);
         if height.is_none() && !offer.on_chain {
-            offer.stage = Stage::Waiting;
+            offer.stage = OfferStage::Waiting;
             return;
         }
         let context = ScreenContext { policy: *policy, height };
-        offer.stage = Stage::Screening(number);
+        offer.stage = OfferStage::Screening(number);
         let (request, span) = (Arc::clone(&offer.request), offer.span.clone());
         self.outputs.push_back(Output::Screen { number, htlc, request, context, span });
     }
 
-    /// The stateless checks of these are done. What was checked together is proposed together.
-    pub(crate) fn screened(&mut self, done: Vec<(u64, HtlcId, Checked)>, state: &State, now: MonoMs) {
+    /// Handles a batch of validation results. HTLCs that were validated together are proposed together.
+    pub(crate) fn screened(&mut self, done: Vec<(u64, HtlcId, ScreenResult)>, state: &State, now: MonoMs) {
         for (number, htlc, result) in done {
             self.judge(number, htlc, result, state, now);
         }
         self.pump(state, now);
     }
 
-    fn judge(&mut self, number: u64, htlc: HtlcId, result: Checked, state: &State, now: MonoMs) {
+    fn judge(&mut self, number: u64, htlc: HtlcId, result: ScreenResult, state: &State, now: MonoMs) {
         let Some(stream) = &mut self.stream else { return };
         let Some(offer) = stream.offers.get_mut(&htlc) else { return };
-        if offer.stage != Stage::Screening(number) {
+        if offer.stage != OfferStage::Screening(number) {
             return;
         }
-        if offer.is_gone && !matches!(result, Checked::Archived(_)) {
-            (offer.stage, offer.retry_at) = (Stage::Held, now.saturating_add(LOOK_AGAIN_MS));
-            return self.answer(htlc, Action::Bury, state, now);
+        if offer.is_gone && !matches!(result, ScreenResult::Archived(_)) {
+            (offer.stage, offer.retry_at) = (OfferStage::Held, now.saturating_add(LOOK_AGAIN_MS));
+            return self.answer(htlc, Action::FailStale, state, now);
         }
         let screened = match result {
-            Checked::Archived(archived) => return self.answer_archived(htlc, &archived, state, now),
-            Checked::Screened(screened) => screened,
+            ScreenResult::Archived(archived) => return self.answer_archived(htlc, &archived, state, now),
+            ScreenResult::Screened(screened) => screened,
         };
         match screened {
             Screened::Foreign | Screened::Silent => self.not_ours(htlc, state, now),
             Screened::Reject { failure, cause } => {
-                offer.stage = Stage::Rejected { failure, cause };
+                offer.stage = OfferStage::Rejected { failure, cause };
                 self.advance(htlc, state, now);
             }
             Screened::Offer(proposal) => {
@@ -308,23 +316,23 @@ impl LinkCore {
         }
     }
 
-    /// It paid an invoice that is finished: only LND's record of it can be behind.
+    /// Responds to an HTLC that paid a finished invoice. Only LND's record of the HTLC can be out of date.
     fn answer_archived(&mut self, htlc: HtlcId, archived: &ArchivedInvoice, state: &State, now: MonoMs) {
         let key = self.key(htlc);
         let known = archived.htlcs.iter().find(|known| known.key == key);
-        let in_doubt = self.is_in_doubt(htlc);
+        let in_doubt = self.is_unverified(htlc);
         let Some(stream) = &mut self.stream else { return };
         let Some(offer) = stream.offers.get_mut(&htlc) else { return };
         if in_doubt {
-            // It is looked at again when LND has said whether it is there.
-            (offer.stage, offer.retry_at) = (Stage::Held, now.saturating_add(LOOK_AGAIN_MS));
+            // Check again later, when LND has confirmed whether the HTLC is pending.
+            (offer.stage, offer.retry_at) = (OfferStage::Held, now.saturating_add(LOOK_AGAIN_MS));
             return;
         }
         let invoice = &archived.invoice;
         if invoice.hash != offer.hash {
             tracing::error!(
                 circuit_key = %key, payment_hash = %offer.hash, known_payment_hash = %invoice.hash,
-                "another hash under a known key"
+                "ignoring an HTLC whose circuit key is recorded with a different payment hash"
             );
             return self.forget(htlc);
         }
@@ -333,9 +341,9 @@ impl LinkCore {
                 let (secret, preimage) = (invoice.secret.clone(), invoice.preimage.clone());
                 self.answer(htlc, Action::Settle { hash: invoice.hash, secret, preimage }, state, now);
             }
-            // Only winning sets are archived; whatever else it were, nothing is safe to say.
+            // Only sets that were decided to settle are archived. For any other record, no response is safe.
             Some(Verdict::Fail(_)) | None => {
-                tracing::error!(circuit_key = %key, "an archived HTLC without a decision to settle");
+                tracing::error!(circuit_key = %key, "ignoring an HTLC that is archived without a decision to settle");
             }
         }
     }
@@ -346,45 +354,45 @@ impl LinkCore {
         let Some(offer) = stream.offers.get_mut(&htlc) else { return };
         let (request, is_first) = (Arc::clone(&offer.request), offer.is_first);
         if known || offer.proposed {
-            // The log has, or may get, an opinion on it: wait for that.
-            offer.stage = Stage::Held;
+            // The HTLC is in the Raft log or may still get there, so wait for its decision.
+            offer.stage = OfferStage::Held;
         } else if offer.on_chain {
-            // RESUME would end the stream.
+            // A RESUME would end the stream.
             self.forget(htlc);
-        } else if let Some(doubt) = stream.doubts.get_mut(&htlc) {
-            doubt.is_for_others(request);
+        } else if let Some(unverified) = stream.unverified.get_mut(&htlc) {
+            unverified.mark_as_forward(request);
             stream.offers.remove(&htlc);
         } else {
             self.answer(htlc, self.resume_action(htlc, is_first), state, now);
         }
     }
 
-    /// Answers, once. A ghost may have to wait for it.
+    /// Sends the only response to this delivery. For a stale HTLC, the response may be postponed or dropped.
     fn answer(&mut self, htlc: HtlcId, action: Action, state: &State, now: MonoMs) {
         let offer = self.stream.as_ref().and_then(|stream| stream.offers.get(&htlc));
-        let ghost = offer.filter(|offer| offer.is_gone);
-        match ghost.map(|offer| self.burial(htlc, &offer.request, state)) {
-            Some(Burial::Wait) => return,
-            Some(Burial::Forget) => return self.forget(htlc),
-            Some(Burial::Answer) | None => {}
+        let stale = offer.filter(|offer| offer.is_gone);
+        match stale.map(|offer| self.stale_action(htlc, &offer.request, state)) {
+            Some(StaleHtlcAction::Wait) => return,
+            Some(StaleHtlcAction::Forget) => return self.forget(htlc),
+            Some(StaleHtlcAction::Answer) | None => {}
         }
         let Some(stream) = &mut self.stream else { return };
         let Some(offer) = stream.offers.remove(&htlc) else { return };
-        stream.doubts.remove(&htlc);
+        stream.unverified.remove(&htlc);
         if matches!(action, Action::Settle { .. } | Action::Fail(_)) {
             stream.answered.insert(htlc);
         }
         let waited_ms = now.saturating_sub(offer.since);
-        let Offered { request, span, .. } = offer;
+        let OutstandingHtlc { request, span, .. } = offer;
         let at = state.applied();
         self.outputs.push_back(Output::Send(Answer { htlc, request, action, waited_ms, at, span }));
     }
 
-    /// Not outstanding any more: nothing is answered to it, unless LND offers it again.
+    /// Stops tracking the HTLC. It gets no response unless LND delivers it again.
     pub(super) fn forget(&mut self, htlc: HtlcId) {
         if let Some(stream) = &mut self.stream {
             stream.offers.remove(&htlc);
-            stream.doubts.remove(&htlc);
+            stream.unverified.remove(&htlc);
         }
     }
 
@@ -403,13 +411,14 @@ impl LinkCore {
             while batch.len() < OFFERS_PER_ENTRY_MAX {
                 let Some(htlc) = stream.queue.pop_front() else { break };
                 let Some(offer) = stream.offers.get_mut(&htlc) else { continue };
-                if offer.stage != Stage::Queued {
+                if offer.stage != OfferStage::Queued {
                     continue;
                 }
                 let Some(proposal) = offer.proposal.as_deref() else { continue };
-                // The gate must not take an inactive channel for an active one: the report goes first.
-                let waits = now < offer.retry_at || stream.doubts.contains_key(&htlc);
-                // It would be offered in vain, again and again.
+                // An offer on an inactive channel also waits for the report that lists the channel (see
+                // `is_channel_known` below). Otherwise the settlement preconditions would treat the channel as active.
+                let waits = now < offer.retry_at || stream.unverified.contains_key(&htlc);
+                // Without a usable block height, the offer would be rejected and retried in a loop.
                 let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
                 let lacks_height = !can_judge && !offer.on_chain && state.htlc(&key).is_none();
                 if waits || lacks_height || !is_channel_known(active, reported, htlc.chan_id) {
@@ -420,7 +429,7 @@ impl LinkCore {
                 if !offer.span.is_disabled() {
                     spans.push(offer.span.clone());
                 }
-                offer.stage = Stage::Proposed(id);
+                offer.stage = OfferStage::Proposed(id);
                 offer.proposed = true;
             }
             for htlc in later.into_iter().rev() {
@@ -431,17 +440,17 @@ impl LinkCore {
                 return;
             }
             let (htlcs, offers) = batch.into_iter().unzip();
-            let pending = Pending::Offers { stream: number, htlcs };
+            let pending = PendingProposal::Offers { stream: number, htlcs };
             let command = Command::OfferHtlcs { node: self.config.node, session: up.session, offers };
             self.propose_as((id, spans), pending, command);
         }
     }
 
     fn offer_batches(&self) -> usize {
-        self.proposals.values().filter(|pending| matches!(pending, Pending::Offers { .. })).count()
+        self.proposals.values().filter(|pending| matches!(pending, PendingProposal::Offers { .. })).count()
     }
 
-    /// The proposal `id` of the stream `number` was committed.
+    /// Handles the reply to the committed offer proposal `id` of stream `number`.
     pub(super) fn offers_done(
         &mut self,
         (id, number): (u64, u64),
@@ -452,17 +461,17 @@ impl LinkCore {
     ) {
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.number == number) else { return };
         let Reply::Offers(replies) = reply else {
-            tracing::warn!(front_node = %self.config.node.short(), ?reply, "offers were not taken");
+            tracing::warn!(front_node = %self.config.node.short(), ?reply, "the state machine rejected a batch of intercepted HTLCs");
             self.offers_lost((id, number), htlcs, false, now.saturating_add(REJECTED_RETRY_MS));
             return;
         };
         for (htlc, reply) in htlcs.iter().zip(replies) {
             let Some(offer) = stream.offers.get_mut(htlc) else { continue };
-            if offer.stage != Stage::Proposed(id) {
+            if offer.stage != OfferStage::Proposed(id) {
                 continue;
             }
             match reply {
-                OfferReply::Held | OfferReply::Decided(_) => offer.stage = Stage::Held,
+                OfferReply::Held | OfferReply::Decided(_) => offer.stage = OfferStage::Held,
                 OfferReply::Stale => {
                     offer.retry_at = now.saturating_add(super::RETRY_MS);
                     stream.enqueue(*htlc);
@@ -474,7 +483,7 @@ impl LinkCore {
         }
     }
 
-    /// They are proposed again, until there is a verdict or the stream ends.
+    /// Requeues the HTLCs of a failed proposal. They are retried until they are decided or the stream ends.
     pub(super) fn offers_lost(
         &mut self,
         (id, number): (u64, u64),
@@ -488,23 +497,23 @@ impl LinkCore {
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.number == number) else { return };
         for htlc in htlcs.iter().rev() {
             let Some(offer) = stream.offers.get_mut(htlc) else { continue };
-            if offer.stage == Stage::Proposed(id) {
-                offer.stage = Stage::Queued;
+            if offer.stage == OfferStage::Proposed(id) {
+                offer.stage = OfferStage::Queued;
                 offer.retry_at = retry_at;
                 stream.queue.push_front(*htlc);
             }
         }
     }
 
-    /// Whether this HTLC is part of a proposal under way.
+    /// Returns whether the HTLC is part of an offer proposal in flight.
     pub(super) fn is_being_offered(&self, htlc: HtlcId) -> bool {
         self.proposals
             .values()
-            .any(|pending| matches!(pending, Pending::Offers { htlcs, .. } if htlcs.contains(&htlc)))
+            .any(|pending| matches!(pending, PendingProposal::Offers { htlcs, .. } if htlcs.contains(&htlc)))
     }
 }
 
-/// A known HTLC as it is offered again: from the record, so that no check applies to it.
+/// Builds the offer for a replayed HTLC from its record in the state, which bypasses validation.
 fn recorded_offer(known: &Htlc, request: &HtlcRequest, state: &State) -> Option<HtlcOffer> {
     let invoice = state.invoice(&known.hash)?;
     let set = invoice.set.as_ref().filter(|set| set.parts.contains(&known.key))?;

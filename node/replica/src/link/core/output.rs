@@ -8,144 +8,146 @@ use muxd_lightning::screen::{RejectCause, ScreenContext};
 use std::sync::Arc;
 use tracing::Span;
 
-/// What the core wants done.
+/// An action that the core asks the supervisor to perform.
 #[derive(Debug)]
 pub(crate) enum Output {
-    /// Send this on the current stream.
+    /// Send this response on the current stream.
     Send(Answer),
-    /// Propose, and report the end under this id.
+    /// Propose a command to the Raft log, and report the result.
     Propose {
-        /// For [`super::LinkCore::proposed`].
+        /// The id to pass to [`super::LinkCore::proposed`].
         id: u64,
-        /// Of the HTLCs that it is made for.
+        /// The tracing spans of the HTLCs in the command.
         spans: Vec<Span>,
-        /// What.
+        /// The command to propose.
         command: Command,
     },
-    /// Wait for a read barrier, and report for this stream.
+    /// Wait for a read barrier, and report the result.
     Barrier {
-        /// For [`super::LinkCore::barrier`].
+        /// The stream number to pass to [`super::LinkCore::barrier`].
         stream: u64,
     },
-    /// Ask LND something, and report its answer after all that it said before.
+    /// Make a round trip to LND, and report it after passing on all events that LND sent earlier.
     Hear {
-        /// For [`super::LinkCore::heard`].
+        /// The query number to pass to [`super::LinkCore::heard`].
         number: u64,
     },
-    /// Ask LND whether these are there, and report under this number.
+    /// Query LND whether these HTLCs are still pending, and report the result.
     LookUp {
-        /// For [`super::LinkCore::looked_up`].
+        /// The query number to pass to [`super::LinkCore::looked_up`].
         number: u64,
-        /// Ask also what is pending. Otherwise it is still at such a list, and can only tell how HTLCs ended.
+        /// Whether to call `ListChannels` too. False while an earlier call is in flight; then only resolutions are
+        /// looked up.
         with_list: bool,
-        /// Which HTLCs, and what they pay.
+        /// The HTLCs and their payment hashes.
         htlcs: Vec<(HtlcId, PaymentHash)>,
     },
-    /// LND has an HTLC of ours, and does not offer it.
+    /// Raise the alarm for one of our HTLCs that is pending in LND, but that LND does not deliver.
     NotOffered {
-        /// Which.
+        /// The HTLC's circuit key.
         key: CircuitKey,
-        /// What it pays.
+        /// The HTLC's payment hash.
         hash: PaymentHash,
-        /// When its payer may take it back, on chain.
+        /// The block height from which the sender can time the HTLC out on chain.
         incoming_expiry: BlockHeight,
-        /// It is to be settled.
+        /// Whether the cluster has decided to settle the HTLC.
         is_decided: bool,
     },
-    /// Run the stateless checks, and report under this number.
+    /// Run the stateless validation, and report the result.
     Screen {
-        /// For [`super::LinkCore::screened`].
+        /// The job number to pass to [`super::LinkCore::screened`].
         number: u64,
-        /// Which HTLC.
+        /// The HTLC's channel and index.
         htlc: HtlcId,
-        /// As offered.
+        /// The HTLC as LND delivered it.
         request: Arc<HtlcRequest>,
-        /// For the checks.
+        /// The policy and block height to validate against.
         context: ScreenContext,
-        /// Of the HTLC.
+        /// The HTLC's tracing span.
         span: Span,
     },
-    /// A decided HTLC is about to be lost: the preimage is out and LND does not get the money.
+    /// Raise the alarm for a decided HTLC that is about to be lost: the preimage is revealed, but LND has not received
+    /// the funds.
     Alarm {
-        /// Which.
+        /// The HTLC's circuit key.
         key: CircuitKey,
-        /// What it pays.
+        /// The HTLC's payment hash.
         hash: PaymentHash,
-        /// When the payer may take it back.
+        /// The block height from which the sender can time the HTLC out on chain.
         incoming_expiry: BlockHeight,
-        /// Now.
+        /// The current block height.
         height: BlockHeight,
-        /// Who can save it.
+        /// The action that can still collect the HTLC.
         remedy: Remedy,
     },
     /// Force-close this channel, so that LND claims on chain.
     ForceClose {
-        /// Which.
+        /// The channel's id.
         chan_id: u64,
-        /// The channel stays open if LND has resolved all of these.
+        /// The endangered HTLCs. The channel stays open if LND has resolved all of them.
         htlcs: Vec<EndangeredHtlc>,
     },
 }
 
-/// One answer to LND.
+/// A response to an intercepted HTLC.
 #[derive(Debug)]
 pub(crate) struct Answer {
-    /// Which HTLC.
+    /// The HTLC's channel and index.
     pub(crate) htlc: HtlcId,
-    /// As offered.
+    /// The HTLC as LND delivered it.
     pub(crate) request: Arc<HtlcRequest>,
-    /// What to do with it.
+    /// The action that LND should take.
     pub(crate) action: Action,
-    /// Since it was offered.
+    /// Time between the delivery and this response.
     pub(crate) waited_ms: MonoMs,
-    /// What was applied here when it was given.
+    /// This replica's applied log position at the time of the response.
     pub(crate) at: LogPosition,
-    /// From the offer to the answer.
+    /// The tracing span from the delivery to the response.
     pub(crate) span: Span,
 }
 
 impl Answer {
-    /// Which HTLC, in full.
+    /// Returns the HTLC's full circuit key.
     pub(crate) fn key(&self, node: &NodePubkey) -> CircuitKey {
         CircuitKey { node: *node, chan_id: self.htlc.chan_id, htlc_id: self.htlc.htlc_id }
     }
 }
 
-/// What is answered.
+/// The action in a response to LND.
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// Not ours.
+    /// Resume a forward.
     Resume,
-    /// Not ours, and possibly a replay: see [`guarded_resume`](muxd_front_node::guarded_resume).
+    /// Resume a forward that may be a replay: see [`guarded_resume`](muxd_front_node::guarded_resume).
     GuardedResume,
-    /// By the recorded verdict.
+    /// Settle the HTLC, according to the recorded decision.
     Settle {
-        /// The invoice.
+        /// The invoice's payment hash.
         hash: PaymentHash,
-        /// Gives the preimage of an own invoice.
+        /// The payment secret, from which the preimage is derived if the cluster generated it.
         secret: PaymentSecret,
-        /// The preimage, where the log has it.
+        /// The preimage, if it is stored in the Raft log.
         preimage: Option<Preimage>,
     },
-    /// By the recorded verdict.
+    /// Fail the HTLC back, according to the recorded decision or because it could not be offered in time.
     Fail(FailReason),
-    /// It is not there any more: whatever is said, nobody hears it.
-    Bury,
-    /// By the stateless checks alone.
+    /// Fail a stale HTLC so that LND stops replaying it. The failure never reaches a payer.
+    FailStale,
+    /// Fail the HTLC back because it failed the stateless validation. The Raft log does not record this.
     Reject {
-        /// How it sounds.
+        /// The failure to return to the payer.
         failure: Failure,
-        /// For operators.
+        /// The cause, for logs and metrics.
         cause: RejectCause,
     },
 }
 
 impl Action {
-    /// Metric labels: action and reason.
+    /// Returns the values of the metric labels `action` and `reason`.
     pub(crate) fn labels(&self) -> (&'static str, String) {
         match self {
             Self::Resume | Self::GuardedResume => ("resume", "foreign".into()),
-            Self::Bury => ("fail", "ended_before".into()),
+            Self::FailStale => ("fail", "ended_before".into()),
             Self::Settle { .. } => ("settle", "settled".into()),
             Self::Fail(FailReason::MppTimeout) => ("fail", "mpp_timeout".into()),
             Self::Fail(FailReason::IncorrectDetails { cause, .. }) => ("fail", snake(&format!("{cause:?}"))),
@@ -155,7 +157,7 @@ impl Action {
     }
 }
 
-/// `AlreadyPaid` → `already_paid`.
+/// Converts a name to snake case: `AlreadyPaid` becomes `already_paid`.
 fn snake(name: &str) -> String {
     let mut text = String::with_capacity(name.len() + 4);
     for (at, letter) in name.chars().enumerate() {

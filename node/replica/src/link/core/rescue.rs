@@ -4,7 +4,7 @@
 //! replays the HTLC, the peer takes the money back. The link owner therefore has the channel force-closed, and settles the
 //! HTLC when LND delivers it from the chain.
 
-use super::{LinkCore, MonoMs, Output, Pending};
+use super::{LinkCore, MonoMs, Output, PendingProposal};
 use mux_raft::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
 use mux_raft::machine::model::{FinalState, Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::{Command, State};
@@ -16,15 +16,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// (`lncfg.DefaultIncomingBroadcastDelta`). The configured margin is added to this.
 const LND_BROADCAST_DELTA: BlockHeight = 16;
 
-/// The smallest margin; a smaller one is raised to it. With fewer than [`LND_INTERCEPT_DELTA`] blocks left, a peer only has
-/// to reconnect to make LND fail the HTLC, so the channel must be closed by then. Two more blocks allow for a burst.
+/// The minimum margin in blocks; a smaller setting is raised to it. With fewer than [`LND_INTERCEPT_DELTA`] blocks
+/// left, a peer only has to reconnect to make LND fail the HTLC, so the channel must be closed by then. Two more blocks
+/// allow for a burst.
 pub(crate) const RESCUE_MARGIN_MIN: BlockHeight = LND_INTERCEPT_DELTA + 2 - LND_BROADCAST_DELTA;
 
-/// A set may be decided after the force-close height. A connected peer then gets this long to settle off chain.
+/// Time that a connected peer gets to settle off chain if a set is decided after the force-close height.
 const OFF_CHAIN_GRACE_MS: LogTimeMs = 10_000;
 
-/// Less than this has no output on chain: LND's default limit of dust. (On a channel without anchors more than this is
-/// dust, by what a claim costs there.) It is paid off the chain or not at all, and is lost with its channel.
+/// LND's default dust limit. A smaller HTLC has no on-chain output, so it can only be paid off chain, and a force-close
+/// loses it. On a channel without anchors, the effective limit is higher by the fee of the claim.
 const DUST_LIMIT: Msat = Msat(354_000);
 
 /// The pause between two attempts to close a channel at the same height.
@@ -33,9 +34,9 @@ const CLOSE_RETRY_MS: MonoMs = 10_000;
 /// The pause between two proposals that report the same on-chain HTLCs.
 const REPORT_RETRY_MS: MonoMs = 1_000;
 
-/// Alarms and force-closes so far.
+/// The alarms and force-close attempts of one link.
 #[derive(Debug, Default)]
-pub(super) struct Rescue {
+pub(super) struct RescueState {
     alarmed: BTreeMap<CircuitKey, BlockHeight>,
     /// Undecided HTLCs that were logged as being on chain.
     held_on_chain: BTreeSet<CircuitKey>,
@@ -43,7 +44,7 @@ pub(super) struct Rescue {
     unreported: BTreeMap<CircuitKey, HtlcOffer>,
     report_at: MonoMs,
     attempts: BTreeMap<u64, CloseAttempt>,
-    /// The macaroon does not permit `CloseChannel`.
+    /// Whether the macaroon lacks the permission for `CloseChannel`.
     forbidden: bool,
 }
 
@@ -52,7 +53,7 @@ pub(super) struct Rescue {
 #[derive(Clone, Copy, Debug)]
 struct CloseAttempt {
     height: BlockHeight,
-    /// `None` while it is in flight.
+    /// Time at which the attempt ended, or `None` while it is in flight.
     ended_at: Option<MonoMs>,
 }
 
@@ -71,34 +72,36 @@ pub(crate) struct EndangeredHtlc {
     pub(crate) preimage: Option<Preimage>,
 }
 
-/// Who saves an endangered HTLC.
+/// The action that can still collect an endangered HTLC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remedy {
-    /// Nobody can: it has no output on chain, and closing its channel would lose it.
+    /// Only the peer can settle the HTLC: it is dust, so a force-close would lose it.
     Peer,
-    /// LND: its channel is on chain.
+    /// LND must claim the HTLC, which is already on chain.
     Claim,
-    /// This replica closes the channel.
+    /// This replica force-closes the channel.
     Close,
-    /// The replica whose session is up does, if it may.
+    /// The link owner, which is another replica, force-closes the channel if its macaroon permits it.
     Owner,
-    /// An operator must: `links.rescue` is off, or LND does not permit it.
+    /// An operator must force-close the channel, because `links.rescue` is off or the macaroon does not permit it.
     Operator,
 }
 
 impl Remedy {
-    /// For the alarm's line.
+    /// Returns the advice that ends the alarm message.
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Peer => {
-                "it is dust: closing its channel would lose it; see that LND and its peer go on with the channel"
+                "the HTLC is dust, so a force-close would lose it; get the peer to reconnect and settle it off chain"
             }
             Self::Claim => {
                 "LND must claim it on chain before it expires: check that its wallet can pay the fee, and restart LND \
                  if the HTLC is unspent and `lncli wallet pendingsweeps` does not list it"
             }
-            Self::Close => "its channel is force-closed, so that LND claims it on chain",
-            Self::Owner => "the replica that holds the link force-closes its channel, if LND permits it",
+            Self::Close => {
+                "this replica is force-closing the channel so that LND can claim the HTLC on chain"
+            }
+            Self::Owner => "the link owner force-closes the channel if its macaroon permits it",
             Self::Operator => "force-close its channel",
         }
     }
@@ -114,7 +117,7 @@ impl LinkCore {
         let Some(height) = state.height_for(&node).max(self.tip.map(|tip| tip.height)) else { return };
         let endangered: Vec<_> =
             state.unresolved_htlcs(&node).filter(|htlc| self.is_endangered(htlc, height, state)).collect();
-        // Both are ordered by key.
+        // `endangered` is sorted by circuit key.
         self.rescue.alarmed.retain(|key, _| endangered.binary_search_by(|htlc| htlc.key.cmp(key)).is_ok());
         self.rescue.attempts.retain(|_, attempt| !attempt.may_repeat(height, now));
         let mut to_close: BTreeMap<u64, Vec<EndangeredHtlc>> = BTreeMap::new();
@@ -147,7 +150,7 @@ impl LinkCore {
             return false;
         }
         if htlc.final_state == FinalState::Unconfirmed {
-            // It is no longer on an open channel, and has an alarm of its own.
+            // The HTLC is no longer on an open channel, and has a separate alarm.
             return false;
         }
         if htlc.on_chain {
@@ -156,7 +159,7 @@ impl LinkCore {
         }
         let is_connected = self.active_channels.as_ref().is_some_and(|all| all.contains(&htlc.key.chan_id));
         let decided_at_ms = state.invoice(&htlc.hash).map_or(0, |invoice| invoice.decided_at_ms);
-        // Log time stands still without a quorum.
+        // Log time does not advance without a quorum.
         let is_recent = self.quorum && state.time_ms().saturating_sub(decided_at_ms) < OFF_CHAIN_GRACE_MS;
         !(is_connected && is_recent && blocks_left > LND_INTERCEPT_DELTA)
     }
@@ -188,7 +191,8 @@ impl LinkCore {
         } else if !self.config.force_close {
             Remedy::Operator
         } else if !is_owner && !planted(Mutant::AllClose) {
-            // Whoever closes a channel must also be there to settle what LND then offers from the chain.
+            // Only the stream's holder may close the channel, because it must settle the HTLC that LND then delivers
+            // from the chain.
             Remedy::Owner
         } else if self.rescue.forbidden {
             Remedy::Operator
@@ -197,8 +201,8 @@ impl LinkCore {
         }
     }
 
-    /// A decided HTLC was settled on chain. Recording that in the Raft log ends the attempts to close its channel, and starts
-    /// the search for the spend.
+    /// Records that a decided HTLC was settled on chain. Once the Raft log has that fact, the attempts to close the
+    /// channel stop and the search for the spend starts.
     pub(super) fn settled_on_chain(&mut self, key: CircuitKey, offer: HtlcOffer, state: &State, now: MonoMs) {
         self.rescue.unreported.insert(key, offer);
         self.report_on_chain(state, now);
@@ -213,19 +217,20 @@ impl LinkCore {
             return;
         }
         self.rescue.report_at = now.saturating_add(REPORT_RETRY_MS);
-        let pending = Pending::Offers { stream: stream.number, htlcs: Vec::new() };
+        let pending = PendingProposal::Offers { stream: stream.number, htlcs: Vec::new() };
         let offers = self.rescue.unreported.values().take(OFFERS_PER_ENTRY_MAX).cloned().collect();
         self.propose(pending, Command::OfferHtlcs { node: self.config.node, session: up.session, offers });
     }
 
-    /// An attempt to force-close a channel ended, successfully or not.
+    /// Records the end of a force-close attempt, successful or not.
     pub(crate) fn force_close_ended(&mut self, chan_id: u64, now: MonoMs) {
         if let Some(attempt) = self.rescue.attempts.get_mut(&chan_id) {
             attempt.ended_at = Some(now);
         }
     }
 
-    /// Whether LND lets this replica close channels. Returns whether that is news; until it is known, it does.
+    /// Records whether the macaroon permits closing channels, and returns whether that changed. The initial assumption
+    /// is that it does.
     pub(crate) fn closing_permitted(&mut self, permitted: bool) -> bool {
         std::mem::replace(&mut self.rescue.forbidden, !permitted) == permitted
     }

@@ -1,20 +1,21 @@
-//! Sessions: LinkUp, reports, LinkDown, and noticing that a session was lost.
+//! Manages the link's session: proposes `LinkUp`, `LinkReport` and `LinkDown`, and detects the loss of the session.
 
 use super::offers::OFFERS_UNDER_WAY_MAX;
-use super::stream::{Stage, Up};
-use super::{HtlcId, LinkCore, MonoMs, Output, Pending, REJECTED_RETRY_MS};
+use super::stream::{ActiveSession, OfferStage};
+use super::{HtlcId, LinkCore, MonoMs, Output, PendingProposal, REJECTED_RETRY_MS};
 use mux_raft::consensus::Committed;
 use mux_raft::machine::model::{FrontNode, HEIGHT_FRESH_MS};
 use mux_raft::machine::{Command, Rejection, Reply, State};
 use mux_raft::types::LogTimeMs;
 use std::collections::BTreeSet;
 
-/// Well below what the gate asks of a height ([`HEIGHT_FRESH_MS`]).
+/// Maximum age of the recorded tip at which offers need not wait for a new report. It is well below
+/// [`HEIGHT_FRESH_MS`], the age that the settlement preconditions allow.
 const RECORDED_TIP_FRESH_MS: LogTimeMs = HEIGHT_FRESH_MS / 2;
 
 impl LinkCore {
-    /// Whether the session that this stream believes in is still the log's. If not, the stream's HTLCs are
-    /// not live, and it needs a new session.
+    /// Drops the stream's session if it is no longer the current one in the applied state. The stream's HTLCs then
+    /// cannot meet the settlement preconditions until they are offered in a new session.
     pub(super) fn watch_session(&mut self, state: &State) {
         let me = self.config.me;
         let Some(stream) = &mut self.stream else { return };
@@ -62,7 +63,7 @@ impl LinkCore {
             return;
         }
         let number = stream.number;
-        let pending = |pending: &Pending| matches!(pending, Pending::LinkUp { stream } if *stream == number);
+        let pending = |pending: &PendingProposal| matches!(pending, PendingProposal::LinkUp { stream } if *stream == number);
         if self.proposals.values().any(pending) {
             return;
         }
@@ -71,22 +72,22 @@ impl LinkCore {
             Some(replaces) => Command::ClaimLink { node, replica, stream, replaces },
             None => Command::LinkUp { node, replica, stream },
         };
-        self.propose(Pending::LinkUp { stream: number }, command);
+        self.propose(PendingProposal::LinkUp { stream: number }, command);
     }
 
     pub(super) fn link_up_done(&mut self, number: u64, committed: Committed, state: &State, now: MonoMs) {
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.number == number) else { return };
         let Reply::Session(session) = committed.reply else {
-            // A name that stood for an earlier session is not taken again; and somebody had the stream since. If he is gone,
-            // too, it is claimed anew.
+            // Rejected: the stream id belonged to an earlier session, or another replica has held the stream since.
+            // Retry with a new id. If that other replica is also down, the supervisor makes a new claim.
             stream.rename();
             stream.claims = None;
             stream.link_up_retry_at = now.saturating_add(REJECTED_RETRY_MS);
             return;
         };
-        stream.up = Some(Up { session, index: committed.at.index, reported: false });
+        stream.up = Some(ActiveSession { session, index: committed.at.index, reported: false });
         stream.claims = None;
-        // The entry is applied here, so everything committed before it is, too.
+        // This replica has applied the entry, and thus every earlier one, so no separate barrier is needed.
         stream.barrier_passed = true;
         stream.degraded = false;
         self.report_due = true;
@@ -94,17 +95,18 @@ impl LinkCore {
         self.advance_all(state, now);
     }
 
-    /// Whatever was recorded under an earlier session is live again only when it is offered in this one.
+    /// Offers the outstanding HTLCs again. An HTLC from an earlier session only counts once it is offered in the
+    /// current one.
     fn offer_again(&mut self) {
         let Some(stream) = &mut self.stream else { return };
         let mut again = Vec::new();
         for (htlc, offer) in &mut stream.offers {
             match offer.stage {
-                Stage::Held | Stage::Proposed(_) if !offer.is_gone && offer.proposal.is_some() => {
+                OfferStage::Held | OfferStage::Proposed(_) if !offer.is_gone && offer.proposal.is_some() => {
                     again.push(*htlc);
                 }
-                // Never recorded: it is looked at anew.
-                Stage::Held => offer.stage = Stage::Waiting,
+                // There is no offer to repeat, so process the HTLC from the start.
+                OfferStage::Held => offer.stage = OfferStage::Waiting,
                 _ => {}
             }
         }
@@ -118,16 +120,16 @@ impl LinkCore {
             || now.saturating_sub(self.reported_at) >= self.config.report_interval_ms
             || self.has_channel_to_report(state);
         let number = stream.number;
-        let pending = |pending: &Pending| matches!(pending, Pending::Report { stream } if *stream == number);
+        let pending = |pending: &PendingProposal| matches!(pending, PendingProposal::Report { stream } if *stream == number);
         if now < self.report_retry_at {
             return;
         }
-        if !due || !self.quorum || !self.standstill.is_over() || self.proposals.values().any(pending) {
+        if !due || !self.quorum || !self.stall.is_over() || self.proposals.values().any(pending) {
             return;
         }
-        // A report opens gates, at the latest when it is the first of a term or the first for long: what LND failed
-        // meanwhile must be in the log before.
-        if self.has_untold_ends(state) {
+        // A report can satisfy the settlement preconditions, especially the first one in a term or after a long gap.
+        // HTLCs that LND has failed in the meantime must therefore be recorded first.
+        if self.has_unrecorded_resolutions(state) {
             return;
         }
         self.report_due = false;
@@ -138,10 +140,11 @@ impl LinkCore {
             tip: self.tip,
             inactive_channels: self.inactive_channels(state),
         };
-        self.propose(Pending::Report { stream: number }, command);
+        self.propose(PendingProposal::Report { stream: number }, command);
     }
 
-    /// Channels with HTLCs that are not known to be active. Before LND told, none is.
+    /// Returns the channels that have HTLCs and are not known to be active. No channel is active until LND has listed
+    /// them.
     fn inactive_channels(&self, state: &State) -> Vec<u64> {
         let recorded =
             state.unresolved_htlcs(&self.config.node).filter(|htlc| !htlc.gone).map(|htlc| htlc.key.chan_id);
@@ -151,28 +154,29 @@ impl LinkCore {
         channels.into_iter().filter(|channel| !is_active(channel)).collect()
     }
 
-    /// The channels that the log knows to be inactive, by the session that is up here.
+    /// Returns the inactive channels that the Raft log records for this stream's session.
     pub(super) fn reported_inactive<'s>(&self, state: &'s State) -> Option<&'s BTreeSet<u64>> {
         let up = self.stream.as_ref().and_then(|stream| stream.up)?;
         let session = state.front_node(&self.config.node).and_then(|front| front.session.as_ref())?;
         (session.id == up.session).then_some(&session.inactive_channels)
     }
 
-    /// Something is to be offered on a channel that is not active, which the log does not know yet.
+    /// Returns whether a queued offer is on an inactive channel that has not been reported as inactive yet.
     fn has_channel_to_report(&self, state: &State) -> bool {
         let Some(stream) = &self.stream else { return false };
         let (active, reported) = (self.active_channels.as_ref(), self.reported_inactive(state));
-        let is_queued = |htlc: &&HtlcId| stream.offers.get(htlc).is_some_and(|o| o.stage == Stage::Queued);
+        let is_queued =
+            |htlc: &&HtlcId| stream.offers.get(htlc).is_some_and(|o| o.stage == OfferStage::Queued);
         let mut next = stream.queue.iter().take(OFFERS_UNDER_WAY_MAX).filter(is_queued);
         next.any(|htlc| !is_channel_known(active, reported, htlc.chan_id))
     }
 
-    /// Whether offers can be judged: the session is applied, and the log knows under it what the first
-    /// report says. Waiting for a report that says nothing new would cost a take-over one commit.
+    /// Returns whether offers may be proposed: the session is applied, and the state has the contents of its first
+    /// report. Offers do not wait for a report that changes nothing, because that would delay a takeover by one commit.
     pub(super) fn may_offer(&self, state: &State) -> bool {
         let up = self.stream.as_ref().and_then(|stream| stream.up);
         let Some(up) = up.filter(|up| state.applied().index >= up.index) else { return false };
-        if !self.standstill.is_over() {
+        if !self.stall.is_over() {
             return false;
         }
         up.reported || self.report_is_no_news(state)
@@ -196,28 +200,28 @@ impl LinkCore {
                 }
             }
             Reply::Rejected(rejection) => {
-                tracing::warn!(front_node = %self.config.node.short(), %rejection, "report was not taken");
+                tracing::warn!(front_node = %self.config.node.short(), %rejection, "the state machine rejected a link report");
             }
             _ => stream.up.iter_mut().for_each(|up| up.reported = true),
         }
     }
 
-    /// While no stream is open, the log must not think one is: also after a restart, and after a LinkUp
-    /// whose outcome nobody knew.
+    /// Ends this replica's session in the Raft log if no checked stream is open. This also cleans up after a restart,
+    /// and after a `LinkUp` with an unknown outcome.
     fn pump_link_down(&mut self, front: Option<&FrontNode>, now: MonoMs) {
         let session = front.and_then(|front| front.session.as_ref());
         let Some(session) = session.filter(|session| session.owner == self.config.me) else { return };
-        let pending = |pending: &Pending| matches!(pending, Pending::LinkDown);
+        let pending = |pending: &PendingProposal| matches!(pending, PendingProposal::LinkDown);
         if !self.quorum || now < self.down_retry_at || self.proposals.values().any(pending) {
             return;
         }
         self.down_retry_at = now.saturating_add(REJECTED_RETRY_MS);
         let command = Command::LinkDown { node: self.config.node, session: session.id };
-        self.propose(Pending::LinkDown, command);
+        self.propose(PendingProposal::LinkDown, command);
     }
 }
 
-/// A channel is active, or the log knows that it is not: so an HTLC on it can be judged.
+/// Returns whether the channel is active or recorded as inactive. Only then may an HTLC on it be offered.
 pub(super) fn is_channel_known(
     active: Option<&BTreeSet<u64>>,
     reported_inactive: Option<&BTreeSet<u64>>,

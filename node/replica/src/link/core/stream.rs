@@ -1,4 +1,4 @@
-use super::vetting::{Doubts, Ghosts};
+use super::verification::{StaleForwards, UnverifiedHtlcs};
 use super::{HtlcId, MonoMs};
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::HtlcOffer;
@@ -11,97 +11,99 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tracing::Span;
 
-/// What is known of one interceptor stream; begins anew with each.
+/// The state of one interceptor stream. Each stream starts with a new instance.
 #[derive(Debug)]
 pub(super) struct StreamState {
-    /// Tells answers to questions of earlier streams apart.
+    /// A local number that distinguishes this stream's query results from those of earlier streams.
     pub(super) number: u64,
-    /// Its name in the log; another one for each session on it.
+    /// The stream's id in the Raft log. It changes for each session on the stream.
     pub(super) id: RequestId,
-    /// Opened without a quorum.
+    /// Whether the stream was opened without a quorum and has had no session since.
     pub(super) degraded: bool,
-    /// It is not known yet whether this is the node that it should be. No session, and nothing of ours, until it is.
+    /// Whether the node has yet to pass the preflight checks. Until it does, there is no session and only forwards are
+    /// handled.
     pub(super) unchecked: bool,
-    /// Opened without being assigned, because the owner was gone: the last session before it, which is replaced.
+    /// The session to replace, if the stream was taken from a failed owner without an assignment.
     pub(super) claims: Option<SessionId>,
-    /// When it was opened.
+    /// Time at which the stream was opened.
     pub(super) since: MonoMs,
-    /// Everything committed before the stream was opened is applied here.
+    /// Whether this replica has applied every entry that was committed before the stream was opened.
     pub(super) barrier_passed: bool,
     pub(super) barrier_asked: bool,
     pub(super) barrier_retry_at: MonoMs,
-    /// The session, once its entry is applied here.
-    pub(super) up: Option<Up>,
+    /// The session, once this replica has applied its entry.
+    pub(super) up: Option<ActiveSession>,
     pub(super) link_up_retry_at: MonoMs,
-    /// Offered on this stream and unanswered.
-    pub(super) offers: BTreeMap<HtlcId, Offered>,
-    /// Those of them, and of the HTLCs for others, that may be old.
-    pub(super) doubts: Doubts,
-    /// HTLCs for others: offered, not there any more, and not answered.
-    pub(super) ghosts: Ghosts,
+    /// HTLCs that were delivered on this stream, may be ours, and have no response yet.
+    pub(super) offers: BTreeMap<HtlcId, OutstandingHtlc>,
+    /// Delivered HTLCs, both ours and forwards, that may be stale.
+    pub(super) unverified: UnverifiedHtlcs,
+    /// Stale forwards that have no response yet.
+    pub(super) stale_forwards: StaleForwards,
     pub(super) numbers: Numbers,
-    /// The question of what is there that LND has not answered at all yet.
-    pub(super) vetting: Option<u64>,
-    /// The one with which it was asked for the list that it is still at. That can take minutes.
+    /// The number of the lookup that has not returned any result yet.
+    pub(super) lookup: Option<u64>,
+    /// The number of the lookup whose `ListChannels` call is in flight. That call can take minutes.
     pub(super) listing: Option<u64>,
-    /// LND has not listed its channels on this stream yet.
+    /// Whether a `ListChannels` call is due, because this stream has had none yet or the last one failed.
     pub(super) list_due: bool,
-    /// Not before.
+    /// Earliest time for the next `ListChannels` call that no HTLC is waiting for.
     pub(super) list_retry_at: MonoMs,
-    /// Answered on this stream and not final.
+    /// HTLCs that were settled or failed on this stream and are not final yet.
     pub(super) answered: BTreeSet<HtlcId>,
-    /// Pending and never offered: by how many lists in a row.
+    /// For each pending HTLC that LND has not delivered, the number of consecutive channel lists that contained it.
     pub(super) missed: BTreeMap<HtlcId, u32>,
-    /// Those to be proposed, oldest first. May name offers that are gone or no longer queued.
+    /// HTLCs to offer, oldest first. May contain HTLCs that are no longer outstanding or no longer in the `Queued`
+    /// stage.
     pub(super) queue: VecDeque<HtlcId>,
 }
 
-/// A session whose LinkUp entry is applied.
+/// A session whose `LinkUp` or `ClaimLink` entry is applied.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Up {
+pub(super) struct ActiveSession {
     pub(super) session: SessionId,
-    /// Where it was committed.
+    /// The log index of that entry.
     pub(super) index: LogIndex,
-    /// Tip and channels are in the log under this session: offers can be judged.
+    /// Whether the session's first report, with the tip and the inactive channels, is committed.
     pub(super) reported: bool,
 }
 
-/// An HTLC that LND waits for an answer to.
+/// An intercepted HTLC for which LND awaits a response.
 #[derive(Debug)]
-pub(super) struct Offered {
+pub(super) struct OutstandingHtlc {
     pub(super) request: Arc<HtlcRequest>,
     pub(super) hash: PaymentHash,
     pub(super) on_chain: bool,
     /// See [`Numbers::is_first`].
     pub(super) is_first: bool,
-    /// It ended long ago: answered, and never proposed.
+    /// Whether the HTLC is stale (already resolved in LND). A stale HTLC gets a response but is never offered.
     pub(super) is_gone: bool,
     pub(super) since: MonoMs,
-    pub(super) stage: Stage,
-    /// Proposed from this stream at some time: only the log may fail it.
+    pub(super) stage: OfferStage,
+    /// Whether the HTLC was ever offered from this stream. If so, only a recorded decision may fail it.
     pub(super) proposed: bool,
-    /// What is proposed.
+    /// The offer to propose.
     pub(super) proposal: Option<Box<HtlcOffer>>,
-    /// Not before.
+    /// Earliest time for the next attempt to offer or look up the HTLC.
     pub(super) retry_at: MonoMs,
-    /// From the offer to the answer.
+    /// The tracing span from the delivery to the response.
     pub(super) span: Span,
 }
 
-/// How far it is.
+/// The processing stage of an outstanding HTLC.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stage {
-    /// Waits for barrier and session.
+pub(super) enum OfferStage {
+    /// Waiting for the read barrier, the session or a block height.
     Waiting,
-    /// With the screener, under this number.
+    /// Being validated in the job with this number.
     Screening(u64),
-    /// In the queue.
+    /// Queued to be offered.
     Queued,
-    /// Part of the proposal of this number.
+    /// Part of the proposal with this id.
     Proposed(u64),
-    /// Recorded under the current session; waits for its verdict.
+    /// Waiting for a decision, normally after being recorded in the current session.
     Held,
-    /// Fails by the stateless checks as soon as that is allowed.
+    /// Failed the stateless validation, and is failed back as soon as that is safe.
     Rejected { failure: Failure, cause: RejectCause },
 }
 
@@ -120,10 +122,10 @@ impl StreamState {
             up: None,
             link_up_retry_at: 0,
             offers: BTreeMap::new(),
-            doubts: Doubts::new(),
-            ghosts: Ghosts::new(),
+            unverified: UnverifiedHtlcs::new(),
+            stale_forwards: StaleForwards::new(),
             numbers: Numbers::default(),
-            vetting: None,
+            lookup: None,
             listing: None,
             list_due: true,
             list_retry_at: 0,
@@ -139,17 +141,17 @@ impl StreamState {
         self.barrier_retry_at = now.saturating_add(super::RETRY_MS);
     }
 
-    /// Puts an offer into the queue.
+    /// Queues an outstanding HTLC to be offered, unless it is already queued.
     pub(super) fn enqueue(&mut self, htlc: HtlcId) {
         if let Some(offer) = self.offers.get_mut(&htlc)
-            && offer.stage != Stage::Queued
+            && offer.stage != OfferStage::Queued
         {
-            offer.stage = Stage::Queued;
+            offer.stage = OfferStage::Queued;
             self.queue.push_back(htlc);
         }
     }
 
-    /// The next session on the same stream needs another name, or it would get the old number.
+    /// Changes the stream id. With the old id, the next `LinkUp` would refer to the previous session.
     pub(super) fn rename(&mut self) {
         self.id = RequestId(u128::from_be_bytes(self.id.0).wrapping_add(1).to_be_bytes());
     }

@@ -1,15 +1,16 @@
-//! The rules of the core, each under its name, against the real state machine.
+//! Tests of the link core's invariants against the real state machine.
 
 mod answering;
 mod finals;
 mod forwards;
 mod rescue;
 mod sessions;
-mod vetting;
+mod verification;
 
 use super::rescue::Remedy;
 use super::{
-    Action, Answer, Checked, CoreConfig, HtlcId, LinkCore, LookedUp, MonoMs, Opened, Output, Vetted,
+    Action, Answer, CoreConfig, HtlcId, HtlcStatus, LinkCore, LookupResult, MonoMs, Output, ScreenResult,
+    StreamMode,
 };
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::local::LocalConsensus;
@@ -35,7 +36,7 @@ const AMOUNT: u64 = 50_000;
 const CHANNEL: u64 = 1_000;
 const TIME: u64 = 1_700_000_000_000;
 
-/// The number of a payment gives everything about it.
+/// Returns a test payment's preimage. The hash, secret and onion are also derived from the payment number.
 fn preimage(payment: u8) -> Preimage {
     Preimage([payment; 32])
 }
@@ -52,7 +53,7 @@ fn key(index: u64) -> mux_raft::types::CircuitKey {
     mux_raft::types::CircuitKey { node: NODE, chan_id: CHANNEL, htlc_id: index }
 }
 
-/// Payments of the number 200 and more are rejected.
+/// A screener that rejects payment numbers of 200 and above.
 struct TestScreener {
     rejects_all: bool,
 }
@@ -102,7 +103,7 @@ impl HtlcScreener for TestScreener {
     }
 }
 
-/// An HTLC of this payment, carrying this much.
+/// Builds an intercepted HTLC for the given payment number, index and amount.
 fn request(payment: u8, index: u64, amount_msat: u64) -> HtlcRequest {
     HtlcRequest {
         id: Some(htlc(index)),
@@ -127,28 +128,28 @@ fn foreign(index: u64) -> HtlcRequest {
     HtlcRequest { outgoing_requested_chan_id: FOREIGN_SCID, ..request(1, index, 1) }
 }
 
-/// A core with the state machine behind it. Proposals are committed at once unless they are kept.
+/// A link core with a real state machine. Outputs are executed immediately, unless a `keep_*` flag holds them back.
 struct Rig {
     log: LocalConsensus,
     core: LinkCore,
     screener: Arc<TestScreener>,
     now: MonoMs,
-    /// Answers, oldest first.
+    /// The responses sent to LND, oldest first.
     sent: Vec<(HtlcId, &'static str)>,
-    /// Proposals stay here instead of being committed.
+    /// Whether proposals are held in `kept` instead of being committed.
     keep_proposals: bool,
     kept: Vec<(u64, Command)>,
     keep_barriers: bool,
     barriers: Vec<u64>,
-    /// LND does not answer.
+    /// Whether round trips to LND are held in `hearing` instead of completing.
     keep_hearing: bool,
     hearing: Vec<u64>,
     proposed: Vec<Command>,
-    /// What LND says of HTLCs when it is asked; others are pending.
-    looked_up: BTreeMap<u64, LookedUp>,
-    /// What is pending besides.
+    /// The lookup result for each HTLC index. HTLCs without an entry are pending.
+    looked_up: BTreeMap<u64, HtlcStatus>,
+    /// Indexes of additional HTLCs that LND lists as pending.
     others_pending: BTreeSet<u64>,
-    /// LND does not answer.
+    /// Whether lookups are held in `kept_look_ups` instead of completing.
     keep_look_ups: bool,
     kept_look_ups: Vec<(u64, Vec<(HtlcId, PaymentHash)>)>,
     look_ups: usize,
@@ -203,7 +204,7 @@ impl Rig {
         rig
     }
 
-    /// Stream and session are up.
+    /// Creates a rig with an open stream and an active session.
     fn up() -> Self {
         let mut rig = Self::new();
         rig.open();
@@ -218,10 +219,10 @@ impl Rig {
     }
 
     fn open(&mut self) {
-        self.open_as(Opened::Assigned);
+        self.open_as(StreamMode::Assigned);
     }
 
-    fn open_as(&mut self, how: Opened) {
+    fn open_as(&mut self, how: StreamMode) {
         let id = RequestId((u128::from(self.now) << 64).to_be_bytes());
         self.tell(|core, state, now| core.stream_opened(id, how, state, now));
     }
@@ -280,8 +281,8 @@ impl Rig {
                     let cell = self.log.state();
                     let tip = cell.read(|state| *state.archive_tip());
                     let result = match cell.archive().invoice_of(&tip, &key).unwrap() {
-                        Some(archived) => Checked::Archived(Box::new(archived)),
-                        None => Checked::Screened(self.screener.screen(&request, &context)),
+                        Some(archived) => ScreenResult::Archived(Box::new(archived)),
+                        None => ScreenResult::Screened(self.screener.screen(&request, &context)),
                     };
                     self.tell(|core, state, now| core.screened(vec![(number, htlc, result)], state, now));
                 }
@@ -294,7 +295,7 @@ impl Rig {
         }
     }
 
-    /// Commits what was kept, and tells the core.
+    /// Commits the held proposals and reports the results to the core.
     fn commit_kept(&mut self) {
         for (id, command) in std::mem::take(&mut self.kept) {
             let committed = self.log.commit(command, None);
@@ -303,7 +304,7 @@ impl Rig {
         self.tell(LinkCore::state_changed);
     }
 
-    /// What was kept ends like this, without being committed.
+    /// Fails the held proposals with this error, without committing them.
     fn fail_kept(&mut self, error: &ProposeError) {
         for (id, _) in std::mem::take(&mut self.kept) {
             self.tell(|core, state, now| core.proposed(id, Err(error.clone()), state, now));
@@ -316,13 +317,14 @@ impl Rig {
         }
     }
 
-    /// LND answers what it was asked.
+    /// Completes the held lookups.
     fn look_up(&mut self) {
         for (number, htlcs) in std::mem::take(&mut self.kept_look_ups) {
-            let said = |htlc: &HtlcId| self.looked_up.get(&htlc.htlc_id).copied().unwrap_or(LookedUp::Alive);
+            let said =
+                |htlc: &HtlcId| self.looked_up.get(&htlc.htlc_id).copied().unwrap_or(HtlcStatus::Alive);
             let found: Vec<_> = htlcs.iter().map(|(htlc, _)| (*htlc, said(htlc))).collect();
             let alive =
-                found.iter().filter(|(_, said)| *said == LookedUp::Alive).map(|(htlc, _)| htlc.htlc_id);
+                found.iter().filter(|(_, said)| *said == HtlcStatus::Alive).map(|(htlc, _)| htlc.htlc_id);
             let pending = Some(self.pending(alive.collect()));
             self.tell(|core, state, now| core.looked_up(number, vetted(pending, found), state, now));
         }
@@ -341,7 +343,7 @@ impl Rig {
         }
     }
 
-    /// Applied from elsewhere.
+    /// Applies a command as if another replica had proposed it.
     fn apply(&mut self, command: Command) {
         self.log.commit(command, None);
         self.tell(LinkCore::state_changed);
@@ -369,9 +371,9 @@ impl Rig {
     }
 }
 
-/// LND's whole answer.
-fn vetted(pending: Option<Listing>, found: Vec<(HtlcId, LookedUp)>) -> Vetted {
-    Vetted { pending, is_partial: false, found }
+/// Builds a complete (not partial) lookup result.
+fn vetted(pending: Option<Listing>, found: Vec<(HtlcId, HtlcStatus)>) -> LookupResult {
+    LookupResult { pending, is_partial: false, found }
 }
 
 fn tip(height: u32) -> ChainTip {
@@ -385,7 +387,7 @@ fn name(answer: &Answer) -> &'static str {
         Action::Settle { .. } => "settle",
         Action::Fail(_) => "fail",
         Action::Reject { .. } => "reject",
-        Action::Bury => "bury",
+        Action::FailStale => "bury",
     }
 }
 

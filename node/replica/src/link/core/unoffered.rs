@@ -1,7 +1,8 @@
-//! HTLCs of ours that LND has and does not offer.
+//! Detects our HTLCs that are pending in LND but that LND does not deliver.
 //!
-//! The fault that makes LND offer what is gone (see `numbers`) makes it forget others: they stay pending, and no restart and no
-//! reconnection brings them back. Nobody can answer them; an operator has to know.
+//! The LND bug that replays stale HTLCs (see [`Numbers`](muxd_front_node::Numbers)) also omits others. They stay
+//! pending, and neither a restart nor a reconnect makes LND deliver them. No replica can respond to them, so the link
+//! raises an alarm.
 
 use super::{HtlcId, LinkCore, MonoMs, Output};
 use mux_raft::machine::State;
@@ -9,21 +10,21 @@ use mux_raft::machine::model::Verdict;
 use mux_raft::types::CircuitKey;
 use muxd_front_node::Listing;
 
-/// After this long on a stream LND has offered all that its connected peers sent.
+/// Time after opening a stream by which LND has delivered all HTLCs from its connected peers.
 const OFFERED_BY_MS: MonoMs = 10_000;
 
-/// So many lists in a row must show an HTLC that was not offered.
+/// Number of consecutive channel lists that must contain an undelivered HTLC before the alarm is raised.
 const LISTS_MIN: u32 = 2;
 
 impl LinkCore {
-    /// LND's list of what is pending, asked for on this stream.
+    /// Handles a list of pending HTLCs that was requested after the current stream was opened.
     pub(crate) fn listed(&mut self, listing: &Listing, state: &State, now: MonoMs) {
         let node = self.config.node;
         if let Some(stream) = &mut self.stream {
-            // HTLCs that were there before this stream and are not in a list made meanwhile are gone.
+            // An HTLC that predates this stream and is missing from this list is no longer pending.
             stream.numbers.list(listing.clone());
         }
-        self.bury(state);
+        self.fail_stale_forwards(state);
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.up.is_some()) else { return };
         if now.saturating_sub(stream.since) < OFFERED_BY_MS {
             return;
@@ -38,14 +39,14 @@ impl LinkCore {
         let unresolved = state.unresolved_htlcs(&node).filter(|htlc| !htlc.on_chain);
         for known in unresolved {
             let htlc = HtlcId::from(known.key);
-            // What comes over a channel whose peer is away is offered when he is back.
+            // Only active channels count: LND delivers the HTLCs of an offline peer when that peer reconnects.
             let offered = stream.offers.contains_key(&htlc) || stream.answered.contains(&htlc);
             let here = listing.contains(&htlc) && active.is_some_and(|active| active.contains(&htlc.chan_id));
             if offered || !here {
                 stream.missed.remove(&htlc);
                 continue;
             }
-            // Once may be by chance: its peer may have come back a moment ago.
+            // One list is not enough, because the peer may have just reconnected.
             let lists = stream.missed.entry(htlc).or_default();
             *lists = lists.saturating_add(1);
             if *lists != LISTS_MIN {
@@ -60,7 +61,7 @@ impl LinkCore {
         }
     }
 
-    /// How many there are on the present stream.
+    /// Returns the number of pending HTLCs that LND has failed to deliver on the current stream.
     pub(crate) fn not_offered(&self) -> usize {
         let missed = self.stream.iter().flat_map(|stream| stream.missed.values());
         missed.filter(|lists| **lists >= LISTS_MIN).count()

@@ -12,7 +12,7 @@
 mod scan;
 mod spends;
 
-use super::finals::Finding;
+use super::finals::HtlcUpdate;
 use bitcoin::OutPoint;
 use mux_raft::blocking::Blocking;
 use mux_raft::machine::command::FinalOutcome;
@@ -20,8 +20,8 @@ use mux_raft::machine::model::{FinalState, Htlc};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::BlockHeight;
 use muxd_front_node::{LndClient, LndError, Refusal};
-use scan::{Blocks, Scan};
-use spends::Proof;
+use scan::{BlockReader, ChannelScan};
+use spends::SpendProof;
 use std::collections::{BTreeMap, btree_map::Entry};
 use tokio::sync::{mpsc, watch};
 
@@ -30,28 +30,29 @@ const CONFIRMATIONS: BlockHeight = 6;
 
 /// An unresolved HTLC that has an output on a confirmed commitment.
 #[derive(Clone)]
-pub(super) struct Claim {
+pub(super) struct OnChainClaim {
     pub(super) htlc: Htlc,
-    /// LND has recorded it as settled on chain.
+    /// Whether LND has recorded the HTLC as settled on chain.
     pub(super) is_recorded: bool,
     /// The funding output, if this replica saw the channel while it was open.
     pub(super) funding: Option<OutPoint>,
 }
 
-/// Verifies each list of claims that the look-ups publish. It runs apart from them because it waits for the chain backend.
+/// Verifies each list of claims that the lookups publish. It runs separately from them because it waits for the chain
+/// backend.
 pub(super) async fn verify(
     client: &LndClient,
     blocking: &Blocking,
-    mut published: watch::Receiver<Vec<Claim>>,
-    findings: &mpsc::Sender<Finding>,
+    mut published: watch::Receiver<Vec<OnChainClaim>>,
+    findings: &mpsc::Sender<HtlcUpdate>,
 ) {
-    let mut verifier = Verifier { blocks: Blocks { client, blocking }, scans: BTreeMap::new() };
+    let mut verifier = ClaimVerifier { blocks: BlockReader { client, blocking }, scans: BTreeMap::new() };
     while published.changed().await.is_ok() {
         let claims = published.borrow_and_update().clone();
         verifier.scans.retain(|chan_id, _| claims.iter().any(|claim| claim.htlc.key.chan_id == *chan_id));
         for claim in claims {
             if let Some(outcome) = verifier.outcome(&claim).await {
-                let _ = findings.send(Finding::Final(claim.htlc.key.into(), outcome)).await;
+                let _ = findings.send(HtlcUpdate::Final(claim.htlc.key.into(), outcome)).await;
             }
         }
     }
@@ -69,15 +70,15 @@ pub(crate) async fn check_permissions(client: LndClient, alias: String) {
     }
 }
 
-struct Verifier<'a> {
-    blocks: Blocks<'a>,
-    /// By channel.
-    scans: BTreeMap<u64, Scan>,
+struct ClaimVerifier<'a> {
+    blocks: BlockReader<'a>,
+    /// The scan progress, by channel id.
+    scans: BTreeMap<u64, ChannelScan>,
 }
 
-impl Verifier<'_> {
-    async fn outcome(&mut self, claim: &Claim) -> Option<FinalOutcome> {
-        let Claim { htlc, is_recorded, .. } = claim;
+impl ClaimVerifier<'_> {
+    async fn outcome(&mut self, claim: &OnChainClaim) -> Option<FinalOutcome> {
+        let OnChainClaim { htlc, is_recorded, .. } = claim;
         let reason = match self.prove(claim).await {
             Ok(Some(outcome)) => return Some(outcome),
             Ok(None) => "the blocks do not prove that LND's claim spent the output".to_owned(),
@@ -98,15 +99,15 @@ impl Verifier<'_> {
         htlc.verdict.map(|_| FinalOutcome::Unconfirmed)
     }
 
-    async fn prove(&mut self, claim: &Claim) -> Result<Option<FinalOutcome>, LndError> {
-        // Read after the record, so the recorded spend is at this height or below.
+    async fn prove(&mut self, claim: &OnChainClaim) -> Result<Option<FinalOutcome>, LndError> {
+        // Read the tip after LND's record, so that the recorded spend is at this height or below.
         let tip = self.blocks.client.notifier_height().await?;
         if claim.is_recorded && (tip < claim.htlc.incoming_expiry || planted(Mutant::TrustsOnChainRecord)) {
             return Ok(Some(FinalOutcome::Settled));
         }
         let scan = match self.scans.entry(claim.htlc.key.chan_id) {
             Entry::Occupied(scan) => scan.into_mut(),
-            Entry::Vacant(slot) => match Scan::locate(&self.blocks, claim, tip).await? {
+            Entry::Vacant(slot) => match ChannelScan::locate(&self.blocks, claim, tip).await? {
                 Some(scan) => slot.insert(scan),
                 None => return Ok(None),
             },
@@ -116,12 +117,12 @@ impl Verifier<'_> {
     }
 }
 
-fn conclude(proof: Proof, is_recorded: bool, tip: BlockHeight) -> Option<FinalOutcome> {
+fn conclude(proof: SpendProof, is_recorded: bool, tip: BlockHeight) -> Option<FinalOutcome> {
     let is_deep = |height: BlockHeight| tip.saturating_add(1).saturating_sub(height) >= CONFIRMATIONS;
     match proof {
-        Proof::Claimed(height) => (is_recorded || is_deep(height)).then_some(FinalOutcome::Settled),
-        Proof::TimedOut(height) => is_deep(height).then_some(FinalOutcome::Failed),
-        Proof::Pending | Proof::Ambiguous => None,
+        SpendProof::Claimed(height) => (is_recorded || is_deep(height)).then_some(FinalOutcome::Settled),
+        SpendProof::TimedOut(height) => is_deep(height).then_some(FinalOutcome::Failed),
+        SpendProof::Pending | SpendProof::Ambiguous => None,
     }
 }
 
@@ -131,11 +132,11 @@ mod tests {
 
     #[test]
     fn a_spend_needs_six_confirmations_unless_lnd_agrees_with_it() {
-        assert_eq!(conclude(Proof::Claimed(100), true, 100), Some(FinalOutcome::Settled));
-        assert_eq!(conclude(Proof::Claimed(100), false, 104), None);
-        assert_eq!(conclude(Proof::Claimed(100), false, 105), Some(FinalOutcome::Settled));
-        assert_eq!(conclude(Proof::TimedOut(100), true, 104), None);
-        assert_eq!(conclude(Proof::TimedOut(100), true, 105), Some(FinalOutcome::Failed));
-        assert_eq!(conclude(Proof::Ambiguous, true, 500), None);
+        assert_eq!(conclude(SpendProof::Claimed(100), true, 100), Some(FinalOutcome::Settled));
+        assert_eq!(conclude(SpendProof::Claimed(100), false, 104), None);
+        assert_eq!(conclude(SpendProof::Claimed(100), false, 105), Some(FinalOutcome::Settled));
+        assert_eq!(conclude(SpendProof::TimedOut(100), true, 104), None);
+        assert_eq!(conclude(SpendProof::TimedOut(100), true, 105), Some(FinalOutcome::Failed));
+        assert_eq!(conclude(SpendProof::Ambiguous, true, 500), None);
     }
 }

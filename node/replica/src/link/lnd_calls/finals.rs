@@ -1,10 +1,10 @@
-//! Finds out how HTLCs ended whose end the log does not know.
+//! Finds the final resolutions of HTLCs that are unresolved in the Raft log.
 //!
-//! Events first, look-ups second: whatever ends while the subscription is being made is found by the
-//! look-up. Repeated at every (re)connect and on a timer, starting from applied state, so that nothing
-//! depends on an event that LND did not send.
+//! The task subscribes to HTLC events first and then looks up each HTLC, so a resolution during the subscription setup
+//! is not missed. It repeats the lookups from the applied state on every reconnect and on a timer, so no result depends
+//! on LND sending an event.
 
-use super::claims::{self, Claim};
+use super::claims::{self, OnChainClaim};
 use crate::link::core::HtlcId;
 use bitcoin::OutPoint;
 use mux_proto::lnrpc::{Channel, LookupHtlcResolutionResponse};
@@ -21,33 +21,34 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-/// How soon an ended subscription is opened again.
+/// Delay before reopening a subscription that ended.
 const SUBSCRIBE_RETRY: Duration = Duration::from_millis(500);
 
-/// What is found.
-pub(crate) enum Finding {
-    /// LND said something about an HTLC.
+/// New information from LND about an HTLC.
+pub(crate) enum HtlcUpdate {
+    /// An event from LND's HTLC event stream.
     Event(HtlcEvent),
-    /// A look-up gave the end of an HTLC.
+    /// A final resolution from a lookup.
     Final(HtlcId, FinalOutcome),
 }
 
-/// Runs until its receiver is gone.
+/// Sends HTLC events and resolutions to `findings` until its receiver is dropped.
 pub(crate) async fn follow(
     client: LndClient,
     consensus: Arc<dyn Consensus>,
     blocking: Blocking,
     node: NodePubkey,
     interval: Duration,
-    findings: mpsc::Sender<Finding>,
+    findings: mpsc::Sender<HtlcUpdate>,
 ) {
     let (client, consensus, findings) = (&client, &*consensus, &findings);
     let (claims, published) = watch::channel(Vec::new());
-    let mut follower = Follower { client, consensus, node, findings, claims, funding: BTreeMap::new() };
+    let mut follower =
+        ResolutionTracker { client, consensus, node, findings, claims, funding: BTreeMap::new() };
     let following = async move {
         while !findings.is_closed() {
             if let Err(error) = follower.follow_once(interval).await {
-                tracing::debug!(front_node = %node.short(), %error, "following HTLC events was interrupted");
+                tracing::debug!(front_node = %node.short(), %error, "the HTLC event subscription failed; retrying");
             }
             sleep(SUBSCRIBE_RETRY).await;
         }
@@ -55,18 +56,18 @@ pub(crate) async fn follow(
     tokio::join!(Box::pin(following), Box::pin(claims::verify(client, &blocking, published, findings)));
 }
 
-struct Follower<'a> {
+struct ResolutionTracker<'a> {
     client: &'a LndClient,
     consensus: &'a dyn Consensus,
     node: NodePubkey,
-    findings: &'a mpsc::Sender<Finding>,
-    /// The HTLCs whose result must be verified on chain, as of the last round of look-ups.
-    claims: watch::Sender<Vec<Claim>>,
+    findings: &'a mpsc::Sender<HtlcUpdate>,
+    /// The HTLCs whose result must be verified on chain, as of the last round of lookups.
+    claims: watch::Sender<Vec<OnChainClaim>>,
     /// Funding outputs of the channels that have unresolved HTLCs. LND does not list a channel while it closes.
     funding: BTreeMap<u64, OutPoint>,
 }
 
-impl Follower<'_> {
+impl ResolutionTracker<'_> {
     async fn follow_once(&mut self, interval: Duration) -> Result<(), LndError> {
         let Self { client, node, findings, .. } = *self;
         let mut events = client.htlc_events().await?;
@@ -79,7 +80,7 @@ impl Follower<'_> {
                 if matches!(event.kind, HtlcEventKind::Final { settled: true, offchain: false }) {
                     spent.notify_one();
                 }
-                if findings.send(Finding::Event(event)).await.is_err() {
+                if findings.send(HtlcUpdate::Event(event)).await.is_err() {
                     return Ok(());
                 }
             }
@@ -87,7 +88,7 @@ impl Follower<'_> {
         let look_up = async {
             loop {
                 if let Err(error) = self.look_up_all().await {
-                    tracing::warn!(front_node = %node.short(), %error, "looking up how HTLCs ended failed");
+                    tracing::warn!(front_node = %node.short(), %error, "failed to look up the resolutions of HTLCs; retrying later");
                 }
                 let _ = timeout(interval, spent.notified()).await;
             }
@@ -107,8 +108,8 @@ impl Follower<'_> {
         if open.is_empty() {
             return Ok(());
         }
-        // The record is written together with the HTLC's leaving the commitment, so what is no longer
-        // pending in a list made first must have its record in a look-up made second.
+        // LND writes the resolution record when it removes the HTLC from the commitment. So list the channels first: an
+        // HTLC that is no longer pending there must have its record in the lookup that follows.
         let channels = client.list_channels_patiently().await?;
         self.remember_funding(&open, &channels);
         let pending: BTreeSet<HtlcId> = channels
@@ -123,9 +124,9 @@ impl Follower<'_> {
             let id = HtlcId::from(htlc.key);
             let record = match client.lookup_htlc(id.chan_id, id.htlc_id).await {
                 Ok(record) => record,
-                // One that LND cannot look up must not keep the others from being looked up.
+                // An error for one HTLC must not block the lookups of the others.
                 Err(error @ LndError::Rpc { .. }) => {
-                    tracing::warn!(front_node = %node.short(), chan_id = id.chan_id, %error, "no look-up");
+                    tracing::warn!(front_node = %node.short(), chan_id = id.chan_id, %error, "failed to look up the resolution of an HTLC; retrying later");
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -139,7 +140,8 @@ impl Follower<'_> {
                     Some(resolved) => resolved,
                     None => &*resolved_channels.insert(fetch_resolved(client).await?),
                 };
-                // Looked up before the channels were: once more, or a record made in between is missed.
+                // The record was queried before the closed channels, so query it again below. Otherwise a record that
+                // LND wrote in between would be missed.
                 resolved.contains(&id.chan_id) || is_long_expired(htlc.incoming_expiry, height)
             };
             let record = match record {
@@ -148,10 +150,14 @@ impl Follower<'_> {
             };
             let is_recorded = record.is_some_and(|record| record.settled && !record.offchain);
             if is_recorded || (record.is_none() && htlc.on_chain && htlc.verdict == Some(Verdict::Settle)) {
-                claims.push(Claim { htlc, is_recorded, funding: self.funding.get(&id.chan_id).copied() });
+                claims.push(OnChainClaim {
+                    htlc,
+                    is_recorded,
+                    funding: self.funding.get(&id.chan_id).copied(),
+                });
             }
             if let Some(outcome) = conclude(record, over).filter(|_| !is_recorded)
-                && findings.send(Finding::Final(id, outcome)).await.is_err()
+                && findings.send(HtlcUpdate::Final(id, outcome)).await.is_err()
             {
                 return Ok(());
             }
@@ -177,11 +183,11 @@ fn is_long_expired(incoming_expiry: BlockHeight, height: Option<BlockHeight>) ->
     height.is_some_and(|height| height > incoming_expiry.saturating_add(UNCONFIRMED_AFTER_BLOCKS))
 }
 
-/// What a look-up says. `over`: if there is no record now, there will never be one.
+/// Converts a lookup result to an outcome. `over` means that a record that is missing now will never be written.
 pub(super) fn conclude(record: Option<LookupHtlcResolutionResponse>, over: bool) -> Option<FinalOutcome> {
     match record {
         Some(LookupHtlcResolutionResponse { settled: true, offchain: true }) => Some(FinalOutcome::Settled),
-        // Only `claims` can tell LND's claim from the peer's timeout spend.
+        // Only `claims` can distinguish LND's claim from the peer's timeout spend.
         Some(LookupHtlcResolutionResponse { settled: true, offchain: false }) => {
             Some(FinalOutcome::Unconfirmed)
         }

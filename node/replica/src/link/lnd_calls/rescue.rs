@@ -1,4 +1,4 @@
-//! Closing a channel so that LND claims a settled HTLC on chain.
+//! Force-closes a channel so that LND claims a settled HTLC on chain.
 
 use mux_proto::lnrpc::{ChannelPoint, channel_point::FundingTxid};
 use mux_raft::mutant::{Mutant, planted};
@@ -54,10 +54,10 @@ pub(crate) async fn force_close(
 }
 
 /// Warns that the macaroon lacks `CloseChannel`, before any money depends on it.
-pub(crate) fn tell_forbidden(alias: &str) {
+pub(crate) fn warn_cannot_close(alias: &str) {
     tracing::warn!(
         front_node = %alias,
-        "this replica's macaroon does not permit to close channels, so hold invoices are unprotected: a peer that stays \
+        "this replica's macaroon does not permit CloseChannel, so hold invoices are unprotected: a peer that stays \
          offline or stops signing gets a settled HTLC back unless you force-close its channel when the alarm fires; bake a \
          macaroon that also permits uri:/lnrpc.Lightning/CloseChannel and uri:/lnrpc.Lightning/AddInvoice"
     );
@@ -72,7 +72,7 @@ pub(crate) fn warn_cannot_store_preimages(alias: &str) {
     );
 }
 
-/// `txid:index`.
+/// Parses a channel point of the form `txid:index`.
 fn parse_point(text: &str) -> Option<ChannelPoint> {
     let (txid, index) = text.split_once(':')?;
     Some(ChannelPoint {

@@ -1,8 +1,9 @@
-//! What a front node's chain tip is, from its block epochs and, when it answers, from `GetInfo`.
+//! Tracks a front node's chain tip from its block notifications and, when available, from `GetInfo`.
 //!
-//! `synced_to_chain` is no measure: it is false while LND's own parts follow a block, and when the last block is older than two
-//! hours, which happens on every chain. What matters is whether the height is that of the chain. It is not while blocks come
-//! faster than anybody finds them, and on a chain where some are always found when the last one is hours old.
+//! `synced_to_chain` alone does not show whether the height is current. It is also false while LND's subsystems process
+//! a block, and when the last block is more than two hours old, which happens on every chain. The node counts as behind
+//! only while blocks arrive faster than they can be mined, or when its last block is many hours old on a continuously
+//! mined chain.
 
 use mux_proto::chainrpc::BlockEpoch;
 use mux_proto::lnrpc::GetInfoResponse;
@@ -10,40 +11,41 @@ use mux_raft::machine::command::ChainTip;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// So many blocks within [`CATCHING_UP_WITHIN`] are not found but caught up with, if LND says that it is not synced.
+/// Number of blocks within [`CATCHING_UP_WITHIN`] that means that the node is catching up, if LND also reports that it
+/// is not synced.
 const CATCHING_UP_BLOCKS: usize = 4;
 const CATCHING_UP_WITHIN: Duration = Duration::from_secs(60);
 
-/// So many that came fast since LND last said whether it is synced mean that it is not, whatever it said: `GetInfo` may not answer
-/// while thousands are caught up with.
+/// Number of blocks since the last `GetInfo` response above which a node that receives blocks quickly counts as behind,
+/// even if it reported being synced. `GetInfo` may not respond while LND catches up with thousands of blocks.
 const UNTOLD_BLOCKS_MAX: u32 = 24;
 
-/// Bitcoin's chain is not without a block for this long: by its rate once in 500,000 years. A node that has lost it for longer
-/// could have HTLCs settled that have expired.
+/// Age of the last mainnet block at which an unsynced node counts as behind. At Bitcoin's block rate, such a gap occurs
+/// once in 500,000 years. With a tip that is older still, the cluster could settle HTLCs that have expired.
 const OLD_BLOCK: Duration = Duration::from_secs(4 * 3_600);
 
-/// The same for test networks, whose miners come and go.
+/// The equivalent of [`OLD_BLOCK`] for test networks, where mining is irregular.
 const OLD_TEST_BLOCK: Duration = Duration::from_secs(24 * 3_600);
 
-/// Chains on which blocks are found when somebody wants one.
+/// Networks on which blocks are mined on demand.
 const AT_WILL: [&str; 2] = ["regtest", "simnet"];
 
-/// See the module. Pure: time comes in, since the link began.
+/// Tracks a node's chain tip and whether it is current. Pure; the caller passes the time since the link started.
 #[derive(Debug)]
-pub(super) struct Tips {
-    /// A last block that is older than this is not the chain's last one. `None`: it may be of any age.
+pub(super) struct TipTracker {
+    /// Block age above which the tip counts as outdated. `None` means no limit.
     old_after: Option<Duration>,
     tip: Option<ChainTip>,
     is_synced: bool,
     is_old: bool,
-    /// When the last blocks came.
+    /// Arrival times of the most recent blocks.
     blocks: VecDeque<Duration>,
-    /// How many came since `is_synced` was told.
+    /// Number of blocks since `is_synced` was last updated.
     untold: u32,
 }
 
-impl Tips {
-    /// `network`: LND's name of the chain.
+impl TipTracker {
+    /// Creates a tracker. `network` is LND's name for the network.
     pub(super) fn new(network: &str) -> Self {
         let old_after = match network {
             "mainnet" => Some(OLD_BLOCK),
@@ -52,13 +54,13 @@ impl Tips {
         Self { old_after, tip: None, is_synced: true, is_old: false, blocks: VecDeque::new(), untold: 0 }
     }
 
-    /// A block was connected; the first epoch of a subscription is the tip as it is.
+    /// Handles a block notification. The first notification of a subscription is the current tip.
     pub(super) fn epoch(&mut self, epoch: &BlockEpoch, now: Duration) -> Option<ChainTip> {
         let hash = <[u8; 32]>::try_from(&*epoch.hash).ok()?;
         self.seen(epoch.height, hash, now)
     }
 
-    /// LND told its tip. `unix`: the time of day, since 1970.
+    /// Handles a `GetInfo` response. `unix` is the current Unix time.
     pub(super) fn info(&mut self, info: &GetInfoResponse, now: Duration, unix: Duration) -> Option<ChainTip> {
         let mut hash = [0; 32];
         hex::decode_to_slice(&info.block_hash, &mut hash).ok()?;
@@ -114,18 +116,18 @@ mod tests {
 
     #[test]
     fn a_height_is_known_though_the_last_block_is_hours_old() {
-        let mut tips = Tips::new("mainnet");
+        let mut tips = TipTracker::new("mainnet");
         assert!(tips.info(&info(100, false, 3), seconds(1), NOW).unwrap().synced);
         assert!(!tips.info(&info(100, false, 5), seconds(2), NOW).unwrap().synced, "it has lost the chain");
-        let mut tips = Tips::new("testnet");
+        let mut tips = TipTracker::new("testnet");
         assert!(tips.info(&info(100, false, 5), seconds(1), NOW).unwrap().synced);
         assert!(!tips.info(&info(100, false, 25), seconds(2), NOW).unwrap().synced);
-        assert!(Tips::new("regtest").info(&info(100, false, 25), seconds(2), NOW).unwrap().synced);
+        assert!(TipTracker::new("regtest").info(&info(100, false, 25), seconds(2), NOW).unwrap().synced);
     }
 
     #[test]
     fn a_node_that_catches_up_does_not_know_the_height_until_it_is_there() {
-        let mut tips = Tips::new("simnet");
+        let mut tips = TipTracker::new("simnet");
         assert!(tips.info(&info(100, false, 0), seconds(1), NOW).unwrap().synced);
         let behind: Vec<bool> =
             (101..110).map(|height| !tips.epoch(&epoch(height), seconds(2)).unwrap().synced).collect();
@@ -137,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_node_that_was_synced_before_many_blocks_came_fast_is_not_any_more() {
-        let mut tips = Tips::new("mainnet");
+        let mut tips = TipTracker::new("mainnet");
         assert!(tips.info(&info(100, true, 0), seconds(1), NOW).unwrap().synced);
         let synced = (101..1_000).filter(|height| tips.epoch(&epoch(*height), seconds(2)).unwrap().synced);
         assert_eq!(synced.count(), 24);
@@ -147,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_tip_that_is_told_again_is_no_new_block() {
-        let mut tips = Tips::new("simnet");
+        let mut tips = TipTracker::new("simnet");
         for second in 0..100 {
             assert!(tips.info(&info(100, false, 0), seconds(second), NOW).unwrap().synced);
         }

@@ -1,10 +1,11 @@
-//! What is watched on a connection to a front node, whether or not this replica owns the link: that LND
-//! answers, its tip, and its channels. Standbys watch too, so that a take-over starts warm.
+//! Monitors a front node's liveness, chain tip and channels. Standbys do this too, so that they are ready for a
+//! takeover.
 //!
-//! LND is alive while it answers what needs nothing but itself. `GetInfo` waits for LND's chain backend, which may stand still
-//! for long while payments go on: it tells who the node is and where its chain ends, and that it does not answer says nothing.
+//! LND counts as alive while it responds to calls that do not need its chain backend. `GetInfo` waits for that backend,
+//! which can stall for a long time while payments continue. `GetInfo` therefore only provides the node's identity and
+//! tip, and a missing response is not treated as a failure.
 
-use super::tips::Tips;
+use super::tips::TipTracker;
 use crate::link::backoff::{Backoff, jitter};
 use crate::link::{ChannelSums, LinkTiming};
 use mux_proto::lnrpc::Channel;
@@ -21,86 +22,87 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often an answering node is asked again.
+/// Interval between liveness probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How soon a node is asked again that gave an error.
+/// Delay before the next probe after an error.
 const PROBE_RETRY: Duration = Duration::from_millis(300);
 
-/// Errors in a row after which the connection is given up.
+/// Number of consecutive probe errors after which the connection is dropped.
 const PROBE_ERRORS_MAX: u32 = 2;
 
-/// How often the node is asked for its tip, beside the blocks that it announces.
+/// Interval between `GetInfo` calls when no block arrives.
 const INFO_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The same after a block, when thousands may follow.
+/// Minimum delay between `GetInfo` calls, because thousands of blocks may arrive in a row.
 const INFO_PAUSE: Duration = Duration::from_millis(300);
 
-/// How often channels are listed although no change was heard of.
+/// Interval between `ListChannels` calls when no channel event arrives.
 const CHANNELS_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Changes of channels that come together are looked at together. With thousands of channels a list is work for LND.
+/// Minimum interval between `ListChannels` calls, which batches channel events. The call is expensive with thousands of
+/// channels.
 const CHANNELS_DEBOUNCE: Duration = Duration::from_millis(50);
 
-/// How soon an ended subscription is opened again.
+/// Delay before reopening a subscription that ended.
 const SUBSCRIBE_RETRY: Duration = Duration::from_secs(1);
 
-/// What the watcher sees.
-pub(crate) enum Sight {
-    /// A node that serves calls. `is_checked`: it is the one that it should be.
+/// An update from the watcher about a front node.
+pub(crate) enum NodeUpdate {
+    /// The node is connected and serves calls. `is_checked` is whether its identity is already verified.
     Connected { client: Box<LndClient>, is_checked: bool },
-    /// The node has passed the gate, and told when its last block was found (Unix time in seconds).
+    /// The node passed the preflight checks. `block_at_s` is the timestamp of its last block, in Unix seconds.
     Checked { block_at_s: u64 },
-    /// It takes another macaroon, which is used now: what it refused it may permit.
+    /// The client switched to a new macaroon, which may permit calls that LND rejected before.
     Admitted,
-    /// It cannot be used (any more).
+    /// The node is unreachable or must not be used.
     Lost(LndError),
-    /// Its tip, just now.
+    /// The node's current chain tip.
     Tip(ChainTip),
-    /// The peer of this channel signed another commitment.
+    /// The peer of this channel signed a new commitment.
     Committed(u64, Commitment),
-    /// Its channels.
+    /// A new list of the node's channels.
     Channels {
-        /// Active ones, under all their ids.
+        /// All ids of the active channels, including aliases.
         active: BTreeSet<u64>,
-        /// How many, and what they can take.
-        room: Room,
-        /// What they hold.
+        /// The channel counts and inbound liquidity.
+        room: InboundLiquidity,
+        /// The total balances.
         sums: ChannelSums,
-        /// One of them is announced.
+        /// Whether the node has an announced channel, or no channels at all.
         is_public: bool,
-        /// What waits in them.
+        /// The pending HTLCs.
         listing: Listing,
-        /// When LND was asked.
+        /// Time at which the list was requested.
         asked_at: Instant,
     },
 }
 
-/// A front node's channels in figures.
+/// A front node's channel counts and inbound liquidity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct InboundLiquidity {
     pub(crate) active: usize,
-    /// The peer is away, or the channel is about to close.
+    /// Number of channels whose peer is offline or that are about to close.
     pub(crate) inactive: usize,
-    /// What the active ones can receive together.
+    /// Total amount that the active channels can receive.
     pub(crate) receivable_msat: u64,
 }
 
-/// Connects, watches until the connection fails, connects again; for ever.
+/// Monitors the node and reconnects after every failure, until the receiver of `updates` is dropped.
 pub(crate) async fn watch(
     dialer: Dialer,
     timing: &LinkTiming,
     (network, clock): (&str, Arc<dyn Clock>),
-    sights: mpsc::Sender<Sight>,
+    updates: mpsc::Sender<NodeUpdate>,
 ) {
     let mut backoff = Backoff::new(timing);
-    let tips = Mutex::new(Tips::new(network));
-    let chain = Chain { tips, began: Instant::now(), clock };
+    let tips = Mutex::new(TipTracker::new(network));
+    let chain = ChainState { tips, began: Instant::now(), clock };
     loop {
         let error = match dialer.attach().await {
             Ok(attached) => {
                 backoff.reset();
-                Box::pin(watch_connection(attached, (&dialer, &chain), timing, &sights)).await
+                Box::pin(watch_connection(attached, (&dialer, &chain), timing, &updates)).await
             }
             Err(error) => error,
         };
@@ -108,47 +110,47 @@ pub(crate) async fn watch(
             dialer.doubt();
         }
         let pause = jitter(backoff.failed(&error));
-        if sights.send(Sight::Lost(error)).await.is_err() {
+        if updates.send(NodeUpdate::Lost(error)).await.is_err() {
             return;
         }
         sleep(pause).await;
     }
 }
 
-/// What is known of the node's chain, over all connections to it.
-struct Chain {
-    tips: Mutex<Tips>,
+/// The state of the node's chain, which persists across reconnects.
+struct ChainState {
+    tips: Mutex<TipTracker>,
     began: Instant,
     clock: Arc<dyn Clock>,
 }
 
 async fn watch_connection(
     Attached { client, is_checked }: Attached,
-    (dialer, chain): (&Dialer, &Chain),
+    (dialer, chain): (&Dialer, &ChainState),
     timing: &LinkTiming,
-    sights: &mpsc::Sender<Sight>,
+    updates: &mpsc::Sender<NodeUpdate>,
 ) -> LndError {
-    let connected = Sight::Connected { client: Box::new(client.clone()), is_checked };
-    let _ = sights.send(connected).await;
+    let connected = NodeUpdate::Connected { client: Box::new(client.clone()), is_checked };
+    let _ = updates.send(connected).await;
     let block = Notify::new();
     tokio::select! {
         error = probe(&client, timing) => error,
-        refusal = examine(&client, (dialer, chain), &block, sights) => refusal,
-        () = follow_blocks(&client, chain, &block, sights) => unreachable_watch(&client),
-        () = follow_channels(&client, sights) => unreachable_watch(&client),
+        refusal = examine(&client, (dialer, chain), &block, updates) => refusal,
+        () = follow_blocks(&client, chain, &block, updates) => unreachable_watch(&client),
+        () = follow_channels(&client, updates) => unreachable_watch(&client),
         () = dialer.proxy_returns(&client) => LndError::Unreachable {
             endpoint: client.endpoint().to_owned(),
-            reason: "the proxy before it is back: the stream goes there".into(),
+            reason: "its proxy is available again, so the stream is moving to the proxy".into(),
         },
     }
 }
 
-/// The followers only end with the link itself.
+/// Returns the error for a subscription loop that exited, which only happens when the link stops.
 fn unreachable_watch(client: &LndClient) -> LndError {
     LndError::Unreachable { endpoint: client.endpoint().to_owned(), reason: "the link is stopped".into() }
 }
 
-/// Asks the node whether it is there. Ends with the reason why it cannot be used any more.
+/// Probes the node's liveness until it fails, and returns the error.
 async fn probe(client: &LndClient, timing: &LinkTiming) -> LndError {
     let mut errors: u32 = 0;
     loop {
@@ -173,46 +175,53 @@ async fn probe(client: &LndClient, timing: &LinkTiming) -> LndError {
     }
 }
 
-/// Asks the node who it is and for its tip: regularly, and after each block. Ends if it must not be used; no answer
-/// decides nothing. A macaroon that was withdrawn is exchanged for the one that has taken its place, without a new connection: that
-/// would cost the stream.
+/// Calls `GetInfo` periodically and after each block, to repeat the preflight checks and read the tip. Returns only if
+/// the node must not be used; a missing response is not an error. A revoked macaroon is replaced on the same
+/// connection, because a reconnect would drop the interceptor stream.
 async fn examine(
     client: &LndClient,
-    (dialer, chain): (&Dialer, &Chain),
+    (dialer, chain): (&Dialer, &ChainState),
     block: &Notify,
-    sights: &mpsc::Sender<Sight>,
+    updates: &mpsc::Sender<NodeUpdate>,
 ) -> LndError {
     loop {
         let answer = client.checked_info().await;
         if dialer.exchange_macaroon(client).await {
-            let _ = sights.send(Sight::Admitted).await;
+            let _ = updates.send(NodeUpdate::Admitted).await;
             continue;
         }
         match answer {
             Ok(info) => {
                 let block_at_s = u64::try_from(info.best_header_timestamp).unwrap_or(0);
-                let _ = sights.send(Sight::Checked { block_at_s }).await;
+                let _ = updates.send(NodeUpdate::Checked { block_at_s }).await;
                 let unix = Duration::from_millis(chain.clock.wall_ms());
                 let tip = chain.tips.lock().info(&info, chain.began.elapsed(), unix);
                 if let Some(tip) = tip {
-                    let _ = sights.send(Sight::Tip(tip)).await;
+                    let _ = updates.send(NodeUpdate::Tip(tip)).await;
                 }
             }
             Err(error @ LndError::Refused(_)) => return error,
-            Err(error) => tracing::debug!(endpoint = client.endpoint(), %error, "LND does not tell its tip"),
+            Err(error) => {
+                tracing::debug!(endpoint = client.endpoint(), %error, "failed to get the chain tip from LND")
+            }
         }
         sleep(INFO_PAUSE).await;
         let _ = timeout(INFO_INTERVAL, block.notified()).await;
     }
 }
 
-async fn follow_blocks(client: &LndClient, chain: &Chain, block: &Notify, sights: &mpsc::Sender<Sight>) {
+async fn follow_blocks(
+    client: &LndClient,
+    chain: &ChainState,
+    block: &Notify,
+    updates: &mpsc::Sender<NodeUpdate>,
+) {
     loop {
         if let Ok(mut epochs) = client.block_epochs().await {
             while let Ok(Some(epoch)) = epochs.message().await {
                 let tip = chain.tips.lock().epoch(&epoch, chain.began.elapsed());
                 if let Some(tip) = tip {
-                    let _ = sights.send(Sight::Tip(tip)).await;
+                    let _ = updates.send(NodeUpdate::Tip(tip)).await;
                 }
                 block.notify_one();
             }
@@ -221,23 +230,23 @@ async fn follow_blocks(client: &LndClient, chain: &Chain, block: &Notify, sights
     }
 }
 
-async fn follow_channels(client: &LndClient, sights: &mpsc::Sender<Sight>) {
+async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<NodeUpdate>) {
     let changed = Notify::new();
     let listen = async {
         loop {
             if let Ok(mut events) = client.channel_events().await {
-                // Whatever changed before the subscription was confirmed may have been missed.
+                // Changes from before the subscription was confirmed may have been missed.
                 changed.notify_one();
                 while let Ok(Some(event)) = events.message().await {
-                    // LND 0.21 tells each commitment of each channel, too.
+                    // LND 0.21 also sends an event for each commitment of each channel. Those do not need a new list.
                     if event.r#type() != UpdateType::ChannelUpdate {
                         changed.notify_one();
                     } else if let Some(Changed::UpdatedChannel(update)) = event.channel
                         && let Some(channel) = update.channel
                         && channel.pending_htlcs.iter().any(|htlc| htlc.incoming)
                     {
-                        let sight = Sight::Committed(channel.chan_id, commitment(&channel));
-                        let _ = sights.send(sight).await;
+                        let node_update = NodeUpdate::Committed(channel.chan_id, commitment(&channel));
+                        let _ = updates.send(node_update).await;
                     }
                 }
             }
@@ -252,13 +261,14 @@ async fn follow_channels(client: &LndClient, sights: &mpsc::Sender<Sight>) {
             let took = started.elapsed();
             match listed {
                 Ok(channels) => {
-                    if sights.send(summarise(&channels, started)).await.is_err() {
+                    if updates.send(summarise(&channels, started)).await.is_err() {
                         return;
                     }
                     let _ = timeout(CHANNELS_INTERVAL, changed.notified()).await;
                     tokio::time::sleep_until(started + pause_after(before, took)).await;
                 }
-                // It waits for its chain backend: what has changed until then is not known yet.
+                // LND may be waiting for its chain backend. Retry without waiting for an event, because changes may
+                // have been missed.
                 Err(_) => sleep(took.max(SUBSCRIBE_RETRY)).await,
             }
             before = took;
@@ -270,21 +280,22 @@ async fn follow_channels(client: &LndClient, sights: &mpsc::Sender<Sight>) {
     }
 }
 
-/// From the beginning of one list of channels to that of the next. What takes LND long is not asked for all the time; but one that
-/// took long once has only waited for the chain backend, and what has changed since is to be known soon.
+/// Returns the minimum time between the starts of two `ListChannels` calls, from the durations of the last two.
+/// Consistently slow calls are made less often. A single slow call has only waited for the chain backend, so it does
+/// not delay the next one.
 fn pause_after(before: Duration, took: Duration) -> Duration {
     CHANNELS_DEBOUNCE.max(took.min(before).saturating_mul(10))
 }
 
-fn summarise(channels: &[Channel], asked_at: Instant) -> Sight {
+fn summarise(channels: &[Channel], asked_at: Instant) -> NodeUpdate {
     let active = channels.iter().filter(|channel| channel.active);
     let number = active.clone().count();
-    let room = Room {
+    let room = InboundLiquidity {
         active: number,
         inactive: channels.len().saturating_sub(number),
         receivable_msat: active.clone().map(receivable_msat).fold(0, u64::saturating_add),
     };
-    // A node without any channel has another problem.
+    // Do not report a node without channels as private: that is a different problem.
     let is_public = channels.is_empty() || channels.iter().any(|channel| !channel.private);
     let ids = active.flat_map(|channel| {
         [channel.chan_id, channel.zero_conf_confirmed_scid]
@@ -292,7 +303,14 @@ fn summarise(channels: &[Channel], asked_at: Instant) -> Sight {
             .chain(channel.alias_scids.iter().copied())
     });
     let active = ids.filter(|id| *id != 0).collect();
-    Sight::Channels { active, room, sums: sums(channels), is_public, listing: listing(channels), asked_at }
+    NodeUpdate::Channels {
+        active,
+        room,
+        sums: sums(channels),
+        is_public,
+        listing: listing(channels),
+        asked_at,
+    }
 }
 
 fn sums(channels: &[Channel]) -> ChannelSums {
@@ -311,7 +329,7 @@ fn sums(channels: &[Channel]) -> ChannelSums {
     sums
 }
 
-/// What the peer can send: its balance less its reserve, within what may be pending.
+/// Returns the amount that the peer can send: its balance minus its reserve, capped at the limit for pending HTLCs.
 fn receivable_msat(channel: &Channel) -> u64 {
     let balance_sat = u64::try_from(channel.remote_balance).unwrap_or(0);
     let limits = channel.remote_constraints.unwrap_or_default();
@@ -326,11 +344,11 @@ mod tests {
     #[test]
     fn only_active_channels_have_room() {
         let channel = |active| Channel { active, remote_balance: 5, ..Default::default() };
-        let Sight::Channels { room, .. } = summarise(&[true, false, true].map(channel), Instant::now())
+        let NodeUpdate::Channels { room, .. } = summarise(&[true, false, true].map(channel), Instant::now())
         else {
             panic!("it tells of channels")
         };
-        assert_eq!(room, Room { active: 2, inactive: 1, receivable_msat: 10_000 });
+        assert_eq!(room, InboundLiquidity { active: 2, inactive: 1, receivable_msat: 10_000 });
     }
 
     #[test]
@@ -350,7 +368,7 @@ mod tests {
             (vec![channel(true), channel(false)], true),
             (vec![], true),
         ] {
-            let Sight::Channels { is_public, .. } = summarise(&channels, Instant::now()) else {
+            let NodeUpdate::Channels { is_public, .. } = summarise(&channels, Instant::now()) else {
                 panic!("it tells of channels")
             };
             assert_eq!(is_public, expected, "{channels:?}");

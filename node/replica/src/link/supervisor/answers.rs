@@ -1,4 +1,4 @@
-//! From the core's answers to resolutions. Preimages pass through here and nowhere else.
+//! Converts the core's responses to HTLC resolutions for LND. This is the only place where a link derives preimages.
 
 use crate::link::core::{Action, Answer};
 use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
@@ -7,18 +7,18 @@ use muxd_lightning::htlc::{Changes, Failure, HtlcAction, Resolution};
 use muxd_lightning::onion::FAILURE_PACKET_BYTES;
 use muxd_lightning::screen::HtlcScreener;
 
-/// A decided HTLC whose preimage cannot be had: another seed, or a damaged record.
+/// The preimage of a decided HTLC cannot be obtained, because the seed is different or the record is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no preimage for a decided HTLC")]
+#[error("no valid preimage for a decided HTLC: the seed is different or the invoice record is damaged")]
 pub(super) struct NoPreimage;
 
-/// Builds the resolution. Slow for failures (elliptic curves): not for async threads.
+/// Builds the resolution. `Action::Fail` needs slow elliptic-curve operations, so do not build it on an async thread.
 pub(super) fn response(answer: &Answer, screener: &dyn HtlcScreener) -> Result<Resolution, NoPreimage> {
     let fail = |failure| HtlcAction::Fail(Some(failure));
     let action = match &answer.action {
         Action::Resume => HtlcAction::Resume(Changes::default()),
         Action::GuardedResume => guarded_resume(&answer.request),
-        Action::Bury => fail(Failure::Message(Box::new([0; FAILURE_PACKET_BYTES]))),
+        Action::FailStale => fail(Failure::Message(Box::new([0; FAILURE_PACKET_BYTES]))),
         Action::Fail(reason) => fail(screener.failure(&answer.request, *reason)),
         Action::Reject { failure, cause: _ } => fail(failure.clone()),
         Action::Settle { hash, secret, preimage: stored } => {
@@ -28,7 +28,8 @@ pub(super) fn response(answer: &Answer, screener: &dyn HtlcScreener) -> Result<R
     Ok(Resolution::new(answer.htlc, action))
 }
 
-/// The preimage of a decided invoice: the one stored in the Raft log, or else the one derived from its payment secret.
+/// Returns the preimage of a decided invoice: the one stored in the Raft log, or else the one derived from its payment
+/// secret.
 pub(super) fn preimage(
     hash: &PaymentHash,
     secret: &PaymentSecret,
@@ -39,6 +40,6 @@ pub(super) fn preimage(
         Some(stored) => Some(screener.callers_preimage(hash, stored)),
         None => screener.preimage(hash, secret),
     };
-    // LND ends the stream for a wrong one, so it is checked here once more.
+    // Check the preimage again, because a wrong one makes LND end the stream.
     preimage.filter(|preimage| preimage.payment_hash() == *hash).ok_or(NoPreimage)
 }

@@ -1,10 +1,10 @@
-//! What a link waits for beside its task: consensus, LND's slow calls, elliptic curves. Results come back
-//! as [`Event`]s.
+//! The background work of a link: consensus calls, slow LND calls and elliptic-curve operations. Each result returns to
+//! the supervisor as an [`JobResult`].
 
 use super::answers;
-use crate::link::core::{Answer, Checked, EndangeredHtlc, HtlcId, Vetted};
+use crate::link::core::{Answer, EndangeredHtlc, HtlcId, LookupResult, ScreenResult};
+use crate::link::lnd_calls::lookup;
 use crate::link::lnd_calls::rescue;
-use crate::link::lnd_calls::vet;
 use crate::link::spans;
 use mux_raft::blocking::{Blocking, Work};
 use mux_raft::consensus::{Committed, Consensus, ProposeError};
@@ -23,48 +23,48 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, Span};
 
-/// Longer than consensus lets any proposal take.
+/// Timeout for a proposal or read barrier. It is longer than the consensus layer's own timeout.
 const PROPOSAL_DEADLINE: Duration = Duration::from_secs(15);
 
-/// How soon a replica asks again whether it has caught up.
+/// Delay before retrying a failed catch-up barrier or round trip to LND.
 const CATCH_UP_RETRY: Duration = Duration::from_millis(50);
 
-/// How long the ends of HTLCs wait for LND's list. Its chain backend or a busy database can keep it from listing its channels
-/// for minutes, and hardly from telling how HTLCs ended.
+/// Time to wait for `ListChannels` before looking up resolutions without it. A stalled chain backend or a busy database
+/// can block that call for minutes, but rarely blocks resolution lookups.
 const LIST_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How often LND is asked whether it is there, after a standstill, before it is left alone for a moment.
+/// Number of consecutive attempts at the round trip to LND after a process stall.
 const HEAR_TRIES: u32 = 10;
 
-/// How long.
+/// Delay after `HEAR_TRIES` failed attempts, before the next series.
 const HEAR_PAUSE: Duration = Duration::from_secs(1);
 
-/// So much later than LND's answer everything that came before it has been told.
+/// Time after LND's response by which the events that preceded it have reached the supervisor.
 const HEARD_AFTER: Duration = Duration::from_millis(10);
 
-/// What comes back.
-pub(super) enum Event {
-    /// A proposal ended.
+/// The result of a background job.
+pub(super) enum JobResult {
+    /// A proposal completed or failed.
     Proposed { id: u64, result: Result<Committed, ProposeError> },
-    /// A stream's read barrier passed, or did not.
+    /// A stream's read barrier passed or failed.
     Barrier { stream: u64, passed: bool },
-    /// LND answered a question.
+    /// A round trip to LND completed.
     Heard { number: u64 },
-    /// It did not, or only with errors.
+    /// Every attempt at a round trip to LND failed or timed out.
     NotHeard { number: u64 },
-    /// LND was asked what is there.
-    LookedUp { number: u64, vetted: Vetted },
-    /// The stateless checks of these are done.
-    Screened(Vec<(u64, HtlcId, Checked)>),
+    /// A lookup of unverified HTLCs returned a result.
+    LookedUp { number: u64, vetted: LookupResult },
+    /// The stateless validation of these HTLCs completed.
+    Screened(Vec<(u64, HtlcId, ScreenResult)>),
     /// An attempt to force-close a channel ended.
     ForceCloseEnded { chan_id: u64 },
-    /// Whether LND lets this replica close channels.
+    /// The permission check returned whether the macaroon permits closing channels.
     MayClose(bool),
-    /// Everything committed when it was asked is applied here, or that could not be found out.
+    /// The catch-up read barrier passed (`true`) or failed.
     CaughtUp(bool),
 }
 
-/// An HTLC on its way through the screener.
+/// An HTLC to validate.
 pub(super) struct ScreenJob {
     pub(super) number: u64,
     pub(super) htlc: HtlcId,
@@ -73,41 +73,43 @@ pub(super) struct ScreenJob {
     pub(super) span: Span,
 }
 
-/// Starts them. Each ends within a deadline, and is dropped with its result once the link is gone.
+/// Starts background jobs. Each job has a timeout, and its result is discarded if the link has stopped.
 pub(super) struct Jobs {
     pub(super) consensus: Arc<dyn Consensus>,
     pub(super) screener: Arc<dyn HtlcScreener>,
     pub(super) blocking: Blocking,
-    pub(super) events: mpsc::Sender<Event>,
-    /// LND is at a list, which can take it minutes. One for an earlier stream is of no use any more.
+    pub(super) events: mpsc::Sender<JobResult>,
+    /// The lookup that calls `ListChannels`, which can take minutes. A new one aborts the lookup of an earlier stream.
     pub(super) listing: Option<AbortOnDropHandle<()>>,
 }
 
 impl Jobs {
-    /// `htlcs`: the spans of those it is made for, if anybody looks at spans.
+    /// Proposes a command. `htlcs` contains the spans of its HTLCs if tracing is enabled.
     pub(super) fn propose(&self, id: u64, htlcs: &[Span], command: Command) {
         let (consensus, events) = (Arc::clone(&self.consensus), self.events.clone());
         let (span, context) = spans::proposal(htlcs);
         let proposing = async move {
             let result = timeout(PROPOSAL_DEADLINE, consensus.propose(command, None)).await;
-            let result = result.unwrap_or_else(|_| Err(ProposeError::Unknown("no answer in time".into())));
+            let result =
+                result.unwrap_or_else(|_| Err(ProposeError::Unknown("the proposal timed out".into())));
             fault::point("proposal.ended");
-            let _ = events.send(Event::Proposed { id, result }).await;
+            let _ = events.send(JobResult::Proposed { id, result }).await;
         };
         tokio::spawn(trace::scope(context, proposing).instrument(span));
     }
 
-    /// Proposes something that is derived from the state again if nothing comes of it.
+    /// Proposes a command without reporting the result. The caller derives the command from the state again if it has
+    /// no effect.
     pub(super) fn try_propose(&self, command: Command) {
         let consensus = Arc::clone(&self.consensus);
         tokio::spawn(async move {
             if let Ok(Err(error)) = timeout(PROPOSAL_DEADLINE, consensus.propose(command, None)).await {
-                tracing::debug!(%error, "not proposed");
+                tracing::debug!(%error, "failed to propose a link command");
             }
         });
     }
 
-    /// Lets the holder of a stream know that this replica waits for it.
+    /// Notifies the current holder of a stream that this replica is waiting to take it over.
     pub(super) fn await_stream(&self, holder: ReplicaId, node: NodePubkey) {
         let consensus = Arc::clone(&self.consensus);
         tokio::spawn(async move { consensus.await_stream(holder, node).await });
@@ -117,7 +119,7 @@ impl Jobs {
         let (consensus, events) = (Arc::clone(&self.consensus), self.events.clone());
         tokio::spawn(async move {
             let passed = passes(&*consensus).await;
-            let _ = events.send(Event::Barrier { stream, passed }).await;
+            let _ = events.send(JobResult::Barrier { stream, passed }).await;
         });
     }
 
@@ -128,29 +130,29 @@ impl Jobs {
             if !passed {
                 sleep(CATCH_UP_RETRY).await;
             }
-            let _ = events.send(Event::CaughtUp(passed)).await;
+            let _ = events.send(JobResult::CaughtUp(passed)).await;
         });
     }
 
-    /// Asks LND anything.
+    /// Makes a round trip to LND, with retries.
     pub(super) fn hear(&self, client: LndClient, limit: Duration, number: u64) {
         let events = self.events.clone();
         tokio::spawn(async move {
             for _ in 0..HEAR_TRIES {
                 if timeout(limit, client.answers()).await.is_ok_and(|answered| answered.is_ok()) {
-                    // The answer's connection brought everything else first; let those who listen tell it.
+                    // Earlier events arrived first on the same connection. Give their tasks time to pass them on.
                     sleep(HEARD_AFTER).await;
-                    let _ = events.send(Event::Heard { number }).await;
+                    let _ = events.send(JobResult::Heard { number }).await;
                     return;
                 }
                 sleep(CATCH_UP_RETRY).await;
             }
             sleep(HEAR_PAUSE).await;
-            let _ = events.send(Event::NotHeard { number }).await;
+            let _ = events.send(JobResult::NotHeard { number }).await;
         });
     }
 
-    /// Asks LND whether these are there.
+    /// Queries LND whether these HTLCs are still pending.
     pub(super) fn look_up(
         &mut self,
         client: LndClient,
@@ -159,43 +161,43 @@ impl Jobs {
     ) {
         let events = self.events.clone();
         let asking = tokio::spawn(async move {
-            let answer = |vetted| events.send(Event::LookedUp { number, vetted });
+            let answer = |vetted| events.send(JobResult::LookedUp { number, vetted });
             if !with_list {
-                let _ = answer(vet::vet(&client, None, &htlcs).await).await;
+                let _ = answer(lookup::look_up(&client, None, &htlcs).await).await;
                 return;
             }
             let mut listing = Box::pin(client.list_channels_patiently());
             let mut channels = timeout(LIST_PATIENCE, &mut listing).await;
             if channels.is_err() {
-                let ends = vet::vet(&client, None, &htlcs).await;
-                let _ = answer(Vetted { is_partial: true, ..ends }).await;
+                let ends = lookup::look_up(&client, None, &htlcs).await;
+                let _ = answer(LookupResult { is_partial: true, ..ends }).await;
                 channels = Ok(listing.await);
             }
             let channels = channels.ok().and_then(Result::ok);
-            let _ = answer(vet::vet(&client, channels, &htlcs).await).await;
+            let _ = answer(lookup::look_up(&client, channels, &htlcs).await).await;
         });
         if with_list {
             self.listing = Some(AbortOnDropHandle::new(asking));
         }
     }
 
-    /// The recorded verdict comes first, also when it is in the archive.
+    /// Validates HTLCs on a blocking thread. It checks the archive first, because a recorded decision takes precedence.
     pub(super) fn screen(&self, node: NodePubkey, jobs: Vec<ScreenJob>) {
         let (screener, consensus) = (Arc::clone(&self.screener), Arc::clone(&self.consensus));
         let (blocking, events) = (self.blocking.clone(), self.events.clone());
         tokio::spawn(async move {
             let screening =
                 blocking.run(Work::Screen, move || screen_all(node, jobs, &*screener, &*consensus)).await;
-            // One that panicked is never answered: LND offers what it holds again on the next stream.
+            // If the job panicked, its HTLCs get no response. LND replays them on the next stream.
             if let Ok(done) = screening {
                 fault::point("offer.screened");
-                // Nobody listens any more: the link is gone.
-                let _ = events.send(Event::Screened(done)).await;
+                // Sending fails only if the link has stopped.
+                let _ = events.send(JobResult::Screened(done)).await;
             }
         });
     }
 
-    /// Words an answer, which takes long, and sends it.
+    /// Builds a response on a blocking thread, because that is slow, and sends it.
     pub(super) fn answer(&self, answer: Answer, answers: Answers) {
         let (screener, blocking) = (Arc::clone(&self.screener), self.blocking.clone());
         tokio::spawn(async move {
@@ -212,7 +214,7 @@ impl Jobs {
         let events = self.events.clone();
         tokio::spawn(async move {
             let may_close = client.may_close_channels().await;
-            let _ = events.send(Event::MayClose(may_close)).await;
+            let _ = events.send(JobResult::MayClose(may_close)).await;
             if may_close && !client.may_store_preimages().await {
                 rescue::warn_cannot_store_preimages(&alias);
             }
@@ -238,7 +240,7 @@ impl Jobs {
             if let Err(error) = rescue::force_close(&client, &alias, chan_id, htlcs).await {
                 tracing::error!(front_node = %alias, chan_id, %error, "CRITICAL: the force-close failed");
             }
-            let _ = events.send(Event::ForceCloseEnded { chan_id }).await;
+            let _ = events.send(JobResult::ForceCloseEnded { chan_id }).await;
         });
     }
 }
@@ -248,7 +250,7 @@ fn screen_all(
     jobs: Vec<ScreenJob>,
     screener: &dyn HtlcScreener,
     consensus: &dyn Consensus,
-) -> Vec<(u64, HtlcId, Checked)> {
+) -> Vec<(u64, HtlcId, ScreenResult)> {
     let mut done = Vec::with_capacity(jobs.len());
     for ScreenJob { number, htlc, request, context, span } in jobs {
         let screening = tracing::debug_span!(parent: &span, "screen");
@@ -256,11 +258,11 @@ fn screen_all(
         let cell = consensus.state();
         let tip = cell.read(|state| *state.archive_tip());
         let result = match cell.archive().invoice_of(&tip, &key) {
-            Ok(Some(archived)) => Checked::Archived(Box::new(archived)),
-            Ok(None) => Checked::Screened(screening.in_scope(|| screener.screen(&request, &context))),
-            // The replica stops for it; until then, silence is safe.
+            Ok(Some(archived)) => ScreenResult::Archived(Box::new(archived)),
+            Ok(None) => ScreenResult::Screened(screening.in_scope(|| screener.screen(&request, &context))),
+            // An archive error stops the replica. Until then, it is safe not to respond.
             Err(error) => {
-                tracing::error!(circuit_key = %key, %error, "cannot look up the verdict of an HTLC");
+                tracing::error!(circuit_key = %key, %error, "cannot read the decision for an HTLC from the archive");
                 continue;
             }
         };

@@ -1,4 +1,4 @@
-//! What the core wants done, done: answers sent, proposals and questions handed to `jobs`, alarms told.
+//! Executes the core's outputs: sends responses, passes proposals and queries to `jobs`, and logs alarms.
 
 use super::Supervisor;
 use super::answers;
@@ -15,13 +15,13 @@ impl Supervisor {
                 Output::Propose { id, spans, command } => self.jobs.propose(id, &spans, command),
                 Output::Barrier { stream } => self.jobs.barrier(stream),
                 Output::Hear { number } => {
-                    // Without a connection the stream is about to end.
+                    // Without a connection, the stream is about to end and the round trip is not needed.
                     if let Some(client) = self.client.clone() {
                         self.jobs.hear(client, self.parts.config.timing.answer_timeout, number);
                     }
                 }
                 Output::LookUp { number, with_list, htlcs } => {
-                    // Without a connection the stream is about to end.
+                    // Without a connection, the stream is about to end and the lookup is not needed.
                     if let Some(client) = self.client.clone() {
                         self.jobs.look_up(client, (number, with_list), htlcs);
                     }
@@ -29,14 +29,13 @@ impl Supervisor {
                 Output::NotOffered { key, hash, incoming_expiry, is_decided } => {
                     self.measure.not_offered(self.core.not_offered());
                     let what_happens = if is_decided {
-                        "it is to be settled and cannot be: its channel is closed before it expires, and it is claimed on chain"
+                        "it cannot be settled off chain; a force-close before its expiry is needed to claim it on chain"
                     } else {
-                        "its payer waits until it expires; then his side closes the channel. Closing it before gives him the \
-                         money back sooner. A restart does not help"
+                        "the payer must wait until it expires, when the peer force-closes the channel; closing the channel \n                         earlier refunds the payer sooner, and restarting LND does not help"
                     };
                     tracing::error!(
                         circuit_key = %key, payment_hash = %hash, incoming_expiry,
-                        "ALARM: LND has an HTLC that it does not offer any more: {what_happens}"
+                        "ALARM: LND no longer delivers a pending HTLC to the interceptor: {what_happens}"
                     );
                 }
                 Output::Screen { number, htlc, request, context, span } => {
@@ -78,7 +77,7 @@ impl Supervisor {
             Err(error) => {
                 tracing::error!(
                     front_node = %self.parts.front.alias, circuit_key = %answer.key(&self.parts.front.node),
-                    payment_hash = %hex::encode(&answer.request.payment_hash), %error, "CRITICAL: cannot settle"
+                    payment_hash = %hex::encode(&answer.request.payment_hash), %error, "CRITICAL: cannot settle a decided HTLC"
                 );
             }
         }

@@ -2,14 +2,14 @@ use crate::link::LinkTiming;
 use crate::link::core::MonoMs;
 use std::time::Duration;
 
-/// How much later than the assigned owner another replica tries a degraded stream.
-const STRANGER_DELAY_MS: MonoMs = 5_000;
+/// Extra delay before a replica that is not the assigned owner tries to open a degraded stream.
+const NON_OWNER_DELAY_MS: MonoMs = 5_000;
 
-/// Whether this replica should hold a front node's stream. Pure.
+/// Decides whether this replica should hold a front node's stream. Pure.
 ///
-/// With a quorum, the log's assignment decides. Without one, the stream is first kept, then freed for the
-/// side that has a quorum, and, if nobody takes it, held degraded, so that HTLCs of others go on; with a
-/// pause now and then for whoever comes back.
+/// With a quorum, the assignment in the Raft log decides. Without one, the replica first keeps the stream, and then
+/// releases it for a replica that has a quorum. If no replica takes it, this replica holds it in degraded mode so that
+/// forwards continue, and releases it periodically in case a replica with a quorum has returned.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ownership {
     quorum_timeout_ms: MonoMs,
@@ -19,16 +19,16 @@ pub(super) struct Ownership {
     lost_at: Option<MonoMs>,
 }
 
-/// What to do with the stream.
+/// The desired state of the interceptor stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Desired {
-    /// No stream.
+pub(super) enum DesiredStreamState {
+    /// Close the stream.
     Closed,
-    /// Keep a stream that is open; do not open one.
+    /// Keep the stream if it is open, but do not open it.
     Keep,
-    /// Open it, keep it.
+    /// Open the stream and keep it open.
     Normal,
-    /// Open it, keep it, without a quorum.
+    /// Open the stream and keep it open in degraded mode.
     Degraded,
 }
 
@@ -47,26 +47,36 @@ impl Ownership {
         }
     }
 
-    /// What to do now. `assigned`: by applied state, which may be old without a quorum. `voter`: this replica has
-    /// a vote; who has none yet, or none any more, has nothing to keep up while the others are away.
-    pub(super) fn desired(&mut self, assigned: bool, voter: bool, quorum: bool, now: MonoMs) -> Desired {
+    /// Returns the desired state of the stream. `assigned` comes from the applied state, which may be outdated without
+    /// a quorum. A replica that is not a `voter` (a learner or a removed member) never holds a stream without a quorum.
+    pub(super) fn desired(
+        &mut self,
+        assigned: bool,
+        voter: bool,
+        quorum: bool,
+        now: MonoMs,
+    ) -> DesiredStreamState {
         if quorum {
             self.lost_at = None;
-            return if assigned { Desired::Normal } else { Desired::Closed };
+            return if assigned { DesiredStreamState::Normal } else { DesiredStreamState::Closed };
         }
         if !voter {
-            return Desired::Closed;
+            return DesiredStreamState::Closed;
         }
         let lost_at = *self.lost_at.get_or_insert(now);
         let without = now.saturating_sub(lost_at);
         if without < self.quorum_timeout_ms {
-            return if assigned { Desired::Keep } else { Desired::Closed };
+            return if assigned { DesiredStreamState::Keep } else { DesiredStreamState::Closed };
         }
-        let stranger = if assigned { 0 } else { STRANGER_DELAY_MS };
+        let stranger = if assigned { 0 } else { NON_OWNER_DELAY_MS };
         let wait = self.quorum_timeout_ms.saturating_add(self.degraded_after_ms).saturating_add(stranger);
-        let Some(degraded) = without.checked_sub(wait) else { return Desired::Closed };
+        let Some(degraded) = without.checked_sub(wait) else { return DesiredStreamState::Closed };
         let period = self.hold_ms.saturating_add(self.pause_ms).max(1);
-        if degraded % period < self.hold_ms { Desired::Degraded } else { Desired::Closed }
+        if degraded % period < self.hold_ms {
+            DesiredStreamState::Degraded
+        } else {
+            DesiredStreamState::Closed
+        }
     }
 }
 
@@ -81,41 +91,61 @@ mod tests {
     #[test]
     fn with_a_quorum_the_assignment_decides() {
         let mut own = ownership();
-        assert_eq!(own.desired(true, true, true, 0), Desired::Normal);
-        assert_eq!(own.desired(false, true, true, 1), Desired::Closed, "the former owner closes at once");
+        assert_eq!(own.desired(true, true, true, 0), DesiredStreamState::Normal);
+        assert_eq!(
+            own.desired(false, true, true, 1),
+            DesiredStreamState::Closed,
+            "the former owner closes at once"
+        );
     }
 
     #[test]
     fn without_a_quorum_the_slot_is_freed_then_held_degraded_with_pauses() {
         let mut own = ownership();
-        assert_eq!(own.desired(true, true, true, 0), Desired::Normal);
-        assert_eq!(own.desired(true, true, false, 100), Desired::Keep);
-        assert_eq!(own.desired(true, true, false, 3_099), Desired::Keep);
-        assert_eq!(own.desired(true, true, false, 3_100), Desired::Closed);
-        assert_eq!(own.desired(true, true, false, 13_099), Desired::Closed);
-        assert_eq!(own.desired(true, true, false, 13_100), Desired::Degraded);
-        assert_eq!(own.desired(true, true, false, 41_099), Desired::Degraded);
-        assert_eq!(own.desired(true, true, false, 41_100), Desired::Closed, "the slot is freed for 2 s");
-        assert_eq!(own.desired(true, true, false, 43_100), Desired::Degraded);
-        assert_eq!(own.desired(true, true, true, 43_200), Desired::Normal);
-        assert_eq!(own.desired(true, true, false, 43_300), Desired::Keep, "a new loss begins anew");
+        assert_eq!(own.desired(true, true, true, 0), DesiredStreamState::Normal);
+        assert_eq!(own.desired(true, true, false, 100), DesiredStreamState::Keep);
+        assert_eq!(own.desired(true, true, false, 3_099), DesiredStreamState::Keep);
+        assert_eq!(own.desired(true, true, false, 3_100), DesiredStreamState::Closed);
+        assert_eq!(own.desired(true, true, false, 13_099), DesiredStreamState::Closed);
+        assert_eq!(own.desired(true, true, false, 13_100), DesiredStreamState::Degraded);
+        assert_eq!(own.desired(true, true, false, 41_099), DesiredStreamState::Degraded);
+        assert_eq!(
+            own.desired(true, true, false, 41_100),
+            DesiredStreamState::Closed,
+            "the slot is freed for 2 s"
+        );
+        assert_eq!(own.desired(true, true, false, 43_100), DesiredStreamState::Degraded);
+        assert_eq!(own.desired(true, true, true, 43_200), DesiredStreamState::Normal);
+        assert_eq!(
+            own.desired(true, true, false, 43_300),
+            DesiredStreamState::Keep,
+            "a new loss begins anew"
+        );
     }
 
     #[test]
     fn a_replica_without_a_vote_never_holds_a_stream_without_a_quorum() {
         let mut own = ownership();
         for now in [0, 3_100, 18_000, 60_000] {
-            assert_eq!(own.desired(false, false, false, now), Desired::Closed);
-            assert_eq!(own.desired(true, false, false, now), Desired::Closed, "removed while it was cut off");
+            assert_eq!(own.desired(false, false, false, now), DesiredStreamState::Closed);
+            assert_eq!(
+                own.desired(true, false, false, now),
+                DesiredStreamState::Closed,
+                "removed while it was cut off"
+            );
         }
-        assert_eq!(own.desired(true, false, true, 60_001), Desired::Normal, "the log's word counts");
+        assert_eq!(
+            own.desired(true, false, true, 60_001),
+            DesiredStreamState::Normal,
+            "the log's word counts"
+        );
     }
 
     #[test]
     fn a_replica_that_is_not_assigned_steps_in_later() {
         let mut own = ownership();
-        assert_eq!(own.desired(false, true, false, 0), Desired::Closed);
-        assert_eq!(own.desired(false, true, false, 17_999), Desired::Closed);
-        assert_eq!(own.desired(false, true, false, 18_000), Desired::Degraded);
+        assert_eq!(own.desired(false, true, false, 0), DesiredStreamState::Closed);
+        assert_eq!(own.desired(false, true, false, 17_999), DesiredStreamState::Closed);
+        assert_eq!(own.desired(false, true, false, 18_000), DesiredStreamState::Degraded);
     }
 }

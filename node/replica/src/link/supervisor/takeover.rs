@@ -1,8 +1,8 @@
-//! When a replica tries to get a stream that another one has: because that one is gone, or because it is about to let go.
+//! Schedules the attempts to take over a stream from an owner that has crashed or is about to release it.
 //!
-//! While nobody holds its stream, LND fails every new HTLC, and payers remember that for minutes: each millisecond counts. But
-//! LND answers a try that comes too early with an error line in its log, so tries become rarer soon. Pure; time is since any
-//! moment.
+//! While the interceptor slot is empty, LND fails every new HTLC and payers avoid the node for minutes, so every
+//! millisecond counts. However, LND logs an error for each attempt that comes too early, so the attempts slow down
+//! quickly. Pure; times are relative to an arbitrary start.
 
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
@@ -11,55 +11,58 @@ use mux_raft::types::{NodePubkey, ReplicaId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Tries after the sign that an owner has died. LND notices it 2 to 7 ms after the process has ended.
+/// Times of the first attempts after an owner's crash is detected. LND frees the slot 2 to 7 ms after the process
+/// exits.
 const TRIES_MS: [u64; 7] = [0, 2, 5, 10, 20, 40, 80];
 
-/// After those.
+/// Interval between attempts after those in `TRIES_MS`.
 const LATER: Duration = Duration::from_millis(250);
 
-/// Each further standby begins so much later: as a rule the one before it has the stream by then.
+/// Delay between the first attempts of consecutive standbys. The previous standby usually has the stream by then.
 const NEXT_STANDBY: Duration = Duration::from_millis(20);
 
-/// A successor of an owner that lives tries this often at first.
+/// Initial interval between the attempts of the successor of a live owner.
 const KNOCK: Duration = Duration::from_millis(2);
 
-/// For so long: as a rule the owner has let go by then.
+/// Time for which the initial interval applies. The owner has usually released the stream by then.
 const KNOCK_FOR: Duration = Duration::from_millis(60);
 
-/// And this often for as long as he may keep it: he lets go as soon as he hears that the link is not his any more, and until the
-/// next try nobody has the stream.
+/// Interval between the successor's further attempts, until `KEEP_FOR` elapses. The owner may release the stream at any
+/// moment, and the slot then stays empty until the next attempt.
 const KNOCK_ON: Duration = Duration::from_millis(25);
 
-/// An owner lets go of its stream as soon as it hears that its successor knocks, and at the latest after this time: a successor
-/// that does not reach LND has lost the link to another by then.
+/// Maximum time that a former owner keeps its stream while it waits for the successor's first attempt. By then, the
+/// leader has replaced a successor that cannot reach LND.
 pub(super) const KEEP_FOR: Duration = Duration::from_secs(4);
 
-/// If the successor is of a version that does not say so: by then it knocks, as a rule.
+/// Time that a former owner keeps its stream if the successor cannot announce its attempts, for example because it runs
+/// an older version. The successor has usually started trying by then.
 pub(super) const LET_GO_AFTER: Duration = Duration::from_millis(6);
 
-/// How often a successor that is refused says that it knocks.
+/// Interval at which a refused successor notifies the former owner that it is waiting.
 pub(super) const AWAIT_AGAIN: Duration = Duration::from_millis(50);
 
-/// For how long that counts: the owner may hear later than its successor that it has one.
+/// Time for which a successor's notification stays valid. The owner may learn of the new assignment later than the
+/// successor.
 pub(super) const AWAITED_FOR: Duration = Duration::from_millis(500);
 
-/// A try to follow one owner.
+/// The schedule of attempts to take over from one crashed owner.
 #[derive(Debug)]
-pub(super) struct TakeOver {
-    /// Who is gone.
+pub(super) struct TakeoverSchedule {
+    /// The crashed owner.
     pub(super) owner: ReplicaId,
     began: Duration,
     tries: usize,
 }
 
-impl TakeOver {
-    /// The sign came now. `place`: how many standbys begin before this one.
+impl TakeoverSchedule {
+    /// Starts the schedule for a crash detected at `now`. `place` is the number of standbys that start before this one.
     pub(super) fn new(owner: ReplicaId, place: usize, now: Duration) -> Self {
         let wait = NEXT_STANDBY.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX));
         Self { owner, began: now.saturating_add(wait), tries: 0 }
     }
 
-    /// When to try next.
+    /// Returns the time of the next attempt.
     pub(super) fn due(&self) -> Duration {
         let last = TRIES_MS.last().copied().unwrap_or(0);
         let later =
@@ -71,13 +74,14 @@ impl TakeOver {
         self.began.saturating_add(after)
     }
 
-    /// It was tried.
+    /// Records a failed attempt.
     pub(super) fn tried(&mut self) {
         self.tries = self.tries.saturating_add(1);
     }
 }
 
-/// How long after a refusal a successor that is assigned tries again. `since`: its first try. `retry`: later on.
+/// Returns the delay before an assigned successor retries an occupied slot. `since` is the time since the assignment,
+/// and `retry` is the long-term interval.
 pub(super) fn knock(since: Duration, retry: Duration) -> Duration {
     if since < KNOCK_FOR {
         KNOCK
@@ -88,14 +92,16 @@ pub(super) fn knock(since: Duration, retry: Duration) -> Duration {
     }
 }
 
-/// Who holds a front node's stream, by the log.
+/// Returns the link owner according to the Raft log: the holder of the session, or else the assigned replica.
 pub(super) fn owner_of(front: &FrontNode) -> Option<ReplicaId> {
     front.session.as_ref().map(|session| session.owner).or(front.assigned)
 }
 
-/// How many standbys begin before this one to take the stream of an owner that is gone; `None`: this one does not. Each of
-/// the owner's front nodes has another first standby, the one with the fewest links the first of them: so the next loss does not
-/// empty every seat.
+/// Returns how many standbys start before this one to take a crashed owner's stream, or `None` if this replica is not a
+/// standby.
+///
+/// The first standby rotates over the owner's front nodes, starting with the replica that has the fewest links. This
+/// spreads the links, so that the next crash does not empty every interceptor slot.
 pub(super) fn place(
     state: &State,
     raft: &RaftStatus,
@@ -129,8 +135,8 @@ mod tests {
 
     #[test]
     fn tries_begin_at_once_and_become_rare() {
-        let mut first = TakeOver::new(1, 0, ms(100));
-        let mut second = TakeOver::new(1, 1, ms(100));
+        let mut first = TakeoverSchedule::new(1, 0, ms(100));
+        let mut second = TakeoverSchedule::new(1, 1, ms(100));
         let mut tries = Vec::new();
         for _ in 0..10 {
             tries.push(first.due().as_millis() - 100);

@@ -11,9 +11,9 @@ struct Cluster {
     log: LocalConsensus,
     raft: RaftStatus,
     planner: Planner,
-    /// The leader gives its links away.
+    /// Whether the leader is draining.
     draining: bool,
-    /// All reach all nodes, also while no stream is up.
+    /// Whether all replicas report all nodes as reachable, even while no stream is up.
     all_reach: bool,
     now: u64,
 }
@@ -55,7 +55,8 @@ impl Cluster {
         Self { log, raft, planner: Planner::new(Arc::new(config)), draining: false, all_reach: false, now: 0 }
     }
 
-    /// Time passes; every replica in `alive` acknowledges everything, every owner in `up` reports, and says that it reaches all nodes.
+    /// Advances time and returns the planned commands. Replicas in `alive` acknowledge all entries. Replicas in `up`
+    /// send link reports and report all nodes as reachable.
     fn pass(&mut self, by_ms: u64, alive: &[ReplicaId], up: &[ReplicaId]) -> Vec<Command> {
         let mut all = Vec::new();
         for _ in 0..by_ms / 100 {
@@ -147,7 +148,7 @@ fn standbys_have_a_moment_to_claim_the_links_of_a_dead_owner_before_the_leader_m
     assert_eq!(cluster.pass(400, &[3], &[1, 3]).len(), 1, "nobody did");
 }
 
-/// Each move leaves LND without a client for a moment.
+/// Each move briefly leaves LND without an interceptor.
 #[test]
 fn an_owner_that_reports_keeps_its_links_though_its_disk_is_slow() {
     let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
@@ -160,7 +161,7 @@ fn an_owner_that_reports_keeps_its_links_though_its_disk_is_slow() {
     assert_eq!(cluster.owner(1), Some(2));
 }
 
-/// It does not look dead: its connections stand, and it has reported a moment ago.
+/// The owner does not appear to have crashed: its connections are open, and it reported recently.
 #[test]
 fn an_owner_that_does_not_answer_when_asked_loses_its_links_at_once() {
     let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
@@ -235,13 +236,13 @@ fn a_changed_policy_is_announced_under_its_own_scid_and_the_former_one_is_honour
 #[test]
 fn a_draining_replica_gets_no_links() {
     let fronts = || (1..=4).map(|number| front(number, "a")).collect();
-    // It would be the preferred one: nearest, and without a link.
+    // Without the drain, the leader would be preferred: it is in the nodes' zone and has no link.
     let mut cluster = Cluster::new(fronts(), &[(LEADER, "a")]);
     cluster.draining = true;
     cluster.pass(60_000, &[2, 3], &[1, 2, 3]);
     let owners = |cluster: &Cluster| [1, 2, 3, 4].map(|number| cluster.owner(number).unwrap());
     assert!(!owners(&cluster).contains(&LEADER), "nor to even out: {:?}", owners(&cluster));
-    // Not even when others fail.
+    // The draining replica gets no link even when another replica fails.
     cluster.pass(30_000, &[3], &[1, 3]);
     assert_eq!(owners(&cluster), [3; 4]);
     let mut alone = Cluster::new(fronts(), &[]);
@@ -273,7 +274,7 @@ fn a_replica_that_is_about_to_stop_gives_its_links_away_and_gets_none() {
     cluster.raft.leaving.insert(2);
     cluster.pass(1_500, &[2, 3], &[1, 2, 3]);
     assert!(!owners(&cluster).contains(&2), "{:?}", owners(&cluster));
-    // Not even one that another replica loses.
+    // The draining replica does not get the link of a failed replica either.
     cluster.pass(5_000, &[2], &[1, 2]);
     assert_eq!(owners(&cluster), [1, 1, 1]);
 }
@@ -315,7 +316,7 @@ fn a_link_that_is_on_its_way_keeps_the_next_one_back() {
     let mut cluster = Cluster::new((1..=6).map(|number| front(number, "")).collect(), &[]);
     cluster.pass(3_000, &[2, 3], &[1, 2, 3]);
     cluster.raft.leaving.insert(2);
-    // Nothing of it is committed: a disk is slow.
+    // Simulate a slow disk: none of the planned commands is committed.
     let mut plan = |at: u64| {
         let (raft, planner, now) = (&cluster.raft, &mut cluster.planner, cluster.now + at);
         cluster.log.state().read(|state| planner.plan(state, raft, false, now)).len()
@@ -323,7 +324,8 @@ fn a_link_that_is_on_its_way_keeps_the_next_one_back() {
     assert_eq!([10, 300, 600, 900].map(&mut plan), [1, 0, 0, 0]);
 }
 
-/// It reaches no LND: a file that is missing there, or a firewall. Whoever has a stream lets go of it 6 ms after such a move.
+/// Replica 3 cannot reach any LND, for example because of a missing file or a firewall. A move to it would make the
+/// current owner release a working stream.
 #[test]
 fn no_stream_is_taken_from_its_owner_for_a_replica_that_brings_no_link_up() {
     let mut cluster = Cluster::new(vec![front(1, ""), front(2, ""), front(3, "")], &[]);

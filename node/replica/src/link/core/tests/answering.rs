@@ -1,4 +1,4 @@
-//! What is answered, when, and how often.
+//! Tests of which response an HTLC gets, when, and how often.
 
 use super::*;
 use mux_raft::machine::command::{FinalOutcome, HtlcFinal};
@@ -50,7 +50,7 @@ fn an_htlc_whose_invoice_is_finished_while_it_is_outstanding_is_settled() {
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     rig.commit_kept();
-    // Decided and finished between two looks of the core.
+    // The invoice is decided and finished before the core next reads the state.
     let settle = Command::SettleInvoice { hash: hash(1), set_id: None, preimage: None, keep_intent: false };
     rig.log.commit(settle, None);
     let finals = vec![HtlcFinal { chan_id: CHANNEL, htlc_id: 0, outcome: FinalOutcome::Settled }];
@@ -128,7 +128,7 @@ fn nothing_of_ours_is_answered_before_the_barrier() {
 
 #[test]
 fn a_lagging_replica_does_not_misjudge_the_replay_of_a_settled_htlc() {
-    // What this replica has applied lags behind: the HTLC was offered and settled elsewhere.
+    // This replica lags behind: the HTLC was offered and settled through another replica.
     let mut ahead = Rig::up();
     ahead.offer(request(1, 0, AMOUNT));
     let mut rig = Rig::with(LocalConsensus::new(ME, TIME), true);
@@ -138,7 +138,7 @@ fn a_lagging_replica_does_not_misjudge_the_replay_of_a_settled_htlc() {
     rig.offer(request(1, 0, AMOUNT));
     rig.pass(500);
     assert_eq!((rig.sent.len(), rig.offers_proposed()), (0, 0));
-    // The barrier has passed means: the state is caught up.
+    // A passed barrier implies that the state has caught up, so pass in the newer state.
     let stream = rig.barriers[0];
     let now = rig.now;
     ahead.log.state().read(|state| rig.core.barrier(stream, true, state, now));
@@ -152,7 +152,7 @@ fn a_snapshot_that_brings_the_verdict_of_a_held_htlc_gets_it_settled() {
     rig.no_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!((rig.verdict(0), rig.core.held()), (None, 1));
-    // No effect of the entry reaches this replica: the state is replaced as a whole.
+    // Replace the whole state, as a snapshot does. The core never sees the individual entry.
     rig.log.commit(
         Command::SettleInvoice { hash: hash(1), set_id: None, preimage: None, keep_intent: false },
         None,
@@ -172,7 +172,7 @@ fn a_known_key_is_never_judged_again() {
     rig.offer(request(2, 1, AMOUNT));
     rig.settle(2);
     assert_eq!(rig.sent, [(htlc(1), "settle")]);
-    // Fees, keys or whatever have changed: every check would fail now.
+    // Simulate a change of fees or keys, after which validation would reject every HTLC.
     let mut changed = Rig::with(rig.log, true);
     changed.open();
     changed.offer(request(1, 0, AMOUNT));
@@ -259,7 +259,7 @@ fn degraded_settles_what_is_decided_and_holds_the_rest() {
     rig.close();
     rig.sent.clear();
     rig.tell(|core, state, now| core.quorum(false, state, now));
-    rig.open_as(Opened::Degraded);
+    rig.open_as(StreamMode::Degraded);
     for replay in [request(1, 0, AMOUNT), request(2, 1, AMOUNT), request(3, 2, 3 * AMOUNT)] {
         rig.offer(replay);
     }
@@ -339,7 +339,7 @@ fn what_was_checked_together_is_proposed_together() {
         let outputs = std::iter::from_fn(|| rig.core.next_output());
         let screen = |output| match output {
             Output::Screen { number, htlc, request, context, .. } => {
-                (number, htlc, Checked::Screened(rig.screener.screen(&request, &context)))
+                (number, htlc, ScreenResult::Screened(rig.screener.screen(&request, &context)))
             }
             other => panic!("{other:?}"),
         };

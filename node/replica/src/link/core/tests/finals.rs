@@ -1,4 +1,4 @@
-//! How ends get into the log, and what happens if they do not come.
+//! Tests of how final resolutions reach the Raft log, and of what happens when they are missing or late.
 
 use super::*;
 use mux_raft::machine::command::FinalOutcome;
@@ -132,7 +132,7 @@ fn the_end_of_a_key_that_the_log_does_not_know_yet_is_retried() {
     rig.offer(request(1, 0, AMOUNT));
     let offer = rig.kept.clone();
     tell(&mut rig, &final_event(0, false));
-    // The offer's outcome is unknown; it gets into the log after the end was told once.
+    // The offer's outcome is unknown, and it commits after the resolution was first proposed.
     rig.fail_kept(&unknown());
     rig.keep_proposals = false;
     rig.commit_kept();
@@ -154,7 +154,7 @@ fn look_ups_of_what_is_final_are_no_news() {
     assert_eq!(finals(&rig).len(), 1);
 }
 
-/// It has no output on chain.
+/// A dust HTLC has no on-chain output.
 #[test]
 fn no_channel_is_closed_for_dust_which_that_would_lose() {
     let mut rig = Rig::up();
@@ -166,7 +166,7 @@ fn no_channel_is_closed_for_dust_which_that_would_lose() {
     assert_eq!((rig.alarms, rig.closed_channels.len()), (5, 0));
 }
 
-/// Else a set with a part that LND failed could be decided by the report.
+/// Otherwise the report could decide a set that contains a part that LND has failed.
 #[test]
 fn an_end_is_in_the_log_before_a_report_confirms_the_session_in_a_new_term() {
     let mut rig = Rig::up();
@@ -186,7 +186,7 @@ fn an_end_is_in_the_log_before_a_report_confirms_the_session_in_a_new_term() {
     assert!(htlc.gone);
 }
 
-/// The same if the leader stays and was not heard from for a while.
+/// Resolutions also precede the report when the quorum returns without a leader change.
 #[test]
 fn an_end_is_in_the_log_before_a_report_that_comes_after_a_time_without_quorum() {
     let mut rig = Rig::up();
@@ -206,7 +206,7 @@ fn an_end_is_in_the_log_before_a_report_that_comes_after_a_time_without_quorum()
     assert!(matches!(rig.proposed.last(), Some(Command::LinkReport { .. })));
 }
 
-/// LND failed a part while this process was stopped; its word is still in the socket when the process goes on.
+/// LND failed a part while this process was stopped. The event is still unread in the socket when the process resumes.
 #[test]
 fn after_a_standstill_nothing_is_vouched_for_before_lnd_was_heard() {
     let mut rig = Rig::up();
@@ -233,7 +233,7 @@ fn after_a_standstill_nothing_is_vouched_for_before_lnd_was_heard() {
     assert!(rig.verdict(1).is_none() && rig.sent.is_empty(), "the set lacks a part: {:?}", rig.sent);
 }
 
-/// Its database may be busy for longer than anybody asks at a time.
+/// LND's database may be busy for longer than one series of attempts lasts.
 #[test]
 fn lnd_is_asked_until_it_was_heard() {
     let mut rig = Rig::up();

@@ -1,8 +1,8 @@
-//! Who closes the channel of a decided HTLC that does not become final, and who tells what of it.
+//! Tests of the protective force-close: which replica closes the channel, and which alarms are raised.
 
 use super::*;
 
-/// With an output on chain, decided and answered, and its peer signs nothing.
+/// Creates a rig with a non-dust HTLC that got its SETTLE response, but whose peer does not sign the settlement.
 fn stranded() -> Rig {
     let mut rig = Rig::up();
     rig.offer(with_an_output());
@@ -23,7 +23,7 @@ fn set_height(rig: &mut Rig, height: u32) {
 fn only_the_links_owner_closes_a_channel() {
     let mut rig = stranded();
     rig.close();
-    // Another replica's session.
+    // Give the session to another replica.
     rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
     rig.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([9; 16]) });
     let session = rig.log.state().read(|state| state.front_node(&NODE).unwrap().session.clone().unwrap().id);
@@ -96,14 +96,14 @@ fn a_decided_htlc_is_collected_without_a_quorum() {
     let mut rig = stranded();
     rig.tell(|core, state, now| core.quorum(false, state, now));
     rig.close();
-    rig.open_as(Opened::Degraded);
+    rig.open_as(StreamMode::Degraded);
     set_height(&mut rig, EXPIRY - 24);
     assert_eq!(rig.closed_channels, [CHANNEL]);
     rig.offer(on_chain(with_an_output()));
     assert_eq!(rig.sent, [(htlc(0), "settle"); 2]);
 }
 
-/// LND says that it has the money only when the time lock of its own output is over, up to 2,016 blocks later.
+/// LND records the settlement only when the time lock on its own output expires, up to 2,016 blocks later.
 #[test]
 fn what_lnd_claims_on_chain_is_known_to_all_and_no_alarm_after_its_expiry() {
     let mut rig = stranded();
@@ -142,7 +142,7 @@ fn an_htlc_that_was_settled_on_chain_without_a_quorum_is_recorded_later() {
     let mut rig = stranded();
     rig.tell(|core, state, now| core.quorum(false, state, now));
     rig.close();
-    rig.open_as(Opened::Degraded);
+    rig.open_as(StreamMode::Degraded);
     rig.offer(on_chain(with_an_output()));
     rig.pass(1_000);
     assert!(!is_on_chain(&rig));

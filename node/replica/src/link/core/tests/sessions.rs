@@ -1,4 +1,4 @@
-//! Sessions, proposals and their outcomes.
+//! Tests of sessions, proposals and their outcomes.
 
 use super::*;
 use mux_raft::machine::command::OFFERS_PER_ENTRY_MAX;
@@ -45,7 +45,7 @@ fn a_take_over_does_not_wait_for_a_report_that_says_nothing_new() {
     rig.offer(request(1, 0, AMOUNT));
     rig.commit_kept();
     assert_eq!(rig.offers_proposed(), 1, "at the same time as the report");
-    // Another tip, or a channel that is not active, is news that offers must not overtake.
+    // Offers must wait for a report that contains a new tip or an inactive channel.
     for news in [0, 1] {
         let mut rig = Rig::up();
         rig.close();
@@ -70,7 +70,7 @@ fn a_stale_offer_is_offered_again_under_the_current_session() {
     let first = rig.core.session();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
-    // Another replica held the link for a moment, before the offer got into the log.
+    // Another replica held the link briefly before the offer was committed.
     for (owner, stream) in [(OTHER, 91), (ME, 92)] {
         rig.log.commit(Command::AssignLink { node: NODE, replica: Some(owner) }, None);
         let up = Command::LinkUp { node: NODE, replica: owner, stream: RequestId([stream; 16]) };
@@ -143,7 +143,7 @@ fn a_change_of_leader_proposes_again_at_once_what_is_not_acknowledged() {
 
 #[test]
 fn never_proposed_and_never_in_the_log_is_the_only_way_to_a_reject() {
-    // Proposed with an unknown outcome, then offered again with an onion that is rejected.
+    // The HTLC is offered with an unknown outcome, and then replayed with an onion that fails validation.
     let mut rig = Rig::up();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
@@ -273,7 +273,8 @@ fn an_offer_on_an_inactive_channel_waits_until_the_log_knows_that_it_is() {
     assert!(rig.log.state().read(inactive));
 }
 
-/// It would be proposed for ever without a pause by a replica that has stopped, whose consensus says so at once.
+/// After consensus has stopped, proposals fail immediately. Without a delay, the report would be retried in a busy
+/// loop.
 #[test]
 fn a_report_that_was_lost_is_not_repeated_at_once() {
     let mut rig = Rig::up();
@@ -295,7 +296,7 @@ fn a_stream_that_was_taken_from_an_owner_that_is_gone_claims_the_link() {
     rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
     rig.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([90; 16]) });
     rig.keep_proposals = true;
-    rig.open_as(Opened::InPlaceOfAnother);
+    rig.open_as(StreamMode::Takeover);
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(foreign(1));
     assert_eq!(rig.sent, [(htlc(1), "resume")], "ours are held until the log knows");
@@ -311,7 +312,7 @@ fn a_claim_fails_if_somebody_had_the_stream_since() {
     let mut rig = Rig::new();
     rig.keep_proposals = true;
     rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
-    rig.open_as(Opened::InPlaceOfAnother);
+    rig.open_as(StreamMode::Takeover);
     rig.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([90; 16]) });
     rig.keep_proposals = false;
     rig.commit_kept();
@@ -319,7 +320,7 @@ fn a_claim_fails_if_somebody_had_the_stream_since() {
     assert_eq!((rig.core.has_claim(), rig.core.session()), (false, None));
     let owner = rig.log.state().read(|state| state.front_node(&NODE).and_then(|front| front.assigned));
     assert_eq!(owner, Some(OTHER));
-    // He dies, too, before the log gives the link away.
+    // The other replica also crashes, before the leader reassigns the link.
     assert!(rig.core.may_claim());
     rig.tell(LinkCore::claim);
     rig.pass(1_000);
@@ -332,7 +333,7 @@ fn a_stream_that_was_held_without_a_quorum_is_claimed_with_one_if_its_owner_is_g
     rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
     rig.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([90; 16]) });
     rig.tell(|core, state, now| core.quorum(false, state, now));
-    rig.open_as(Opened::Degraded);
+    rig.open_as(StreamMode::Degraded);
     rig.offer(request(1, 0, AMOUNT));
     assert!(!rig.core.may_claim(), "whose it is nobody knows");
     rig.tell(|core, state, now| core.quorum(true, state, now));

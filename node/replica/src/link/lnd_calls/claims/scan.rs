@@ -1,7 +1,7 @@
 //! Finds a closed channel's commitment transaction, and reads the blocks from there on.
 
-use super::spends::{Proof, Spends, Terms, spender};
-use super::{CONFIRMATIONS, Claim};
+use super::spends::{HtlcTerms, SpendProof, Spends, spender};
+use super::{CONFIRMATIONS, OnChainClaim};
 use bitcoin::{Block, OutPoint};
 use bytes::Bytes;
 use mux_raft::blocking::{Blocking, Work};
@@ -12,14 +12,14 @@ use tonic::Code;
 /// Limits the search for the commitment before an HTLC's expiry, and for the spend after it.
 const SEARCH_BLOCKS: BlockHeight = 2_016;
 
-/// The best chain of a front node.
-pub(super) struct Blocks<'a> {
+/// Reads blocks from a front node's best chain.
+pub(super) struct BlockReader<'a> {
     pub(super) client: &'a LndClient,
     pub(super) blocking: &'a Blocking,
 }
 
-impl Blocks<'_> {
-    /// The block at this height, and its hash.
+impl BlockReader<'_> {
+    /// Fetches the block at this height, and its hash.
     async fn at(&self, height: BlockHeight) -> Result<(Block, Bytes), LndError> {
         let hash = self.client.block_hash(height).await?;
         let raw = self.client.raw_block(hash.clone()).await?;
@@ -31,7 +31,7 @@ impl Blocks<'_> {
         Ok((block, hash))
     }
 
-    /// The output that a short channel id names. `None` for the alias of a zero-conf channel.
+    /// Returns the funding output that a short channel id refers to, or `None` for the alias of a zero-conf channel.
     async fn funding(&self, chan_id: u64, tip: BlockHeight) -> Result<Option<OutPoint>, LndError> {
         let [h0, h1, h2, t0, t1, t2, o0, o1] = chan_id.to_be_bytes();
         let height = u32::from_be_bytes([0, h0, h1, h2]);
@@ -44,24 +44,25 @@ impl Blocks<'_> {
     }
 }
 
-/// How far the blocks have been read for one channel.
-pub(super) struct Scan {
+/// The progress of the block scan for one channel.
+pub(super) struct ChannelScan {
     spends: Spends,
     first: BlockHeight,
     /// The last block that was read, and its hash.
     last: Option<(BlockHeight, Bytes)>,
 }
 
-impl Scan {
+impl ChannelScan {
     /// Starts a few blocks before the commitment, which a reorganization may move.
     fn new(funding: OutPoint, close_height: BlockHeight) -> Self {
         Self { spends: Spends::new(funding), first: close_height.saturating_sub(CONFIRMATIONS), last: None }
     }
 
-    /// `None`: the funding output is unknown until LND lists the channel as closed and resolved.
+    /// Finds the block at which to start. Returns `None` if the funding output is unknown, which lasts until LND lists
+    /// the channel as closed and resolved.
     pub(super) async fn locate(
-        blocks: &Blocks<'_>,
-        claim: &Claim,
+        blocks: &BlockReader<'_>,
+        claim: &OnChainClaim,
         tip: BlockHeight,
     ) -> Result<Option<Self>, LndError> {
         let chan_id = claim.htlc.key.chan_id;
@@ -89,22 +90,22 @@ impl Scan {
     /// Reads blocks up to `tip`, or until further blocks cannot change the result for this HTLC.
     pub(super) async fn advance(
         &mut self,
-        blocks: &Blocks<'_>,
-        Claim { htlc, is_recorded, .. }: &Claim,
+        blocks: &BlockReader<'_>,
+        OnChainClaim { htlc, is_recorded, .. }: &OnChainClaim,
         tip: BlockHeight,
-    ) -> Result<Proof, LndError> {
+    ) -> Result<SpendProof, LndError> {
         if let Some((height, hash)) = &self.last
             && (*height > tip || blocks.client.block_hash(*height).await? != *hash)
         {
             self.restart();
         }
-        let terms = Terms::from(htlc);
+        let terms = HtlcTerms::from(htlc);
         let next = self.last.as_ref().map_or(self.first, |(height, _)| height.saturating_add(1));
         // LND writes its record only after the output was spent, by either side, so the spend is at `tip` or below.
         let last =
             if *is_recorded { tip } else { tip.min(htlc.incoming_expiry.saturating_add(SEARCH_BLOCKS)) };
         for height in next..=last {
-            if self.spends.proof(&terms) != Proof::Pending {
+            if self.spends.proof(&terms) != SpendProof::Pending {
                 break;
             }
             let (block, hash) = blocks.at(height).await?;
@@ -119,7 +120,7 @@ impl Scan {
         Ok(if *is_recorded { self.spends.proof_if_spent(&terms) } else { self.spends.proof(&terms) })
     }
 
-    /// Discards what was read from a branch that is no longer the best chain.
+    /// Discards the data from a branch that is no longer the best chain.
     fn restart(&mut self) {
         self.spends.clear();
         self.last = None;

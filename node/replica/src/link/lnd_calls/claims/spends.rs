@@ -1,8 +1,8 @@
-//! What the spends of a commitment's outputs prove about an HTLC.
+//! Determines what the spends of a commitment's outputs prove about an HTLC.
 //!
-//! LND does not say which output belongs to which HTLC, and the peer may know the preimage. One witness with the preimage is
-//! therefore not enough: it may spend another HTLC with the same hash, even an outgoing one. The proof considers every output
-//! that has the HTLC's amount, and holds whichever of them is the HTLC's.
+//! LND does not report which output belongs to which HTLC, and the peer may know the preimage. One witness with the
+//! preimage is therefore not enough: it may spend another HTLC with the same hash, even an outgoing one. The proof
+//! considers every output that has the HTLC's amount, and holds whichever of them is the HTLC's.
 
 use bitcoin::hashes::{Hash as _, ripemd160, sha256};
 use bitcoin::{Amount, OutPoint, Transaction, TxOut, Witness};
@@ -10,30 +10,30 @@ use mux_raft::machine::model::Htlc;
 use mux_raft::types::{BlockHeight, PaymentHash};
 use std::collections::BTreeMap;
 
-/// What identifies an HTLC's output.
-pub(super) struct Terms {
+/// The values that identify an HTLC's output.
+pub(super) struct HtlcTerms {
     hash: PaymentHash,
     amount: Amount,
     expiry: BlockHeight,
 }
 
-impl From<&Htlc> for Terms {
+impl From<&Htlc> for HtlcTerms {
     fn from(htlc: &Htlc) -> Self {
         let amount = Amount::from_sat(htlc.incoming_amount_msat.0 / 1_000);
         Self { hash: htlc.hash, amount, expiry: htlc.incoming_expiry }
     }
 }
 
-/// Heights are those of the last spend that the proof needs.
+/// The on-chain outcome of an HTLC. A height is that of the last spend that the proof needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Proof {
+pub(super) enum SpendProof {
     /// The commitment is not found yet, or an output that may be the HTLC's is unspent.
     Pending,
-    /// It was spent with the preimage.
+    /// The output was spent with the preimage.
     Claimed(BlockHeight),
-    /// It was spent after its expiry, without the preimage.
+    /// The output was spent after the HTLC's expiry, without the preimage.
     TimedOut(BlockHeight),
-    /// The outputs that may be the HTLC's ended differently, or there is none.
+    /// The candidate outputs were spent in different ways, or there is no candidate.
     Ambiguous,
 }
 
@@ -56,7 +56,7 @@ impl Spend {
     }
 
     /// A P2WSH spend reveals the payment hash in its script (BOLT 3). A taproot timeout spend does not.
-    fn may_be_timeout(&self, output: &TxOut, htlc: &Terms) -> bool {
+    fn may_be_timeout(&self, output: &TxOut, htlc: &HtlcTerms) -> bool {
         let lock = ripemd160::Hash::hash(&htlc.hash.0).to_byte_array();
         let script = self.witness.last().unwrap_or_default();
         let may_match = !output.script_pubkey.is_p2wsh() || script.windows(lock.len()).any(|at| at == lock);
@@ -64,7 +64,7 @@ impl Spend {
     }
 }
 
-/// The transaction that spends this output.
+/// Finds the transaction that spends this output.
 pub(super) fn spender(transactions: &[Transaction], output: OutPoint) -> Option<&Transaction> {
     transactions.iter().find(|tx| tx.input.iter().any(|input| input.previous_output == output))
 }
@@ -92,16 +92,20 @@ impl Spends {
         }
     }
 
-    /// The caller must know that the commitment has an output for this HTLC.
-    pub(super) fn proof(&self, htlc: &Terms) -> Proof {
+    /// Evaluates the spends seen so far. The caller must know that the commitment has an output for this HTLC.
+    pub(super) fn proof(&self, htlc: &HtlcTerms) -> SpendProof {
         let may_be_unspent =
             self.outputs.values().any(|(output, spend)| output.value == htlc.amount && spend.is_none());
-        if self.outputs.is_empty() || may_be_unspent { Proof::Pending } else { self.proof_if_spent(htlc) }
+        if self.outputs.is_empty() || may_be_unspent {
+            SpendProof::Pending
+        } else {
+            self.proof_if_spent(htlc)
+        }
     }
 
-    /// The proof for an HTLC whose output is known to be spent in one of the added blocks. A peer cannot block it with an
-    /// unspent output of the same amount.
-    pub(super) fn proof_if_spent(&self, htlc: &Terms) -> Proof {
+    /// Evaluates the spends for an HTLC whose output is known to be spent in one of the added blocks. A peer cannot
+    /// block this proof with an unspent output of the same amount.
+    pub(super) fn proof_if_spent(&self, htlc: &HtlcTerms) -> SpendProof {
         let (mut claimed, mut timed_out, mut height) = (false, false, 0);
         for (output, spend) in self.outputs.values().filter(|(output, _)| output.value == htlc.amount) {
             let Some(spend) = spend else { continue };
@@ -113,9 +117,9 @@ impl Spends {
             }
         }
         match (claimed, timed_out) {
-            (true, false) => Proof::Claimed(height),
-            (false, true) => Proof::TimedOut(height),
-            _ => Proof::Ambiguous,
+            (true, false) => SpendProof::Claimed(height),
+            (false, true) => SpendProof::TimedOut(height),
+            _ => SpendProof::Ambiguous,
         }
     }
 }

@@ -2,7 +2,7 @@ use super::*;
 use bitcoin::{ScriptBuf, TxIn, absolute::LockTime, transaction::Version};
 use mux_raft::types::Preimage;
 
-/// Begins with the byte that marks a taproot annex.
+/// A preimage that begins with the byte that marks a taproot annex.
 const PREIMAGE: [u8; 32] = [0x50; 32];
 const SIGNATURE: &[u8] = &[1; 64];
 const SAT: u64 = 5_000;
@@ -27,15 +27,15 @@ fn transaction(previous_output: OutPoint, witness: Witness, output: Vec<TxOut>) 
     Transaction { version: Version::TWO, lock_time: LockTime::ZERO, input, output }
 }
 
-fn terms() -> Terms {
-    Terms { hash: Preimage(PREIMAGE).payment_hash(), amount: Amount::from_sat(SAT), expiry: EXPIRY }
+fn terms() -> HtlcTerms {
+    HtlcTerms { hash: Preimage(PREIMAGE).payment_hash(), amount: Amount::from_sat(SAT), expiry: EXPIRY }
 }
 
-fn prove(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Proof {
+fn prove(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> SpendProof {
     spends(version, amounts, spent).proof(&terms())
 }
 
-/// A commitment with outputs of these amounts, which are spent in order.
+/// Builds a commitment with outputs of these amounts, and spends them in order.
 fn spends(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Spends {
     let script_pubkey = ScriptBuf::from([&[version, 32][..], &[7; 32]].concat());
     let output = |sat: &u64| TxOut { value: Amount::from_sat(*sat), script_pubkey: script_pubkey.clone() };
@@ -52,41 +52,41 @@ fn spends(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Spe
 #[test]
 fn an_unspent_output_of_the_same_amount_is_not_the_htlc_that_lnd_saw_spent() {
     let prove = |spent: &[_]| spends(P2WSH, &[SAT; 3], spent).proof_if_spent(&terms());
-    assert_eq!(prove(&[(90, success())]), Proof::Claimed(90));
-    assert_eq!(prove(&[(90, success()), (101, timeout(PREIMAGE))]), Proof::Ambiguous);
-    assert_eq!(prove(&[]), Proof::Ambiguous);
+    assert_eq!(prove(&[(90, success())]), SpendProof::Claimed(90));
+    assert_eq!(prove(&[(90, success()), (101, timeout(PREIMAGE))]), SpendProof::Ambiguous);
+    assert_eq!(prove(&[]), SpendProof::Ambiguous);
 }
 
 #[test]
 fn the_witness_decides_before_and_after_the_expiry() {
     for version in [P2WSH, P2TR] {
-        assert_eq!(prove(version, &[SAT, 9], &[]), Proof::Pending);
-        assert_eq!(prove(version, &[SAT, 9], &[(90, success())]), Proof::Claimed(90));
-        assert_eq!(prove(version, &[SAT, 9], &[(110, success())]), Proof::Claimed(110));
-        assert_eq!(prove(version, &[SAT, 9], &[(101, timeout(PREIMAGE))]), Proof::TimedOut(101));
+        assert_eq!(prove(version, &[SAT, 9], &[]), SpendProof::Pending);
+        assert_eq!(prove(version, &[SAT, 9], &[(90, success())]), SpendProof::Claimed(90));
+        assert_eq!(prove(version, &[SAT, 9], &[(110, success())]), SpendProof::Claimed(110));
+        assert_eq!(prove(version, &[SAT, 9], &[(101, timeout(PREIMAGE))]), SpendProof::TimedOut(101));
     }
 }
 
 #[test]
 fn the_preimage_in_another_spend_proves_nothing() {
     let spent = [(101, timeout(PREIMAGE)), (90, success())];
-    assert_eq!(prove(P2WSH, &[SAT], &spent), Proof::TimedOut(101), "not an output of the commitment");
-    assert_eq!(prove(P2WSH, &[SAT, 400], &spent), Proof::TimedOut(101), "a smaller part");
-    assert_eq!(prove(P2WSH, &[SAT, SAT], &spent), Proof::Ambiguous);
-    assert_eq!(prove(P2WSH, &[SAT, SAT], &[(90, success())]), Proof::Pending);
+    assert_eq!(prove(P2WSH, &[SAT], &spent), SpendProof::TimedOut(101), "not an output of the commitment");
+    assert_eq!(prove(P2WSH, &[SAT, 400], &spent), SpendProof::TimedOut(101), "a smaller part");
+    assert_eq!(prove(P2WSH, &[SAT, SAT], &spent), SpendProof::Ambiguous);
+    assert_eq!(prove(P2WSH, &[SAT, SAT], &[(90, success())]), SpendProof::Pending);
 }
 
 #[test]
 fn the_preimage_in_an_annex_proves_nothing() {
     let mut witness = timeout(PREIMAGE);
     witness.push(PREIMAGE);
-    assert_eq!(prove(P2TR, &[SAT], &[(101, witness)]), Proof::TimedOut(101));
+    assert_eq!(prove(P2TR, &[SAT], &[(101, witness)]), SpendProof::TimedOut(101));
 }
 
 #[test]
 fn another_payment_of_the_same_amount_is_excluded_by_its_script_or_height() {
     let spent = |height| [(90, success()), (height, timeout([2; 32]))];
-    assert_eq!(prove(P2WSH, &[SAT, SAT], &spent(101)), Proof::Claimed(101));
-    assert_eq!(prove(P2TR, &[SAT, SAT], &spent(95)), Proof::Claimed(95));
-    assert_eq!(prove(P2TR, &[SAT, SAT], &spent(101)), Proof::Ambiguous);
+    assert_eq!(prove(P2WSH, &[SAT, SAT], &spent(101)), SpendProof::Claimed(101));
+    assert_eq!(prove(P2TR, &[SAT, SAT], &spent(95)), SpendProof::Claimed(95));
+    assert_eq!(prove(P2TR, &[SAT, SAT], &spent(101)), SpendProof::Ambiguous);
 }

@@ -1,4 +1,4 @@
-//! What LND offers although it is not there.
+//! Tests of HTLCs that LND delivers although they are no longer pending.
 
 use super::finals::{final_event, forward_fail};
 use super::*;
@@ -9,7 +9,7 @@ use muxd_front_node::Commitment;
 #[test]
 fn an_htlc_that_ended_long_ago_is_not_offered_to_the_log_though_lnd_offers_it() {
     let mut rig = Rig::up();
-    rig.looked_up.extend([(0, LookedUp::Ended(FinalOutcome::Failed)), (1, LookedUp::Gone)]);
+    rig.looked_up.extend([(0, HtlcStatus::Ended(FinalOutcome::Failed)), (1, HtlcStatus::Gone)]);
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(2, 1, AMOUNT));
     rig.offer(request(3, 2, AMOUNT));
@@ -31,8 +31,8 @@ fn nothing_of_ours_is_offered_to_the_log_while_lnd_does_not_say_what_is_there() 
 
 #[test]
 fn a_part_that_ended_between_two_streams_leaves_its_set() {
-    // What is final the log forgets with its session.
-    for (end, answer) in [(LookedUp::Ended(FinalOutcome::Failed), "bury"), (LookedUp::Gone, "fail")] {
+    // The state drops final HTLCs together with their session.
+    for (end, answer) in [(HtlcStatus::Ended(FinalOutcome::Failed), "bury"), (HtlcStatus::Gone, "fail")] {
         let mut rig = Rig::up();
         rig.no_auto_settle();
         rig.offer(request(1, 0, AMOUNT));
@@ -53,7 +53,7 @@ fn a_part_that_ended_between_two_streams_leaves_its_set() {
 #[test]
 fn an_htlc_of_which_lnd_says_nothing_waits_and_lnd_is_asked_again() {
     let mut rig = Rig::up();
-    rig.looked_up.insert(0, LookedUp::Unclear);
+    rig.looked_up.insert(0, HtlcStatus::Unclear);
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!((rig.look_ups, rig.offers_proposed()), (1, 0));
     rig.pass(1);
@@ -72,7 +72,7 @@ fn nobody_is_asked_about_htlcs_that_can_only_be_new() {
         rig.offer(request(u8::try_from(index).unwrap(), index, AMOUNT));
     }
     assert_eq!((rig.look_ups, rig.sent.len()), (1, 15));
-    rig.looked_up.insert(3, LookedUp::Gone);
+    rig.looked_up.insert(3, HtlcStatus::Gone);
     rig.offer(request(30, 3, AMOUNT));
     assert_eq!((rig.look_ups, rig.sent.last()), (2, Some(&(htlc(3), "bury"))), "an old number");
     rig.close();
@@ -84,7 +84,7 @@ fn nobody_is_asked_about_htlcs_that_can_only_be_new() {
 #[test]
 fn a_ghost_is_answered_once_nothing_else_waits_in_its_channel() {
     let mut rig = Rig::up();
-    rig.looked_up.insert(0, LookedUp::Gone);
+    rig.looked_up.insert(0, HtlcStatus::Gone);
     rig.others_pending.insert(9);
     rig.offer(request(1, 0, AMOUNT));
     rig.pass(1_000);
@@ -106,7 +106,7 @@ fn a_ghost_gets_its_recorded_verdict_also_when_its_invoice_is_finished() {
     rig.tell(|core, state, now| core.final_known(htlc(0), FinalOutcome::Settled, state, now));
     for _ in 0..2 {
         rig.close();
-        rig.looked_up.insert(0, LookedUp::Ended(FinalOutcome::Settled));
+        rig.looked_up.insert(0, HtlcStatus::Ended(FinalOutcome::Settled));
         rig.open();
         rig.sent.clear();
         rig.offer(request(1, 0, AMOUNT));
@@ -120,7 +120,7 @@ fn a_ghost_gets_its_recorded_verdict_also_when_its_invoice_is_finished() {
 #[test]
 fn a_ghost_that_lnd_has_dropped_by_itself_is_not_answered() {
     let mut rig = Rig::up();
-    rig.looked_up.insert(0, LookedUp::Gone);
+    rig.looked_up.insert(0, HtlcStatus::Gone);
     let mut late = request(1, 0, AMOUNT);
     late.auto_fail_height = i32::try_from(HEIGHT).unwrap() + 2;
     rig.offer(late);
@@ -131,7 +131,7 @@ fn a_ghost_that_lnd_has_dropped_by_itself_is_not_answered() {
 #[test]
 fn an_htlc_for_others_that_ended_is_not_let_pass_a_second_time() {
     let mut rig = Rig::up();
-    rig.looked_up.insert(0, LookedUp::Ended(FinalOutcome::Settled));
+    rig.looked_up.insert(0, HtlcStatus::Ended(FinalOutcome::Settled));
     rig.offer(foreign(0));
     rig.offer(foreign(1));
     assert_eq!(rig.sent, [(htlc(0), "bury"), (htlc(1), "resume")]);
@@ -165,7 +165,7 @@ fn what_lnd_lists_and_does_not_offer_is_told_once() {
 #[test]
 fn a_ghost_stays_one_when_the_session_of_its_stream_is_renewed() {
     let mut rig = Rig::up();
-    rig.looked_up.insert(0, LookedUp::Gone);
+    rig.looked_up.insert(0, HtlcStatus::Gone);
     rig.others_pending.insert(9);
     rig.offer(request(1, 0, AMOUNT));
     let session = rig.core.session().unwrap();
@@ -187,7 +187,7 @@ fn an_htlc_in_doubt_is_there_when_its_resolver_offers_it_on_chain() {
     rig.offer(request(1, 0, AMOUNT));
     rig.close();
     rig.open();
-    rig.looked_up.insert(0, LookedUp::Unclear);
+    rig.looked_up.insert(0, HtlcStatus::Unclear);
     rig.offer(request(1, 0, AMOUNT));
     let before = rig.offers_proposed();
     rig.offer(on_chain(request(1, 0, AMOUNT)));
@@ -199,13 +199,13 @@ fn an_htlc_in_doubt_is_there_when_its_resolver_offers_it_on_chain() {
 #[test]
 fn lnd_is_asked_ever_more_rarely_about_what_it_cannot_tell() {
     let mut rig = Rig::up();
-    rig.looked_up.insert(0, LookedUp::Unclear);
+    rig.looked_up.insert(0, HtlcStatus::Unclear);
     rig.offer(request(1, 0, AMOUNT));
     (0..1_000).for_each(|_| rig.pass(100));
     assert!((20..50).contains(&rig.look_ups), "{} in 100 s", rig.look_ups);
 }
 
-/// It would be asked for ever without a pause while LND refuses at once.
+/// Without a delay, the call would be retried in a busy loop while LND fails it immediately.
 #[test]
 fn a_list_that_lnd_does_not_give_is_asked_for_again_and_not_at_once() {
     let mut rig = Rig::new();
@@ -221,7 +221,7 @@ fn a_list_that_lnd_does_not_give_is_asked_for_again_and_not_at_once() {
     }
 }
 
-/// Its event may come before the answer to the question, and LND does not answer while its chain backend stands still.
+/// The resolution event can arrive before the lookup result, because lookups hang while LND's chain backend is stalled.
 #[test]
 fn an_htlc_in_doubt_that_lnd_says_has_ended_is_not_offered_to_the_log() {
     for end in [final_event(0, false), final_event(0, true), forward_fail(0)] {
@@ -239,8 +239,8 @@ fn an_htlc_in_doubt_that_lnd_says_has_ended_is_not_offered_to_the_log() {
 #[test]
 fn an_htlc_for_others_is_not_let_pass_a_second_time_either_before_it_is_known_what_lnd_it_is() {
     let mut rig = Rig::new();
-    rig.looked_up.insert(0, LookedUp::Gone);
-    rig.open_as(Opened::Unchecked);
+    rig.looked_up.insert(0, HtlcStatus::Gone);
+    rig.open_as(StreamMode::Unchecked);
     rig.offer(foreign(0));
     rig.keep_look_ups = true;
     rig.offer(foreign(1));
@@ -252,14 +252,14 @@ fn an_htlc_for_others_is_not_let_pass_a_second_time_either_before_it_is_known_wh
     assert_eq!(rig.sent, [(htlc(0), "bury"), (htlc(1), "resume")], "what waited is not forgotten");
 }
 
-/// LND's list may wait for its chain backend; the record of an end does not.
+/// `ListChannels` may block on LND's chain backend, but `LookupHtlcResolution` does not.
 #[test]
 fn what_ended_while_lnd_lists_nothing_neither_passes_nor_is_answered_before_it_does() {
     let mut rig = Rig::up();
     rig.keep_look_ups = true;
     rig.offer(foreign(0));
     let (number, _) = rig.kept_look_ups.remove(0);
-    let found = vec![(htlc(0), LookedUp::Ended(FinalOutcome::Settled))];
+    let found = vec![(htlc(0), HtlcStatus::Ended(FinalOutcome::Settled))];
     rig.tell(|core, state, now| core.looked_up(number, vetted(None, found), state, now));
     rig.pass(20_000);
     assert_eq!(rig.sent, [], "who knows what waits in its channel");
@@ -267,7 +267,7 @@ fn what_ended_while_lnd_lists_nothing_neither_passes_nor_is_answered_before_it_d
     assert_eq!(rig.sent, [(htlc(0), "bury")]);
 }
 
-/// With a busy database LND needs minutes for a list.
+/// With a busy database, `ListChannels` takes minutes.
 #[test]
 fn a_list_that_comes_late_counts_and_no_other_is_asked_for_meanwhile() {
     let mut rig = Rig::new();
@@ -276,12 +276,12 @@ fn a_list_that_comes_late_counts_and_no_other_is_asked_for_meanwhile() {
     rig.keep_look_ups = true;
     rig.offer(request(1, 0, AMOUNT));
     let (number, asked) = rig.kept_look_ups.remove(0);
-    let partly = || Vetted { is_partial: true, ..vetted(None, vec![(htlc(0), LookedUp::Unclear)]) };
+    let partly = || LookupResult { is_partial: true, ..vetted(None, vec![(htlc(0), HtlcStatus::Unclear)]) };
     rig.tell(|core, state, now| core.looked_up(number, partly(), state, now));
     for _ in 0..50 {
         rig.pass(1_000);
         for (later, htlcs) in std::mem::take(&mut rig.kept_look_ups) {
-            let found = htlcs.iter().map(|(htlc, _)| (*htlc, LookedUp::Unclear)).collect();
+            let found = htlcs.iter().map(|(htlc, _)| (*htlc, HtlcStatus::Unclear)).collect();
             rig.tell(|core, state, now| core.looked_up(later, vetted(None, found), state, now));
         }
     }
@@ -322,7 +322,7 @@ fn what_was_offered_to_the_log_is_not_given_back_however_long_that_takes() {
     assert_eq!(rig.sent, []);
 }
 
-/// The watcher gives a list up sooner.
+/// The watcher's `ListChannels` call has a shorter timeout than the lookup's.
 #[test]
 fn channels_that_nobody_told_are_taken_from_a_late_list() {
     let mut rig = Rig::up();
@@ -337,7 +337,7 @@ fn channels_that_nobody_told_are_taken_from_a_late_list() {
     assert_eq!(rig.core.active_channels, Some(BTreeSet::from([CHANNEL + 1])));
 }
 
-/// LND tells commitments and offers side by side, and may need long for a list.
+/// LND sends commitments and HTLCs on separate streams, and `ListChannels` may be slow.
 #[test]
 fn an_offer_that_is_read_before_its_commitment_does_not_wait_for_a_list() {
     let commitment = |height, incoming: &[u64]| Commitment { height, incoming: incoming.to_vec() };

@@ -1,10 +1,10 @@
-//! Whether the stream is open, and what is shown of it.
+//! Opens and closes the interceptor stream, and updates the link's status.
 
-use super::giving::first_to_give;
-use super::ownership::Desired;
-use super::sharing::Whose;
-use super::takeover::{AWAIT_AGAIN, AWAITED_FOR, KEEP_FOR, LET_GO_AFTER, TakeOver, owner_of, place};
-use super::{CatchUp, Supervisor};
+use super::handover::first_to_give;
+use super::ownership::DesiredStreamState;
+use super::proxy_stream::LinkAssignment;
+use super::takeover::{AWAIT_AGAIN, AWAITED_FOR, KEEP_FOR, LET_GO_AFTER, TakeoverSchedule, owner_of, place};
+use super::{CatchUpState, Supervisor};
 use crate::link::core::LinkCore;
 use crate::link::status::LinkPhase;
 use mux_raft::machine::Command;
@@ -16,11 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How soon handing over is tried again, and how long the leader has for it first.
+/// Time that a draining replica leaves the leader to move a link before proposing the move itself, and the retry
+/// interval.
 const HANDOVER_RETRY: Duration = Duration::from_millis(500);
 
 impl Supervisor {
-    /// Opens or closes the stream as the assignment, the quorum and the end of its owner demand.
+    /// Opens or closes the stream according to the assignment, the quorum and the liveness of the owner.
     pub(super) fn steer(&mut self) {
         let node = self.parts.front.node;
         let (assigned_to, owner, level, at) = self.parts.consensus.state().read(|state| {
@@ -32,54 +33,67 @@ impl Supervisor {
         self.assigned_since =
             if assigned { self.assigned_since.or_else(|| Some(Instant::now())) } else { None };
         if self.is_shared() {
-            self.steer_shared(Whose { at, is_assigned: assigned, owner, may_claim: level >= CLAIMS });
+            self.steer_shared(LinkAssignment {
+                at,
+                is_assigned: assigned,
+                owner,
+                may_claim: level >= CLAIMS,
+            });
             return self.hand_over_if_draining(assigned);
         }
         let voter = self.raft.members.get(&self.raft.id).is_some_and(|member| member.voter);
-        // Whoever began with a quorum goes on while a leader is elected: it may be the same process that died.
+        // A takeover that started with a quorum continues during an election, because the failed owner may have been
+        // the leader.
         let may_follow =
             voter && !assigned && level >= CLAIMS && (self.raft.quorum || self.take_over.is_some());
-        // Without knowing who the node is nothing of ours can be dealt with: whom the leader has named may know.
+        // Before the preflight checks pass, this replica cannot handle our HTLCs. Leave the stream to the successor
+        // that the leader assigned, which may have completed them.
         let follows = assigned_to.is_some_and(|to| Some(to) != owner && !self.gone.contains(&to));
         let may_follow = may_follow && (self.is_checked || !follows);
         self.watch_owner(owner.filter(|_| may_follow));
         if self.take_over.is_some() && self.core.may_claim() {
             self.tell(LinkCore::claim);
         }
-        // Nobody follows while there is no quorum: who lets go now leaves the node alone until there is one.
+        // Without a quorum, no successor can start a takeover. Releasing the stream would leave LND without an
+        // interceptor until the quorum returns.
         let is_needed =
             !self.raft.quorum && self.core.session().is_some() && !self.is_awaited_by(assigned_to);
         let wants = assigned || is_needed || self.take_over.is_some() || self.core.has_claim();
         let mut desired = self.ownership.desired(wants, voter, self.raft.quorum, self.now());
         if self.raft.quorum {
             self.ask_caught_up();
-            if desired == Desired::Normal && self.catch_up != CatchUp::Done {
-                desired = Desired::Keep;
+            if desired == DesiredStreamState::Normal && self.catch_up != CatchUpState::Done {
+                desired = DesiredStreamState::Keep;
             }
         }
-        if !self.raft.quorum && desired == Desired::Closed {
+        if !self.raft.quorum && desired == DesiredStreamState::Closed {
             self.take_over = None;
         }
-        // Whoever follows knocks. (One of a version before that does not.) If he has died the leader names another.
+        // Keep the stream until the successor tries to open it (older versions do not announce that). If the successor
+        // has crashed, the leader assigns another.
         let follows = assigned_to.filter(|_| self.raft.quorum && level >= CLAIMS);
         self.wake_at = None;
         match (desired, self.stream.is_some()) {
-            (Desired::Closed, true) => {
+            (DesiredStreamState::Closed, true) => {
                 let known = self.successor.filter(|(successor, _)| *successor == follows);
                 let (_, since) = *self.successor.insert(known.unwrap_or_else(|| (follows, Instant::now())));
                 let at = since + follows.map_or(Duration::ZERO, |successor| self.keeps_for(successor));
                 if Instant::now() >= at {
-                    tracing::info!(front_node = %self.parts.front.alias, ?assigned_to, "closing the stream");
+                    tracing::info!(front_node = %self.parts.front.alias, ?assigned_to, "closing the interceptor stream");
                     self.close_stream();
                 } else {
                     self.wake_at = Some(at);
                 }
             }
-            (Desired::Normal | Desired::Degraded, false) => self.open_if_due(),
-            (Desired::Keep, false) if self.take_over.is_some() => self.open_if_due(),
-            (Desired::Closed | Desired::Keep | Desired::Normal | Desired::Degraded, _) => {
-                self.successor = None
-            }
+            (DesiredStreamState::Normal | DesiredStreamState::Degraded, false) => self.open_if_due(),
+            (DesiredStreamState::Keep, false) if self.take_over.is_some() => self.open_if_due(),
+            (
+                DesiredStreamState::Closed
+                | DesiredStreamState::Keep
+                | DesiredStreamState::Normal
+                | DesiredStreamState::Degraded,
+                _,
+            ) => self.successor = None,
         }
         self.set_status(self.phase(desired));
         self.hand_over_if_draining(assigned);
@@ -91,23 +105,23 @@ impl Supervisor {
         }
     }
 
-    /// This replica has knocked at LND a moment ago.
+    /// Returns whether `successor` recently reported that it is trying to open the stream.
     fn is_awaited_by(&self, successor: Option<ReplicaId>) -> bool {
         let awaited = self.parts.consensus.awaited().borrow().get(&self.parts.front.node).copied();
         awaited.is_some_and(|(by, at)| Some(by) == successor && at.elapsed() < AWAITED_FOR)
     }
 
-    /// How long a stream is kept that has become another replica's.
+    /// Returns how long to keep the stream after the link was assigned to `successor`.
     fn keeps_for(&self, successor: ReplicaId) -> Duration {
         if self.is_awaited_by(Some(successor)) {
             return Duration::ZERO;
         }
         let says = self.raft.members.get(&successor).is_some_and(|member| member.reached.is_some());
-        // Without a session the successor does not know whom to tell.
+        // Without a session in the Raft log, the successor does not know which replica to notify.
         if says && self.core.session().is_some() { KEEP_FOR } else { LET_GO_AFTER }
     }
 
-    /// LND has said that somebody has the stream that is this replica's. So that one may let go.
+    /// Asks the previous owner to release the stream, after LND refused this replica because the slot is occupied.
     pub(super) fn await_stream(&mut self) {
         let told = self.awaits_since.is_some_and(|since| since.elapsed() < AWAIT_AGAIN);
         if self.assigned_since.is_none() || told {
@@ -131,11 +145,11 @@ impl Supervisor {
         if !client.is_shared() {
             self.empty_since.get_or_insert_with(Instant::now);
         }
-        self.stream = Some(Stream::open(client, Arc::clone(&self.seat)));
+        self.stream = Some(Stream::open(client, Arc::clone(&self.lock)));
     }
 
-    /// The owner of a stream whose process has died is followed at once, before the log hears of it. `owner`: whom this
-    /// replica may follow.
+    /// Starts a takeover as soon as the owner's process has exited, without waiting for the Raft log. `owner` is `None`
+    /// if this replica must not take over.
     fn watch_owner(&mut self, owner: Option<ReplicaId>) {
         let gone = owner.filter(|owner| *owner != self.raft.id && self.gone.contains(owner));
         let may_follow = !*self.parts.draining.borrow() && !planted(Mutant::WaitsForLog);
@@ -149,34 +163,37 @@ impl Supervisor {
         let node = self.parts.front.node;
         let place =
             self.parts.consensus.state().read(|state| place(state, &self.raft, &self.gone, (&node, owner)));
-        self.take_over = place.map(|place| TakeOver::new(owner, place, self.started.elapsed()));
+        self.take_over = place.map(|place| TakeoverSchedule::new(owner, place, self.started.elapsed()));
         if let Some(take_over) = &self.take_over {
             self.open_at = self.started + take_over.due();
             self.empty_since = Some(Instant::now());
-            tracing::info!(front_node = %self.parts.front.alias, owner, place, "the stream's owner is gone: taking it");
+            tracing::info!(front_node = %self.parts.front.alias, owner, place, "the link owner is down; taking over its interceptor stream");
         }
     }
 
-    /// A replica that comes back may have a stale idea of whose the link is. It finds out before it opens a
-    /// stream, and long before an assignment that follows an election reaches it.
+    /// Starts a read barrier if one is needed, because a replica that regains the quorum may have an outdated
+    /// assignment. The barrier completes before the replica opens a stream, and long before an assignment that follows
+    /// an election arrives.
     pub(super) fn ask_caught_up(&mut self) {
-        if self.catch_up != CatchUp::Needed {
+        if self.catch_up != CatchUpState::Needed {
             return;
         }
-        self.catch_up = CatchUp::Asked;
+        self.catch_up = CatchUpState::Asked;
         self.jobs.catch_up();
     }
 
-    fn phase(&self, desired: Desired) -> LinkPhase {
+    fn phase(&self, desired: DesiredStreamState) -> LinkPhase {
         let held = self.stream.as_ref().map(|stream| stream.held);
         match (desired, held, self.client.is_some()) {
             (_, _, false) if self.parts.status.read().phase == LinkPhase::Refused => LinkPhase::Refused,
             (_, _, false) => LinkPhase::Disconnected,
-            (Desired::Degraded, Some(true), true) => LinkPhase::Degraded,
+            (DesiredStreamState::Degraded, Some(true), true) => LinkPhase::Degraded,
             (_, Some(true), true) if self.core.session().is_some() => LinkPhase::Up,
             (_, Some(true), true) => LinkPhase::Joining,
-            (Desired::Closed | Desired::Keep, None, true) if self.raft.quorum => LinkPhase::Standby,
-            (Desired::Closed | Desired::Keep, None, true) => LinkPhase::Yielding,
+            (DesiredStreamState::Closed | DesiredStreamState::Keep, None, true) if self.raft.quorum => {
+                LinkPhase::Standby
+            }
+            (DesiredStreamState::Closed | DesiredStreamState::Keep, None, true) => LinkPhase::Yielding,
             (_, Some(false), true) | (_, None, true) => LinkPhase::Opening,
         }
     }
@@ -188,9 +205,10 @@ impl Supervisor {
         status.held = self.core.held();
     }
 
-    /// Gives the link to the next voter that reaches the node, unless the leader, who knows better which one lives, was faster.
-    /// If there is none it stays: any stream is better than none. The others of this replica's wait for their turn: a payer whom
-    /// one front node refuses tries the next one at once.
+    /// Proposes to move the link to the next voter that can reach the node. The leader has better liveness information,
+    /// so it gets time to move the link first. Without a candidate, this replica keeps the stream.
+    ///
+    /// Links move one at a time, because a payer that one front node refuses immediately tries the next.
     fn hand_over(&mut self) {
         let node = self.parts.front.node;
         let first = self.parts.consensus.state().read(|state| first_to_give(state, &self.raft));
@@ -204,7 +222,7 @@ impl Supervisor {
         }
         self.handover_at = Some(Instant::now());
         let command = Command::AssignLink { node, replica: Some(next) };
-        tracing::info!(front_node = %self.parts.front.alias, to = next, "handing the link over");
+        tracing::info!(front_node = %self.parts.front.alias, to = next, "transferring the link to another replica");
         self.jobs.try_propose(command);
     }
 }

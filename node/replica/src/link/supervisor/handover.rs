@@ -1,10 +1,11 @@
-//! What a replica that stops gives away, and to whom.
+//! Chooses which link a draining replica transfers next, and to which replica.
 
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
 use mux_raft::types::{NodePubkey, ReplicaId};
 
-/// The first of this replica's links that another could take, and that one: the next voter that reaches the node.
+/// Returns the first of this replica's links that another replica can take, and that replica: the next voter that is
+/// not draining and does not report the node as unreachable.
 pub(super) fn first_to_give(state: &State, raft: &RaftStatus) -> Option<(NodePubkey, ReplicaId)> {
     let own = state.front_nodes().filter(|front| front.assigned == Some(raft.id));
     own.map(|front| front.node).find_map(|node| Some((node, next_owner(raft, &node)?)))
@@ -38,7 +39,7 @@ mod tests {
             log.commit(Command::PutFrontNode { node, alias: "n".into(), policy }, None);
             log.commit(Command::AssignLink { node, replica: Some(2) }, None);
         }
-        // Nobody reaches the first node, and only one replica the last.
+        // No other replica reaches the first node, and only replica 1 reaches the last.
         let reaching = |nodes: &[NodePubkey]| Member {
             voter: true,
             reached: Some(nodes.iter().copied().collect::<BTreeSet<_>>()),

@@ -1,4 +1,4 @@
-//! The stream while it is this replica's: what comes over it, and how it ends.
+//! Handles the items that arrive on the interceptor stream, and the end of the stream.
 
 use super::*;
 
@@ -16,8 +16,9 @@ impl Supervisor {
         }
     }
 
-    /// An HTLC for somebody else passes whatever LND this is, once the slot is ours. Ours wait until the node has said who
-    /// it is: another may have taken the place of the one that was checked.
+    /// Passes an intercepted HTLC to the core, or buffers it. Forwards only need the interceptor slot to be held. Our
+    /// HTLCs also wait for the preflight checks, because a different node may have replaced the one that was checked
+    /// before.
     pub(super) fn intercepted(&mut self, request: Arc<HtlcRequest>) {
         let ours = self.parts.screener.may_be_ours(request.outgoing_requested_chan_id);
         match &mut self.stream {
@@ -42,26 +43,27 @@ impl Supervisor {
         self.begin();
     }
 
-    /// The stream is held and the node is the right one: HTLCs are dealt with. Until both are so, those for others pass.
+    /// Starts processing HTLCs on a held stream. Until the node passes the preflight checks, only forwards are
+    /// processed.
     pub(super) fn begin(&mut self) {
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.held) else { return };
         let early = stream.take_early();
         let how = match (self.raft.quorum, self.assigned_since, &self.take_over) {
-            _ if !self.is_checked => Opened::Unchecked,
-            // Also while a new leader is elected: the claim follows.
-            (_, None, Some(_)) => Opened::InPlaceOfAnother,
-            (false, _, _) => Opened::Degraded,
-            (true, _, _) => Opened::Assigned,
+            _ if !self.is_checked => StreamMode::Unchecked,
+            // This also applies during a leader election. The claim is proposed afterwards.
+            (_, None, Some(_)) => StreamMode::Takeover,
+            (false, _, _) => StreamMode::Degraded,
+            (true, _, _) => StreamMode::Assigned,
         };
         let id = RequestId(rand::random());
         self.tell(|core, state, now| core.stream_opened(id, how, state, now));
         if self.is_checked {
-            self.follow_ends();
+            self.follow_resolutions();
         }
         early.into_iter().for_each(|request| self.intercepted(request));
     }
 
-    pub(super) fn follow_ends(&mut self) {
+    pub(super) fn follow_resolutions(&mut self) {
         let Some(client) = self.client.clone() else { return };
         let (to, from) = mpsc::channel(EVENTS_QUEUED_MAX);
         let lookups = self.parts.config.timing.lookup_interval;
@@ -73,8 +75,8 @@ impl Supervisor {
 
     pub(super) fn stream_ended(&mut self, error: &LndError) {
         if matches!(error, LndError::Replaced) {
-            tracing::info!(front_node = %self.parts.front.alias, "the proxy serves another replica");
-            // What was being answered here may be another's by now: the next stream begins with nothing.
+            tracing::info!(front_node = %self.parts.front.alias, "the proxy switched to another replica; reopening the stream");
+            // Another replica may now be handling the outstanding HTLCs, so start over with a new stream.
             self.close_stream();
             self.open_at = Instant::now();
             return;
@@ -93,11 +95,11 @@ impl Supervisor {
         self.parts.status.write().last_error = Some(text);
     }
 
-    /// When to open the stream again that LND has refused or ended.
+    /// Returns the time at which to reopen a stream that LND refused or ended.
     pub(super) fn next_try(&mut self, error: &LndError, held_for: Option<Duration>) -> Instant {
         let now = Instant::now();
         if error.is_slot_taken() {
-            // So it was not empty until now.
+            // The slot is occupied, so a gap can only start after now.
             self.empty_since = Some(now);
             if let Some(take_over) = &mut self.take_over {
                 take_over.tried();

@@ -1,21 +1,21 @@
 use crate::link::core::Answer;
-use crate::link::lnd_calls::watch::Room;
+use crate::link::lnd_calls::watch::InboundLiquidity;
 use metrics::{counter, gauge, histogram};
 use std::time::Duration;
 
 /// The metrics of one link.
-pub(super) struct Measure {
+pub(super) struct LinkMetrics {
     node: String,
     opened: bool,
     outstanding: Option<usize>,
 }
 
-impl Measure {
+impl LinkMetrics {
     pub(super) fn new(alias: &str) -> Self {
         let measure = Self { node: alias.to_owned(), opened: false, outstanding: None };
         measure.stream_up(false, None);
-        measure.room(Room::default());
-        // There before anything is counted, so that the first event shows as an increase.
+        measure.room(InboundLiquidity::default());
+        // Create the counters at zero, so that the first event shows as an increase.
         for (name, node) in
             ["mux_htlc_intercepted_total", "mux_lnd_stream_reconnects_total", "mux_htlc_rescue_alarms_total"]
                 .map(|name| (name, measure.node.clone()))
@@ -38,7 +38,8 @@ impl Measure {
         histogram!("mux_htlc_answer_duration_seconds", "node" => self.node.clone()).record(seconds);
     }
 
-    /// `empty_for`: how long nobody held it before, at most.
+    /// Records whether the stream is held. `empty_for` is an upper bound on how long the interceptor slot was empty
+    /// before.
     pub(super) fn stream_up(&self, up: bool, empty_for: Option<Duration>) {
         gauge!("mux_lnd_stream_up", "node" => self.node.clone()).set(if up { 1.0 } else { 0.0 });
         if let Some(empty_for) = empty_for {
@@ -47,8 +48,8 @@ impl Measure {
         }
     }
 
-    /// Of the node's channels.
-    pub(super) fn room(&self, room: Room) {
+    /// Records the node's channel counts and inbound liquidity.
+    pub(super) fn room(&self, room: InboundLiquidity) {
         for (state, channels) in [("active", room.active), ("inactive", room.inactive)] {
             let gauge = gauge!("mux_front_node_channels", "node" => self.node.clone(), "state" => state);
             gauge.set(f64::from(u32::try_from(channels).unwrap_or(u32::MAX)));
@@ -57,13 +58,13 @@ impl Measure {
             .set(room.receivable_msat as f64);
     }
 
-    /// HTLCs that LND has and does not offer.
+    /// Records the number of HTLCs that are pending in LND but not delivered.
     pub(super) fn not_offered(&self, htlcs: usize) {
         gauge!("mux_link_unoffered_htlcs", "node" => self.node.clone())
             .set(f64::from(u32::try_from(htlcs).unwrap_or(u32::MAX)));
     }
 
-    /// A stream is being opened; the first time is no reconnect.
+    /// Counts an attempt to open the stream as a reconnect, except for the first attempt.
     pub(super) fn opening(&mut self) {
         if std::mem::replace(&mut self.opened, true) {
             counter!("mux_lnd_stream_reconnects_total", "node" => self.node.clone()).increment(1);
@@ -74,9 +75,9 @@ impl Measure {
         counter!("mux_htlc_rescue_alarms_total", "node" => self.node.clone()).increment(1);
     }
 
-    /// HTLCs that LND offered on this stream and that were not answered.
+    /// Records the number of our HTLCs that await a response on this stream.
     pub(super) fn outstanding(&mut self, held: usize) {
-        // Looked at twenty times a second.
+        // This runs on every tick, so skip unchanged values.
         if self.outstanding.replace(held) == Some(held) {
             return;
         }

@@ -1,10 +1,10 @@
-//! What LND says of HTLCs that it offered: are they there?
+//! Queries LND whether the HTLCs that it delivered are still pending.
 //!
-//! `LookupHtlcResolution` alone proves no life: it knows nothing of some that ended. `ListChannels` shows each that is, by index
-//! and hash, as long as the channel is open.
+//! A missing `LookupHtlcResolution` record does not prove that, because some resolved HTLCs have none. `ListChannels`
+//! shows every pending HTLC by index and hash, as long as its channel is open.
 
 use super::finals;
-use crate::link::core::{HtlcId, LookedUp, Vetted};
+use crate::link::core::{HtlcId, HtlcStatus, LookupResult};
 use mux_proto::lnrpc::Channel;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::PaymentHash;
@@ -13,63 +13,68 @@ use muxd_front_node::listing;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long LND may take to say how one ended. It only has to look into its database.
+/// Timeout for `LookupHtlcResolution`, which only reads LND's database.
 const RECORD_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Looks HTLCs up in LND's list, if it gave one, and asks for the ends of what is not in it, one after the other: there are few.
-pub(crate) async fn vet(
+/// Searches for the HTLCs in `channels`, if given, and looks up the resolutions of the missing ones. The lookups are
+/// sequential, because there are usually few.
+pub(crate) async fn look_up(
     client: &LndClient,
     channels: Option<Vec<Channel>>,
     htlcs: &[(HtlcId, PaymentHash)],
-) -> Vetted {
+) -> LookupResult {
     let mut is_silent = false;
     let mut found = Vec::with_capacity(htlcs.len());
     for &(htlc, hash) in htlcs {
-        let unlisted =
-            if planted(Mutant::CountsUnlisted) { Listed::Pending } else { Listed::No { is_open: false } };
+        let unlisted = if planted(Mutant::CountsUnlisted) {
+            ListStatus::Pending
+        } else {
+            ListStatus::No { is_open: false }
+        };
         let listed = channels.as_ref().map_or(unlisted, |all| listed(all, htlc, &hash));
         let said = match listed {
-            Listed::Pending => LookedUp::Alive,
-            Listed::Leaving => LookedUp::Unclear,
-            Listed::No { .. } if is_silent => LookedUp::Unclear,
-            Listed::No { is_open } => {
+            ListStatus::Pending => HtlcStatus::Alive,
+            ListStatus::Leaving => HtlcStatus::Unclear,
+            ListStatus::No { .. } if is_silent => HtlcStatus::Unclear,
+            ListStatus::No { is_open } => {
                 let record = timeout(RECORD_DEADLINE, client.lookup_htlc(htlc.chan_id, htlc.htlc_id)).await;
                 is_silent = record.is_err();
                 match record {
                     Ok(Ok(record)) => match finals::conclude(record, false) {
-                        Some(outcome) => LookedUp::Ended(outcome),
-                        None if is_open => LookedUp::Gone,
-                        None => LookedUp::Unclear,
+                        Some(outcome) => HtlcStatus::Ended(outcome),
+                        None if is_open => HtlcStatus::Gone,
+                        None => HtlcStatus::Unclear,
                     },
-                    Ok(Err(_)) | Err(_) => LookedUp::Unclear,
+                    Ok(Err(_)) | Err(_) => HtlcStatus::Unclear,
                 }
             }
         };
         found.push((htlc, said));
     }
-    Vetted { pending: channels.as_deref().map(listing), is_partial: false, found }
+    LookupResult { pending: channels.as_deref().map(listing), is_partial: false, found }
 }
 
-/// Where an HTLC stands in LND's list.
+/// The status of an HTLC in LND's channel list.
 #[derive(Debug, PartialEq, Eq)]
-enum Listed {
+enum ListStatus {
     Pending,
-    /// The peer has revoked the commitment with it. What was offered had been in both commitments.
+    /// The HTLC is being removed: a delivered HTLC was in both commitments, and the peer has since revoked the one that
+    /// contained it.
     Leaving,
     No {
         is_open: bool,
     },
 }
 
-fn listed(channels: &[Channel], wanted: HtlcId, hash: &PaymentHash) -> Listed {
+fn listed(channels: &[Channel], wanted: HtlcId, hash: &PaymentHash) -> ListStatus {
     let Some(channel) = channels.iter().find(|channel| channel.chan_id == wanted.chan_id) else {
-        return Listed::No { is_open: false };
+        return ListStatus::No { is_open: false };
     };
     let mut incoming = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming);
     match incoming.find(|htlc| htlc.htlc_index == wanted.htlc_id) {
-        Some(htlc) if htlc.locked_in && htlc.hash_lock == hash.0[..] => Listed::Pending,
-        Some(_) => Listed::Leaving,
-        None => Listed::No { is_open: true },
+        Some(htlc) if htlc.locked_in && htlc.hash_lock == hash.0[..] => ListStatus::Pending,
+        Some(_) => ListStatus::Leaving,
+        None => ListStatus::No { is_open: true },
     }
 }
 
@@ -93,12 +98,12 @@ mod tests {
         let says = |chan_id, htlc_id, hash: u8| {
             listed(&channels, HtlcId { chan_id, htlc_id }, &PaymentHash([hash; 32]))
         };
-        assert_eq!(says(7, 1, 1), Listed::Pending);
-        assert_eq!(says(7, 4, 4), Listed::Pending);
-        assert_eq!(says(7, 1, 9), Listed::Leaving, "another HTLC under its number");
-        assert_eq!(says(7, 2, 2), Listed::Leaving, "its peer has revoked what had it");
-        assert_eq!(says(7, 3, 3), Listed::No { is_open: true }, "an outgoing one has numbers of its own");
-        assert_eq!(says(8, 1, 1), Listed::No { is_open: false });
+        assert_eq!(says(7, 1, 1), ListStatus::Pending);
+        assert_eq!(says(7, 4, 4), ListStatus::Pending);
+        assert_eq!(says(7, 1, 9), ListStatus::Leaving, "another HTLC under its number");
+        assert_eq!(says(7, 2, 2), ListStatus::Leaving, "its peer has revoked what had it");
+        assert_eq!(says(7, 3, 3), ListStatus::No { is_open: true }, "an outgoing one has numbers of its own");
+        assert_eq!(says(8, 1, 1), ListStatus::No { is_open: false });
         let listing = listing(&channels);
         assert_eq!(listing.pending[&7].keys().collect::<Vec<_>>(), [&1, &4]);
         assert_eq!(listing.commitments[&7].incoming, [1, 2, 4]);

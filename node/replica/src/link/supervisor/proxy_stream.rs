@@ -1,24 +1,27 @@
-//! The stream to a front node behind a proxy, which sits in LND's seat for all replicas.
+//! Controls the stream to a front node behind a proxy, which holds LND's interceptor slot for all replicas.
 //!
-//! Every voter keeps a stream open, and says when the log gives it the link: then the proxy serves it. Nobody lets go for another,
-//! and no HTLC is refused meanwhile. If the one who is served vanishes, the next hears at once what is open, and claims the link.
+//! Every voter keeps a stream to the proxy open. A replica notifies the proxy when the Raft log assigns it the link,
+//! and the proxy then sends HTLCs to it. No replica has to release its stream first, and no HTLC fails during the move.
+//! If the active replica disappears, the proxy immediately replays the outstanding HTLCs to the next one, which claims
+//! the link.
 
-use super::{CatchUp, Supervisor};
+use super::{CatchUpState, Supervisor};
 use crate::link::core::LinkCore;
 use crate::link::status::LinkPhase;
 use mux_raft::types::{LogIndex, ReplicaId};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Who is served although the link is another's, who lives, claims it after this time: that one does not reach the proxy.
+/// Time after which the replica that the proxy serves claims the link from a live owner, which evidently cannot reach
+/// the proxy.
 const CLAIM_AFTER: Duration = Duration::from_secs(1);
 
-/// Whose the link is, by the state as of this log index.
+/// The assignment of a link, as of the log index `at`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Whose {
+pub(super) struct LinkAssignment {
     pub(super) at: LogIndex,
     pub(super) is_assigned: bool,
-    /// Who has its session, or is to have it.
+    /// The replica that has the link's session, or else the assigned replica.
     pub(super) owner: Option<ReplicaId>,
     pub(super) may_claim: bool,
 }
@@ -28,8 +31,8 @@ impl Supervisor {
         self.client.as_ref().is_some_and(muxd_front_node::LndClient::is_shared)
     }
 
-    /// Opens the stream, and says whose the link is.
-    pub(super) fn steer_shared(&mut self, whose: Whose) {
+    /// Opens or closes the stream to the proxy, and notifies the proxy of the assignment.
+    pub(super) fn steer_shared(&mut self, whose: LinkAssignment) {
         (self.take_over, self.successor, self.wake_at) = (None, None, None);
         let is_draining = *self.parts.draining.borrow();
         let is_voter = self.raft.members.get(&self.raft.id).is_some_and(|member| member.voter);
@@ -37,7 +40,7 @@ impl Supervisor {
         if self.raft.quorum {
             self.ask_caught_up();
         }
-        // Whoever stops is served until another one is.
+        // A draining replica keeps its stream until the proxy has switched to another replica.
         if !is_voter || (is_draining && !whose.is_assigned && !is_held) {
             self.close_stream();
         } else if self.stream.is_none() {
@@ -57,13 +60,14 @@ impl Supervisor {
         });
     }
 
-    /// Only by a state that is known to be current: an old one would take the stream from whose it is.
-    fn tell_claim(&mut self, Whose { at, is_assigned, .. }: Whose) {
-        let is_current = self.raft.quorum && self.catch_up == CatchUp::Done;
+    /// Sends this replica's claim to the proxy, or withdraws it. This requires an up-to-date state, because an outdated
+    /// claim would take the stream from the real owner.
+    fn tell_claim(&mut self, LinkAssignment { at, is_assigned, .. }: LinkAssignment) {
+        let is_current = self.raft.quorum && self.catch_up == CatchUpState::Done;
         let Some(stream) = self.stream.as_mut().filter(|_| is_current) else { return };
         let claim = match (is_assigned, stream.claimed) {
             (true, 0) => at,
-            // Who is served stays so until the next one is there.
+            // Withdraw the claim only after the proxy has switched to the next replica.
             (false, 1..) if !stream.held => 0,
             _ => return,
         };
@@ -75,7 +79,7 @@ impl Supervisor {
         let is_gone = owner.is_none_or(|owner| self.gone.contains(&owner));
         let at = self.held_since.map_or_else(Instant::now, |since| since + CLAIM_AFTER);
         if is_gone || Instant::now() >= at {
-            tracing::info!(front_node = %self.parts.front.alias, ?owner, "the proxy has nobody else: taking the link");
+            tracing::info!(front_node = %self.parts.front.alias, ?owner, "claiming the link: the proxy serves this replica instead of the owner");
             self.tell(LinkCore::claim);
         } else {
             self.wake_at = Some(at);
