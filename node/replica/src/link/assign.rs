@@ -78,7 +78,8 @@ fn show(vacancy: &vacancy::StreamVacancy) {
     if *is_alarming {
         tracing::error!(
             front_node = %alias, seconds = lasts.as_secs(),
-            "ALARM: no replica holds this front node's interceptor stream, so LND fails every new HTLC and payers avoid the \n             node for minutes; check that LND is running and that the replicas can reach it (`muxcli status`)"
+            "ALARM: no replica holds this front node's interceptor stream, so LND fails every new HTLC and payers avoid the \
+             node for minutes; check that LND is running and that the replicas can reach it (`muxcli status`)"
         );
     }
 }

@@ -31,7 +31,8 @@ impl Supervisor {
                     let what_happens = if is_decided {
                         "it cannot be settled off chain; a force-close before its expiry is needed to claim it on chain"
                     } else {
-                        "the payer must wait until it expires, when the peer force-closes the channel; closing the channel \n                         earlier refunds the payer sooner, and restarting LND does not help"
+                        "the payer must wait until it expires, when the peer force-closes the channel; closing the channel \
+                         earlier refunds the payer sooner, and restarting LND does not help"
                     };
                     tracing::error!(
                         circuit_key = %key, payment_hash = %hash, incoming_expiry,
