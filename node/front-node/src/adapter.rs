@@ -19,7 +19,7 @@ use prost::Message as _;
 use std::mem::take;
 use tonic::Status;
 
-/// The first type of a custom record.
+/// The lowest TLV type of a custom record.
 const CUSTOM_RECORD_MIN: u64 = 65_536;
 
 /// Converts LND's request without validating it. [`request_to_lnd`] restores every field.
@@ -118,7 +118,7 @@ pub fn event_from_lnd(event: &routerrpc::HtlcEvent) -> HtlcEvent {
             HtlcEventKind::Final { settled: end.settled, offchain: end.offchain }
         }
         Some(Event::ForwardFailEvent(_)) => HtlcEventKind::ForwardFailed,
-        // A settle event is sent before the peer is bound to anything: no proof.
+        // LND sends a settle event before the peer has committed to the settlement, so the event proves nothing.
         Some(
             Event::SettleEvent(_)
             | Event::ForwardEvent(_)

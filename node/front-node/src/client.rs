@@ -1,9 +1,9 @@
-//! Everything that a replica calls at an LND. `of_others`: what only a proxy does.
+//! The LND calls that a replica makes. `proxy_calls` has the calls that the proxy needs.
 
 mod blocks;
 mod channel_points;
-mod of_others;
 mod preimages;
+mod proxy_calls;
 
 pub(super) use channel_points::ChannelPoints;
 
@@ -40,39 +40,40 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::{Interceptor, interceptor::InterceptedService};
 use tonic::{Request, Response, Status, Streaming};
 
-/// In the answers of a proxy: [`ALONE`], [`OTHERS`], [`NO_CLUSTER`] or [`REFUSED`]. In what it passes on to LND: anything.
+/// The gRPC header that identifies a proxy. In a proxy's responses, its value is [`ALONE`], [`OTHERS`], [`NO_CLUSTER`]
+/// or [`REFUSED`]. In requests that a proxy passes to LND, the value is irrelevant.
 pub const PROXY: &str = "mux-proxy";
 
-/// The cluster is the only one that it lets intercept.
+/// Header value: the cluster is the proxy's only interceptor.
 pub const ALONE: &str = "alone";
 
-/// Others intercept, too.
+/// Header value: the proxy also serves other interceptors.
 pub const OTHERS: &str = "others";
 
-/// This listener is another interceptor's.
+/// Header value: this listener belongs to another interceptor, not to the cluster.
 pub const NO_CLUSTER: &str = "no-cluster";
 
-/// LND does not let it intercept.
+/// Header value: the proxy cannot intercept until LND's settings or the proxy's macaroon are corrected.
 pub const REFUSED: &str = "refused";
 
-/// What LND sends on an interceptor stream.
+/// The HTLCs that LND delivers on an interceptor stream.
 pub type InterceptorStream = Streaming<ForwardHtlcInterceptRequest>;
 
-/// LND's own limit. The lists of channels, open and ever closed, of a busy node are longer than the 4 MiB that
-/// gRPC allows by default; without them no end of an HTLC would be found out.
+/// The maximum response size, equal to LND's own limit. A busy node's lists of open and closed channels exceed gRPC's
+/// default of 4 MiB, and a replica needs them to find the final resolutions of HTLCs.
 const ANSWER_BYTES_MAX: usize = 200 << 20;
 
-/// How long a call that answers once may take.
+/// The timeout for a unary call.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long LND may take for a list of its channels that everything waits for: with a busy database (Postgres) or thousands of
-/// channels it takes minutes.
+/// The timeout for a channel list that other work waits for. The call can take minutes with a busy Postgres database or
+/// thousands of channels.
 const LIST_DEADLINE: Duration = Duration::from_secs(300);
 
-/// How long LND may take to accept a subscription (its headers come with the first message at the latest).
+/// The timeout for LND to accept a subscription. LND sends the response headers with the first message at the latest.
 const SUBSCRIBE_DEADLINE: Duration = Duration::from_secs(20);
 
-/// Puts the macaroon on every call. Clones share it.
+/// A gRPC interceptor that adds the macaroon to every call. Clones share the macaroon.
 #[derive(Clone)]
 pub(super) struct Macaroon(Arc<RwLock<MetadataValue<Ascii>>>);
 
@@ -85,7 +86,7 @@ impl Macaroon {
             return Err(refuse("is empty".into()));
         }
         let mut value: MetadataValue<Ascii> =
-            hex::encode(bytes).parse().map_err(|_| refuse("does not fit into a header".into()))?;
+            hex::encode(bytes).parse().map_err(|_| refuse("cannot be encoded as a gRPC header".into()))?;
         value.set_sensitive(true);
         Ok(Self(Arc::new(RwLock::new(value))))
     }
@@ -98,24 +99,24 @@ impl Interceptor for Macaroon {
     }
 }
 
-/// What a proxy that stands before LND is for.
+/// What a proxy in front of LND reports about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Proxied {
-    /// It lets others intercept than the cluster.
+pub(super) struct ProxyInfo {
+    /// Whether the proxy has interceptors other than the cluster.
     pub(super) serves_others: bool,
 }
 
 /// A connection to the active endpoint of a front node. Cheap to clone; all clones share the connection.
 #[derive(Clone)]
 pub struct LndClient {
-    /// Identity and network that the node must have. `None`: whichever it is is right.
+    /// The public key and network that the node must have. `None` accepts any node.
     expected: Option<(NodePubkey, String)>,
     endpoint: String,
     channel: PeerChannel,
     macaroon: Macaroon,
-    /// LND did not accept the macaroon, for this call or that.
+    /// Whether LND has rejected the macaroon for any call.
     is_refused: Arc<AtomicBool>,
-    proxied: Arc<OnceLock<Proxied>>,
+    proxied: Arc<OnceLock<ProxyInfo>>,
     points: ChannelPoints,
     lightning: LightningClient<InterceptedService<PeerChannel, Macaroon>>,
     router: RouterClient<InterceptedService<PeerChannel, Macaroon>>,
@@ -134,7 +135,7 @@ impl fmt::Debug for LndClient {
 }
 
 impl LndClient {
-    /// Around a connection. The node is not checked yet; see [`Self::checked_info`].
+    /// Wraps a connection without verifying the node. [`Self::checked_info`] verifies it.
     pub(super) fn new(channel: PeerChannel, endpoint: &str, macaroon: Macaroon) -> Self {
         let state = StateClient::new(channel.clone());
         let service = InterceptedService::new(channel.clone(), macaroon.clone());
@@ -154,34 +155,35 @@ impl LndClient {
         }
     }
 
-    /// For the node that has this identity, on this network.
+    /// Sets the public key and network that the node must have.
     pub(super) fn expecting(mut self, node: NodePubkey, network: &str) -> Self {
         self.expected = Some((node, network.to_owned()));
         self
     }
 
-    /// `host:port` it is connected to.
+    /// Returns the `host:port` that the client is connected to.
     #[must_use]
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
-    /// There is a proxy before LND, by which replicas share its interceptor stream.
+    /// Returns whether the endpoint is a proxy, through which replicas share LND's interceptor stream.
     #[must_use]
     pub fn is_shared(&self) -> bool {
         self.proxied.get().is_some()
     }
 
-    pub(super) fn proxied(&self) -> Option<Proxied> {
+    pub(super) fn proxied(&self) -> Option<ProxyInfo> {
         self.proxied.get().copied()
     }
 
-    /// LND has refused the macaroon, if only for one call.
+    /// Returns whether LND has rejected the macaroon for at least one call.
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused.load(Ordering::Acquire)
     }
 
-    /// From now on all clones use this macaroon, if it is another one and LND takes it. Streams go on.
+    /// Switches all clones to `other` if it differs from the current macaroon and LND accepts it. Open streams
+    /// continue.
     pub(super) async fn exchange_macaroon(&self, other: Macaroon) -> bool {
         let value = other.0.read().clone();
         if *self.macaroon.0.read() == value {
@@ -189,7 +191,7 @@ impl LndClient {
         }
         let trial = Self::new(self.channel.clone(), &self.endpoint, other);
         let answered = trial.answers().await;
-        // It looks at the macaroon first.
+        // LND checks the macaroon first, so `ResolutionsNotStored` also proves that it was accepted.
         let is_taken = matches!(answered, Ok(()) | Err(LndError::Refused(Refusal::ResolutionsNotStored)));
         if is_taken {
             *self.macaroon.0.write() = value;
@@ -198,10 +200,10 @@ impl LndClient {
         is_taken
     }
 
-    /// LND serves calls. Answered whatever its chain backend does, and without a macaroon.
+    /// Checks that LND serves RPCs. The call needs no macaroon and does not depend on the chain backend.
     ///
     /// # Errors
-    /// [`LndError::NotActive`], or why there was no answer.
+    /// [`LndError::NotActive`], or the call failed.
     pub async fn require_active(&self) -> Result<(), LndError> {
         let mut client = self.state.clone();
         let answer = async {
@@ -215,11 +217,12 @@ impl LndClient {
                 return Err(Refusal::InterceptorsPort { endpoint: self.endpoint.clone() }.into());
             }
             Some(kind) if kind == REFUSED.as_bytes() => {
-                let reason = "LND refuses the proxy there: its log says why".to_owned();
+                let reason =
+                    "the proxy at this address cannot use its LND: see the proxy's log output".to_owned();
                 return Err(LndError::Unreachable { endpoint: self.endpoint.clone(), reason });
             }
             Some(kind) => {
-                self.proxied.get_or_init(|| Proxied { serves_others: kind != ALONE.as_bytes() });
+                self.proxied.get_or_init(|| ProxyInfo { serves_others: kind != ALONE.as_bytes() });
             }
             None => {}
         }
@@ -234,21 +237,21 @@ impl LndClient {
         }
     }
 
-    /// LND answers calls with this macaroon: what it was asked before on this connection it has heard. It needs no chain
-    /// backend for it.
+    /// Checks that LND answers calls with this macaroon. A response also shows that LND has received the earlier calls
+    /// on this connection. The call does not depend on the chain backend.
     ///
     /// # Errors
-    /// Why there was no answer.
+    /// The call failed.
     pub async fn answers(&self) -> Result<(), LndError> {
-        // No channel has this number.
+        // No channel has the id 0.
         self.lookup_htlc(0, 0).await.map(|_| ())
     }
 
-    /// `GetInfo`, and the gate: an answer means that this is the node it should be, as it must be. LND waits for its chain
-    /// backend with it, for ever if need be.
+    /// Calls `GetInfo` and runs the preflight checks on the response. LND does not respond while its chain backend is
+    /// stalled.
     ///
     /// # Errors
-    /// [`LndError::Refused`] by the gate, or why there was no answer.
+    /// [`LndError::Refused`] if a preflight check fails. Otherwise, the call failed.
     pub async fn checked_info(&self) -> Result<GetInfoResponse, LndError> {
         let mut client = self.lightning.clone();
         let info = self.once("GetInfo", client.get_info(GetInfoRequest {})).await?;
@@ -258,40 +261,41 @@ impl LndClient {
         Ok(info)
     }
 
-    /// All channels, active or not, with their pending HTLCs.
+    /// Lists all open channels, active or not, with their pending HTLCs.
     ///
     /// # Errors
-    /// Why there was no answer.
+    /// The call failed.
     pub async fn list_channels(&self) -> Result<Vec<Channel>, LndError> {
         let mut client = self.lightning.clone();
         let call = client.list_channels(ListChannelsRequest::default());
         Ok(self.remember_points(self.once("ListChannels", call).await?.channels))
     }
 
-    /// The same, however busy LND is. Each list costs LND as much again: who asks for one waits for it.
+    /// Lists channels like [`Self::list_channels`], but with a timeout of minutes. Waiting is better than retrying,
+    /// because each call adds the same load to a busy LND.
     ///
     /// # Errors
-    /// Why there was no answer within minutes.
+    /// The call failed or timed out.
     pub async fn list_channels_patiently(&self) -> Result<Vec<Channel>, LndError> {
         let mut client = self.lightning.clone();
         let call = client.list_channels(ListChannelsRequest::default());
         Ok(self.remember_points(self.within("ListChannels", LIST_DEADLINE, call).await?.channels))
     }
 
-    /// Channels that are closed and fully resolved.
+    /// Lists the channels that are closed and fully resolved.
     ///
     /// # Errors
-    /// Why there was no answer.
+    /// The call failed.
     pub async fn closed_channels(&self) -> Result<Vec<ChannelCloseSummary>, LndError> {
         let mut client = self.lightning.clone();
         let call = client.closed_channels(ClosedChannelsRequest::default());
         Ok(self.once("ClosedChannels", call).await?.channels)
     }
 
-    /// How an HTLC ended; `None`: it is not final, or LND has no record of it.
+    /// Looks up an HTLC's final resolution. Returns `None` if the HTLC is not final or LND has no record of it.
     ///
     /// # Errors
-    /// Why there was no answer.
+    /// The call failed.
     pub async fn lookup_htlc(
         &self,
         chan_id: u64,
@@ -307,10 +311,10 @@ impl LndClient {
         }
     }
 
-    /// Force-closes a channel; returns as soon as LND took it on.
+    /// Force-closes a channel, and returns as soon as LND has accepted the request.
     ///
     /// # Errors
-    /// Why LND did not.
+    /// The call failed, or LND rejected the request.
     pub async fn force_close(&self, channel: ChannelPoint) -> Result<(), LndError> {
         const CALL: &str = "CloseChannel";
         let mut client = self.lightning.clone();
@@ -319,8 +323,8 @@ impl LndClient {
         self.once(CALL, async { updates.message().await.map(Response::new) }).await.map(|_| ())
     }
 
-    /// Whether the macaroon permits to close channels. No channel is named, so that none is closed: LND looks at the
-    /// macaroon first.
+    /// Returns whether the macaroon permits closing channels. The request names no channel, so it closes none. LND
+    /// checks the macaroon before the arguments.
     pub async fn may_close_channels(&self) -> bool {
         let mut client = self.lightning.clone();
         let call = client.close_channel(CloseChannelRequest::default());
@@ -328,31 +332,31 @@ impl LndClient {
         !matches!(answer, Err(LndError::Refused(Refusal::Macaroon { .. })))
     }
 
-    /// Final resolutions and forwarding events. LND confirms with a first `subscribed_event`.
+    /// Subscribes to final resolutions and forwarding events. LND confirms the subscription with a `subscribed_event`.
     ///
     /// # Errors
-    /// Why LND did not.
+    /// The subscription failed.
     pub async fn htlc_events(&self) -> Result<Streaming<HtlcEvent>, LndError> {
         let mut client = self.router.clone();
         let call = client.subscribe_htlc_events(SubscribeHtlcEventsRequest {});
         self.subscribe("SubscribeHtlcEvents", call).await
     }
 
-    /// The tip at once, then every block.
+    /// Subscribes to blocks. LND sends the current tip immediately, and then every new block.
     ///
     /// # Errors
-    /// Why LND did not.
+    /// The subscription failed.
     pub async fn block_epochs(&self) -> Result<Streaming<BlockEpoch>, LndError> {
         let mut client = self.chain.clone();
         let call = client.register_block_epoch_ntfn(BlockEpoch::default());
         self.subscribe("RegisterBlockEpochNtfn", call).await
     }
 
-    /// Changes of channels. Nothing, not even headers, comes before the first change, so that this must
-    /// not be awaited with a deadline.
+    /// Subscribes to channel events. Do not await this with a timeout: LND sends nothing, not even headers, before the
+    /// first event.
     ///
     /// # Errors
-    /// Why LND did not.
+    /// The subscription failed.
     pub async fn channel_events(&self) -> Result<Streaming<ChannelEventUpdate>, LndError> {
         const CALL: &str = "SubscribeChannelEvents";
         let mut client = self.lightning.clone();
@@ -360,12 +364,12 @@ impl LndClient {
         answer.map(Response::into_inner).map_err(|status| self.error(CALL, &status))
     }
 
-    /// Opens the interceptor stream. **Ends only with the first HTLC or a refusal**: LND sends no headers
-    /// before it has something to say. Take the stream as held when a call that was started after the
-    /// first poll of this future has been answered.
+    /// Opens the interceptor stream. **The future completes only with the first HTLC or an error**, because LND sends
+    /// no headers earlier. Treat the slot as held once LND has answered a call that started after the first poll of
+    /// this future.
     ///
     /// # Errors
-    /// Why LND refused it; see [`LndError::is_slot_taken`].
+    /// LND rejected the stream; see [`LndError::is_slot_taken`].
     pub async fn intercept(
         &self,
         answers: impl Stream<Item = ForwardHtlcInterceptResponse> + Send + 'static,
@@ -375,10 +379,10 @@ impl LndClient {
         answer.map(Response::into_inner).map_err(|status| self.error("HtlcInterceptor", &status))
     }
 
-    /// Shares LND's interceptor stream through its proxy.
+    /// Opens a `Sit` stream to a proxy, through which replicas share LND's interceptor stream.
     ///
     /// # Errors
-    /// Why the proxy refused it.
+    /// The proxy rejected the stream.
     pub async fn sit(
         &self,
         words: impl Stream<Item = SitRequest> + Send + 'static,
@@ -387,7 +391,7 @@ impl LndClient {
         self.subscribe("Sit", client.sit(words)).await
     }
 
-    /// Sorts a status from one of the streams.
+    /// Converts a gRPC status to an [`LndError`], and records whether LND rejected the macaroon.
     #[must_use]
     pub fn error(&self, call: &'static str, status: &Status) -> LndError {
         let error = LndError::from_status(call, &self.endpoint, status);

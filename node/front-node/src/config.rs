@@ -4,38 +4,38 @@ use mux_raft::types::NodePubkey;
 use std::fmt;
 use std::path::PathBuf;
 
-/// One front node: a Lightning identity, and where to find it.
+/// The configuration of one front node: its Lightning identity and how to reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FrontNodeConfig {
-    /// The identity that every endpoint must prove.
+    /// The public key that every endpoint must report.
     pub node: NodePubkey,
-    /// For people and metric labels.
+    /// The node's name in messages and metric labels.
     pub alias: String,
-    /// One, or several with LND's own leader election; the active one is used.
+    /// The node's gRPC endpoints. With LND's own leader election there are several, and the active one is used.
     pub endpoints: Vec<EndpointConfig>,
-    /// The macaroon file, the same for all endpoints (its root key lives in LND's database).
+    /// The macaroon file. All endpoints accept the same macaroon, because its root key is in LND's database.
     pub macaroon: PathBuf,
-    /// Where the node runs; a replica of the same zone is preferred as its owner. Empty: nowhere special.
+    /// The node's zone, or empty for none. The leader prefers a link owner in the same zone.
     pub zone: String,
-    /// Virtual scid and fee with which the leader registers the node if the log does not know it yet.
+    /// The virtual scid and fees with which the leader registers the node if it is not in the Raft log yet.
     pub policy: FrontNodePolicy,
 }
 
-/// One listener of a front node.
+/// One gRPC endpoint of a front node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointConfig {
-    /// `host:port` of its gRPC listener.
+    /// The `host:port` of the gRPC listener.
     pub address: String,
-    /// Its `tls.cert`: exactly this certificate is accepted.
+    /// The pinned `tls.cert` of the listener.
     pub tls_cert: CertificateSource,
 }
 
-/// Where the certificate of a listener is.
+/// Where an endpoint's TLS certificate is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateSource {
-    /// In a file, which is read again at every connect.
+    /// A file, which is read again for every connection.
     File(PathBuf),
-    /// In the log, as PEM.
+    /// PEM text from the Raft log.
     Log(String),
 }
 
@@ -46,7 +46,7 @@ impl From<PathBuf> for CertificateSource {
 }
 
 impl CertificateSource {
-    /// The PEM text.
+    /// Returns the certificate as PEM text.
     ///
     /// # Errors
     /// The file cannot be read.

@@ -8,21 +8,24 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// TLS to one listener of LND, or to any other whose certificate is known. A connection resumes the session of the one before it, which saves LND a signature and
-/// both a round of certificates, as long as the pinned certificate is the same.
+/// A TLS connector for one endpoint with a pinned certificate, usually an LND.
+///
+/// While the pinned certificate is unchanged, each connection resumes the previous TLS session. This saves the server a
+/// signature and both sides the certificate exchange.
 pub struct EndpointTls {
     endpoint: EndpointConfig,
-    /// What was read last, and what was made of it. A session is only ever resumed under the pins that it was begun
-    /// under: its handshake shows no certificate.
+    /// The PEM text that was read last, and the TLS configuration built from it. A resumed handshake presents no
+    /// certificate, so a session must be resumed only under the pins with which it began.
     current: Mutex<Option<(Vec<u8>, Arc<ClientConfig>)>>,
 }
 
 impl EndpointTls {
+    /// Creates a connector without reading the certificate.
     pub fn new(endpoint: EndpointConfig) -> Self {
         Self { endpoint, current: Mutex::default() }
     }
 
-    /// `host:port`.
+    /// Returns the endpoint's `host:port`.
     pub(super) fn address(&self) -> &str {
         &self.endpoint.address
     }
@@ -31,18 +34,19 @@ impl EndpointTls {
         &self.endpoint.tls_cert
     }
 
-    /// What was read last, as PEM.
+    /// Returns the PEM text that was read last.
     pub(super) fn trusted(&self) -> Vec<u8> {
         self.current.lock().as_ref().map(|(pem, _)| pem.clone()).unwrap_or_default()
     }
 
-    /// Reads the certificate. If it is what it was before, so is the configuration, with the sessions in it.
+    /// Reads the certificate and returns the TLS configuration. If the certificate is unchanged, the configuration and
+    /// its cached sessions are reused.
     ///
     /// # Errors
     /// See [`TlsError`].
     pub(super) async fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let pem = match &self.endpoint.tls_cert {
-            // Not in this thread: the file's mount may hang.
+            // Read asynchronously, because the file system may hang.
             CertificateSource::File(path) => tokio::fs::read(path).await?,
             CertificateSource::Log(pem) => pem.clone().into_bytes(),
         };
@@ -55,7 +59,7 @@ impl EndpointTls {
         Ok(config)
     }
 
-    /// Connects: looks the name up, TCP, TLS.
+    /// Resolves the host name, opens a TCP connection and performs the TLS handshake.
     pub async fn handshake(&self) -> io::Result<TlsStream<TcpStream>> {
         let config = self.config().await.map_err(io::Error::other)?;
         let address = self.address();
@@ -78,7 +82,7 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
 
-    /// A listener with a new certificate: where it is, and the certificate.
+    /// Starts a TLS server with a new certificate. Returns its address and the certificate.
     async fn listener() -> (String, String) {
         let key = rcgen::KeyPair::generate().unwrap();
         let cert = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap().self_signed(&key);
@@ -106,7 +110,7 @@ mod tests {
         (address, cert.pem())
     }
 
-    /// Connects and, as every client of a server that speaks, reads something: the session comes with it.
+    /// Connects and reads one byte, because the session ticket arrives with the first read.
     async fn visit(tls: &EndpointTls) -> io::Result<HandshakeKind> {
         let mut stream = tls.handshake().await?;
         stream.read_exact(&mut [0]).await?;

@@ -1,8 +1,8 @@
-use super::acquaintances::{Acquaintance, Acquaintances};
 use super::client::{ChannelPoints, LndClient, Macaroon};
 use super::config::FrontNodeConfig;
 use super::error::LndError;
 use super::net::{LndListener, LndNet};
+use super::verified_nodes::{Acquaintances, VerifiedEndpoint};
 use futures::future::join_all;
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::mutant::{Mutant, planted};
@@ -10,25 +10,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long `GetInfo` may take before the connection is used without it.
-const INFO_PATIENCE: Duration = Duration::from_secs(1);
+/// The time to wait for `GetInfo` before the connection is returned unverified.
+const GET_INFO_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often a proxy is looked for while a node with several endpoints is called directly.
-const LOOK_FOR_PROXY: Duration = Duration::from_secs(2);
+/// The interval between checks for a proxy while a node with several endpoints is called directly.
+const PROXY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Connects to one front node, again and again: later connections resume the TLS sessions of earlier ones.
+/// Opens connections to one front node. Later connections resume the TLS sessions of earlier ones.
 pub struct Dialer {
     config: FrontNodeConfig,
     network: String,
     net: Arc<dyn LndNet>,
-    /// With their addresses.
+    /// The address and connector of each endpoint.
     listeners: Vec<(String, Arc<dyn LndListener>)>,
     met: Acquaintances,
     points: ChannelPoints,
 }
 
 impl Dialer {
-    /// `network`: LND's name of the chain that the node must be on. `met`: who need not say again who it is.
+    /// Creates a dialer. `network` is LND's name for the chain that the node must be on, and `met` caches the nodes
+    /// that are already verified.
     #[must_use]
     pub fn new(config: FrontNodeConfig, network: &str, net: Arc<dyn LndNet>, met: Acquaintances) -> Self {
         let endpoints = config.endpoints.iter();
@@ -37,21 +38,21 @@ impl Dialer {
         Self { network: network.to_owned(), config, net, listeners, met, points: ChannelPoints::default() }
     }
 
-    /// Connects to the endpoint that is active and lets the node through the gate, however long it takes.
+    /// Connects to the active endpoint and waits for the result of the preflight checks.
     ///
     /// # Errors
-    /// If no endpoint can be used: [`LndError::Refused`] if any gave one (it needs an operator), else the last reason.
+    /// No endpoint is usable. [`LndError::Refused`] takes precedence over other errors, because it needs an operator.
     pub async fn connect(&self) -> Result<(LndClient, GetInfoResponse), LndError> {
         let client = self.attach().await?.client;
         let info = client.checked_info().await?;
         Ok((client, info))
     }
 
-    /// Connects to the endpoint that is active. Whether the node passes the gate is asked, and not waited for long: LND's chain
-    /// backend may stand still, which is no reason to leave the node alone.
+    /// Connects to the active endpoint, and waits only briefly for the preflight checks. A stalled chain backend delays
+    /// them, and must not leave the node without an interceptor.
     ///
     /// # Errors
-    /// As [`Self::connect`].
+    /// See [`Self::connect`].
     pub async fn attach(&self) -> Result<Attached, LndError> {
         let attempts = self.listeners.iter().map(|(address, listener)| self.try_one(address, &**listener));
         let mut worst = None;
@@ -73,36 +74,39 @@ impl Dialer {
         }))
     }
 
-    /// A node whose proxy is away may be called directly, unless others intercept there: they would be passed over.
+    /// Allows a direct connection to a node whose proxy is down, unless that would bypass the proxy's other
+    /// interceptors.
     fn beside_proxy(&self, attached: Attached) -> Result<Attached, LndError> {
         match self.proxy_for_others() {
             None => Ok(attached),
             Some(proxy) => Err(LndError::Unreachable {
                 endpoint: proxy.to_owned(),
                 reason: format!(
-                    "the proxy there is away, and {} is not used meanwhile: others intercept through that proxy, too. Take \
-                     this second address out of the node's endpoints: a new replica would use it",
+                    "the proxy at this address is down, and the replica will not fall back to {} because that would bypass the \
+                     proxy's other interceptors. Remove that address from the node's endpoints: a new replica would use it",
                     attached.client.endpoint()
                 ),
             }),
         }
     }
 
-    /// A configured endpoint where others intercept, too.
+    /// Returns a configured endpoint that is known to be a proxy with other interceptors.
     fn proxy_for_others(&self) -> Option<&str> {
         let mut addresses = self.listeners.iter().map(|(address, _)| address.as_str());
         addresses.find(|address| self.met_proxy(address, true) && !planted(Mutant::PassesProxyOver))
     }
 
-    /// Waits until a proxy is there, while its node is called directly: nobody else can take the node's interceptor stream. For
-    /// ever where no other endpoint is configured.
+    /// Waits until a proxy becomes reachable while `client` is connected directly to LND. The proxy cannot take the
+    /// interceptor slot until this replica releases it.
+    ///
+    /// Never returns if `client` is already connected to a proxy or no other endpoint is configured.
     pub async fn proxy_returns(&self, client: &LndClient) {
         let others = || self.listeners.iter().filter(|(address, _)| address != client.endpoint());
         if client.is_shared() || others().next().is_none() {
             return std::future::pending().await;
         }
         loop {
-            sleep(LOOK_FOR_PROXY).await;
+            sleep(PROXY_CHECK_INTERVAL).await;
             for (address, listener) in others() {
                 if self.try_one(address, &**listener).await.is_ok_and(|attached| attached.client.is_shared())
                 {
@@ -113,10 +117,11 @@ impl Dialer {
     }
 
     fn met_proxy(&self, address: &str, serves_others: bool) -> bool {
-        self.met.knows(&Acquaintance::proxy(address, &self.config.node, serves_others))
+        self.met.knows(&VerifiedEndpoint::proxy(address, &self.config.node, serves_others))
     }
 
-    /// If LND has refused the macaroon of this connection, and another one that it takes is there by now, that one is used.
+    /// Reads the macaroon file again if LND has rejected this connection's macaroon, and switches to the new one if LND
+    /// accepts it. Returns whether the macaroon was replaced.
     pub async fn exchange_macaroon(&self, client: &LndClient) -> bool {
         let other = if client.is_refused() {
             Macaroon::read(&*self.net, &self.config.macaroon).await.ok()
@@ -129,12 +134,13 @@ impl Dialer {
         }
     }
 
-    /// The node was refused: whoever connects next asks who it is, wherever it is.
+    /// Removes a refused node from the cache, so that the next connection to any of its addresses runs the preflight
+    /// checks.
     pub fn doubt(&self) {
         self.met.forget(&self.config.node);
     }
 
-    /// One endpoint: connect, see that it is active, ask who it is unless that is known.
+    /// Connects to one endpoint, checks that it is active, and verifies the node unless it is in the cache.
     async fn try_one(&self, address: &str, listener: &dyn LndListener) -> Result<Attached, LndError> {
         let channel = listener.connect().await?;
         let FrontNodeConfig { macaroon, node, .. } = &self.config;
@@ -145,14 +151,14 @@ impl Dialer {
         client.require_active().await?;
         let serves_others = client.proxied().map(|proxied| proxied.serves_others);
         for kind in [false, true] {
-            let proxy = Acquaintance::proxy(address, node, kind);
+            let proxy = VerifiedEndpoint::proxy(address, node, kind);
             if serves_others == Some(kind) { self.met.meet(proxy) } else { self.met.part(&proxy) }
         }
-        let one = Acquaintance::new(address, node, &listener.trusted());
+        let one = VerifiedEndpoint::new(address, node, &listener.trusted());
         if self.met.knows(&one) {
             return Ok(Attached { client, is_checked: true });
         }
-        let is_checked = match timeout(INFO_PATIENCE, client.checked_info()).await {
+        let is_checked = match timeout(GET_INFO_TIMEOUT, client.checked_info()).await {
             Ok(info) => info.map(|_| true)?,
             Err(_) => false,
         };
@@ -165,10 +171,10 @@ impl Dialer {
 
 /// A connection to an active endpoint.
 pub struct Attached {
-    /// To it.
+    /// The client for the endpoint.
     pub client: LndClient,
-    /// The node behind this address has passed the gate, now or before. (Only who has the key of the certificate that is trusted
-    /// can be there.)
+    /// Whether the node at this address has passed the preflight checks, now or earlier. An earlier result is still
+    /// valid because only a server with the key of the trusted certificate can complete the handshake.
     pub is_checked: bool,
 }
 
@@ -200,9 +206,9 @@ mod tests {
             Dialer::new(front, "regtest", Arc::new(TlsNet), met.clone())
         };
         let both = ["proxy:10019", "lnd:10009"];
-        met.meet(Acquaintance::proxy("proxy:10019", &node, false));
+        met.meet(VerifiedEndpoint::proxy("proxy:10019", &node, false));
         assert_eq!(dialer(&both).proxy_for_others(), None);
-        met.meet(Acquaintance::proxy("proxy:10019", &node, true));
+        met.meet(VerifiedEndpoint::proxy("proxy:10019", &node, true));
         assert_eq!(dialer(&both).proxy_for_others(), Some("proxy:10019"));
         met.forget(&node);
         assert_eq!(

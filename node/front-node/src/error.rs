@@ -2,98 +2,100 @@ use mux_raft::types::NodePubkey;
 use std::path::PathBuf;
 use tonic::{Code, Status};
 
-/// Why LND could not be used. Split by who must act: [`LndError::Refused`] needs an operator, the others
-/// pass, or are LND's routine.
+/// An error from a connection or call to LND. [`LndError::Refused`] needs an operator. The other errors are temporary
+/// or routine.
 #[derive(Debug, thiserror::Error)]
 pub enum LndError {
-    /// LND is there, but must not be used as it is.
+    /// LND is reachable, but must not be used until an operator corrects a problem.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// No connection.
+    /// The connection failed.
     #[error("cannot reach {endpoint}: {reason}")]
     Unreachable {
-        /// `host:port`.
+        /// The endpoint's `host:port`.
         endpoint: String,
-        /// The transport's words.
+        /// The cause of the failure.
         reason: String,
     },
     /// LND runs but serves no RPCs yet (starting, locked, or a standby of its own leader election).
     #[error("{endpoint} is {state}; waiting for it to become active")]
     NotActive {
-        /// `host:port`.
+        /// The endpoint's `host:port`.
         endpoint: String,
         /// LND's `WalletState`.
         state: &'static str,
     },
-    /// No answer in time.
+    /// The call timed out.
     #[error("LND did not answer {call} within {deadline_ms} ms")]
     Deadline {
-        /// The RPC.
+        /// The name of the RPC.
         call: &'static str,
-        /// How long it was given.
+        /// The timeout in milliseconds.
         deadline_ms: u64,
     },
     /// LND answered with an error.
     #[error("{call}: {code:?}: {message}")]
     Rpc {
-        /// The RPC.
+        /// The name of the RPC.
         call: &'static str,
-        /// gRPC code; LND uses `Unknown` for most.
+        /// The gRPC status code. LND uses `Unknown` for most errors.
         code: Code,
-        /// LND's words.
+        /// LND's error message.
         message: String,
     },
-    /// The proxy beside LND serves another replica.
-    #[error("another replica is served")]
+    /// The proxy now delivers the cluster's HTLCs to another replica.
+    #[error("the proxy now delivers HTLCs to another replica")]
     Replaced,
 }
 
-/// Why a front node must not be used, and what to change about it.
+/// A reason why a front node must not be used. Each message says what the operator must change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Another node answers.
+    /// The node has a different public key than the configured one.
     #[error(
         "the node at {endpoint} is {actual}, not {expected}: correct the pubkey or the endpoint in the configuration"
     )]
     WrongPubkey {
-        /// `host:port`.
+        /// The endpoint's `host:port`.
         endpoint: String,
-        /// Configured.
+        /// The configured public key.
         expected: NodePubkey,
-        /// What it says it is.
+        /// The public key that the node reported.
         actual: String,
     },
-    /// It is on another chain.
+    /// The node is on a different Bitcoin network.
     #[error("the node runs on {actual}, this cluster on {expected}: use a node of the cluster's network")]
     WrongNetwork {
-        /// The cluster's.
+        /// The cluster's network.
         expected: String,
-        /// The node's.
+        /// The node's network.
         actual: String,
     },
-    /// It would lose money in a force-close (on-chain re-offers are dropped after one block).
+    /// This LND version can lose funds in a force-close, because it drops intercepted on-chain HTLCs after one block.
     #[error(
-        "LND {actual} cannot be used safely: upgrade it to 0.20.2 or later of the 0.20 line, or to 0.21.1 or later"
+        "LND {actual} cannot be used safely: upgrade it to 0.20.2 or a later 0.20.x release, or to 0.21.1 or later"
     )]
     Version {
-        /// As it reports it.
+        /// The version that the node reported.
         actual: String,
     },
-    /// A proxy is there, and this port is for somebody else who intercepts.
-    #[error("{endpoint} is a proxy's port for another interceptor: use the one of its [cluster]")]
+    /// The endpoint is a proxy's listener for another interceptor.
+    #[error(
+        "{endpoint} is a proxy's port for another interceptor: use the address in the proxy's cluster.listen"
+    )]
     InterceptorsPort {
-        /// `host:port`.
+        /// The endpoint's `host:port`.
         endpoint: String,
     },
-    /// Held HTLCs would be resumed whenever a link is down.
+    /// LND runs without `--requireinterceptor`, so it would resume held HTLCs whenever a link is down.
     #[error("LND runs without --requireinterceptor: add it to the node's flags and restart the node")]
     InterceptorNotRequired,
-    /// Whoever reaches the proxy before it could spend its money.
+    /// LND runs without macaroons, so any client of its proxy could spend the node's funds.
     #[error(
-        "LND runs with --no-macaroons, and the proxy would open it to everybody: remove that flag and restart the node"
+        "LND runs with --no-macaroons, so the proxy would give every client full access to it: remove that flag and restart the node"
     )]
     NoMacaroons,
-    /// Nobody could tell how HTLCs ended.
+    /// LND does not store final HTLC resolutions, so the cluster could not look them up.
     #[error(
         "LND runs without --store-final-htlc-resolutions: add it to the node's flags and restart the node"
     )]
@@ -101,79 +103,80 @@ pub enum Refusal {
     /// The certificate file cannot be used.
     #[error("certificate file {path}: {reason}: point tls_cert at the node's own tls.cert")]
     CertificateFile {
-        /// Configured.
+        /// The configured path.
         path: PathBuf,
-        /// What is wrong.
+        /// Why the file is unusable.
         reason: String,
     },
     /// The certificate presented is not the pinned one.
     #[error(
         "the certificate that {endpoint} presents is not the one in {path}, nor issued by it for this address: copy the node's \
-         current tls.cert there, or that of the authority that issues it"
+         current tls.cert there, or the certificate of the CA that issues it"
     )]
     Certificate {
-        /// `host:port`.
+        /// The endpoint's `host:port`.
         endpoint: String,
-        /// The pin.
+        /// The file with the pinned certificate.
         path: PathBuf,
     },
     /// The macaroon file cannot be used.
-    #[error("macaroon file {path}: {reason}: point macaroon at one baked on this node")]
+    #[error("macaroon file {path}: {reason}: set `macaroon` to a macaroon that was baked on this node")]
     MacaroonFile {
-        /// Configured.
+        /// The configured path.
         path: PathBuf,
-        /// What is wrong.
+        /// Why the file is unusable.
         reason: String,
     },
-    /// LND does not accept the macaroon, or not for this call.
+    /// LND rejects the macaroon, either entirely or for this call.
     #[error(
         "LND refuses the macaroon for {call} ({reason}): bake one on this node with the permissions in the manual"
     )]
     Macaroon {
-        /// The RPC.
+        /// The name of the RPC.
         call: &'static str,
-        /// LND's words.
+        /// LND's error message.
         reason: String,
     },
 }
 
-/// LND's words for a second client on the interceptor.
+/// LND's error for a second client of the interceptor stream.
 const SLOT_TAKEN: &str = "interceptor already exists";
 
-/// How its answers begin while it is a standby, locked or starting (`rpcperms/interceptor.go`).
+/// The prefixes of LND's errors while it is a standby, locked or starting (`rpcperms/interceptor.go`).
 const NOT_SERVING: [&str; 3] = ["waiting to start", "wallet locked", "wallet not created"];
 
-/// In its words to whoever asks how an HTLC ended, if it keeps no records of that.
+/// A fragment of LND's error for `LookupHtlcResolution` when it does not store final resolutions.
 pub const NO_RECORDS: &str = "--store-final-htlc-resolutions=false";
 
-/// In the words of each part of it that is not ready yet; a channel may be in the process of something, too.
+/// A fragment of the errors from LND's subsystems that are not ready yet. "in the process of" alone would also match
+/// channel errors.
 const STARTING: &str = "in the process of starting";
 
-/// How its answers begin for macaroons that it does not take; the code is `Unknown`. The words are those of its
-/// `macaroons` and `rpcperms` and of the libraries `macaroon` and `macaroon-bakery`.
+/// The prefixes of LND's errors for rejected macaroons, which have the code `Unknown`. They come from LND's packages
+/// `macaroons` and `rpcperms`, and from the libraries `macaroon` and `macaroon-bakery`.
 const BAD_MACAROON: [&str; 10] = [
     "expected 1 macaroon",
-    // No macaroon at all, or the beginning of one.
+    // The data is not a macaroon, or is truncated.
     "cannot determine data format of binary-encoded macaroon",
     "unmarshal v1: ",
     "unmarshal v2: ",
-    // One of something else.
+    // The macaroon was not issued by an LND.
     "unknown macaroon version",
     "invalid ID",
-    // Of another node, or withdrawn.
+    // The macaroon belongs to another node, or was revoked.
     "verification failed: ",
     "cannot retrieve macaroon: ",
-    // Not for this call; not for this address, or not any more.
+    // The macaroon does not permit this call or this address, or has expired.
     "permission denied",
     "caveat \"",
 ];
 
-/// What it says to whoever closes a channel that is being closed, or was closed a moment ago.
+/// LND's errors for closing a channel that is already closing or has just closed.
 const CLOSING_ALREADY: [&str; 2] =
     ["channel is already in the process of being force closed", "channel not found"];
 
 impl LndError {
-    /// Sorts a status that LND (or the transport) answered `call` with.
+    /// Classifies the status that LND or the transport returned for `call`.
     #[must_use]
     pub fn from_status(call: &'static str, endpoint: &str, status: &Status) -> Self {
         let message = status.message();
@@ -190,19 +193,19 @@ impl LndError {
         Self::Rpc { call, code: status.code(), message: message.to_owned() }
     }
 
-    /// Another client holds the interceptor slot.
+    /// Returns whether another client holds the interceptor slot.
     #[must_use]
     pub fn is_slot_taken(&self) -> bool {
         matches!(self, Self::Rpc { message, .. } if message.contains(SLOT_TAKEN))
     }
 
-    /// The channel that was to be closed is on its way to the chain, or there.
+    /// Returns whether a close failed because the channel is already closing or closed.
     #[must_use]
     pub fn is_closing_already(&self) -> bool {
         matches!(self, Self::Rpc { message, .. } if CLOSING_ALREADY.contains(&message.as_str()))
     }
 
-    /// There is no such thing, by LND's word.
+    /// Returns whether LND responded with `NOT_FOUND`.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Rpc { code: Code::NotFound, .. })
@@ -213,7 +216,7 @@ impl LndError {
 mod tests {
     use super::*;
 
-    /// Each as a real LND 0.21.2 answered it to a macaroon of this kind.
+    /// The texts were recorded from a real LND 0.21.2.
     #[test]
     fn a_bad_macaroon_is_known_by_its_text_although_the_code_is_unknown() {
         for text in [

@@ -1,33 +1,33 @@
-//! Whether a node that answers may be used as a front node.
+//! The preflight checks, which decide whether an LND may be used as a front node.
 //!
-//! Everything here loses money or freezes payments if it is wrong, so it is checked at every connect and
-//! every time a stream is opened, and refused with the change that an operator has to make.
+//! A node that fails a check could lose funds or freeze payments. The checks therefore run for every connection and
+//! every new stream, and each error says what the operator must change.
 
 use super::error::Refusal;
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::types::NodePubkey;
 use std::str::FromStr;
 
-/// The first release of the 0.20 line that keeps on-chain re-offers.
+/// The first 0.20.x release that keeps holding intercepted on-chain HTLCs.
 const MINIMUM: NodeVersion = NodeVersion { major: 0, minor: 20, patch: 2 };
 
-/// Greater than the minimum, but branched off before the fix.
+/// A release that is newer than the minimum, but was branched before the fix.
 const EXCLUDED: NodeVersion = NodeVersion { major: 0, minor: 21, patch: 0 };
 
-/// The numbers of an LND release, e.g. of `0.21.1-beta commit=v0.21.1-beta`.
+/// An LND version number, parsed from a text such as `0.21.1-beta commit=v0.21.1-beta`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeVersion {
-    /// 0 so far.
+    /// The major version, which is 0 in all releases so far.
     pub major: u32,
-    /// The line.
+    /// The minor version.
     pub minor: u32,
-    /// The release of the line.
+    /// The patch version.
     pub patch: u32,
 }
 
-/// Text that does not start with three numbers.
+/// The error for a version text that does not start with three numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a version")]
+#[error("invalid version: expected MAJOR.MINOR.PATCH")]
 pub struct ParseVersionError;
 
 impl FromStr for NodeVersion {
@@ -43,14 +43,14 @@ impl FromStr for NodeVersion {
 }
 
 impl NodeVersion {
-    /// Whether this release keeps HTLCs that go on chain while they are held.
+    /// Returns whether this release keeps holding intercepted HTLCs after they go on chain.
     #[must_use]
     pub fn is_safe(self) -> bool {
         self >= MINIMUM && self != EXCLUDED
     }
 }
 
-/// Lets a node through, or says what must be changed.
+/// Checks a node's public key, network, version and flags.
 ///
 /// # Errors
 /// The first [`Refusal`] that applies.
@@ -67,7 +67,7 @@ pub fn check(
             actual: info.identity_pubkey.clone(),
         });
     }
-    let actual = info.chains.first().map_or("no chain at all", |chain| chain.network.as_str());
+    let actual = info.chains.first().map_or("an unknown network", |chain| chain.network.as_str());
     if actual != network {
         return Err(Refusal::WrongNetwork { expected: network.to_owned(), actual: actual.to_owned() });
     }

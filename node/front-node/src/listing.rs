@@ -4,7 +4,7 @@ use crate::{Commitment, Listing};
 use mux_proto::lnrpc::Channel;
 use mux_raft::types::PaymentHash;
 
-/// What is kept of a list.
+/// Extracts the pending HTLCs, commitments and active channel ids from a channel list.
 pub fn listing(channels: &[Channel]) -> Listing {
     let of = |channel: &Channel| {
         let incoming = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming && htlc.locked_in);
@@ -18,14 +18,14 @@ pub fn listing(channels: &[Channel]) -> Listing {
     }
 }
 
-/// All ids of a channel.
+/// Returns all ids of a channel, including its aliases.
 fn ids(channel: &Channel) -> impl Iterator<Item = u64> {
     let aliases = channel.alias_scids.iter().copied();
     let all = [channel.chan_id, channel.zero_conf_confirmed_scid].into_iter().chain(aliases);
     all.filter(|id| *id != 0)
 }
 
-/// LND's present commitment of a channel.
+/// Extracts a channel's current commitment.
 pub fn commitment(channel: &Channel) -> Commitment {
     let incoming = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming);
     Commitment { height: channel.num_updates, incoming: incoming.map(|htlc| htlc.htlc_index).collect() }

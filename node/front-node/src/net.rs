@@ -7,26 +7,27 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// How a replica reaches front nodes. In production TCP with TLS, and macaroons in files; a simulation brings its own.
+/// The transport to front nodes. Production uses TCP, TLS and macaroon files; the simulation has its own
+/// implementation.
 #[async_trait::async_trait]
 pub trait LndNet: fmt::Debug + Send + Sync + 'static {
-    /// One listener of a front node, for as long as somebody connects to it.
+    /// Creates the connector for one endpoint. The caller keeps it for all connections to that endpoint.
     fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener>;
 
-    /// The macaroon that a configuration names by its file. Asked for at every connect.
+    /// Reads the configured macaroon file. Called for every connection.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The file cannot be read.
     async fn macaroon(&self, file: &Path) -> io::Result<Vec<u8>>;
 }
 
-/// A listener of LND, as a client sees it.
+/// A client-side connector for one of LND's gRPC listeners.
 #[async_trait::async_trait]
 pub trait LndListener: Send + Sync {
-    /// Connects, which says nothing yet of what LND is and does. A connection that breaks may come back by itself.
+    /// Connects without checking LND's identity or state. The channel may reconnect automatically.
     ///
     /// # Errors
-    /// [`LndError::Unreachable`], or refused because of the certificate.
+    /// [`LndError::Unreachable`], or [`LndError::Refused`] for a certificate problem.
     async fn connect(&self) -> Result<PeerChannel, LndError>;
 
     /// Connects for a caller that must notice a restart of LND. Over TLS, the channel never reconnects, and the token is cancelled
@@ -38,7 +39,8 @@ pub trait LndListener: Send + Sync {
         Ok((self.connect().await?, CancellationToken::new()))
     }
 
-    /// The certificates of which whoever was connected to last had one. By them, and by its address, a node is known again.
+    /// Returns the certificates that were trusted for the last connection. Together with the address, they identify a
+    /// node that was verified earlier.
     fn trusted(&self) -> Vec<u8> {
         Vec::new()
     }

@@ -17,7 +17,7 @@
 
 use muxd_lightning::htlc::{Changes, HtlcAction, HtlcRequest};
 
-/// The smallest amount that can be set: LND reads 0 as "unchanged".
+/// The smallest incoming amount that can be set, in msat. LND reads 0 as "unchanged".
 const INCOMING_MSAT: u64 = 1;
 
 /// Resumes an HTLC with an incoming amount below its outgoing amount. `CheckHtlcForward` (htlcswitch/link.go) rejects that under

@@ -1,7 +1,7 @@
-//! One interceptor stream: a task that does nothing but read it into a queue.
+//! One interceptor stream, with a task that only reads it into a queue.
 //!
-//! LND sends from the loop that forwards for the whole node, so the reader never waits for anything of
-//! ours. A queue that fills up nevertheless ends the stream: LND offers everything again.
+//! LND sends HTLCs from the loop that forwards for the whole node, so the reader must never block. If the queue fills
+//! up, the task closes the stream, and LND replays its HTLCs on the next one.
 
 use crate::adapter::{request_from_lnd, resolution_to_lnd};
 use crate::{LndClient, LndError};
@@ -17,65 +17,70 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// Offers read but not looked at yet. LND holds at most a few hundred for each channel.
+/// The maximum number of HTLCs that are read but not yet processed. LND holds at most a few hundred per channel.
 const OFFERS_QUEUED_MAX: usize = 65_536;
 
-/// Answers not yet written. There are never more than offers.
+/// The maximum number of queued responses. There are never more responses than HTLCs.
 const ANSWERS_QUEUED_MAX: usize = 65_536;
 
-/// Requests taken from the stream's queue at a time: what comes together is judged and proposed together.
+/// The maximum number of items taken from the queue at once. HTLCs that arrive together are validated and proposed
+/// together.
 const REQUESTS_PER_TURN: usize = 64;
 
-/// What comes out of a stream: once `Held`, requests before and after it, at last `Ended`.
+/// An event from an interceptor stream. `Held` comes once, requests can come before and after it, and `Ended` comes
+/// last.
 pub enum StreamItem {
-    /// The slot is ours. Behind a proxy: this replica is served.
+    /// This process holds the interceptor slot. Behind a proxy, the proxy now delivers HTLCs to this replica.
     Held,
-    /// LND offers an HTLC.
+    /// LND delivered an HTLC.
     Request(Arc<HtlcRequest>),
-    /// No more.
+    /// The stream ended with this error.
     Ended(LndError),
 }
 
-/// A stream that is open or being opened. Dropped: closed.
+/// An interceptor stream that is open or being opened. Dropping it closes the stream.
 pub struct Stream {
+    /// The events from the stream.
     pub items: mpsc::Receiver<StreamItem>,
+    /// The sender for responses.
     pub answers: Answers,
-    /// LND gave us the slot.
+    /// Whether LND has granted the interceptor slot.
     pub held: bool,
-    /// What a proxy was told last: since when the link is this replica's. 0: it is not.
+    /// The claim last sent to a proxy: the Raft log index at which this replica became the link owner, or 0 if it is
+    /// not the owner.
     pub claimed: LogIndex,
-    /// Offered before that; see [`Self::set_aside`].
+    /// The requests that [`Self::set_aside`] has deferred.
     early: Vec<Arc<HtlcRequest>>,
     close: CancellationToken,
 }
 
-/// What is written.
-enum Word {
+/// A message to LND or to a proxy.
+enum OutboundMessage {
     Answer(Resolution),
-    /// To a proxy: since which log index the link is this replica's; 0: it is not.
+    /// For a proxy only: the Raft log index at which this replica became the link owner, or 0 if it is not the owner.
     Claim(LogIndex),
 }
 
-/// Takes answers to be written.
+/// The sending side of an interceptor stream.
 #[derive(Clone)]
 pub struct Answers {
-    queue: mpsc::Sender<Word>,
+    queue: mpsc::Sender<OutboundMessage>,
     overflow: CancellationToken,
 }
 
 impl Answers {
-    /// Queues an answer. A full queue ends the stream, since an answer that is not written is never made
-    /// again on it; on the next stream LND offers the HTLC again.
+    /// Queues a response. A full queue closes the stream, because a dropped response would never be sent again on it.
+    /// LND replays the HTLC on the next stream.
     pub fn send(&self, response: Resolution) {
-        self.write(Word::Answer(response));
+        self.write(OutboundMessage::Answer(response));
     }
 
-    /// Tells a proxy where the log gave the link to this replica; 0: it is another's.
+    /// Sends a proxy the Raft log index at which this replica became the link owner, or 0 if it is not the owner.
     pub fn claim(&self, at: LogIndex) {
-        self.write(Word::Claim(at));
+        self.write(OutboundMessage::Claim(at));
     }
 
-    fn write(&self, word: Word) {
+    fn write(&self, word: OutboundMessage) {
         if let Err(mpsc::error::TrySendError::Full(_)) = self.queue.try_send(word) {
             self.overflow.cancel();
         }
@@ -89,24 +94,27 @@ impl Drop for Stream {
 }
 
 impl Stream {
-    /// Opens a stream over this connection. `seat`: kept until the stream is closed.
-    pub fn open(client: LndClient, seat: impl Send + 'static) -> Self {
+    /// Opens a stream on the client's connection. `guard` is dropped once the stream has closed.
+    pub fn open(client: LndClient, guard: impl Send + 'static) -> Self {
         let (items_to, items) = mpsc::channel(OFFERS_QUEUED_MAX);
         let (queue, answers_from) = mpsc::channel(ANSWERS_QUEUED_MAX);
         let (close, overflow) = (CancellationToken::new(), CancellationToken::new());
         let (closed, overflowed) = (close.clone(), overflow.clone());
         tokio::spawn(async move {
-            let full = client.error(CALL, &Status::resource_exhausted("too many HTLCs are waiting"));
+            let full = client.error(
+                CALL,
+                &Status::resource_exhausted("too many deferred HTLCs or unsent responses are queued"),
+            );
             let reader = Box::pin(read(client, answers_from, &items_to));
             let ended = async {
                 let read = overflowed.run_until_cancelled(reader).await;
                 read.unwrap_or(full)
             };
-            // Cancelled: nobody is there any more to hear how it ended.
+            // After a cancellation, there is no receiver for the error.
             if let Some(error) = closed.run_until_cancelled(ended).await {
                 let _ = items_to.send(StreamItem::Ended(error)).await;
             }
-            drop(seat);
+            drop(guard);
         });
         Self {
             items,
@@ -118,8 +126,8 @@ impl Stream {
         }
     }
 
-    /// Keeps a request that must wait until the stream is held, or it is known what LND it is. Too many end the stream, and LND offers them
-    /// again on the next.
+    /// Defers a request until the slot is held and the node is verified. Too many deferred requests close the stream,
+    /// and LND replays them on the next one.
     pub fn set_aside(&mut self, request: Arc<HtlcRequest>) {
         if self.early.len() < OFFERS_QUEUED_MAX {
             self.early.push(request);
@@ -128,13 +136,13 @@ impl Stream {
         }
     }
 
-    /// What was set aside, in LND's order.
+    /// Takes the deferred requests, in the order of delivery.
     pub fn take_early(&mut self) -> Vec<Arc<HtlcRequest>> {
         std::mem::take(&mut self.early)
     }
 }
 
-/// What has come, at least one. Waits for ever while there is no stream.
+/// Waits for at least one item, and returns a batch. Never returns if `stream` is `None`.
 pub async fn next_items(stream: &mut Option<Stream>) -> Option<Vec<StreamItem>> {
     let stream = match stream {
         Some(stream) => stream,
@@ -145,15 +153,20 @@ pub async fn next_items(stream: &mut Option<Stream>) -> Option<Vec<StreamItem>> 
     (taken > 0).then_some(items)
 }
 
-async fn read(client: LndClient, words: mpsc::Receiver<Word>, items: &mpsc::Sender<StreamItem>) -> LndError {
+async fn read(
+    client: LndClient,
+    words: mpsc::Receiver<OutboundMessage>,
+    items: &mpsc::Sender<StreamItem>,
+) -> LndError {
     let put = |item| {
-        let full = |_| client.error(CALL, &Status::resource_exhausted("too many offers are waiting"));
+        let full =
+            |_| client.error(CALL, &Status::resource_exhausted("too many unprocessed HTLCs are queued"));
         items.try_send(item).map_err(full)
     };
     let read = if client.is_shared() {
-        share(&client, words, &put).await
+        read_from_proxy(&client, words, &put).await
     } else {
-        read_alone(&client, words, &put).await
+        read_from_lnd(&client, words, &put).await
     };
     match read {
         Err(error) => error,
@@ -161,29 +174,30 @@ async fn read(client: LndClient, words: mpsc::Receiver<Word>, items: &mpsc::Send
     }
 }
 
-/// From LND itself.
-async fn read_alone(
+/// Reads the interceptor stream directly from LND.
+async fn read_from_lnd(
     client: &LndClient,
-    words: mpsc::Receiver<Word>,
+    words: mpsc::Receiver<OutboundMessage>,
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let answers = ReceiverStream::new(words).filter_map(|word| match word {
-        Word::Answer(answer) => Some(resolution_to_lnd(answer)),
-        Word::Claim(_) => None,
+        OutboundMessage::Answer(answer) => Some(resolution_to_lnd(answer)),
+        OutboundMessage::Claim(_) => None,
     });
-    let is_told = AtomicBool::new(false);
-    let held = || if is_told.swap(true, Ordering::Relaxed) { Ok(()) } else { put(StreamItem::Held) };
+    let is_reported = AtomicBool::new(false);
+    let held = || if is_reported.swap(true, Ordering::Relaxed) { Ok(()) } else { put(StreamItem::Held) };
     let reading = async {
         let mut stream = client.intercept(answers).await?;
         while let Some(request) = stream.message().await.map_err(|status| client.error(CALL, &status))? {
-            // Whom LND refuses it offers nothing.
+            // LND delivers HTLCs only to the client that holds the slot.
             held()?;
             put(StreamItem::Request(Arc::new(request_from_lnd(request))))?;
         }
         Err::<Infallible, _>(client.error(CALL, &Status::unavailable("LND ended the stream")))
     };
-    // Started after the stream was asked for. No refusal by the time they are answered: held. LND works on calls side by
-    // side, so a refusal may be overtaken by one answer, hardly by two.
+    // These calls start after the stream was requested. If LND answers them without having rejected the stream, the
+    // slot is held. LND handles calls concurrently, so one response may overtake the rejection, but two are unlikely
+    // to.
     let probing = async {
         answer(client).await?;
         answer(client).await?;
@@ -192,15 +206,16 @@ async fn read_alone(
     tokio::try_join!(biased; reading, probing).map(|(never, ())| never)
 }
 
-/// From a proxy, which has LND's seat for all replicas. Ends when another one is served: what was begun here is of no use then.
-async fn share(
+/// Reads from a proxy, which holds LND's slot for all replicas. Ends when the proxy switches to another replica,
+/// because the work in flight on this stream is then obsolete.
+async fn read_from_proxy(
     client: &LndClient,
-    words: mpsc::Receiver<Word>,
+    words: mpsc::Receiver<OutboundMessage>,
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let words = ReceiverStream::new(words).map(|word| match word {
-        Word::Answer(answer) => sit_request::Word::Answer(resolution_to_lnd(answer)),
-        Word::Claim(at) => sit_request::Word::Claim(at),
+        OutboundMessage::Answer(answer) => sit_request::Word::Answer(resolution_to_lnd(answer)),
+        OutboundMessage::Claim(at) => sit_request::Word::Claim(at),
     });
     let mut stream = client.sit(words.map(|word| SitRequest { word: Some(word) })).await?;
     while let Some(told) = stream.message().await.map_err(|status| client.error(SIT, &status))? {
@@ -210,15 +225,15 @@ async fn share(
             Some(sit_response::Word::Offer(request)) => {
                 put(StreamItem::Request(Arc::new(request_from_lnd(request))))?
             }
-            // Of a later version.
+            // Ignore message types from newer versions.
             None => {}
         }
     }
     Err(client.error(SIT, &Status::unavailable("the proxy ended the stream")))
 }
 
-/// However long it takes: LND's database may be busy, and a stream that is given up for that leaves the node alone. A connection
-/// that is dead is noticed elsewhere.
+/// Waits for a response from LND, and retries after timeouts. LND's database may be busy, and closing the stream for
+/// that would leave the node without an interceptor. A dead connection is detected elsewhere.
 async fn answer(client: &LndClient) -> Result<(), LndError> {
     loop {
         match client.hears().await {

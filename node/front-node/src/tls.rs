@@ -1,13 +1,13 @@
-//! TLS to LND: the certificate in the file is accepted, or what the authority in the file has issued.
+//! Verifies LND's TLS certificate against a file that contains either that certificate or its CA.
 //!
-//! LND's self-signed certificate says that it is a CA, which the usual verification refuses for a server.
-//! Pinning its DER is stricter anyway. The peer still has to prove, by the handshake's signature, that it
-//! has the certificate's key. Names and validity are not looked at then: the pin is the trust.
+//! LND's self-signed certificate is marked as a CA, which standard verification rejects for a server. Pinning its DER
+//! encoding is stricter anyway. The server must still prove with the handshake signature that it has the certificate's
+//! key. Host names and validity dates are not checked for a pinned certificate.
 //!
-//! Who has certificates from an authority of his own can give that one's instead: then a renewal needs nothing here. Names and
-//! validity count, as everywhere. Nobody but the node itself can issue in the name of its self-signed certificate. A file with a
-//! server's certificate in it is a pin and nothing else: a chain that ends at a public authority must not let in whoever gets a
-//! certificate there.
+//! If the file contains only CA certificates, the certificates that they issued are accepted too, so a renewal needs no
+//! change here. Host names and validity dates are checked for those. Only the node itself can issue certificates under
+//! its self-signed one. A file that contains a server certificate is used only for pinning: a chain that ends at a
+//! public CA must not admit that CA's other customers.
 
 use mux_raft::text_file;
 use rustls::client::WebPkiServerVerifier;
@@ -18,31 +18,32 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::sync::Arc;
 
-/// Why no TLS can be set up from a certificate file.
+/// An error in building a TLS configuration from a certificate file.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("{0}")]
     Read(#[from] std::io::Error),
-    /// It holds no certificate.
-    #[error("holds no PEM certificate")]
+    /// The file contains no valid PEM certificate.
+    #[error("contains no PEM certificate")]
     NoCertificate,
-    /// The TLS library refuses the setup.
+    /// The TLS library rejected the configuration.
     #[error("{0}")]
     Setup(#[from] rustls::Error),
 }
 
-/// Accepts the certificates of one file, those that they issued if all of them are authorities, and nothing else.
+/// A verifier that accepts the certificates in one file. If all of them are CAs, it also accepts the certificates that
+/// they issued.
 #[derive(Debug)]
 pub struct PinnedCertificates {
     pins: Vec<CertificateDer<'static>>,
-    /// `None`: one of them is no authority.
+    /// The verifier for issued certificates. `None` unless every pinned certificate is a CA.
     issued: Option<Arc<WebPkiServerVerifier>>,
     provider: Arc<CryptoProvider>,
 }
 
 impl PinnedCertificates {
-    /// Pins every certificate of this PEM text, in whichever encoding it was saved.
+    /// Pins every certificate in this PEM text. The text encoding is detected automatically.
     ///
     /// # Errors
     /// [`TlsError::NoCertificate`].
@@ -57,7 +58,7 @@ impl PinnedCertificates {
         let issued = if pins.iter().all(is_authority) {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(pins.iter().cloned());
-            // It can only fail for want of roots: then nothing was issued by them.
+            // Building fails only if there is no usable root, and then no issued certificate can be valid.
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().ok()
         } else {
             None
@@ -65,7 +66,7 @@ impl PinnedCertificates {
         Ok(Self { pins, issued, provider })
     }
 
-    /// A client configuration that talks HTTP/2 to the holder of a pinned certificate.
+    /// Builds an HTTP/2 client configuration that uses this verifier.
     ///
     /// # Errors
     /// [`TlsError::Setup`].

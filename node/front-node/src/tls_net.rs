@@ -15,22 +15,23 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
-/// How long TCP and TLS may take.
+/// The timeout for the TCP connection and the TLS handshake together.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// LND refuses pings more often than every 5 s, and any on a connection without an active call.
+/// The interval between HTTP/2 pings. LND rejects pings that are less than 5 s apart, and all pings on a connection
+/// without an active call.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long LND may take to answer a ping.
+/// The time that LND has to answer a ping.
 const PING_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A full window blocks all forwarding in LND; this holds some ten thousand offers.
+/// The HTTP/2 window of one stream, enough for roughly ten thousand HTLCs. A full window blocks all forwarding in LND.
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 
-/// For all streams of a connection together.
+/// The HTTP/2 window for all streams of a connection together.
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
-/// TCP, TLS that trusts exactly the certificate of an endpoint, HTTP/2.
+/// The production transport: HTTP/2 over TCP and TLS, with each endpoint's certificate pinned.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TlsNet;
 
@@ -45,7 +46,7 @@ impl LndNet for TlsNet {
     }
 }
 
-/// Keeps the TLS sessions.
+/// A connector that keeps TLS sessions for resumption.
 struct TlsListener(Arc<EndpointTls>);
 
 #[async_trait::async_trait]
@@ -65,16 +66,17 @@ impl LndListener for TlsListener {
     }
 }
 
-/// With `closed`, the channel makes one connection only, and cancels the token when that closes.
+/// Opens a gRPC channel. With `closed`, the channel connects only once, and cancels the token when that connection
+/// closes.
 async fn open(endpoint: &Arc<EndpointTls>, closed: Option<CancellationToken>) -> Result<Channel, LndError> {
-    // Read once here for a clear refusal; the connector reads it again at every reconnect.
+    // Read the certificate here to get a specific error. The connector reads it again for every reconnect.
     endpoint.config().await.map_err(|error| Refusal::CertificateFile {
         path: endpoint.certificate().to_string().into(),
         reason: error.to_string(),
     })?;
     let unreachable =
         |reason: String| LndError::Unreachable { endpoint: endpoint.address().to_owned(), reason };
-    // The connector does TLS itself: for an https address tonic would insist on doing it.
+    // Use the http scheme because the connector performs TLS itself. With https, tonic would insist on its own TLS.
     let address = Endpoint::from_shared(format!("http://{}", endpoint.address()))
         .map_err(|error| unreachable(error.to_string()))?;
     let origin = format!("https://{}", endpoint.address())

@@ -13,12 +13,12 @@ use std::sync::Arc;
 /// Custom TLV records, by type.
 pub type CustomRecords = HashMap<u64, Bytes>;
 
-/// An HTLC at this link's front node.
+/// The identifier of an incoming HTLC within one front node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HtlcId {
-    /// Incoming channel.
+    /// The id of the incoming channel.
     pub chan_id: u64,
-    /// Index in that channel.
+    /// The HTLC's index in the incoming channel.
     pub htlc_id: u64,
 }
 
@@ -102,7 +102,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// With those of the next client, whose word is the last on each thing.
+    /// Merges in the changes of the next interceptor, whose values take precedence.
     pub fn merge(&mut self, next: Self) {
         let last = |before: &mut u64, next: u64| {
             if next != 0 {
@@ -114,7 +114,7 @@ impl Changes {
         self.out_wire_custom_records.extend(next.out_wire_custom_records);
     }
 
-    /// The HTLC as the next client sees it.
+    /// Returns the request with the changed amounts, as the next interceptor must see it.
     #[must_use]
     pub fn applied_to(&self, offer: &Arc<HtlcRequest>) -> Arc<HtlcRequest> {
         if self.in_amount_msat == 0 && self.out_amount_msat == 0 {

@@ -1,30 +1,30 @@
-//! What can be said about an intercepted HTLC without any state: is it for us, does its onion make sense,
-//! is it backed by what really arrived, is its payment secret genuine. Any replica says the same, without
-//! consensus.
+//! The stateless validation of an intercepted HTLC. It checks that the HTLC is for the virtual node, that its onion is
+//! valid, that the incoming HTLC covers what the onion claims, and that the payment secret is authentic. Every replica
+//! gets the same result without consensus.
 //!
-//! LND checks none of this for an intercepted HTLC: outgoing amount and expiry are only the payer's claim.
-//! So [`screen`] demands `incoming ≥ outgoing + fee` and `incoming expiry ≥ outgoing expiry + delta` of the
-//! policy that the invoice announced, and that the onion asks for no more than the outgoing side has.
+//! LND checks none of this for an intercepted HTLC: the outgoing amount and expiry are only the payer's claim.
+//! [`screen`] therefore requires `incoming ≥ outgoing + fee` and `incoming expiry ≥ outgoing expiry + delta`, with the
+//! policy from the invoice. The onion's amount and expiry must not exceed the outgoing ones.
 //!
-//! **Voices.** An onion that cannot be opened: `INVALID_ONION_*`, by the front node. Everything else that
-//! is definitely wrong: a failure encrypted as the virtual node. Unknown hash, wrong secret, missing
-//! secret, zero amounts, spontaneous payments and a front node's hop that was paid too little all give the
-//! same `incorrect_or_unknown_payment_details`. (For the last one BOLT 4 has `fee_insufficient` and
-//! `incorrect_cltv_expiry`, which only the front node could say, and LND's interceptor does not let it;
-//! a payer that follows the hint never gets there.)
+//! **Failures.** The front node reports an onion that cannot be decrypted, with an `INVALID_ONION_*` code. Every other
+//! invalid HTLC gets a failure that is encrypted as the virtual node. An unknown hash, a wrong or missing secret, a
+//! zero amount, a spontaneous payment, and an insufficient fee or CLTV delta for the front node's hop all get the same
+//! `incorrect_or_unknown_payment_details`. For the last case, BOLT 4 has `fee_insufficient` and
+//! `incorrect_cltv_expiry`, but only the front node could send those, and LND's interceptor API does not allow it. A
+//! payer that follows the route hint never causes that case.
 //!
-//! Nothing here is a verdict of the log. An HTLC that the log knows is answered from there, with
-//! [`answer_for`], and never screened again.
+//! These results are not decisions in the Raft log. An HTLC that is already in the Raft log is never validated again:
+//! it gets its recorded decision, and [`answer_for`] builds the failure.
 //!
-//! Links ask all of this through an [`HtlcScreener`].
+//! Links use this module through an [`HtlcScreener`].
 
-mod answer;
+mod checks;
 mod htlc;
-mod judge;
+mod recorded_failure;
 mod screener;
 
-pub use answer::{answer_for, answer_recorded};
+pub use checks::{RejectCause, Screened, screen};
 pub use htlc::is_on_chain;
 pub use htlc::{InterceptedHtlc, MalformedRequest};
-pub use judge::{RejectCause, Screened, screen};
+pub use recorded_failure::{answer_for, answer_recorded};
 pub use screener::{ClusterScreener, HtlcScreener, ScreenContext};

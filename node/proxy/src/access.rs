@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// How long a replica waits for LND's database to say whether it keeps records.
-const RECORDS_PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout for checking, when a replica connects, that LND stores final HTLC resolutions.
+const RESOLUTIONS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Conditions of a macaroon that name its holder's address. LND would compare them with the proxy's.
+/// The macaroon caveats that restrict the client's IP address. LND would compare them with the proxy's address.
 const ADDRESS_CONDITIONS: [&[u8]; 2] = [b"ipaddr ", b"iprange "];
 
 /// The condition of a caveat that an RPC middleware enforces, message by message.
@@ -21,16 +21,17 @@ const CUSTOM_CONDITION: &[u8] = b"lnd-custom";
 const WALLET_UNLOCKER: &str = "lnrpc.WalletUnlocker";
 const STATE: &str = "lnrpc.State";
 
-/// Whether only a macaroon protects this call. True for every unusual spelling of a path.
+/// Returns whether only a macaroon protects this call. This is true for every unusual spelling of a path.
 pub(super) fn needs_macaroon(path: &str) -> bool {
     let parts = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
     !matches!(parts, Some((WALLET_UNLOCKER | STATE, _)))
 }
 
-/// LND protects its wallet calls by listening on loopback, which the proxy must not undo.
+/// Rejects `WalletUnlocker` calls from other hosts. LND protects them by listening on loopback, which the proxy must
+/// not undo.
 ///
 /// # Errors
-/// It is a wallet call, and the client's address is unknown or not a loopback address.
+/// The call is a wallet call, and the client's address is unknown or not a loopback address.
 pub(super) fn refuse_remote_unlock(path: &str, client: Option<SocketAddr>) -> Result<(), Status> {
     let is_local = client.is_some_and(|client| client.ip().to_canonical().is_loopback());
     // Not a prefix match: grpc-go before 1.79.3 also routes a path without the leading slash.
@@ -43,15 +44,16 @@ pub(super) fn refuse_remote_unlock(path: &str, client: Option<SocketAddr>) -> Re
     Ok(())
 }
 
-/// Both binary macaroon formats store conditions as plain text.
+/// Searches a macaroon for a caveat condition. Both binary macaroon formats store conditions as plain text.
 fn has_condition(macaroon: &[u8], condition: &[u8]) -> bool {
     macaroon.windows(condition.len()).any(|part| part == condition)
 }
 
-/// A macaroon that is bound to an address would open LND to whoever reaches the proxy, or to nobody.
+/// Rejects macaroons that are bound to an IP address. LND sees only the proxy's address, so it would accept such a
+/// macaroon from every client or from none.
 ///
 /// # Errors
-/// It is.
+/// A macaroon in the headers has an address caveat.
 pub(super) fn refuse_bound(headers: &HeaderMap) -> Result<(), Status> {
     let macaroons = headers.get_all("macaroon").iter().filter_map(|value| hex::decode(value.as_bytes()).ok());
     for macaroon in macaroons {
@@ -64,12 +66,13 @@ pub(super) fn refuse_bound(headers: &HeaderMap) -> Result<(), Status> {
     Ok(())
 }
 
-/// A replica asks LND how HTLCs ended. One that has met this LND before may come before it has heard of a change.
+/// Checks that LND stores final HTLC resolutions, which replicas need. A replica that verified this LND earlier can
+/// connect before it notices that the flag was removed.
 ///
 /// # Errors
-/// LND keeps no records of that.
+/// LND does not store final resolutions.
 pub(super) async fn require_records(lnd: &LndClient) -> Result<(), Status> {
-    match timeout(RECORDS_PATIENCE, lnd.answers()).await {
+    match timeout(RESOLUTIONS_CHECK_TIMEOUT, lnd.answers()).await {
         Ok(Err(LndError::Refused(Refusal::ResolutionsNotStored))) => {
             Err(Status::failed_precondition(format!("LND was started with {NO_RECORDS}")))
         }
@@ -77,10 +80,10 @@ pub(super) async fn require_records(lnd: &LndClient) -> Result<(), Status> {
     }
 }
 
-/// Lets a caller in whose macaroon LND accepts for intercepting.
+/// Checks that LND would allow the caller's macaroon to intercept HTLCs.
 ///
 /// # Errors
-/// In LND's words.
+/// The error that LND would return, or the macaroon has a caveat that cannot be enforced through the proxy.
 pub(super) async fn check(lnd: &LndClient, headers: &HeaderMap) -> Result<(), Status> {
     refuse_bound(headers)?;
     let given: Vec<_> = headers.get_all("macaroon").iter().collect();

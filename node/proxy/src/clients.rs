@@ -1,8 +1,9 @@
-//! The calls that the proxy serves itself: LND's `HtlcInterceptor`, and [`Sit`], by which replicas share it.
+//! The RPCs that the proxy serves itself: LND's `HtlcInterceptor`, and `SitHandler`, through which replicas share the
+//! interceptor stream.
 
 use super::access;
-use super::desk::{Answers, Desk, Place, Told};
-use super::seat::{Offer, Role};
+use super::routing::{ClientRole, SharedRequest};
+use super::slot::{ClientMessage, ClientSession, ResponseSender, SlotHandle};
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _, unfold};
 use http::HeaderMap;
@@ -14,105 +15,107 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::server::StreamingService;
 use tonic::{Request, Response, Status, Streaming};
 
-/// `routerrpc.Router/HtlcInterceptor`, for the clients of one listener.
+/// The handler of `routerrpc.Router/HtlcInterceptor` on one listener.
 #[derive(Clone)]
-pub(super) struct Intercept {
-    pub(super) desk: Desk,
-    pub(super) role: Role,
+pub(super) struct InterceptorHandler {
+    pub(super) slot: SlotHandle,
+    pub(super) role: ClientRole,
 }
 
-/// `mux.proxy.v1.SeatService/Sit`
+/// The handler of `mux.proxy.v1.SeatService/Sit`.
 #[derive(Clone)]
-pub(super) struct Sit {
-    pub(super) desk: Desk,
+pub(super) struct SitHandler {
+    pub(super) slot: SlotHandle,
 }
 
-type Answer<T> = BoxFuture<'static, Result<Response<BoxStream<'static, Result<T, Status>>>, Status>>;
+type StreamingResponse<T> =
+    BoxFuture<'static, Result<Response<BoxStream<'static, Result<T, Status>>>, Status>>;
 
-impl StreamingService<ForwardHtlcInterceptResponse> for Intercept {
+impl StreamingService<ForwardHtlcInterceptResponse> for InterceptorHandler {
     type Response = ForwardHtlcInterceptRequest;
     type ResponseStream = BoxStream<'static, Result<ForwardHtlcInterceptRequest, Status>>;
-    type Future = Answer<ForwardHtlcInterceptRequest>;
+    type Future = StreamingResponse<ForwardHtlcInterceptRequest>;
 
     fn call(&mut self, request: Request<Streaming<ForwardHtlcInterceptResponse>>) -> Self::Future {
-        let Self { desk, role } = self.clone();
+        let Self { slot, role } = self.clone();
         Box::pin(async move {
             let (metadata, _, mut answers) = request.into_parts();
-            let place = sit(&desk, role, metadata.into_headers()).await?;
-            let to = place.answers();
+            let session = attach(&slot, role, metadata.into_headers()).await?;
+            let to = session.answers();
             let reading = async move {
                 while let Ok(Some(answer)) = answers.message().await {
                     to.send(resolution_from_lnd(answer)).await;
                 }
             };
             let offer = |told| match told {
-                Told::Offer(offer) => Some(owned(offer)),
-                Told::Served(_) => None,
+                ClientMessage::Offer(offer) => Some(owned(offer)),
+                ClientMessage::Served(_) => None,
             };
-            Ok(Response::new(serve(place, reading, offer).boxed()))
+            Ok(Response::new(serve(session, reading, offer).boxed()))
         })
     }
 }
 
-impl StreamingService<SitRequest> for Sit {
+impl StreamingService<SitRequest> for SitHandler {
     type Response = SitResponse;
     type ResponseStream = BoxStream<'static, Result<SitResponse, Status>>;
-    type Future = Answer<SitResponse>;
+    type Future = StreamingResponse<SitResponse>;
 
     fn call(&mut self, request: Request<Streaming<SitRequest>>) -> Self::Future {
-        let Self { desk } = self.clone();
+        let Self { slot } = self.clone();
         Box::pin(async move {
             let (metadata, _, words) = request.into_parts();
-            let place = sit(&desk, Role::Replica { claim: 0 }, metadata.into_headers()).await?;
-            let reading = hear(words, place.answers());
+            let session = attach(&slot, ClientRole::Replica { claim: 0 }, metadata.into_headers()).await?;
+            let reading = read_replica_messages(words, session.answers());
             let told = |told| {
                 let word = match told {
-                    Told::Offer(offer) => sit_response::Word::Offer(owned(offer)),
-                    Told::Served(is_served) => sit_response::Word::IsServed(is_served),
+                    ClientMessage::Offer(offer) => sit_response::Word::Offer(owned(offer)),
+                    ClientMessage::Served(is_served) => sit_response::Word::IsServed(is_served),
                 };
                 Some(SitResponse { word: Some(word) })
             };
-            Ok(Response::new(serve(place, reading, told).boxed()))
+            Ok(Response::new(serve(session, reading, told).boxed()))
         })
     }
 }
 
-async fn sit(desk: &Desk, role: Role, headers: HeaderMap) -> Result<Place, Status> {
-    let lnd = desk.lnd()?;
+async fn attach(slot: &SlotHandle, role: ClientRole, headers: HeaderMap) -> Result<ClientSession, Status> {
+    let lnd = slot.lnd()?;
     let records = async {
         match role {
-            Role::Replica { .. } => access::require_records(&lnd).await,
-            Role::Alone | Role::Interceptor(_) => Ok(()),
+            ClientRole::Replica { .. } => access::require_records(&lnd).await,
+            ClientRole::Exclusive | ClientRole::Interceptor(_) => Ok(()),
         }
     };
     tokio::try_join!(access::check(&lnd, &headers), records)?;
-    desk.sit(role).await
+    slot.attach(role).await
 }
 
-/// What a client is told, for as long as it can be heard. `word`: in its own terms.
+/// Builds the response stream to a client, which lasts while `reading` reads the client's messages. `word` converts
+/// each message to the client's protocol.
 fn serve<T: Send + 'static>(
-    place: Place,
+    session: ClientSession,
     reading: impl Future<Output = ()> + Send + 'static,
-    word: impl Fn(Told) -> Option<T> + Send + Sync + 'static,
+    word: impl Fn(ClientMessage) -> Option<T> + Send + Sync + 'static,
 ) -> impl futures::Stream<Item = Result<T, Status>> + Send {
     let reader = AbortOnDropHandle::new(tokio::spawn(reading));
     let word = Arc::new(word);
-    unfold(Some((place, reader)), move |state| {
+    unfold(Some((session, reader)), move |state| {
         let word = Arc::clone(&word);
         async move {
-            let (mut place, mut reader) = state?;
+            let (mut session, mut reader) = state?;
             loop {
                 tokio::select! {
                     biased;
-                    told = place.told.recv() => match told.map(&*word) {
-                        Some(Some(word)) => return Some((Ok(word), Some((place, reader)))),
+                    told = session.told.recv() => match told.map(&*word) {
+                        Some(Some(word)) => return Some((Ok(word), Some((session, reader)))),
                         Some(None) => {}
                         None => {
-                            let why = place.end.read().clone();
-                            return Some((Err(why.unwrap_or_else(|| Status::unavailable("the proxy ends"))), None));
+                            let why = session.end.read().clone();
+                            return Some((Err(why.unwrap_or_else(|| Status::unavailable("the proxy is shutting down"))), None));
                         }
                     },
-                    // The client has closed its side, as with LND that ends the call.
+                    // The client has closed its side of the stream. LND also ends the call in this case.
                     _ = &mut reader => return None,
                 }
             }
@@ -120,16 +123,16 @@ fn serve<T: Send + 'static>(
     })
 }
 
-fn owned(offer: Offer) -> ForwardHtlcInterceptRequest {
+fn owned(offer: SharedRequest) -> ForwardHtlcInterceptRequest {
     request_to_lnd(Arc::unwrap_or_clone(offer))
 }
 
-async fn hear(mut words: Streaming<SitRequest>, to: Answers) {
+async fn read_replica_messages(mut words: Streaming<SitRequest>, to: ResponseSender) {
     while let Ok(Some(SitRequest { word })) = words.message().await {
         match word {
             Some(sit_request::Word::Answer(answer)) => to.send(resolution_from_lnd(answer)).await,
             Some(sit_request::Word::Claim(at)) => to.claim(at).await,
-            // Of a later version.
+            // Ignore message types from newer versions.
             None => {}
         }
     }

@@ -1,8 +1,8 @@
-//! What a proxy is told, in a file of its own.
+//! The proxy's configuration file, `proxy.toml`.
 
 use super::service::Side;
 use muxd_common::config::{
-    ConfigError, Files, Layers, Problem, Reader, example_of, is_below, placed, wrong_alias,
+    ConfigError, FileChecker, Layers, Problem, Reader, example_of, is_below, placed, wrong_alias,
 };
 use muxd_common::input::address::{Address, GRPC_PORT, listener_of};
 use muxd_common::input::duration::milliseconds_of;
@@ -16,78 +16,79 @@ use std::path::{Path, PathBuf};
 /// A commented configuration with every key.
 const EXAMPLE: &str = include_str!("example.toml");
 
-/// What an interceptor may be given to answer. Payers give up after a minute.
+/// The allowed values of `answer_within_ms`. Payers give up after a minute.
 const ANSWER_WITHIN_MS: RangeInclusive<u64> = 10..=60_000;
 
-/// Keys of files that LND makes when it starts for the first time, or that are made with its help.
+/// The configuration keys of files that exist only after LND's first start.
 pub const FILES_OF_LND: [&str; 3] = ["lnd.tls_cert", "lnd.tls_key", "lnd.macaroon"];
 
-/// `proxy.toml`. Relative paths are relative to its directory.
+/// The contents of `proxy.toml`. Relative paths are resolved against the file's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyConfig {
-    /// The node beside which it stands.
+    /// The LND that the proxy runs next to.
     pub lnd: Lnd,
-    /// Where the replicas of a cluster connect, if there is one.
+    /// The listener for replicas, if there is a cluster.
     pub cluster: Option<Cluster>,
-    /// Others who intercept, in the order in which they are asked.
+    /// The other interceptors, in the order in which they receive each HTLC.
     pub interceptors: Vec<Interceptor>,
-    /// HTTP: metrics and probes.
-    pub metrics: Pages,
-    /// Logs.
+    /// The HTTP listener for metrics and probes.
+    pub metrics: MetricsConfig,
+    /// The log format and filter.
     pub log: Log,
 }
 
-/// `[lnd]`
+/// The `[lnd]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Lnd {
-    /// `host:port` of its gRPC listener.
+    /// The `host:port` of LND's gRPC listener.
     pub address: String,
-    /// Its certificate, which clients pin: they see it here, too.
+    /// LND's TLS certificate. The proxy presents it too, because clients pin it.
     pub tls_cert: PathBuf,
-    /// The key of that.
+    /// The private key of LND's TLS certificate.
     pub tls_key: PathBuf,
-    /// For the proxy's own calls.
+    /// The macaroon for the proxy's own calls.
     pub macaroon: PathBuf,
-    /// Pass on `WalletUnlocker` calls, which need no macaroon, from other hosts.
+    /// Whether other hosts may make `WalletUnlocker` calls, which need no macaroon.
     #[serde(default)]
     pub allow_remote_unlock: bool,
 }
 
-/// `[cluster]`
+/// The `[cluster]` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
-    /// Listener for the replicas.
+    /// The listen address for replicas.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
 }
 
-/// `[[interceptors]]`
+/// One `[[interceptors]]` entry.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Interceptor {
-    /// For people and metric labels.
+    /// The interceptor's name in messages and metric labels.
     pub name: String,
-    /// Its own listener, by which it is known.
+    /// The interceptor's own listen address, by which the proxy identifies it.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
-    /// HTLCs go on without it after this time, and while it is away. Without this they wait for it.
+    /// The timeout in milliseconds after which an HTLC skips this interceptor. HTLCs also skip it while it is
+    /// disconnected. Without a timeout, HTLCs wait for it.
     #[serde(default, deserialize_with = "optional_milliseconds")]
     pub answer_within_ms: Option<u64>,
 }
 
-/// `[metrics]`
+/// The `[metrics]` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Pages {
-    /// HTTP listener of `/metrics`, `/livez`, `/readyz`.
+pub struct MetricsConfig {
+    /// The HTTP listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
 }
 
-impl Default for Pages {
-    /// A replica on the same machine has the port before.
+impl Default for MetricsConfig {
+    /// Uses port 9102, because a replica on the same host uses 9101.
     fn default() -> Self {
         Self { listen: SocketAddr::from(([127, 0, 0, 1], 9_102)) }
     }
@@ -98,11 +99,11 @@ fn optional_milliseconds<'de, D: serde::Deserializer<'de>>(deserializer: D) -> R
 }
 
 impl ProxyConfig {
-    /// Reads `file`, the environment and `overrides` (`section.key=value`), and looks at the files that are named. With what works
-    /// but is probably not meant.
+    /// Loads the configuration from `file`, the environment and `overrides` (`section.key=value`), and checks the files
+    /// that it names. Also returns warnings about settings that work but are probably unintended.
     ///
     /// # Errors
-    /// [`ConfigError`] with every mistake.
+    /// A [`ConfigError`] that lists every problem.
     pub fn load(file: &Path, overrides: &[String]) -> Result<(Self, Vec<Problem>), ConfigError> {
         let (layers, mut problems) = Layers::read(file, overrides)?;
         let (mut given, example) = (layers.merged()?, example_of(EXAMPLE));
@@ -118,7 +119,7 @@ impl ProxyConfig {
         problems.extend(misread);
         config.resolve(file.parent().unwrap_or_else(|| Path::new(".")));
         let (wrong, warnings) = config.check();
-        // What stands in for a wrong value is nobody's mistake.
+        // Do not report problems with the placeholders that replaced invalid values.
         let sound = |problem: &Problem| !replaced.iter().any(|key| is_below(&problem.key, key));
         problems.extend(wrong.into_iter().filter(sound));
         if problems.is_empty() {
@@ -127,7 +128,7 @@ impl ProxyConfig {
         Err(ConfigError { file: file.to_owned(), problems: placed(problems, &layers) })
     }
 
-    /// The gRPC listeners: the cluster's, then the interceptors'.
+    /// Returns the gRPC listeners: first the cluster's, then the interceptors'.
     pub(super) fn listeners(&self) -> impl Iterator<Item = (Side, SocketAddr)> {
         let cluster = self.cluster.iter().map(|cluster| (Side::Cluster, cluster.listen));
         let others = self.interceptors.iter().enumerate();
@@ -139,27 +140,27 @@ impl ProxyConfig {
         for path in [&mut lnd.tls_cert, &mut lnd.tls_key, &mut lnd.macaroon] {
             *path = base.join(&*path);
         }
-        // What is none stays, for the checks to tell.
+        // Leave an invalid address unchanged, so that `check` reports it.
         if let Ok(settled) = Address::parse(&lnd.address, Some(GRPC_PORT)) {
             lnd.address = settled.to_string();
         }
     }
 
     fn check(&self) -> (Vec<Problem>, Vec<Problem>) {
-        let (mut problems, mut files) = (Vec::new(), Files::default());
+        let (mut problems, mut files) = (Vec::new(), FileChecker::default());
         if let Err(error) = Address::parse(&self.lnd.address, None) {
             problems.push(Problem::new(
                 "lnd.address",
                 error.to_string(),
-                "write \"host:port\" of LND's gRPC listener",
+                "use the \"host:port\" of LND's gRPC listener",
             ));
         }
         let [cert, key, macaroon] = FILES_OF_LND;
         files.key_pair((cert, &self.lnd.tls_cert), (key, &self.lnd.tls_key));
         files.macaroon(macaroon, &self.lnd.macaroon);
         if self.cluster.is_none() && self.interceptors.is_empty() {
-            let remedy = "add [cluster] for the replicas of a cluster, or an [[interceptors]] block for each who intercepts";
-            problems.push(Problem::new("(file)", "nobody could connect", remedy));
+            let remedy = "add [cluster] for the replicas of a cluster, or an [[interceptors]] block for each other interceptor";
+            problems.push(Problem::new("(file)", "no gRPC listener is configured", remedy));
         }
         self.check_listeners(&mut problems);
         self.check_interceptors(&mut problems);
@@ -167,8 +168,8 @@ impl ProxyConfig {
         if let Err(why) = check_filter(filter.as_deref().unwrap_or(&self.log.filter)) {
             problems.push(Problem::new(
                 "log.filter",
-                format!("it is no filter: {why}"),
-                "use \"info\", for instance",
+                format!("invalid log filter: {why}"),
+                "use a filter such as \"info\"",
             ));
         }
         problems.append(&mut files.problems);
@@ -188,17 +189,20 @@ impl ProxyConfig {
         let others = others.map(|(at, one)| (format!("interceptors[{at}].listen"), one.listen));
         for (key, listen) in cluster.chain(others).chain([("metrics.listen".to_owned(), self.metrics.listen)])
         {
-            // Port 0 is any that is free.
+            // Port 0 selects any free port, so it cannot conflict.
             if listen.port() == 0 {
                 continue;
             }
             if is_lnd(listen) {
-                let wrong = format!("it is lnd.address, {}: the proxy would call itself", self.lnd.address);
-                problems.push(Problem::new(&key, wrong, "give the proxy a port of its own, like 10019"));
+                let wrong = format!(
+                    "this is the same as lnd.address ({}), so the proxy would call itself",
+                    self.lnd.address
+                );
+                problems.push(Problem::new(&key, wrong, "give the proxy its own port, such as 10019"));
             }
             if let Some(first) = taken.insert(listen.port(), key.clone()) {
-                let wrong = format!("port {} is that of {first}", listen.port());
-                problems.push(Problem::new(key, wrong, "give each listener a port of its own"));
+                let wrong = format!("port {} is already used by {first}", listen.port());
+                problems.push(Problem::new(key, wrong, "give each listener its own port"));
             }
         }
     }
@@ -214,14 +218,15 @@ impl ProxyConfig {
                     "use a short name, like \"firewall\"",
                 ));
             } else if let Some(first) = names.insert(name, at) {
-                let wrong = format!("{name:?} is the name of interceptors[{first}], too");
-                problems.push(Problem::new(&key, wrong, "give each a name of its own"));
+                let wrong = format!("{name:?} is already the name of interceptors[{first}]");
+                problems.push(Problem::new(&key, wrong, "give each interceptor a unique name"));
             }
             if let Some(within) = answer_within_ms.filter(|within| !ANSWER_WITHIN_MS.contains(within)) {
                 let (least, most) = (ANSWER_WITHIN_MS.start(), ANSWER_WITHIN_MS.end());
-                let remedy = format!("use {least} to {most}, or leave it out: HTLCs wait for it then");
+                let remedy =
+                    format!("use {least} to {most}, or omit the key to make HTLCs wait for this interceptor");
                 let key = format!("interceptors[{at}].answer_within_ms");
-                problems.push(Problem::new(key, format!("{within} ms are out of range"), remedy));
+                problems.push(Problem::new(key, format!("{within} ms is out of range"), remedy));
             }
         }
     }

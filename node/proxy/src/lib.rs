@@ -1,35 +1,38 @@
-//! `muxd proxy`: stands beside one LND node and shares its interceptor stream, the *seat*.
+//! `muxd proxy`, which runs next to one LND, holds its interceptor slot, and shares it.
 //!
-//! LND has one seat, fails every new HTLC while it is empty, and keeps it for a client whose host has died. The proxy sits there
-//! all the time; replicas of a cluster and other interceptors connect to it as if it were LND.
+//! LND has one interceptor slot. It fails every new HTLC while the slot is empty, and keeps the slot occupied after a
+//! client's host has died. The proxy holds the slot permanently. Replicas and other interceptors connect to the proxy
+//! as if it were LND.
 //!
-//! * `seat`: who gets which HTLC, and whose answer counts. `desk`: the task that sits in the seat.
-//! * `clients`: the call that the proxy serves itself; `access`: who may make it. `passage`: the way to LND for all others.
-//! * `service`: all of that together. `config`: what a proxy is told. `run`: its listeners; `succession`: how
-//!   another process takes over; `pages`, `measure`: what it says of itself.
-//! * `standby`: the process that takes over after a crash. `upstream`: a client's connection to LND.
+//! * `routing` decides which client gets each HTLC and whose response counts. `slot` is the task that holds the slot.
+//! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
+//! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client.
+//! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
+//! * `hot_restart` hands over to a new process. `standby` is the process that takes over after a crash.
+//! * `telemetry` records the metrics, and `http_server` serves them and the probes.
 //!
-//! `seat` and `desk` use the types in [`muxd_lightning::htlc`]. `clients` converts them with [`muxd_front_node::adapter`].
+//! `routing` and `slot` use the types in [`muxd_lightning::htlc`]. `clients` converts them with
+//! [`muxd_front_node::adapter`].
 
 mod access;
 mod clients;
 mod config;
-mod desk;
-mod measure;
-mod pages;
-mod passage;
+mod hot_restart;
+mod http_server;
+mod passthrough;
+mod routing;
 mod run;
-mod seat;
 mod service;
+mod slot;
 mod standby;
-mod succession;
+mod telemetry;
 mod upstream;
 
 pub use config::FILES_OF_LND;
 pub use config::{Interceptor, ProxyConfig};
-pub use pages::serve_liveness;
+pub use hot_restart::own_command;
+pub use hot_restart::{Line, hand_over};
+pub use http_server::serve_liveness;
 pub use run::{Proxy, ProxyError};
 pub use service::{Service, Side};
 pub use standby::{Parent, StandbyMode, become_active, supervise};
-pub use succession::own_command;
-pub use succession::{Line, hand_over};

@@ -1,13 +1,13 @@
-//! A proxy that runs: its listeners and the seat behind them.
+//! A running proxy: its listeners and the service behind them.
 
 use super::config::{Lnd, ProxyConfig};
-use super::pages;
+use super::hot_restart::Line;
+use super::http_server;
 use super::service::{Service, Side};
-use super::succession::Line;
 use metrics_exporter_prometheus::PrometheusHandle;
-use mux_raft::network::{Guests, ServerTls, tls_incoming_until};
+use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_common::tls::ApiTls;
-use muxd_front_node::{EndpointConfig, LndClient, LndError, Neighbour, TlsNet};
+use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd, TlsNet};
 use rustix::net::sockopt::set_socket_reuseport;
 use std::io;
 use std::net::SocketAddr;
@@ -21,67 +21,70 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-/// A client whose host has died is noticed after this and [`PING_TIMEOUT`].
+/// The interval between HTTP/2 pings. A client whose host has died is detected after this plus [`PING_TIMEOUT`].
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Clients of one listener at the same time.
+/// The maximum number of concurrent connections on one listener.
 const CLIENTS_MAX: usize = 1_000;
 
-/// Longer than a living client is silent.
+/// The idle timeout of a connection. A live client is never silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// For a TLS handshake and the first word after it.
+/// The timeout for the TLS handshake and the first bytes after it.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who has connected when the proxy stops is let in within this time.
-const LATECOMERS: Duration = Duration::from_millis(100);
+/// The grace period at shutdown for accepting connections that are already established.
+const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 
-/// Connections that wait to be accepted.
+/// The TCP listen backlog.
 const BACKLOG: u32 = 1_024;
 
-/// How often LND's certificate is looked at.
+/// The interval between checks for a renewed LND certificate.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why a proxy does not run.
+/// An error that prevents the proxy from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// LND's certificate or key.
+    /// LND's TLS certificate or key is unusable.
     #[error("lnd.tls_cert, lnd.tls_key: {0}")]
     Certificate(String),
-    /// A listener.
+    /// A listener cannot be opened on this address.
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, io::Error),
-    /// It was to take over from another proxy, but cannot reach LND, or LND rejects its macaroon.
+    /// During a hot restart, the new process cannot reach LND, or LND rejects its macaroon.
     #[error(transparent)]
     Lnd(#[from] LndError),
-    /// The same, and that one has gone or goes on.
-    #[error("the proxy that runs does not hand over: {0}")]
+    /// During a hot restart, the previous process exited or did not hand over.
+    #[error("the running proxy did not hand over: {0}")]
     Predecessor(io::Error),
 }
 
-/// A running proxy. Dropped: ended.
+/// A running proxy. Dropping it stops the proxy.
 pub struct Proxy {
     addresses: Vec<SocketAddr>,
     service: Service,
     http: SocketAddr,
-    /// All listeners.
+    /// The file descriptors of all listeners.
     ports: Arc<Vec<OwnedFd>>,
     stop: CancellationToken,
     listeners: JoinSet<()>,
 }
 
 impl Proxy {
-    /// Starts listening, and takes LND's seat as soon as it can. `predecessor`: has both, and goes on if this fails.
+    /// Starts listening, and takes LND's interceptor slot as soon as possible.
+    ///
+    /// In a hot restart, `predecessor` leads to the process that has the ports and the slot. That process keeps running
+    /// if this call fails.
     ///
     /// # Errors
-    /// [`ProxyError`]
+    /// See [`ProxyError`].
     pub async fn start(
         config: &ProxyConfig,
         metrics: PrometheusHandle,
         mut predecessor: Option<Line>,
     ) -> Result<Self, ProxyError> {
-        let lnd = neighbour(config);
+        let lnd = local_lnd(config);
         let client = match &mut predecessor {
             Some(line) => Some(approach(&lnd, line).await?),
             None => None,
@@ -98,16 +101,16 @@ impl Proxy {
         listeners: Listeners,
         config: &ProxyConfig,
         metrics: PrometheusHandle,
-        lnd: (Neighbour, Option<LndClient>),
+        lnd: (LocalLnd, Option<LndClient>),
     ) -> Result<Self, ProxyError> {
         let Listeners { grpc, http, ports, tls, certificate } = listeners;
         let stop = CancellationToken::new();
         let service = Service::start(lnd, &config.interceptors, config.cluster.is_some(), stop.clone())
             .with_remote_unlock(config.lnd.allow_remote_unlock);
-        let pages = pages::serve(http, metrics, service.standing());
+        let pages = http_server::serve(http, metrics, service.slot_status());
         let pages = pages.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?;
         let (http, stopped) = (pages.address(), stop.clone());
-        // A standby can take over only when this port is free, too.
+        // A standby can take over only after the HTTP port is released too.
         tokio::spawn(async move {
             stopped.cancelled().await;
             pages.stop().await;
@@ -127,31 +130,31 @@ impl Proxy {
         Ok(this)
     }
 
-    /// Where it listens: for the cluster, if there is one, then for each interceptor.
+    /// Returns the gRPC listen addresses: first the cluster's, if any, then each interceptor's.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Where metrics and probes are.
+    /// Returns the listen address for metrics and probes.
     #[must_use]
     pub fn http(&self) -> SocketAddr {
         self.http
     }
 
-    /// Whether another process of this user may listen on the same ports.
+    /// Sets whether another process of the same user may listen on the same ports (`SO_REUSEPORT`).
     pub(super) fn share_ports(&self, is_shared: bool) -> io::Result<()> {
         share(&self.ports, is_shared)
     }
 
-    /// Leaves LND's seat for good, and returns when it is free.
+    /// Releases LND's interceptor slot permanently, and returns once it is free.
     pub(super) async fn resign(&self) {
         self.service.resign().await;
     }
 
-    /// Ends all streams; LND keeps what it had offered.
+    /// Closes all streams. LND keeps holding the HTLCs that it has delivered.
     pub async fn stop(mut self) {
-        // Nobody shall connect where nobody listens any more.
+        // Close the duplicate descriptors, so that no client can connect to a port that is no longer served.
         self.ports = Arc::default();
         self.stop.cancel();
         while self.listeners.join_next().await.is_some() {}
@@ -159,15 +162,15 @@ impl Proxy {
 
     fn serve(&mut self, listener: TcpListener, tls: ServerTls, routes: Routes) {
         let stopped = self.stop.clone().cancelled_owned();
-        let guests = Guests::new("api", CLIENTS_MAX, SILENCE_MAX);
-        let incoming = tls_incoming_until(listener, tls, guests, HANDSHAKE_TIMEOUT, stopped, LATECOMERS);
+        let limiter = ConnectionLimiter::new("api", CLIENTS_MAX, SILENCE_MAX);
+        let incoming = tls_incoming_until(listener, tls, limiter, HANDSHAKE_TIMEOUT, stopped, ACCEPT_GRACE);
         let server = Server::builder()
             .http2_keepalive_interval(Some(PING_INTERVAL))
             .http2_keepalive_timeout(Some(PING_TIMEOUT))
             .add_routes(routes);
         self.listeners.spawn(async move {
             if let Err(error) = server.serve_with_incoming(incoming).await {
-                tracing::error!(%error, "a listener has ended");
+                tracing::error!(%error, "a gRPC listener failed");
             }
         });
     }
@@ -183,14 +186,14 @@ impl Drop for Proxy {
 pub(super) struct Listeners {
     grpc: Vec<(Side, TcpListener)>,
     http: TcpListener,
-    /// Second handles to all of them.
+    /// Duplicate file descriptors of all listeners.
     ports: Arc<Vec<OwnedFd>>,
     tls: ServerTls,
     certificate: ApiTls,
 }
 
 impl Listeners {
-    /// Binds all ports or none. `is_shared`: as for [`listen`].
+    /// Binds all ports or none. See [`listen`] for `is_shared`.
     pub(super) fn bind(config: &ProxyConfig, is_shared: bool) -> Result<Self, ProxyError> {
         let mut grpc = Vec::new();
         for (side, address) in config.listeners() {
@@ -209,14 +212,14 @@ impl Listeners {
     }
 }
 
-/// The configured LND node.
-pub(super) fn neighbour(config: &ProxyConfig) -> Neighbour {
+/// Creates the dialer for the configured LND.
+pub(super) fn local_lnd(config: &ProxyConfig) -> LocalLnd {
     let lnd = &config.lnd;
     let endpoint = EndpointConfig { address: lnd.address.clone(), tls_cert: lnd.tls_cert.clone().into() };
-    Neighbour::new(Arc::new(TlsNet), &endpoint, lnd.macaroon.clone())
+    LocalLnd::new(Arc::new(TlsNet), &endpoint, lnd.macaroon.clone())
 }
 
-/// `is_shared`: with the proxy that this one takes over from.
+/// Binds a listener. `is_shared` sets `SO_REUSEPORT`, so that two processes can share the port during a hot restart.
 pub(super) fn listen(address: SocketAddr, is_shared: bool) -> Result<TcpListener, ProxyError> {
     let bind = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -232,32 +235,33 @@ fn share(ports: &[OwnedFd], is_shared: bool) -> io::Result<()> {
     ports.iter().try_for_each(|port| Ok(set_socket_reuseport(port, is_shared)?))
 }
 
-/// Reaches LND, and asks the proxy that has its seat for the ports.
-async fn approach(neighbour: &Neighbour, line: &mut Line) -> Result<LndClient, ProxyError> {
-    let client = neighbour.connect_authorized().await?;
+/// Connects to LND, and then asks the running proxy to share its ports.
+async fn approach(local_lnd: &LocalLnd, line: &mut Line) -> Result<LndClient, ProxyError> {
+    let client = local_lnd.connect_authorized().await?;
     let asked = async {
-        line.say().await?;
-        line.hear().await
+        line.send_step().await?;
+        line.await_step().await
     };
     asked.await.map_err(ProxyError::Predecessor)?;
     Ok(client)
 }
 
-/// Takes over. From when the other one has ended a third would be told that the ports are taken.
+/// Takes over from the running proxy. Once that process has exited, the ports stop being shared, so a third proxy
+/// cannot bind them.
 async fn succeed(mut line: Line, ports: &Arc<Vec<OwnedFd>>) -> io::Result<()> {
-    line.say().await?;
-    line.hear().await?;
+    line.send_step().await?;
+    line.await_step().await?;
     let ports = Arc::downgrade(ports);
     tokio::spawn(async move {
         line.ended().await;
         if let Some(Err(error)) = ports.upgrade().map(|ports| share(&ports, false)) {
-            tracing::warn!(%error, "another proxy could be started on the same ports");
+            tracing::warn!(%error, "cannot stop sharing the listen ports, so another proxy could bind them too");
         }
     });
     Ok(())
 }
 
-/// LND makes a new certificate when the old one ends, and clients pin that.
+/// Reloads LND's certificate when it changes. LND replaces an expired certificate, and clients then pin the new one.
 async fn renew(lnd: Lnd, tls: ServerTls, mut used: ApiTls) {
     loop {
         sleep(RENEW_INTERVAL).await;
@@ -269,8 +273,10 @@ async fn renew(lnd: Lnd, tls: ServerTls, mut used: ApiTls) {
             continue;
         }
         match tls.replace(&found.cert, &found.key, None) {
-            Ok(()) => tracing::info!("LND has another certificate: new connections see it"),
-            Err(why) => tracing::error!(why, "LND's new certificate cannot be used: the former one stays"),
+            Ok(()) => tracing::info!("loaded LND's new TLS certificate, which new connections will use"),
+            Err(why) => {
+                tracing::error!(why, "cannot use LND's new TLS certificate; keeping the previous one")
+            }
         }
         used = found;
     }

@@ -1,10 +1,10 @@
-//! What a proxy does, without listeners: a simulation has others.
+//! The proxy's logic without its listeners, so that the simulation can supply its own.
 
 use super::config::Interceptor;
-use super::desk::{Desk, Standing};
-use super::passage::{self, Passage};
-use super::seat::Patience;
-use muxd_front_node::{EndpointConfig, LndClient, LndNet, Neighbour};
+use super::passthrough::{self, Passthrough};
+use super::routing::WaitPolicy;
+use super::slot::{SlotHandle, SlotStatus};
+use muxd_front_node::{EndpointConfig, LndClient, LndNet, LocalLnd};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,24 +12,24 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-/// Whom a listener is for.
+/// The clients that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// The cluster's replicas.
     Cluster,
-    /// The interceptor at this place of the configuration.
+    /// The interceptor at this index in the configuration.
     Interceptor(usize),
 }
 
-/// Sits in LND's seat until its token is cancelled.
+/// The proxy's gRPC service. It holds LND's interceptor slot until its cancellation token is cancelled.
 pub struct Service {
-    desk: Desk,
-    passage: Passage,
+    slot: SlotHandle,
+    passthrough: Passthrough,
     serves_others: bool,
 }
 
 impl Service {
-    /// For a node that is reached over this network, with a cluster.
+    /// Starts the service for a cluster and an LND that is reached through `net`.
     #[must_use]
     pub fn beside(
         net: Arc<dyn LndNet>,
@@ -38,46 +38,46 @@ impl Service {
         interceptors: &[Interceptor],
         stop: CancellationToken,
     ) -> Self {
-        Self::start((Neighbour::new(net, endpoint, macaroon), None), interceptors, true, stop)
+        Self::start((LocalLnd::new(net, endpoint, macaroon), None), interceptors, true, stop)
     }
 
     pub(super) fn start(
-        (lnd, client): (Neighbour, Option<LndClient>),
+        (lnd, client): (LocalLnd, Option<LndClient>),
         interceptors: &[Interceptor],
         has_cluster: bool,
         stop: CancellationToken,
     ) -> Self {
         let named = interceptors.iter().map(|interceptor| {
-            let patience = match interceptor.answer_within_ms {
-                None => Patience::Required,
-                Some(within) => Patience::Optional(Duration::from_millis(within)),
+            let policy = match interceptor.answer_within_ms {
+                None => WaitPolicy::Required,
+                Some(within) => WaitPolicy::Optional(Duration::from_millis(within)),
             };
-            (interceptor.name.clone(), patience)
+            (interceptor.name.clone(), policy)
         });
         let listener = lnd.listener();
-        let desk = Desk::start(lnd, named.collect(), has_cluster, client, stop);
-        let passage = Passage::new(listener, desk.standing());
-        Self { desk, passage, serves_others: !interceptors.is_empty() }
+        let slot = SlotHandle::start(lnd, named.collect(), has_cluster, client, stop);
+        let passthrough = Passthrough::new(listener, slot.slot_status());
+        Self { slot, passthrough, serves_others: !interceptors.is_empty() }
     }
 
     /// Sets whether other hosts may call LND's `WalletUnlocker`.
     pub(super) fn with_remote_unlock(mut self, is_allowed: bool) -> Self {
-        self.passage.allows_remote_unlock = is_allowed;
+        self.passthrough.allows_remote_unlock = is_allowed;
         self
     }
 
-    /// What one listener serves.
+    /// Returns the gRPC routes for one listener.
     #[must_use]
     pub fn routes(&self, side: Side) -> Routes {
-        passage::router(self.desk.clone(), (side, self.serves_others), self.passage.clone()).into()
+        passthrough::router(self.slot.clone(), (side, self.serves_others), self.passthrough.clone()).into()
     }
 
-    /// Leaves LND's seat for good.
+    /// Releases LND's interceptor slot permanently.
     pub(super) async fn resign(&self) {
-        self.desk.resign().await;
+        self.slot.resign().await;
     }
 
-    pub(super) fn standing(&self) -> watch::Receiver<Standing> {
-        self.desk.standing()
+    pub(super) fn slot_status(&self) -> watch::Receiver<SlotStatus> {
+        self.slot.slot_status()
     }
 }

@@ -15,7 +15,7 @@ pub use supervisor::supervise;
 use std::net::SocketAddr;
 use tokio::net::UnixStream;
 
-/// Set for a spawned standby: the parent's process id and socket name, separated by a space.
+/// The environment variable of a spawned standby: the parent's process id and socket name, separated by a space.
 pub(super) const PARENT_VARIABLE: &str = "MUXD_PROXY_STANDBY_OF";
 
 /// The one-byte messages on the socket. Different versions exchange them, so the values never change.
@@ -46,12 +46,13 @@ pub enum StandbyMode {
 /// The active process that spawned this one.
 pub struct Parent {
     pid: i32,
-    /// Passed on because the configuration file may have changed since the parent read it.
+    /// The parent's socket name. It is passed on because the configuration file may have changed since the parent read
+    /// it.
     socket: String,
 }
 
 impl Parent {
-    /// `None` unless this process is a spawned standby.
+    /// Reads the parent from the environment. Returns `None` unless this process is a spawned standby.
     pub fn from_environment() -> Option<Self> {
         let value = std::env::var(PARENT_VARIABLE).ok()?;
         let (pid, socket) = value.split_once(' ')?;
@@ -59,17 +60,18 @@ impl Parent {
     }
 }
 
-/// Named after the first gRPC listener, which is unique in the network namespace.
+/// Derives the socket name from the first gRPC listen address, which is unique in the network namespace.
 fn socket_name(first_listener: Option<SocketAddr>) -> String {
     format!("mux-proxy-active-{}", first_listener.map(|address| address.to_string()).unwrap_or_default())
 }
 
-/// Tokio's notation for an abstract socket.
+/// Returns Tokio's notation for an abstract socket.
 fn socket_path(name: &str) -> String {
     format!("\0{name}")
 }
 
-/// Abstract sockets have no file permissions, so both ends check this.
+/// Returns whether the peer runs as the same user. Both ends check this, because abstract sockets have no file
+/// permissions.
 fn is_same_user(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|peer| peer.uid() == rustix::process::geteuid().as_raw())
 }

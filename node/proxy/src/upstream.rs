@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Never reconnects, so a proof cannot outlive the LND process that gave it.
+/// A connection to LND that never reconnects, so that the result of the macaroon check cannot outlive the LND process.
 #[derive(Clone)]
 pub(super) struct Upstream {
     pub(super) channel: PeerChannel,
@@ -54,5 +54,5 @@ impl Upstream {
 }
 
 fn unreachable(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("the proxy does not reach its LND: {error}"))
+    Status::unavailable(format!("the proxy cannot reach its LND: {error}"))
 }

@@ -1,5 +1,5 @@
-//! The stateless screening, seen from the payer's end: real onions over [front node → virtual node], and
-//! failures decoded by the payer with the front node's layer on them.
+//! Tests of the stateless HTLC validation from the payer's point of view. They build real onions for the route from the
+//! front node to the virtual node, and decode failures as the payer does, including the front node's encryption layer.
 
 mod amounts;
 mod answers;

@@ -8,22 +8,26 @@ use muxd_lightning::htlc::{Failure, HtlcRequest};
 use muxd_lightning::screen::{ClusterScreener, HtlcScreener, ScreenContext, Screened};
 use std::sync::Arc;
 
-/// What a link asks of the cluster's keys, about the requests of LND's interceptor: the seam at which tests of links do without
-/// onions. Slow (elliptic curves): called off the async threads.
+/// The operations on intercepted HTLCs that need the cluster's keys. Link tests replace the implementation to avoid
+/// building onions.
+///
+/// Elliptic-curve operations make the methods slow, so links call them outside the async threads.
 pub trait Screener: Send + Sync + 'static {
-    /// Whether this scid could be one of this cluster's virtual ones. `false` means foreign for certain.
+    /// Returns whether the scid may be one of the cluster's virtual scids. `false` means that it certainly is not.
     fn may_be_ours(&self, scid: u64) -> bool;
 
-    /// Runs the stateless checks on an HTLC that the log does not know.
+    /// Runs the stateless checks on an HTLC that is not in the Raft log.
     fn screen(&self, request: &ForwardHtlcInterceptRequest, context: &ScreenContext) -> Screened;
 
-    /// How a recorded FAIL sounds for this HTLC: the same at every replica.
+    /// Builds the failure for an HTLC that the cluster decided to fail. Every replica builds the same failure.
     fn failure(&self, request: &ForwardHtlcInterceptRequest, reason: FailReason) -> Failure;
 
-    /// The preimage of an own invoice. Only called for HTLCs whose applied verdict is SETTLE.
+    /// Derives the preimage of an invoice that the cluster issued. Called only after a decision to settle has been
+    /// applied.
     fn preimage(&self, hash: &PaymentHash, secret: &PaymentSecret) -> Option<Preimage>;
 
-    /// A caller's preimage from what the log has of it, under the same condition.
+    /// Recovers a preimage that an API caller supplied from `kept`, its form in the Raft log. Called only after a
+    /// decision to settle has been applied.
     fn callers_preimage(&self, _hash: &PaymentHash, kept: &Preimage) -> Preimage {
         kept.clone()
     }

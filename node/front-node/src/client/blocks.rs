@@ -9,11 +9,11 @@ use std::time::Duration;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Response, Status};
 
-/// With Neutrino or a pruned backend, LND downloads the block from a peer first.
+/// The timeout for `GetBlock`. With Neutrino or a pruned backend, LND first downloads the block from a peer.
 const BLOCK_DEADLINE: Duration = Duration::from_secs(60);
 
 impl LndClient {
-    /// The current height of LND's chain notifier. LND has not acted on any spend in a later block.
+    /// Returns the current height of LND's chain notifier. LND has not acted on any spend in a later block.
     pub async fn notifier_height(&self) -> Result<BlockHeight, LndError> {
         let mut epochs = self.block_epochs().await?;
         let first = async {
@@ -23,21 +23,22 @@ impl LndClient {
         Ok(self.once("RegisterBlockEpochNtfn", first).await?.height)
     }
 
-    /// The hash of the best chain's block at this height.
+    /// Returns the hash of the best chain's block at this height.
     pub async fn block_hash(&self, height: BlockHeight) -> Result<Bytes, LndError> {
         let mut client = self.chain_kit();
         let request = GetBlockHashRequest { block_height: height.into() };
         Ok(self.once("GetBlockHash", client.get_block_hash(request)).await?.block_hash)
     }
 
-    /// A block in consensus encoding.
+    /// Returns a block in consensus encoding.
     pub async fn raw_block(&self, block_hash: Bytes) -> Result<Bytes, LndError> {
         let mut client = self.chain_kit();
         let request = GetBlockRequest { block_hash };
         Ok(self.within("GetBlock", BLOCK_DEADLINE, client.get_block(request)).await?.raw_block)
     }
 
-    /// Whether the macaroon permits both calls. LND checks it before the arguments, so no block is downloaded.
+    /// Returns whether the macaroon permits `GetBlockHash` and `GetBlock`. LND checks the macaroon before the
+    /// arguments, so no block is downloaded.
     pub async fn may_read_blocks(&self) -> bool {
         let is_denied = |answer| matches!(answer, Err(LndError::Refused(Refusal::Macaroon { .. })));
         !is_denied(self.block_hash(0).await) && !is_denied(self.raw_block(Bytes::new()).await)

@@ -16,7 +16,7 @@ impl LndClient {
         Self { points, ..self }
     }
 
-    /// `txid:index` of a channel that the node has listed.
+    /// Returns the channel point (`txid:index`) of a channel that the node has listed.
     pub fn channel_point(&self, chan_id: u64) -> Option<String> {
         self.points.0.lock().get(&chan_id).cloned()
     }

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use mux_proto::lndapi::lnrpc::{Invoice, lightning_client::LightningClient};
 use mux_raft::types::Preimage;
 
-/// Explains the invoice to an operator who lists the front node's invoices.
+/// The memo that explains the invoice to an operator who lists the front node's invoices.
 const MEMO: &str = "muxd: preimage for a protective force-close, do not pay";
 
-/// LND may delete an expired invoice, so this outlasts the HTLC by far.
+/// The invoice's expiry in seconds. It far outlasts the HTLC, because LND may delete an expired invoice.
 const EXPIRY_S: i64 = 7 * 24 * 3_600;
 
 impl LndClient {
@@ -24,7 +24,8 @@ impl LndClient {
         }
     }
 
-    /// Whether the macaroon permits [`Self::store_preimage`]. LND checks the macaroon first, then rejects the short preimage.
+    /// Returns whether the macaroon permits [`Self::store_preimage`]. LND checks the macaroon first, then rejects the
+    /// short preimage.
     pub async fn may_store_preimages(&self) -> bool {
         !matches!(self.add_invoice(&[0]).await, Err(LndError::Refused(Refusal::Macaroon { .. })))
     }

@@ -3,26 +3,28 @@ use crate::onion::{FAILURE_PACKET_BYTES, FailureKey, FailureMessage, PeelError};
 /// How an HTLC is failed.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// By the virtual node: for `failure_message`.
+    /// A failure packet that the virtual node encrypted, for LND's `failure_message` field.
     Message(Box<[u8; FAILURE_PACKET_BYTES]>),
-    /// By the front node: for `failure_code`.
+    /// A failure that the front node reports, for LND's `failure_code` field.
     Code(FrontNodeCode),
 }
 
-/// What an interceptor makes LND say: of onions that nobody can open. (LND would also say `temporary_channel_failure`. Payers
-/// hold that against the front node for minutes, and on a channel that is being closed it ends LND's stream.)
+/// A failure code that the front node reports for an onion that cannot be decrypted.
+///
+/// LND also accepts `temporary_channel_failure`, which is omitted on purpose: payers penalize the front node for
+/// minutes after it, and on a closing channel it ends LND's interceptor stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrontNodeCode {
     /// The onion's version is not 0.
     InvalidOnionVersion,
-    /// The onion was altered, or is for somebody or something else.
+    /// The onion was altered, or was built for another node or payment hash.
     InvalidOnionHmac,
-    /// The onion has no valid key (or not an onion's length, which LND reports the same).
+    /// The onion has an invalid ephemeral key or the wrong length. LND reports both with this code.
     InvalidOnionKey,
 }
 
 impl Failure {
-    /// Encrypts a message of the virtual node.
+    /// Encrypts a failure message as the virtual node.
     #[must_use]
     pub fn message(key: &FailureKey, message: &FailureMessage) -> Self {
         Self::Message(Box::new(key.encrypt(message)))

@@ -5,38 +5,38 @@ use mux_raft::types::{BlockHeight, Msat, PaymentHash};
 /// credits the sender (`evaluateNoOpHtlc` in LND's lnwallet/channel.go). It has no use on other channels.
 const NO_OP_RECORD: u64 = 65_544;
 
-/// An HTLC as LND's interceptor shows it, without its custom records.
+/// An intercepted HTLC with a valid id and payment hash, without its custom records.
 #[derive(Clone, Copy, Debug)]
 pub struct InterceptedHtlc<'a> {
-    /// Incoming channel.
+    /// The id of the incoming channel.
     pub chan_id: u64,
-    /// Index in that channel.
+    /// The HTLC's index in the incoming channel.
     pub htlc_id: u64,
-    /// What it pays.
+    /// The payment hash.
     pub hash: PaymentHash,
-    /// What the payer told the front node to pass on.
+    /// The amount that the payer asks the front node to forward.
     pub outgoing_amount_msat: Msat,
-    /// Expiry that the payer told the front node to pass on.
+    /// The expiry height that the payer requests for the outgoing HTLC.
     pub outgoing_expiry: BlockHeight,
-    /// What settling it pays the front node: zero for a no-op HTLC.
+    /// The amount that the front node receives if the HTLC settles. It is zero for a no-op HTLC.
     pub incoming_amount_msat: Msat,
-    /// When it ends.
+    /// The expiry height of the incoming HTLC.
     pub incoming_expiry: BlockHeight,
-    /// The channel that it shall be forwarded over: the virtual scid, if it is for us.
+    /// The requested outgoing channel, which is a virtual scid if the HTLC is for the virtual node.
     pub scid: u64,
     /// The onion for the next hop.
     pub onion: &'a [u8],
-    /// When LND acts by itself.
+    /// The height at which LND fails the HTLC back itself. It also marks on-chain HTLCs: see [`Self::is_on_chain`].
     pub auto_fail_height: i32,
 }
 
-/// A request that LND never sends.
+/// A defect in an interceptor request. A correct LND never sends such a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MalformedRequest {
-    /// There is nothing that an answer could refer to.
+    /// The request has no circuit key, so it cannot be answered.
     #[error("the intercepted HTLC has no circuit key")]
     NoCircuitKey,
-    /// Not 32 bytes.
+    /// The payment hash has this length instead of 32 bytes.
     #[error("the intercepted HTLC has a payment hash of {0} bytes")]
     PaymentHash(usize),
 }
@@ -62,17 +62,20 @@ impl<'a> InterceptedHtlc<'a> {
         })
     }
 
-    /// See [`is_on_chain`].
+    /// Returns whether the HTLC is on chain, where SETTLE is the only valid response.
     #[must_use]
     pub fn is_on_chain(&self) -> bool {
         is_on_chain(self.auto_fail_height, self.incoming_expiry)
     }
 }
 
-/// Whether an HTLC is offered from the chain: then only SETTLE is an answer, and FAIL or RESUME end LND's
-/// stream. LND says so by `auto_fail_height ≥ incoming_expiry` (off chain it is 19 less). Zero or less
-/// is what LND versions that we refuse said for on-chain HTLCs, and no off-chain HTLC has it, so it
-/// counts as on-chain too: the side on which nothing is accepted and nothing is answered wrongly.
+/// Returns whether an intercepted HTLC is on chain. SETTLE is then the only valid response: FAIL or RESUME ends LND's
+/// stream.
+///
+/// LND marks such an HTLC with `auto_fail_height ≥ incoming_expiry`; off chain, the height is 19 blocks before the
+/// expiry. Unsupported LND versions used zero or a negative height for on-chain HTLCs, and no off-chain HTLC has one.
+/// Such a height also counts as on chain, which is the safe choice: the HTLC is neither accepted nor given an invalid
+/// response.
 pub fn is_on_chain(auto_fail_height: i32, incoming_expiry: BlockHeight) -> bool {
     match BlockHeight::try_from(auto_fail_height) {
         Ok(0) | Err(_) => true,

@@ -1,50 +1,54 @@
-use super::answer::answer_recorded;
+use super::checks::{Screened, screen};
 use super::htlc::InterceptedHtlc;
-use super::judge::{Screened, screen};
+use super::recorded_failure::answer_recorded;
 use crate::htlc::{Failure, FrontNodeCode, HtlcRequest};
 use crate::keys::{ClusterKeys, is_virtual_scid};
 use mux_raft::machine::model::{FailReason, FrontNodePolicy};
 use mux_raft::types::{BlockHeight, PaymentHash, PaymentSecret, Preimage};
 use std::sync::Arc;
 
-/// What a link asks of the cluster's keys, about the requests of LND's interceptor: the seam at which tests of links do without
-/// onions. Slow (elliptic curves): called off the async threads.
+/// The operations on intercepted HTLCs that need the cluster's keys. Link tests replace the implementation to avoid
+/// building onions.
+///
+/// Elliptic-curve operations make the methods slow, so links call them outside the async threads.
 pub trait HtlcScreener: Send + Sync + 'static {
-    /// Whether this scid could be one of this cluster's virtual ones. `false` means foreign for certain.
+    /// Returns whether the scid may be one of the cluster's virtual scids. `false` means that it certainly is not.
     fn may_be_ours(&self, scid: u64) -> bool;
 
-    /// Runs the stateless checks on an HTLC that the log does not know.
+    /// Runs the stateless checks on an HTLC that is not in the Raft log.
     fn screen(&self, request: &HtlcRequest, context: &ScreenContext) -> Screened;
 
-    /// How a recorded FAIL sounds for this HTLC: the same at every replica.
+    /// Builds the failure for an HTLC that the cluster decided to fail. Every replica builds the same failure.
     fn failure(&self, request: &HtlcRequest, reason: FailReason) -> Failure;
 
-    /// The preimage of an own invoice. Only called for HTLCs whose applied verdict is SETTLE.
+    /// Derives the preimage of an invoice that the cluster issued. Called only after a decision to settle has been
+    /// applied.
     fn preimage(&self, hash: &PaymentHash, secret: &PaymentSecret) -> Option<Preimage>;
 
-    /// A caller's preimage from what the log has of it, under the same condition.
+    /// Recovers a preimage that an API caller supplied from `kept`, its form in the Raft log. Called only after a
+    /// decision to settle has been applied.
     fn callers_preimage(&self, _hash: &PaymentHash, kept: &Preimage) -> Preimage {
         kept.clone()
     }
 }
 
-/// What the checks may look at besides the HTLC itself.
+/// The inputs to the stateless checks, other than the HTLC itself.
 #[derive(Clone, Copy, Debug)]
 pub struct ScreenContext {
-    /// What invoices announced under this scid.
+    /// The fees and CLTV delta that invoices announced for the HTLC's scid.
     pub policy: FrontNodePolicy,
-    /// For the failure's `height` field, if it is known.
+    /// The block height for the failure's `height` field, if it is known.
     pub height: Option<BlockHeight>,
 }
 
-/// Screens with the keys of the cluster.
+/// The [`HtlcScreener`] that uses the cluster's real keys.
 #[derive(Clone, Debug)]
 pub struct ClusterScreener {
     keys: Arc<ClusterKeys>,
 }
 
 impl ClusterScreener {
-    /// With these keys.
+    /// Creates a screener that uses these keys.
     #[must_use]
     pub fn new(keys: Arc<ClusterKeys>) -> Self {
         Self { keys }
@@ -65,7 +69,7 @@ impl HtlcScreener for ClusterScreener {
     fn failure(&self, request: &HtlcRequest, reason: FailReason) -> Failure {
         match InterceptedHtlc::parse(request, &request.onion_blob) {
             Ok(htlc) => answer_recorded(&self.keys, &htlc, reason),
-            // Recorded HTLCs were read before.
+            // Not expected: a recorded HTLC was parsed successfully before.
             Err(_) => Failure::Code(FrontNodeCode::InvalidOnionKey),
         }
     }

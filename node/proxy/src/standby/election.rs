@@ -1,10 +1,10 @@
 //! How a starting process or a standby becomes the active proxy.
 
 use super::{Parent, StandbyMode, is_same_user, message, socket_name, socket_path};
-use crate::run::{Listeners, neighbour};
+use crate::run::{Listeners, local_lnd};
 use crate::{Proxy, ProxyConfig, ProxyError};
 use metrics_exporter_prometheus::PrometheusHandle;
-use muxd_front_node::{LndClient, LndError, Neighbour};
+use muxd_front_node::{LndClient, LndError, LocalLnd};
 use rustix::net::{SendFlags, send};
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub async fn become_active(
     let first = config.listeners().next().map(|(_, address)| address);
     let name = parent.map_or_else(|| socket_name(first), |parent| parent.socket.clone());
     let is_standby = parent.is_some() || mode == StandbyMode::Peer;
-    let mut lnd = WarmConnection { lnd: neighbour(config), client: None };
+    let mut lnd = WarmConnection { lnd: local_lnd(config), client: None };
     let mut is_takeover = parent.is_some();
     let mut since = Instant::now();
     let listeners = loop {
@@ -70,7 +70,7 @@ pub async fn become_active(
     Ok(Some(proxy))
 }
 
-/// A connection to the active process, if there is one, and its greeting.
+/// Connects to the active process, if there is one, and reads its greeting.
 async fn connect(name: &str) -> Option<(UnixStream, u8)> {
     let mut stream = UnixStream::connect(socket_path(name)).await.ok().filter(is_same_user)?;
     let greeting = stream.read_u8().await.ok()?;
@@ -106,7 +106,8 @@ async fn stand_by(active: &mut UnixStream, lnd: &mut WarmConnection) {
     }
 }
 
-/// A service manager that restarts a crashed proxy must get back a process that it can stop and reload.
+/// Makes an orphaned proxy exit once this process can use LND. A service manager that restarts a crashed proxy must get
+/// back a process that it can stop and reload.
 async fn replace_orphan(active: &mut UnixStream, lnd: &mut WarmConnection) {
     let orphan = StepDownOnDrop(active);
     if let Err(error) = lnd.refresh().await {
@@ -137,7 +138,7 @@ impl Drop for StepDownOnDrop<'_> {
 
 /// A connection on which the interceptor stream can be opened without further checks.
 struct WarmConnection {
-    lnd: Neighbour,
+    lnd: LocalLnd,
     client: Option<LndClient>,
 }
 

@@ -2,7 +2,7 @@
 
 use super::{PARENT_VARIABLE, StandbyMode, is_same_user, message, socket_name, socket_path};
 use crate::Proxy;
-use crate::succession::own_command;
+use crate::hot_restart::own_command;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use metrics::{Gauge, gauge};
@@ -16,13 +16,15 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-/// The delay before a spawn leaves the CPU to a takeover in progress. It doubles while standbys fail to start.
+/// The initial delay before a spawn, which leaves the CPU to a takeover in progress. It doubles while standbys fail to
+/// start.
 const SPAWN_DELAY_MIN: Duration = Duration::from_millis(100);
 const SPAWN_DELAY_MAX: Duration = Duration::from_secs(10);
 
 const SOCKET_RETRY: Duration = Duration::from_millis(20);
 
-/// After a reload, the previous process releases the socket well within this time.
+/// The time after which a failure to bind the socket is logged. After a reload, the previous process releases it much
+/// sooner.
 const SOCKET_WARNING_AFTER: Duration = Duration::from_secs(5);
 
 /// Keeps a standby for `proxy`. Dropping the future kills a spawned standby, and must precede a graceful stop.

@@ -1,6 +1,8 @@
-//! Amounts and expiries that do not add up.
+//! HTLCs with inconsistent amounts or expiries.
 
-use super::world::{AMOUNT, FEE, HEIGHT, Heard, INCOMING_EXPIRY, OUTGOING_EXPIRY, World, incorrect_details};
+use super::world::{
+    AMOUNT, DecodedFailure, FEE, HEIGHT, INCOMING_EXPIRY, OUTGOING_EXPIRY, World, incorrect_details,
+};
 use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::types::Msat;
@@ -14,7 +16,7 @@ fn an_onion_amount_above_the_outgoing_one_is_final_incorrect_htlc_amount() {
     let mut world = World::new();
     world.spoil_htlc = |htlc| htlc.outgoing_amount_msat = Msat(AMOUNT.0 - 1);
     let data = format!("{:016x}", AMOUNT.0 - 1);
-    assert_eq!(world.reject(), (RejectCause::OnionAmount, Heard::VirtualNode { code: 19, data }));
+    assert_eq!(world.reject(), (RejectCause::OnionAmount, DecodedFailure::VirtualNode { code: 19, data }));
 }
 
 #[test]
@@ -22,7 +24,7 @@ fn an_onion_expiry_above_the_outgoing_one_is_final_incorrect_cltv_expiry() {
     let mut world = World::new();
     world.spoil_htlc = |htlc| htlc.outgoing_expiry -= 1;
     let data = format!("{:08x}", OUTGOING_EXPIRY - 1);
-    assert_eq!(world.reject(), (RejectCause::OnionExpiry, Heard::VirtualNode { code: 18, data }));
+    assert_eq!(world.reject(), (RejectCause::OnionExpiry, DecodedFailure::VirtualNode { code: 18, data }));
 }
 
 #[test]
@@ -33,7 +35,7 @@ fn an_incoming_amount_below_outgoing_and_fee_is_refused() {
     assert_eq!(world.reject(), expected);
     world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(AMOUNT.0 - 1);
     assert_eq!(world.reject(), expected);
-    // The free lunch: much in the onion, one millisatoshi in the HTLC.
+    // The onion claims the full amount, but the HTLC carries only 1 msat.
     world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(1);
     assert_eq!(world.reject(), expected);
     world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(AMOUNT.0 + FEE.0);
@@ -63,7 +65,7 @@ fn a_no_op_htlc_is_refused() {
 fn an_incoming_expiry_below_outgoing_and_delta_is_refused() {
     let mut world = World::new();
     let expected = (RejectCause::IncomingExpiry, incorrect_details(AMOUNT, HEIGHT));
-    // auto_fail_height goes along, or the HTLC would count as on chain.
+    // Lower `auto_fail_height` too, so that the HTLC still counts as off chain.
     world.spoil_htlc = |htlc| {
         htlc.incoming_expiry -= 1;
         htlc.auto_fail_height -= 1;
@@ -141,7 +143,7 @@ fn each_invoice_is_judged_by_the_policy_of_its_scid() {
 }
 
 proptest::proptest! {
-    /// Whatever numbers a stranger picks: nothing panics, and what is offered is backed.
+    /// For any values that a payer chooses, validation does not panic and accepts only HTLCs that cover their onion.
     #[test]
     fn only_backed_htlcs_are_offered(
         (onion_amount, onion_expiry) in (edges_64(), edges_32()),
@@ -191,7 +193,7 @@ proptest::proptest! {
     }
 }
 
-/// Values around each other and around the ends, so that every comparison is met from both sides.
+/// Generates values that are close together or near the type's limits, to test both sides of every comparison.
 fn edges_64() -> impl Strategy<Value = u64> {
     prop_oneof![0..4_u64, 99_990..100_010_u64, u64::MAX - 4..=u64::MAX, proptest::num::u64::ANY]
 }

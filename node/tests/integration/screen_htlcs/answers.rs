@@ -1,6 +1,6 @@
-//! What recorded verdicts sound like.
+//! The failures that payers receive for recorded decisions.
 
-use super::world::{AMOUNT, HEIGHT, Heard, World, incorrect_details};
+use super::world::{AMOUNT, DecodedFailure, HEIGHT, World, incorrect_details};
 use mux_raft::machine::model::{DetailsCause, FailReason, TemporaryCause};
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use muxd::screen::{Failure, FrontNodeCode, InterceptedHtlc, Screened, answer_for, answer_recorded};
@@ -11,15 +11,18 @@ fn recorded_reasons_sound_as_bolt_4_has_them() {
     let outcome = world.run();
     let Screened::Offer(offer) = &outcome.screened else { panic!("not offered") };
     let failure_key = outcome.virtual_key(&world);
-    let heard = |reason| outcome.at_payer(&answer_for(reason, offer.outgoing_amount_msat, &failure_key));
+    let decoded = |reason| outcome.at_payer(&answer_for(reason, offer.outgoing_amount_msat, &failure_key));
     for cause in [DetailsCause::UnknownInvoice, DetailsCause::AlreadyPaid, DetailsCause::TooSoon] {
         let reason = FailReason::IncorrectDetails { height: 812_345, cause };
-        assert_eq!(heard(reason), incorrect_details(AMOUNT, 812_345), "one voice");
+        assert_eq!(decoded(reason), incorrect_details(AMOUNT, 812_345), "one voice");
     }
-    assert_eq!(heard(FailReason::MppTimeout), Heard::VirtualNode { code: 23, data: String::new() });
     assert_eq!(
-        heard(FailReason::Temporary { cause: TemporaryCause::GateClosed }),
-        Heard::VirtualNode { code: 23, data: String::new() },
+        decoded(FailReason::MppTimeout),
+        DecodedFailure::VirtualNode { code: 23, data: String::new() }
+    );
+    assert_eq!(
+        decoded(FailReason::Temporary { cause: TemporaryCause::GateClosed }),
+        DecodedFailure::VirtualNode { code: 23, data: String::new() },
         "payers hold what the front node says against it"
     );
 }

@@ -1,4 +1,4 @@
-//! What is accepted, what is not for us, and what comes from the chain.
+//! Valid HTLCs, forwards and on-chain HTLCs.
 
 use super::world::{AMOUNT, FEE, INCOMING_EXPIRY, OUTGOING_EXPIRY, World};
 use mux_raft::machine::command::HtlcOffer;
@@ -70,7 +70,7 @@ fn a_foreign_scid_is_resumed_whatever_its_onion() {
     world.spoil_htlc = |htlc| htlc.scid = 900_000 << 40;
     world.spoil_onion = |onion| onion.clear();
     assert!(matches!(world.run().screened, Screened::Foreign));
-    // One that could be virtual, but is nobody's; and LND's sentinel for "by node id".
+    // An unassigned scid in the virtual range, and then LND's sentinel for forwarding by node id.
     world.spoil_htlc = |htlc| htlc.scid ^= 1;
     assert!(matches!(world.run().screened, Screened::Foreign));
     world.spoil_htlc = |htlc| htlc.scid = u64::MAX;
@@ -99,7 +99,7 @@ fn on_chain_offers_are_told_by_the_auto_fail_height() {
     assert!(on_chain(800_000, 800_000));
     assert!(on_chain(i32::MAX, 800_000));
     assert!(!on_chain(i32::MAX, u32::MAX));
-    // No off-chain HTLC has these: nothing may be accepted, nothing answered but SETTLE.
+    // No off-chain HTLC has these heights, so they count as on chain, where only SETTLE is a valid response.
     assert!(on_chain(0, 800_000));
     assert!(on_chain(-1, 800_000));
     assert!(on_chain(i32::MIN, u32::MAX));

@@ -1,7 +1,8 @@
-//! Onions and payloads that are not what they should be, and secrets that are not genuine.
+//! Invalid onions, payloads and payment secrets.
 
 use super::world::{
-    AMOUNT, FEE, HEIGHT, Heard, INCOMING_EXPIRY, OUTGOING_EXPIRY, World, incorrect_details, invalid_payload,
+    AMOUNT, DecodedFailure, FEE, HEIGHT, INCOMING_EXPIRY, OUTGOING_EXPIRY, World, incorrect_details,
+    invalid_payload,
 };
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use muxd::keys::{ClusterKeys, ClusterSeed};
@@ -13,7 +14,7 @@ use secp256k1::{SECP256K1, SecretKey};
 #[test]
 fn a_short_onion_is_invalid_onion_key() {
     let mut world = World::new();
-    let expected = (RejectCause::OnionLength, Heard::FrontNode(FrontNodeCode::InvalidOnionKey));
+    let expected = (RejectCause::OnionLength, DecodedFailure::FrontNode(FrontNodeCode::InvalidOnionKey));
     world.spoil_onion = |onion| onion.truncate(ONION_PACKET_BYTES - 1);
     assert_eq!(world.reject(), expected);
     world.spoil_onion = |onion| onion.clear();
@@ -26,7 +27,7 @@ fn a_short_onion_is_invalid_onion_key() {
 fn a_wrong_version_is_invalid_onion_version() {
     let mut world = World::new();
     world.spoil_onion = |onion| onion[0] = 1;
-    let expected = (RejectCause::OnionVersion, Heard::FrontNode(FrontNodeCode::InvalidOnionVersion));
+    let expected = (RejectCause::OnionVersion, DecodedFailure::FrontNode(FrontNodeCode::InvalidOnionVersion));
     assert_eq!(world.reject(), expected);
 }
 
@@ -34,13 +35,16 @@ fn a_wrong_version_is_invalid_onion_version() {
 fn a_bad_key_is_invalid_onion_key() {
     let mut world = World::new();
     world.spoil_onion = |onion| onion[1] = 5;
-    assert_eq!(world.reject(), (RejectCause::OnionKey, Heard::FrontNode(FrontNodeCode::InvalidOnionKey)));
+    assert_eq!(
+        world.reject(),
+        (RejectCause::OnionKey, DecodedFailure::FrontNode(FrontNodeCode::InvalidOnionKey))
+    );
 }
 
 #[test]
 fn a_bad_hmac_is_invalid_onion_hmac() {
     let mut world = World::new();
-    let expected = (RejectCause::OnionHmac, Heard::FrontNode(FrontNodeCode::InvalidOnionHmac));
+    let expected = (RejectCause::OnionHmac, DecodedFailure::FrontNode(FrontNodeCode::InvalidOnionHmac));
     world.spoil_onion = |onion| *onion.last_mut().unwrap() ^= 1;
     assert_eq!(world.reject(), expected);
     // The onion of another payment.
@@ -58,7 +62,7 @@ fn lnd_numbers_of_the_front_nodes_codes() {
 
 #[test]
 fn asked_to_forward_we_know_no_next_peer() {
-    // The same onion with one more hop behind us.
+    // An onion with one more hop after the virtual node.
     let world = World::new();
     let session_key = SecretKey::from_slice(&[0x41; 32]).unwrap();
     let beyond = SecretKey::from_slice(&[0x33; 32]).unwrap().public_key(SECP256K1);
@@ -93,10 +97,10 @@ fn asked_to_forward_we_know_no_next_peer() {
 fn garbage_tlv_is_invalid_onion_payload() {
     let world = World::new().payload(frame(&[0x02, 0xff, 0xff]));
     assert_eq!(world.reject(), (RejectCause::Payload, invalid_payload("02", 1)));
-    // Not a stream at all.
+    // The payload is not a TLV stream.
     let world = World::new().payload(vec![0xff; 40]);
     assert_eq!(world.reject(), (RejectCause::Payload, invalid_payload("00", 0)));
-    // Right records in the wrong order: 2 comes at offset 1 + 6.
+    // Valid records in the wrong order: type 2 follows the four bytes of type 4.
     let swapped = PayloadBuilder::default().record(4, &[0, 1][1..]).record(2, &[1]).framed();
     assert_eq!(World::new().payload(swapped).reject().1, invalid_payload("02", 4));
 }
@@ -105,9 +109,9 @@ fn garbage_tlv_is_invalid_onion_payload() {
 fn an_unknown_even_record_is_named() {
     let world = World::new();
     let payload = world.honest_payload().record(65_536, &[]).framed();
-    let (cause, heard) = world.payload(payload).reject();
+    let (cause, decoded) = world.payload(payload).reject();
     assert_eq!(cause, RejectCause::Payload);
-    let Heard::VirtualNode { code: 0x4016, data } = heard else { panic!("{heard:?}") };
+    let DecodedFailure::VirtualNode { code: 0x4016, data } = decoded else { panic!("{decoded:?}") };
     assert!(data.starts_with("fe00010000"), "{data}");
 }
 
@@ -124,7 +128,7 @@ fn a_wrong_secret_an_unknown_hash_and_a_probe_sound_the_same() {
     let mut world = World::new();
     world.secret.0[31] ^= 1;
     assert_eq!(world.reject(), expected);
-    // A probe: a hash nobody has, with a genuine secret of another invoice, and with noise.
+    // Probes: an unknown hash, first with another invoice's secret and then with an arbitrary one.
     let mut world = World::new();
     world.hash = PaymentHash([0xaa; 32]);
     assert_eq!(world.reject(), expected);
@@ -161,6 +165,6 @@ fn without_a_height_details_give_way_to_a_failure_that_blames_nobody() {
     let mut world = World::new();
     world.height = None;
     world.secret.0[31] ^= 1;
-    let heard = Heard::VirtualNode { code: 23, data: String::new() };
-    assert_eq!(world.reject(), (RejectCause::SecretNotGenuine, heard));
+    let decoded = DecodedFailure::VirtualNode { code: 23, data: String::new() };
+    assert_eq!(world.reject(), (RejectCause::SecretNotGenuine, decoded));
 }

@@ -16,7 +16,7 @@ pub(crate) const OUTGOING_EXPIRY: u32 = HEIGHT + 83;
 pub(crate) const DELTA: u16 = 80;
 pub(crate) const INCOMING_EXPIRY: u32 = OUTGOING_EXPIRY + DELTA as u32;
 
-/// A payer, a front node and the virtual node, with one HTLC under way; tests spoil one thing.
+/// A payer, a front node and the virtual node, with one HTLC in flight. Each test corrupts one part of the HTLC.
 pub(crate) struct World {
     pub(crate) keys: ClusterKeys,
     pub(crate) front: SecretKey,
@@ -25,15 +25,15 @@ pub(crate) struct World {
     pub(crate) hash: PaymentHash,
     pub(crate) secret: PaymentSecret,
     pub(crate) terms: InvoiceTerms,
-    /// The virtual node's payload, with its length; default: an honest payer's.
+    /// The virtual node's payload, with its length prefix. `None` uses a valid payload.
     pub(crate) payload: Option<Vec<u8>>,
-    /// Changes what the front node hands over.
+    /// Modifies the onion that the front node passes on.
     pub(crate) spoil_onion: fn(&mut Vec<u8>),
-    /// Changes what LND shows.
+    /// Modifies the HTLC that LND delivers.
     pub(crate) spoil_htlc: fn(&mut InterceptedHtlc<'_>),
 }
 
-/// What became of it.
+/// The result of validating the HTLC, and the data needed to decode its failure.
 pub(crate) struct Outcome {
     pub(crate) screened: Screened,
     pub(crate) shared_secrets: Vec<[u8; 32]>,
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    pub(crate) fn reject(&self) -> (RejectCause, Heard) {
+    pub(crate) fn reject(&self) -> (RejectCause, DecodedFailure) {
         let outcome = self.run();
         match &outcome.screened {
             Screened::Reject { failure, cause } => (*cause, outcome.at_payer(failure)),
@@ -135,23 +135,23 @@ impl World {
     }
 }
 
-/// What the payer learns.
+/// A failure as the payer decodes it.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum DecodedFailure {
     FrontNode(FrontNodeCode),
     VirtualNode { code: u16, data: String },
 }
 
 impl Outcome {
-    /// Encrypts the virtual node's failures.
+    /// Returns the key that encrypts the virtual node's failures.
     pub(crate) fn virtual_key(&self, world: &World) -> FailureKey {
         peel(world.keys.node_secret(), &world.hash, &self.onion).unwrap().failure_key
     }
 
-    /// The failure on its way back through the front node.
-    pub(crate) fn at_payer(&self, failure: &Failure) -> Heard {
+    /// Passes a failure back through the front node, and decodes it as the payer does.
+    pub(crate) fn at_payer(&self, failure: &Failure) -> DecodedFailure {
         match failure {
-            Failure::Code(code) => Heard::FrontNode(*code),
+            Failure::Code(code) => DecodedFailure::FrontNode(*code),
             Failure::Message(message) => {
                 let mut packet = **message;
                 assert_eq!(packet.len(), 292, "LND takes no other length");
@@ -159,17 +159,17 @@ impl Outcome {
                 let ReceivedFailure { source_index, code, data } =
                     read_failure(&self.shared_secrets, &packet).expect("the payer can read it");
                 assert_eq!(source_index, 1, "the virtual node must be the source");
-                Heard::VirtualNode { code, data: hex::encode(data) }
+                DecodedFailure::VirtualNode { code, data: hex::encode(data) }
             }
         }
     }
 }
 
 /// `incorrect_or_unknown_payment_details` with amount and height.
-pub(crate) fn incorrect_details(amount: Msat, height: u32) -> Heard {
-    Heard::VirtualNode { code: 0x400f, data: format!("{:016x}{height:08x}", amount.0) }
+pub(crate) fn incorrect_details(amount: Msat, height: u32) -> DecodedFailure {
+    DecodedFailure::VirtualNode { code: 0x400f, data: format!("{:016x}{height:08x}", amount.0) }
 }
 
-pub(crate) fn invalid_payload(tlv_type: &str, offset: u16) -> Heard {
-    Heard::VirtualNode { code: 0x4016, data: format!("{tlv_type}{offset:04x}") }
+pub(crate) fn invalid_payload(tlv_type: &str, offset: u16) -> DecodedFailure {
+    DecodedFailure::VirtualNode { code: 0x4016, data: format!("{tlv_type}{offset:04x}") }
 }

@@ -2,7 +2,7 @@ use super::retries::RETRY;
 use mux_proto::lnrpc::Channel;
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
 use muxd_front_node::{Commitment, Listing, Told, commitment, listing};
-use muxd_front_node::{LndClient, Neighbour};
+use muxd_front_node::{LndClient, LocalLnd};
 use muxd_lightning::htlc::HtlcId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,20 +13,26 @@ use tokio::time::{Instant, sleep};
 /// How often the macaroon file is checked for a rotation.
 const MACAROON_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What LND tells of itself, on a connection.
-pub(super) enum News {
+/// Information from LND that does not arrive on the interceptor stream.
+pub(super) enum LndNotification {
     Block(u32),
-    /// How long LND took for it, and those that it has sent on.
+    /// A channel list: the duration of the call, the list, and the incoming HTLCs that LND has already forwarded.
     Listed(Duration, Listing, BTreeSet<HtlcId>),
     Committed(u64, Commitment),
-    /// It runs without `--requireinterceptor`.
+    /// LND runs without `--requireinterceptor`.
     NotRequired,
-    /// It runs without `--store-final-htlc-resolutions`.
+    /// LND runs without `--store-final-htlc-resolutions`.
     NoRecords,
 }
 
-/// Tells of blocks, of flags that are missing, and, when it is asked, what is pending.
-pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender<News>, ask: Arc<Notify>) {
+/// Reports blocks, commitments and missing LND flags, and lists the pending HTLCs whenever `ask` is notified. Also
+/// picks up a rotated macaroon.
+pub(super) async fn follow(
+    client: LndClient,
+    lnd: LocalLnd,
+    told: mpsc::Sender<LndNotification>,
+    ask: Arc<Notify>,
+) {
     let blocks = async {
         let mut troubles = Told::default();
         loop {
@@ -34,11 +40,11 @@ pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender
                 Ok(mut epochs) => {
                     troubles.forget();
                     while let Ok(Some(epoch)) = epochs.message().await {
-                        let _ = told.send(News::Block(epoch.height)).await;
+                        let _ = told.send(LndNotification::Block(epoch.height)).await;
                     }
                 }
                 Err(error) if troubles.is_news(&error.to_string()) => {
-                    tracing::warn!(%error, "LND tells of no blocks: nobody knows which refusals come too late for it");
+                    tracing::warn!(%error, "cannot subscribe to LND's blocks, so the proxy cannot detect responses that would reach LND too late; retrying");
                 }
                 Err(_) => {}
             }
@@ -61,14 +67,14 @@ pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender
                 match client.list_channels_patiently().await {
                     Ok(channels) => break (channels, asked.elapsed()),
                     Err(error) if troubles.is_news(&error.to_string()) => {
-                        tracing::warn!(%error, "HTLCs for others wait: LND does not list what it has");
+                        tracing::warn!(%error, "cannot list LND's channels, so forwarded HTLCs may be delayed; retrying");
                     }
                     Err(_) => {}
                 }
                 sleep(RETRY).await;
             };
             troubles.forget();
-            let _ = told.send(News::Listed(took, listing(&channels), forwarded(&channels))).await;
+            let _ = told.send(LndNotification::Listed(took, listing(&channels), forwarded(&channels))).await;
         }
     };
     let commitments = async {
@@ -79,14 +85,16 @@ pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender
                         && let Some(Changed::UpdatedChannel(update)) = event.channel
                         && let Some(channel) = update.channel
                     {
-                        let _ = told.send(News::Committed(channel.chan_id, commitment(&channel))).await;
+                        let _ = told
+                            .send(LndNotification::Committed(channel.chan_id, commitment(&channel)))
+                            .await;
                     }
                 }
             }
             sleep(RETRY).await;
         }
     };
-    // However long its chain backend takes.
+    // Retry indefinitely, because `GetInfo` blocks while LND's chain backend is stalled.
     let flags = async {
         let info = loop {
             match client.checked_info().await {
@@ -95,8 +103,8 @@ pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender
             }
         };
         let missing = match (info.require_htlc_interceptor, info.store_final_htlc_resolutions) {
-            (false, _) => News::NotRequired,
-            (true, false) => News::NoRecords,
+            (false, _) => LndNotification::NotRequired,
+            (true, false) => LndNotification::NoRecords,
             (true, true) => return,
         };
         let _ = told.send(missing).await;
@@ -104,7 +112,8 @@ pub(super) async fn follow(client: LndClient, lnd: Neighbour, told: mpsc::Sender
     tokio::join!(blocks, macaroon, lists, commitments, flags);
 }
 
-/// Incoming HTLCs that have an outgoing half. On a channel they are numbered by who sent them.
+/// Returns the incoming HTLCs that have an outgoing HTLC. The direction matters, because each side of a channel numbers
+/// its HTLCs separately.
 fn forwarded(channels: &[Channel]) -> BTreeSet<HtlcId> {
     let htlcs = channels.iter().flat_map(|channel| {
         let incoming = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming);

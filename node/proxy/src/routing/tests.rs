@@ -5,40 +5,40 @@ use mux_raft::types::{PaymentHash, Preimage};
 use muxd_front_node::{Commitment, Listing};
 use sha2::{Digest as _, Sha256};
 
-const OPENER: Role = Role::Interceptor(0);
-const FIREWALL: Role = Role::Interceptor(1);
+const OPENER: ClientRole = ClientRole::Interceptor(0);
+const FIREWALL: ClientRole = ClientRole::Interceptor(1);
 const CHANNEL: u64 = 7;
 const LIMIT: Duration = Duration::from_secs(5);
 const HEIGHT: u32 = 800_000;
 const EXPIRY: u32 = HEIGHT + 100;
 
-/// A seat with a required interceptor and an optional one after it.
+/// A router with a required interceptor, followed by an optional one.
 struct Rig {
-    seat: Seat,
+    router: HtlcRouter,
     now: Duration,
     clients: u64,
-    /// Who was told, and what.
+    /// The `Output::Served` notifications so far.
     told: Vec<(ClientId, bool)>,
 }
 
 impl Rig {
     fn new() -> Self {
-        let mut seat = Seat::new(vec![Patience::Required, Patience::Optional(LIMIT)], true);
-        seat.block(HEIGHT);
-        Self { seat, now: Duration::ZERO, clients: 0, told: Vec::new() }
+        let mut router = HtlcRouter::new(vec![WaitPolicy::Required, WaitPolicy::Optional(LIMIT)], true);
+        router.block(HEIGHT);
+        Self { router, now: Duration::ZERO, clients: 0, told: Vec::new() }
     }
 
-    /// LND has told that nothing was there before, and that something came into being since.
+    /// Creates a rig whose baseline list is empty and whose channel has a newer commitment, so that HTLCs count as new.
     fn up() -> Self {
         let mut rig = Self::new();
         rig.list(&[], &[]);
-        rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![0] });
+        rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![0] });
         rig
     }
 
-    /// LND is asked what is pending, and answers. Whether it was.
+    /// Supplies a channel list, and returns whether the router had requested one.
     fn try_list(&mut self, pending: &[u64], forwarded: &[u64]) -> bool {
-        let is_asked = self.seat.asks_for_list(self.now);
+        let is_asked = self.router.asks_for_list(self.now);
         let hash = |id: u64| PaymentHash(Sha256::digest(preimage(id)).into());
         let pending = pending.iter().map(|id| (*id, hash(*id))).collect();
         let listing = Listing {
@@ -47,7 +47,7 @@ impl Rig {
             ..Listing::default()
         };
         let forwarded = forwarded.iter().copied().map(key).collect();
-        self.seat.listed(self.now, Duration::ZERO, (&listing, &forwarded));
+        self.router.listed(self.now, Duration::ZERO, (&listing, &forwarded));
         is_asked
     }
 
@@ -56,31 +56,31 @@ impl Rig {
         self.sent()
     }
 
-    fn connect(&mut self, role: Role) -> ClientId {
+    fn connect(&mut self, role: ClientRole) -> ClientId {
         self.clients += 1;
-        self.seat.connect(self.now, ClientId(self.clients), role).unwrap();
+        self.router.connect(self.now, ClientId(self.clients), role).unwrap();
         ClientId(self.clients)
     }
 
     fn offer(&mut self, offer: HtlcRequest) -> Vec<Sent> {
-        self.seat.offered(self.now, Arc::new(offer));
+        self.router.offered(self.now, Arc::new(offer));
         self.sent()
     }
 
     fn answer(&mut self, client: ClientId, answer: Resolution) -> Vec<Sent> {
-        self.seat.answered(self.now, client, Ok(answer));
+        self.router.answered(self.now, client, Ok(answer));
         self.sent()
     }
 
     fn pass(&mut self, time: Duration) -> Vec<Sent> {
         self.now += time;
-        self.seat.tick(self.now);
+        self.router.tick(self.now);
         self.sent()
     }
 
     fn sent(&mut self) -> Vec<Sent> {
         let (mut sent, told) = (Vec::new(), &mut self.told);
-        for output in self.seat.take_outputs() {
+        for output in self.router.take_outputs() {
             match output {
                 Output::Served(client, is_served) => told.push((client, is_served)),
                 other => sent.push(Sent::from(other)),
@@ -90,7 +90,7 @@ impl Rig {
     }
 }
 
-/// An output, in short.
+/// A summary of an output.
 #[derive(Clone, Debug, PartialEq)]
 enum Sent {
     Lnd(u64, ActionKind),
@@ -126,7 +126,7 @@ fn key(id: u64) -> HtlcId {
     HtlcId { chan_id: CHANNEL, htlc_id: id }
 }
 
-/// An HTLC for somebody else.
+/// Creates a forward.
 fn foreign(id: u64) -> HtlcRequest {
     HtlcRequest {
         id: Some(key(id)),
@@ -140,7 +140,7 @@ fn foreign(id: u64) -> HtlcRequest {
     }
 }
 
-/// One for the virtual node.
+/// Creates an HTLC for the virtual node.
 fn ours(id: u64) -> HtlcRequest {
     HtlcRequest { outgoing_requested_chan_id: 9_000_000 << 40, ..foreign(id) }
 }
@@ -208,12 +208,12 @@ fn changes_add_up_and_the_next_one_sees_them() {
         let out_wire_custom_records = [(65_536 + u64::from(record), vec![record].into())].into();
         Ok(resume_with(1, Changes { in_amount_msat: 0, out_amount_msat, out_wire_custom_records }))
     };
-    rig.seat.answered(rig.now, opener, changed(900, 1));
-    let outputs = rig.seat.take_outputs();
+    rig.router.answered(rig.now, opener, changed(900, 1));
+    let outputs = rig.router.take_outputs();
     let [Output::Offer(client, seen)] = &outputs[..] else { panic!("{outputs:?}") };
     assert_eq!((*client, seen.outgoing_amount_msat, seen.incoming_amount_msat), (firewall, 900, 1_001));
-    rig.seat.answered(rig.now, firewall, changed(0, 2));
-    let outputs = rig.seat.take_outputs();
+    rig.router.answered(rig.now, firewall, changed(0, 2));
+    let outputs = rig.router.take_outputs();
     let [Output::Answer(Resolution { action: HtlcAction::Resume(answer), .. })] = &outputs[..] else {
         panic!("{outputs:?}")
     };
@@ -235,14 +235,14 @@ fn htlcs_wait_for_who_is_required_and_pass_who_is_not() {
     assert_eq!(rig.pass(LIMIT / 2), []);
     assert_eq!(rig.pass(LIMIT / 2), [Sent::Lnd(2, Resume)], "its time is over");
     assert_eq!(rig.answer(firewall, fail(2)), [], "too late, and no reason to end its stream");
-    // Whoever goes leaves what it had to the next, or takes it with him.
+    // HTLCs wait for a required interceptor that disconnects, and skip an optional one.
     rig.offer(foreign(3));
-    rig.seat.disconnect(rig.now, opener);
+    rig.router.disconnect(rig.now, opener);
     assert_eq!(rig.sent(), []);
     let again = rig.connect(OPENER);
     assert_eq!(rig.sent(), [Sent::Offer(again, 3)]);
     assert_eq!(rig.answer(again, resume(3)), [Sent::Offer(firewall, 3)]);
-    rig.seat.disconnect(rig.now, firewall);
+    rig.router.disconnect(rig.now, firewall);
     assert_eq!(rig.sent(), [Sent::Lnd(3, Resume)]);
 }
 
@@ -251,7 +251,7 @@ fn htlcs_for_the_virtual_node_are_the_replicas_alone() {
     let mut rig = Rig::new();
     let opener = rig.connect(OPENER);
     assert_eq!(rig.offer(ours(1)), [], "also before LND has told what it has");
-    let replica = rig.connect(Role::Replica { claim: 5 });
+    let replica = rig.connect(ClientRole::Replica { claim: 5 });
     assert_eq!(rig.sent(), [Sent::Offer(replica, 1)]);
     let unknown = "forward does not exist: (Chan ID=0:0:7, HTLC ID=1)".to_owned();
     assert_eq!(rig.answer(opener, settle(1)), [Sent::End(opener, unknown)]);
@@ -261,13 +261,13 @@ fn htlcs_for_the_virtual_node_are_the_replicas_alone() {
 #[test]
 fn the_latest_claim_counts_and_who_was_replaced_may_only_settle() {
     let mut rig = Rig::up();
-    let first = rig.connect(Role::Replica { claim: 5 });
+    let first = rig.connect(ClientRole::Replica { claim: 5 });
     for id in 1..=4 {
         rig.offer(ours(id));
     }
-    let standby = rig.connect(Role::Replica { claim: 3 });
+    let standby = rig.connect(ClientRole::Replica { claim: 3 });
     assert_eq!(rig.sent(), [], "an earlier claim");
-    let second = rig.connect(Role::Replica { claim: 9 });
+    let second = rig.connect(ClientRole::Replica { claim: 9 });
     assert_eq!(rig.sent(), [1, 2, 3, 4].map(|id| Sent::Offer(second, id)));
     assert_eq!(rig.answer(first, fail(1)), []);
     assert_eq!(rig.answer(first, resume(1)), []);
@@ -275,25 +275,25 @@ fn the_latest_claim_counts_and_who_was_replaced_may_only_settle() {
     assert_eq!(rig.answer(second, settle(2)), [], "it could not know");
     assert_eq!(rig.answer(second, settle(1)), [Sent::Lnd(1, Settle)]);
     assert_eq!(rig.answer(first, settle(1)), [], "LND has it");
-    rig.seat.disconnect(rig.now, second);
+    rig.router.disconnect(rig.now, second);
     assert_eq!(rig.sent(), [3, 4].map(|id| Sent::Offer(first, id)), "at once");
-    rig.seat.disconnect(rig.now, first);
+    rig.router.disconnect(rig.now, first);
     assert_eq!(rig.sent(), [3, 4].map(|id| Sent::Offer(standby, id)));
 }
 
 #[test]
 fn whoever_has_no_claim_is_served_only_while_nobody_has_one() {
     let mut rig = Rig::up();
-    let standby = Role::Replica { claim: 0 };
+    let standby = ClientRole::Replica { claim: 0 };
     let [first, second, third] = [(); 3].map(|()| rig.connect(standby));
     rig.offer(ours(1));
     assert_eq!(std::mem::take(&mut rig.told), [(first, true)], "who came later takes nothing away");
-    rig.seat.claimed(third, 7);
+    rig.router.claimed(third, 7);
     assert_eq!(rig.sent(), [Sent::Offer(third, 1)]);
     assert_eq!(std::mem::take(&mut rig.told), [(first, false), (third, true)]);
-    rig.seat.claimed(third, 0);
+    rig.router.claimed(third, 0);
     assert_eq!(rig.sent(), [Sent::Offer(first, 1)]);
-    rig.seat.disconnect(rig.now, first);
+    rig.router.disconnect(rig.now, first);
     assert_eq!(rig.sent(), [Sent::Offer(second, 1)]);
     assert_eq!(rig.told, [(third, false), (first, true), (second, true)]);
 }
@@ -302,20 +302,20 @@ fn whoever_has_no_claim_is_served_only_while_nobody_has_one() {
 fn there_is_one_of_each() {
     let mut rig = Rig::up();
     rig.connect(OPENER);
-    let standby = rig.connect(Role::Replica { claim: 0 });
-    let alone = rig.connect(Role::Alone);
+    let standby = rig.connect(ClientRole::Replica { claim: 0 });
+    let alone = rig.connect(ClientRole::Exclusive);
     rig.offer(ours(1));
     assert_eq!(rig.sent(), [], "it was sent already");
     assert_eq!(rig.told, [(standby, true), (standby, false)], "one of an older version holds the link");
     let refused = |rig: &mut Rig, role| {
-        let refusal = rig.seat.connect(rig.now, ClientId(99), role).unwrap_err();
+        let refusal = rig.router.connect(rig.now, ClientId(99), role).unwrap_err();
         assert_eq!(refusal.message(), "interceptor already exists");
     };
     refused(&mut rig, OPENER);
-    refused(&mut rig, Role::Alone);
-    rig.seat.disconnect(rig.now, alone);
-    rig.seat.claimed(standby, 5);
-    refused(&mut rig, Role::Alone);
+    refused(&mut rig, ClientRole::Exclusive);
+    rig.router.disconnect(rig.now, alone);
+    rig.router.claimed(standby, 5);
+    refused(&mut rig, ClientRole::Exclusive);
     rig.connect(FIREWALL);
 }
 
@@ -333,11 +333,11 @@ fn nothing_that_was_let_through_is_failed() {
     );
     assert_eq!(rig.answer(opener, fail(2)), [Sent::Offer(firewall, 2)], "it may have been let through");
     assert_eq!(rig.answer(firewall, fail(2)), [Sent::Guard(2)]);
-    rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2, 3] });
+    rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2, 3] });
     assert_eq!(rig.offer(foreign(3)), [Sent::Offer(opener, 3)], "that one is new");
     assert_eq!(rig.answer(opener, resume(3)), [Sent::Offer(firewall, 3)]);
     assert_eq!(rig.answer(firewall, resume(3)), [Sent::Lnd(3, Resume)]);
-    // Its channel was down and is back.
+    // The channel reconnects, and LND replays the HTLC.
     assert_eq!(rig.offer(foreign(3)), []);
     rig.pass(Duration::from_secs(1));
     assert_eq!(rig.list(&[1, 2, 3], &[3]), [Sent::Guard(3)]);
@@ -351,8 +351,8 @@ fn a_preimage_beats_the_refusal_of_who_was_asked_before_if_an_htlc_comes_again()
     assert_eq!(rig.list(&[1], &[]), [Sent::Offer(first, 1)]);
     assert_eq!(rig.answer(first, fail(1)), [Sent::Offer(second, 1)], "who may have paid for it before");
     assert_eq!(rig.answer(second, settle(1)), [Sent::Lnd(1, Settle)]);
-    // A new one has nobody paid for.
-    rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![2] });
+    // No interceptor can have paid for a new HTLC yet, so the first failure counts.
+    rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![2] });
     assert_eq!(rig.offer(foreign(2)), [Sent::Offer(first, 2)]);
     assert_eq!(rig.answer(first, fail(2)), [Sent::Lnd(2, Fail)]);
 }
@@ -361,31 +361,31 @@ fn a_preimage_beats_the_refusal_of_who_was_asked_before_if_an_htlc_comes_again()
 fn what_has_ended_is_neither_let_go_nor_failed() {
     let mut rig = Rig::new();
     let opener = rig.connect(OPENER);
-    // LND offers three again. One has ended, and one is already forwarded.
+    // LND replays three HTLCs. One is resolved, and one is already forwarded.
     for id in 1..=3 {
         rig.offer(foreign(id));
     }
     assert_eq!(rig.list(&[2, 3], &[3]), [Sent::Offer(opener, 2), Sent::Guard(3)]);
-    assert_eq!(rig.pass(DOUBTED_MAX * 3), []);
-    assert_eq!(rig.seat.htlcs.keys().copied().collect::<Vec<_>>(), [key(2)]);
-    // Another HTLC of that number is none of those.
+    assert_eq!(rig.pass(UNVERIFIED_TIMEOUT * 3), []);
+    assert_eq!(rig.router.htlcs.keys().copied().collect::<Vec<_>>(), [key(2)]);
+    // An HTLC with a listed index but a different payment hash is not pending.
     let mut other = foreign(2);
     other.payment_hash = Sha256::digest([9]).to_vec().into();
     rig.offer(other);
     rig.pass(Duration::from_secs(1));
     assert_eq!(rig.list(&[2], &[]), []);
-    assert!(rig.seat.htlcs.is_empty());
+    assert!(rig.router.htlcs.is_empty());
 }
 
 #[test]
 fn htlcs_for_others_go_on_when_lnd_does_not_say_what_it_has() {
     let mut rig = Rig::new();
     let opener = rig.connect(OPENER);
-    assert!(rig.seat.asks_for_list(rig.now));
+    assert!(rig.router.asks_for_list(rig.now));
     rig.offer(foreign(1));
-    assert_eq!(rig.pass(DOUBTED_MAX - Duration::from_secs(1)), []);
+    assert_eq!(rig.pass(UNVERIFIED_TIMEOUT - Duration::from_secs(1)), []);
     assert_eq!(rig.pass(Duration::from_secs(1)), [Sent::Offer(opener, 1)]);
-    assert!(!rig.seat.asks_for_list(rig.now), "it is asked already");
+    assert!(!rig.router.asks_for_list(rig.now), "it is asked already");
     assert_eq!(rig.answer(opener, resume(1)), [Sent::Guard(1)]);
 }
 
@@ -395,9 +395,9 @@ fn what_may_have_been_let_through_goes_on_before_lnd_fails_it() {
     rig.offer(foreign(1));
     rig.offer(foreign(2));
     assert_eq!(rig.list(&[1, 2], &[2]), [Sent::Guard(2)], "the opener is required, and away");
-    rig.seat.block(EXPIRY - 22);
+    rig.router.block(EXPIRY - 22);
     assert_eq!(rig.sent(), []);
-    rig.seat.block(EXPIRY - 21);
+    rig.router.block(EXPIRY - 21);
     assert_eq!(rig.sent(), [Sent::Guard(1)]);
 }
 
@@ -405,13 +405,13 @@ fn what_may_have_been_let_through_goes_on_before_lnd_fails_it() {
 fn a_refusal_that_ended_lnds_stream_twice_is_not_sent_again() {
     let mut rig = Rig::new();
     for expected in [vec![Sent::Lnd(1, Fail)], vec![Sent::Lnd(1, Fail)], vec![]] {
-        let replica = rig.connect(Role::Replica { claim: 1 });
+        let replica = rig.connect(ClientRole::Replica { claim: 1 });
         rig.offer(ours(1));
         assert_eq!(rig.answer(replica, fail(1)), expected);
-        rig.seat.stream_ended(rig.now, &Status::unknown("unable to find channel"));
+        rig.router.stream_ended(rig.now, &Status::unknown("unable to find channel"));
         rig.sent();
     }
-    let replica = rig.connect(Role::Replica { claim: 1 });
+    let replica = rig.connect(ClientRole::Replica { claim: 1 });
     rig.offer(ours(1));
     let message = Resolution::new(key(1), HtlcAction::Fail(Some(Failure::Message(Box::new([0; 292])))));
     assert_eq!(rig.answer(replica, message), [Sent::Lnd(1, Fail)], "LND needs no update for that");
@@ -420,7 +420,7 @@ fn a_refusal_that_ended_lnds_stream_twice_is_not_sent_again() {
 #[test]
 fn without_a_cluster_virtual_scids_are_anybodys() {
     let mut rig = Rig::up();
-    rig.seat.has_cluster = false;
+    rig.router.has_cluster = false;
     let opener = rig.connect(OPENER);
     assert_eq!(rig.offer(ours(1)), [Sent::Offer(opener, 1)]);
 }
@@ -428,45 +428,45 @@ fn without_a_cluster_virtual_scids_are_anybodys() {
 #[test]
 fn a_new_stream_of_lnd_begins_anew_for_all() {
     let mut rig = Rig::up();
-    let (opener, replica) = (rig.connect(OPENER), rig.connect(Role::Replica { claim: 1 }));
+    let (opener, replica) = (rig.connect(OPENER), rig.connect(ClientRole::Replica { claim: 1 }));
     rig.offer(foreign(1));
     rig.offer(ours(2));
     rig.answer(opener, resume(1));
-    rig.seat.stream_ended(rig.now, &Status::unavailable("LND is gone"));
+    rig.router.stream_ended(rig.now, &Status::unavailable("LND is gone"));
     let gone = |client| Sent::End(client, "LND is gone".into());
     assert_eq!(rig.sent(), [gone(opener), gone(replica)]);
     assert_eq!(rig.answer(replica, settle(2)), [], "it was meant for the stream that has ended");
     rig.connect(OPENER);
     assert_eq!(rig.offer(foreign(1)), []);
     assert_eq!(rig.list(&[1], &[1]), [Sent::Guard(1)]);
-    assert_eq!(rig.seat.clients_as(OPENER), 1);
+    assert_eq!(rig.router.clients_as(OPENER), 1);
 }
 
 #[test]
 fn near_the_end_only_a_preimage_is_passed_on() {
     let mut rig = Rig::up();
-    let (opener, replica) = (rig.connect(OPENER), rig.connect(Role::Replica { claim: 1 }));
+    let (opener, replica) = (rig.connect(OPENER), rig.connect(ClientRole::Replica { claim: 1 }));
     for id in [1, 2] {
         rig.offer(foreign(id));
     }
     for id in [11, 12] {
         rig.offer(ours(id));
     }
-    rig.seat.block(EXPIRY - 21);
+    rig.router.block(EXPIRY - 21);
     assert_eq!(rig.answer(opener, fail(1)), []);
     assert_eq!(rig.answer(opener, resume(2)), []);
     assert_eq!(rig.answer(replica, fail(11)), []);
     assert_eq!(rig.answer(replica, settle(11)), [Sent::Lnd(11, Settle)]);
-    rig.seat.block(EXPIRY - 19);
+    rig.router.block(EXPIRY - 19);
     assert_eq!(rig.answer(replica, fail(12)), [], "LND has failed it, and nobody's stream ends for that");
-    assert!(rig.seat.htlcs.is_empty());
+    assert!(rig.router.htlcs.is_empty());
 }
 
 #[test]
 fn on_chain_everybody_may_settle_and_nobody_can_do_anything_else() {
     let mut rig = Rig::up();
     let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
-    let replica = rig.connect(Role::Replica { claim: 1 });
+    let replica = rig.connect(ClientRole::Replica { claim: 1 });
     rig.offer(foreign(1));
     assert_eq!(rig.offer(on_chain(foreign(1))), [Sent::Offer(opener, 1), Sent::Offer(firewall, 1)]);
     assert_eq!(rig.answer(opener, resume(1)), [], "it was on its way");
@@ -475,7 +475,7 @@ fn on_chain_everybody_may_settle_and_nobody_can_do_anything_else() {
     assert_eq!(rig.answer(firewall, settle(1)), [Sent::Lnd(1, Settle)]);
     rig.offer(ours(2));
     assert_eq!(rig.offer(on_chain(ours(2))), [Sent::Offer(firewall, 2), Sent::Offer(replica, 2)]);
-    rig.seat.block(EXPIRY - 1);
+    rig.router.block(EXPIRY - 1);
     assert_eq!(rig.answer(replica, fail(2)), [], "it was on its way");
     assert_eq!(rig.answer(replica, settle(2)), [Sent::Lnd(2, Settle)]);
 }
@@ -485,17 +485,17 @@ fn what_no_replica_has_seen_is_given_back_after_two_minutes() {
     let mut rig = Rig::new();
     rig.offer(ours(1));
     rig.list(&[1], &[]);
-    rig.seat.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2] });
-    let replica = rig.connect(Role::Replica { claim: 1 });
+    rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2] });
+    let replica = rig.connect(ClientRole::Replica { claim: 1 });
     rig.offer(ours(2));
-    rig.seat.disconnect(rig.now, replica);
+    rig.router.disconnect(rig.now, replica);
     rig.offer(ours(3));
     rig.offer(ours(4));
     rig.offer(ours(1));
     rig.sent();
-    assert_eq!(rig.pass(GIVEN_BACK_AFTER - Duration::from_secs(1)), []);
+    assert_eq!(rig.pass(FAIL_BACK_AFTER - Duration::from_secs(1)), []);
     assert_eq!(rig.pass(Duration::from_secs(1)), [Sent::Lnd(3, Fail), Sent::Lnd(4, Fail)]);
-    assert_eq!(rig.pass(GIVEN_BACK_AFTER * 100), [], "a replica may have settled the others");
+    assert_eq!(rig.pass(FAIL_BACK_AFTER * 100), [], "a replica may have settled the others");
 }
 
 #[test]
@@ -504,7 +504,7 @@ fn a_wrong_answer_ends_its_own_stream_in_lnds_words() {
         let mut rig = Rig::up();
         let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
         rig.offer(foreign(1));
-        rig.seat.answered(rig.now, opener, answer);
+        rig.router.answered(rig.now, opener, answer);
         let sent = rig.sent();
         let [Sent::End(client, why)] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!(*client, opener);

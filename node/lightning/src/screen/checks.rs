@@ -6,60 +6,60 @@ use mux_raft::machine::command::HtlcOffer;
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::types::{BlockHeight, Msat};
 
-/// What an HTLC is.
+/// The result of the stateless validation of an HTLC.
 #[derive(Debug)]
 pub enum Screened {
-    /// Not over a scid of ours: RESUME.
+    /// The HTLC does not use one of the cluster's virtual scids, so it must be resumed.
     Foreign,
-    /// Certainly not acceptable: FAIL, if the log does not know it.
+    /// The HTLC is invalid. It must be failed back unless it is already in the Raft log.
     Reject {
-        /// How.
+        /// The failure to send.
         failure: Failure,
-        /// For operators and metrics.
+        /// The cause, for log output and metrics.
         cause: RejectCause,
     },
-    /// Offered from the chain, and foreign or not acceptable: no answer at all. LND ends the stream for
-    /// FAIL and RESUME of these.
+    /// The HTLC is on chain, and is either invalid or not for the virtual node. It must get no response, because FAIL
+    /// or RESUME would end LND's stream.
     Silent,
-    /// Genuine: for the log to decide. It may be on chain ([`HtlcOffer::on_chain`]).
+    /// The HTLC is valid, and the state machine decides it. It may be on chain ([`HtlcOffer::on_chain`]).
     Offer(Box<HtlcOffer>),
 }
 
-/// What was wrong. Payers do not hear it.
+/// Why an HTLC was rejected. The cause is for operators and is not sent to the payer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RejectCause {
-    /// Not an onion's length.
+    /// The onion has the wrong length.
     OnionLength,
-    /// Not an onion's version.
+    /// The onion has an unknown version.
     OnionVersion,
-    /// No valid key in the onion.
+    /// The onion's ephemeral key is invalid.
     OnionKey,
-    /// The onion is not genuine.
+    /// The onion's HMAC is wrong.
     OnionHmac,
-    /// We are asked to forward.
+    /// The onion asks the virtual node to forward the HTLC.
     NotFinal,
-    /// The payload cannot be understood.
+    /// The onion's payload is invalid.
     Payload,
     /// The onion asks for more than the outgoing amount.
     OnionAmount,
     /// The onion asks for a later expiry than the outgoing one.
     OnionExpiry,
-    /// The HTLC carries less than outgoing amount and fee, or is a no-op HTLC.
+    /// The incoming amount is less than the outgoing amount plus the fee, or the HTLC is a no-op HTLC.
     IncomingAmount,
-    /// The HTLC ends before outgoing expiry and delta.
+    /// The incoming expiry is less than the outgoing expiry plus the CLTV delta.
     IncomingExpiry,
-    /// Nothing is paid, or nothing in total.
+    /// The outgoing amount or the payment's total amount is zero.
     ZeroAmount,
-    /// Keysend or AMP.
+    /// The payment uses keysend or AMP.
     Spontaneous,
-    /// No payment secret.
+    /// The payload has no payment secret.
     NoPaymentData,
-    /// Unknown hash or wrong secret: a probe, as a rule.
+    /// The payment hash is unknown or the payment secret is wrong. This is usually a probe.
     SecretNotGenuine,
 }
 
 impl RejectCause {
-    /// For metric labels.
+    /// Returns the cause as a metric label value.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
@@ -81,17 +81,19 @@ impl RejectCause {
     }
 }
 
-/// Why not, and how to say it.
-enum Objection {
+/// A failed check, and the failure that the payer gets for it.
+enum Rejection {
     Onion(PeelError),
-    Says(RejectCause, FailureMessage),
-    /// `incorrect_or_unknown_payment_details`.
-    Details(RejectCause),
+    Message(RejectCause, FailureMessage),
+    /// Reported as `incorrect_or_unknown_payment_details`.
+    IncorrectDetails(RejectCause),
 }
 
-/// Judges an HTLC that the log does not know. `policy_of` gives the front node's policy, present or
-/// former, of a virtual scid. `height` is the chain's height as known for the front node. Without one no failure can name it:
-/// the HTLC should wait; `mpp_timeout` takes its place.
+/// Validates an HTLC that is not in the Raft log.
+///
+/// `policy_of` returns the front node's current or former policy for a virtual scid. `height` is the front node's block
+/// height. Callers should wait until it is known: `incorrect_or_unknown_payment_details` contains the height, and is
+/// replaced by `mpp_timeout` without one.
 #[must_use]
 pub fn screen(
     keys: &ClusterKeys,
@@ -103,64 +105,64 @@ pub fn screen(
     let Some(policy) = policy_of(htlc.scid) else {
         return if on_chain { Screened::Silent } else { Screened::Foreign };
     };
-    let (objection, failure_key) = match peel(keys.node_secret(), &htlc.hash, htlc.onion) {
-        Err(error) => (Objection::Onion(error), None),
+    let (rejection, failure_key) = match peel(keys.node_secret(), &htlc.hash, htlc.onion) {
+        Err(error) => (Rejection::Onion(error), None),
         Ok(peeled) => {
-            let judged = match &peeled.payload {
+            let checked = match &peeled.payload {
                 _ if !peeled.is_final => {
-                    Err(Objection::Says(RejectCause::NotFinal, FailureMessage::UnknownNextPeer))
+                    Err(Rejection::Message(RejectCause::NotFinal, FailureMessage::UnknownNextPeer))
                 }
-                Err(error) => Err(Objection::Says(
+                Err(error) => Err(Rejection::Message(
                     RejectCause::Payload,
                     FailureMessage::InvalidOnionPayload { tlv_type: error.tlv_type, offset: error.offset },
                 )),
-                Ok(payload) => judge(keys, htlc, &policy, payload),
+                Ok(payload) => check_payload(keys, htlc, &policy, payload),
             };
-            match judged {
+            match checked {
                 Ok(offer) => return Screened::Offer(Box::new(offer)),
-                Err(objection) => (objection, Some(peeled.failure_key)),
+                Err(rejection) => (rejection, Some(peeled.failure_key)),
             }
         }
     };
     if on_chain {
         return Screened::Silent;
     }
-    let (failure, cause) = voice(objection, failure_key.as_ref(), htlc, height);
+    let (failure, cause) = build_failure(rejection, failure_key.as_ref(), htlc, height);
     Screened::Reject { failure, cause }
 }
 
-/// In the order in which a node that receives for itself checks: onion against HTLC, then the invoice.
-fn judge(
+/// Validates the payload in the same order as an ordinary final node: first against the HTLC, then against the invoice.
+fn check_payload(
     keys: &ClusterKeys,
     htlc: &InterceptedHtlc<'_>,
     policy: &FrontNodePolicy,
     payload: &FinalPayload,
-) -> Result<HtlcOffer, Objection> {
+) -> Result<HtlcOffer, Rejection> {
     if payload.amt_to_forward > htlc.outgoing_amount_msat {
         let htlc_msat = htlc.outgoing_amount_msat;
         let message = FailureMessage::FinalIncorrectHtlcAmount { htlc_msat };
-        return Err(Objection::Says(RejectCause::OnionAmount, message));
+        return Err(Rejection::Message(RejectCause::OnionAmount, message));
     }
     if payload.outgoing_cltv > htlc.outgoing_expiry {
         let cltv_expiry = htlc.outgoing_expiry;
         let message = FailureMessage::FinalIncorrectCltvExpiry { cltv_expiry };
-        return Err(Objection::Says(RejectCause::OnionExpiry, message));
+        return Err(Rejection::Message(RejectCause::OnionExpiry, message));
     }
-    check_hop(htlc, policy).map_err(Objection::Details)?;
+    check_hop(htlc, policy).map_err(Rejection::IncorrectDetails)?;
     if htlc.outgoing_amount_msat == Msat::ZERO {
-        return Err(Objection::Details(RejectCause::ZeroAmount));
+        return Err(Rejection::IncorrectDetails(RejectCause::ZeroAmount));
     }
     if payload.has_keysend_preimage || payload.has_amp {
-        return Err(Objection::Details(RejectCause::Spontaneous));
+        return Err(Rejection::IncorrectDetails(RejectCause::Spontaneous));
     }
     let Some(data) = &payload.payment_data else {
-        return Err(Objection::Details(RejectCause::NoPaymentData));
+        return Err(Rejection::IncorrectDetails(RejectCause::NoPaymentData));
     };
     if data.total_msat == Msat::ZERO {
-        return Err(Objection::Details(RejectCause::ZeroAmount));
+        return Err(Rejection::IncorrectDetails(RejectCause::ZeroAmount));
     }
     let terms = keys.secrets().open(&htlc.hash, &data.secret);
-    let terms = terms.ok_or(Objection::Details(RejectCause::SecretNotGenuine))?;
+    let terms = terms.ok_or(Rejection::IncorrectDetails(RejectCause::SecretNotGenuine))?;
     Ok(HtlcOffer {
         chan_id: htlc.chan_id,
         htlc_id: htlc.htlc_id,
@@ -177,7 +179,7 @@ fn judge(
     })
 }
 
-/// What the front node would check if it really forwarded.
+/// Checks the fee and CLTV delta, as the front node would for a real forward.
 fn check_hop(htlc: &InterceptedHtlc<'_>, policy: &FrontNodePolicy) -> Result<(), RejectCause> {
     let outgoing = htlc.outgoing_amount_msat;
     let base = Msat(u64::from(policy.fee_base_msat));
@@ -192,14 +194,14 @@ fn check_hop(htlc: &InterceptedHtlc<'_>, policy: &FrontNodePolicy) -> Result<(),
     Ok(())
 }
 
-fn voice(
-    objection: Objection,
+fn build_failure(
+    rejection: Rejection,
     key: Option<&FailureKey>,
     htlc: &InterceptedHtlc<'_>,
     height: Option<BlockHeight>,
 ) -> (Failure, RejectCause) {
-    let (cause, message) = match objection {
-        Objection::Onion(error) => {
+    let (cause, message) = match rejection {
+        Rejection::Onion(error) => {
             let cause = match error {
                 PeelError::Length(_) => RejectCause::OnionLength,
                 PeelError::Version(_) => RejectCause::OnionVersion,
@@ -208,8 +210,8 @@ fn voice(
             };
             return (Failure::Code(error.into()), cause);
         }
-        Objection::Says(cause, message) => (cause, message),
-        Objection::Details(cause) => (
+        Rejection::Message(cause, message) => (cause, message),
+        Rejection::IncorrectDetails(cause) => (
             cause,
             height.map_or(FailureMessage::MppTimeout, |height| {
                 FailureMessage::IncorrectOrUnknownPaymentDetails {
@@ -219,7 +221,7 @@ fn voice(
             }),
         ),
     };
-    // What is objected to was read from an opened onion, which has a key for the answer.
+    // These rejections come from a decrypted onion, so the failure key is always present.
     let failure =
         key.map_or(Failure::Code(FrontNodeCode::InvalidOnionKey), |key| Failure::message(key, &message));
     (failure, cause)

@@ -2,26 +2,27 @@ use super::HtlcId;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// LND ends its stream within this time for an answer that it cannot carry out.
+/// The time within which LND ends its stream after a response that it cannot carry out.
 const BLAMED_FOR: Duration = Duration::from_secs(1);
 
-/// So many are remembered.
+/// The maximum number of HTLCs in each collection.
 const KEPT_MAX: usize = 10_000;
 
-/// Refusals that LND must not get.
+/// Detects FAIL responses that end LND's stream, so that they are not sent again.
 ///
-/// To fail an HTLC by a code LND needs the last update of its channel. It has none of a channel that is closing, and ends its stream for
-/// that answer, and for the same answer on the next stream, up to an hour long (`htlcswitch/interceptable_switch.go`). When it dies its
-/// stream ends, too: so an answer must have been there twice.
+/// To fail an HTLC with a failure code, LND needs the channel's last update. It has none for a closing channel, so it
+/// ends the stream, and does so again for the same response on later streams for up to an hour
+/// (`htlcswitch/interceptable_switch.go`). The stream also ends when LND dies, so a response counts as harmful only
+/// after it has preceded the end of a stream twice.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
+pub(super) struct FailureGuard {
     sent: VecDeque<(Duration, HtlcId)>,
     suspected: BTreeSet<HtlcId>,
     harmful: BTreeSet<HtlcId>,
 }
 
-impl Refusals {
-    /// LND gets one by a code.
+impl FailureGuard {
+    /// Records a FAIL response that has no encrypted failure message.
     pub(super) fn sent(&mut self, now: Duration, key: HtlcId) {
         if self.sent.len() >= KEPT_MAX {
             self.sent.pop_front();
@@ -29,7 +30,7 @@ impl Refusals {
         self.sent.push_back((now, key));
     }
 
-    /// LND's stream has ended. One of the last may have been the reason.
+    /// Marks the most recent failures as suspects after LND's stream has ended.
     pub(super) fn blame(&mut self, now: Duration) {
         for (_, key) in self.sent.drain(..).filter(|(at, _)| now.saturating_sub(*at) <= BLAMED_FOR) {
             if !self.suspected.insert(key) {

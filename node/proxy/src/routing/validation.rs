@@ -3,10 +3,10 @@
 use muxd_lightning::htlc::{HtlcAction, HtlcId, HtlcRequest};
 use tonic::Status;
 
-/// Whether LND can do that with this HTLC.
+/// Checks that LND can apply this action to the HTLC.
 ///
 /// # Errors
-/// LND's.
+/// The error that LND would return.
 pub(super) fn check(action: &HtlcAction, offer: &HtlcRequest, is_on_chain: bool) -> Result<(), Status> {
     match action {
         HtlcAction::Settle(preimage) if preimage.payment_hash().0[..] != offer.payment_hash[..] => {
@@ -22,7 +22,7 @@ pub(super) fn check(action: &HtlcAction, offer: &HtlcRequest, is_on_chain: bool)
     }
 }
 
-/// LND's word on an HTLC that it does not have.
+/// Returns LND's error for a response to an HTLC that it does not hold.
 pub(super) fn unknown(key: HtlcId) -> Status {
     let (block, tx, output) = (key.chan_id >> 40, key.chan_id >> 16 & 0xff_ffff, key.chan_id & 0xffff);
     let id = key.htlc_id;

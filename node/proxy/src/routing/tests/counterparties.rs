@@ -2,7 +2,7 @@
 
 use super::*;
 
-const OWNER: Role = Role::Replica { claim: 1 };
+const OWNER: ClientRole = ClientRole::Replica { claim: 1 };
 
 #[test]
 fn a_replay_is_guarded_whatever_the_interceptors_do() {
@@ -17,7 +17,7 @@ fn a_replay_is_guarded_whatever_the_interceptors_do() {
             rig.offer(foreign(1));
             rig.pass(LIMIT);
             assert_eq!(rig.list(&[1], &[]), [Sent::Offer(opener, 1)]);
-            assert_eq!(rig.pass(DOUBTED_MAX * 10), []);
+            assert_eq!(rig.pass(UNVERIFIED_TIMEOUT * 10), []);
             assert_eq!(rig.answer(opener, second), [Sent::Offer(firewall, 1)]);
             assert_eq!(rig.pass(LIMIT), [Sent::Guard(1)], "the optional interceptor timed out");
         }
@@ -73,10 +73,10 @@ fn after_a_restart_the_clusters_htlcs_wait_for_a_replica_indefinitely() {
     // The peer reconnects after the first list, and adds a new HTLC.
     rig.offer(ours(2));
     rig.offer(ours(3));
-    rig.pass(GIVEN_BACK_AFTER / 2);
+    rig.pass(FAIL_BACK_AFTER / 2);
     rig.list(&[2, 3], &[]);
-    assert_eq!(rig.pass(GIVEN_BACK_AFTER * 100), [Sent::Lnd(3, Fail)], "only the new one");
-    rig.seat.block(EXPIRY - 20);
+    assert_eq!(rig.pass(FAIL_BACK_AFTER * 100), [Sent::Lnd(3, Fail)], "only the new one");
+    rig.router.block(EXPIRY - 20);
     let replica = rig.connect(OWNER);
     assert_eq!(rig.sent(), [1, 2].map(|id| Sent::Offer(replica, id)), "listed or not");
 }
@@ -90,11 +90,11 @@ fn an_on_chain_settle_reaches_lnd_after_an_off_chain_settle_and_a_link_move() {
         if is_settled_off_chain {
             assert_eq!(rig.answer(first, settle(1)), [Sent::Lnd(1, Settle)]);
         }
-        rig.seat.block(EXPIRY - 10);
+        rig.router.block(EXPIRY - 10);
         assert_eq!(rig.offer(on_chain(ours(1))), [Sent::Offer(first, 1)]);
-        rig.seat.disconnect(rig.now, first);
-        rig.seat.block(EXPIRY - 1);
-        assert_eq!(rig.pass(GIVEN_BACK_AFTER * 100), []);
+        rig.router.disconnect(rig.now, first);
+        rig.router.block(EXPIRY - 1);
+        assert_eq!(rig.pass(FAIL_BACK_AFTER * 100), []);
         let second = rig.connect(OWNER);
         assert_eq!(rig.sent(), [Sent::Offer(second, 1)]);
         assert_eq!(rig.answer(second, settle(1)), [Sent::Lnd(1, Settle)]);

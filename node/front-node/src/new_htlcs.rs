@@ -1,66 +1,68 @@
-//! Which HTLCs can only be new.
+//! Identifies intercepted HTLCs that cannot be replays.
 //!
-//! LND (0.20.0 to 0.21.2) offers HTLCs again that ended long ago: after its restart, and whenever the peer of their channel
-//! connects again, it counts what is left of a package of HTLCs from 0 and so takes one for another (`processRemoteAdds` in
-//! htlcswitch/link.go). Nothing in the offer shows it. But the indexes of a channel only grow: whatever has a greater one than
-//! an HTLC that came into being while this stream was open is younger than the stream, and was offered on it when it was new.
+//! LND 0.20.0 to 0.21.2 can replay HTLCs that were resolved long ago. After a restart, and whenever a channel's peer
+//! reconnects, it renumbers the remaining HTLCs of a forwarding package from 0 and so confuses them
+//! (`processRemoteAdds` in htlcswitch/link.go). The request does not show this. But HTLC indexes only increase within a
+//! channel. If an HTLC was added while the current stream was open, then so was every HTLC with a higher index, and its
+//! first delivery was on this stream.
 //!
-//! An HTLC came into being meanwhile if it is pending now and was not when LND was first asked on this stream. LND 0.21 tells
-//! that by itself: each commitment that the peer signs is a channel event with the HTLCs in it, before they are offered. Older
-//! ones are asked for their list, which costs them much with thousands of channels, once a channel.
+//! An HTLC was added during the stream if it is pending now but was missing from the first channel list on this stream.
+//! LND 0.21 reports this without a query: each commitment that the peer signs causes a channel event that lists the
+//! HTLCs before they are delivered. Older versions need one `ListChannels` call for each channel, which is expensive
+//! with thousands of channels.
 
 use mux_raft::types::PaymentHash;
 use muxd_lightning::htlc::HtlcId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What LND lists of its channels.
+/// The parts of a `ListChannels` response that links and the proxy use.
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
-    /// Incoming HTLCs that are locked in: by channel, by index.
+    /// The payment hashes of the locked-in incoming HTLCs, by channel id and HTLC index.
     pub pending: BTreeMap<u64, BTreeMap<u64, PaymentHash>>,
-    /// By channel.
+    /// The current commitments, by channel id.
     pub commitments: BTreeMap<u64, Commitment>,
-    /// The channels that are active, under all their ids.
+    /// All ids of the active channels, including aliases.
     pub active: BTreeSet<u64>,
 }
 
-/// LND's commitment of a channel.
+/// A summary of one of LND's commitment transactions for a channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Commitment {
-    /// Its number, which grows by one with each.
+    /// The commitment number, which increases by one with each commitment.
     pub height: u64,
-    /// Indexes of the incoming HTLCs in it, locked in or not.
+    /// The indexes of the commitment's incoming HTLCs, whether locked in or not.
     pub incoming: Vec<u64>,
 }
 
 impl Listing {
-    /// Whether it is pending.
+    /// Returns whether the HTLC is pending.
     pub fn contains(&self, htlc: &HtlcId) -> bool {
         self.pending.get(&htlc.chan_id).is_some_and(|there| there.contains_key(&htlc.htlc_id))
     }
 }
 
-/// See the module. Begins anew with each stream.
+/// Tracks which HTLCs were added while the current interceptor stream was open. Each stream needs a new tracker.
 #[derive(Debug, Default)]
 pub struct Numbers {
-    /// LND's last list.
+    /// The latest channel list.
     listed: Option<Arc<Listing>>,
     /// The first list received on this stream.
     baseline: Option<Arc<Listing>>,
     /// The baseline, if it had arrived when the current query started. Concurrent queries can be answered in any order.
     before: Option<Arc<Listing>>,
-    /// By channel, the highest index that was offered.
+    /// The highest HTLC index that LND has delivered, by channel id.
     offered: BTreeMap<u64, u64>,
-    /// By channel, the lowest index that is known to be younger than the stream.
-    young: BTreeMap<u64, u64>,
-    /// By channel, as LND listed it first on this stream.
+    /// The lowest HTLC index that is known to have been added during this stream, by channel id.
+    lowest_new: BTreeMap<u64, u64>,
+    /// The first commitment that LND listed on this stream, by channel id.
     first: BTreeMap<u64, Commitment>,
 }
 
 impl Numbers {
-    /// An offer. Whether none with this index or a greater one came before it on the stream: if the HTLC came into being meanwhile,
-    /// it is new.
+    /// Records a delivery, and returns whether its index is higher than all earlier ones of its channel on this stream.
+    /// Such a delivery is not a replay if [`Self::came_meanwhile`] is also true.
     pub fn is_first(&mut self, htlc: HtlcId) -> bool {
         let before = self.offered.get(&htlc.chan_id).copied();
         if before.is_some_and(|before| before >= htlc.htlc_id) {
@@ -70,33 +72,35 @@ impl Numbers {
         true
     }
 
-    /// Whether it is known to have come into being while the stream was open, offered before or not.
+    /// Returns whether the HTLC is known to have been added while this stream was open. It may have been delivered
+    /// before.
     pub fn came_meanwhile(&self, htlc: HtlcId) -> bool {
-        self.young.get(&htlc.chan_id).is_some_and(|young| htlc.htlc_id >= *young)
+        self.lowest_new.get(&htlc.chan_id).is_some_and(|lowest_new| htlc.htlc_id >= *lowest_new)
     }
 
-    fn is_young(&mut self, htlc: HtlcId) {
-        let young = self.young.entry(htlc.chan_id).or_insert(htlc.htlc_id);
-        *young = htlc.htlc_id.min(*young);
+    fn mark_new(&mut self, htlc: HtlcId) {
+        let lowest_new = self.lowest_new.entry(htlc.chan_id).or_insert(htlc.htlc_id);
+        *lowest_new = htlc.htlc_id.min(*lowest_new);
     }
 
-    /// The peer signed another commitment. It can have been told late: only its height says whether it came after the list.
+    /// Records a commitment that the peer has signed. Events can arrive late, so only the commitment number shows
+    /// whether it is newer than the first list.
     pub fn committed(&mut self, chan_id: u64, commitment: &Commitment) {
         let Some(first) = self.first.get(&chan_id).filter(|first| first.height < commitment.height) else {
             return;
         };
         let oldest = commitment.incoming.iter().filter(|index| !first.incoming.contains(index)).min();
         if let Some(htlc_id) = oldest.copied() {
-            self.is_young(HtlcId { chan_id, htlc_id });
+            self.mark_new(HtlcId { chan_id, htlc_id });
         }
     }
 
-    /// LND is asked what is pending, and about offers.
+    /// Records that a query for pending HTLCs has started.
     pub fn asked(&mut self) {
         self.before.clone_from(&self.baseline);
     }
 
-    /// LND's list, asked for on this stream.
+    /// Records a channel list that was requested on this stream.
     pub fn list(&mut self, listing: Listing) {
         for (chan_id, commitment) in &listing.commitments {
             self.first.entry(*chan_id).or_insert_with(|| commitment.clone());
@@ -106,20 +110,22 @@ impl Numbers {
         self.listed = Some(listing);
     }
 
-    /// The list that it was asked for last; `alive`: those of it that were offered before that.
+    /// Records the response to the query that [`Self::asked`] announced. `alive` are HTLCs that this list shows as
+    /// pending; those that are missing from the baseline were added during the stream.
     pub fn answered(&mut self, listing: Listing, alive: impl IntoIterator<Item = HtlcId>) {
         if let Some(before) = self.before.take() {
-            alive.into_iter().filter(|htlc| !before.contains(htlc)).for_each(|htlc| self.is_young(htlc));
+            alive.into_iter().filter(|htlc| !before.contains(htlc)).for_each(|htlc| self.mark_new(htlc));
         }
         self.list(listing);
     }
 
-    /// LND was asked what is pending, and did not say: what it said before is old.
+    /// Records that a query for pending HTLCs failed, which makes the previous list stale.
     pub fn unanswered(&mut self) {
         self.listed = None;
     }
 
-    /// Whether HTLCs wait in this channel, by the last list. `None`: there was none.
+    /// Returns whether the channel has pending incoming HTLCs in the latest list, or `None` if there is no current
+    /// list.
     pub fn is_busy(&self, chan_id: u64) -> Option<bool> {
         let listed = self.listed.as_ref()?;
         Some(listed.pending.get(&chan_id).is_some_and(|there| !there.is_empty()))
@@ -165,7 +171,7 @@ mod tests {
         let mut numbers = Numbers::default();
         assert!(!numbers.is_new(htlc(6)) && !numbers.is_new(htlc(5)));
         numbers.asked();
-        // 5 ended in between.
+        // HTLC 5 was resolved between the two lists.
         numbers.list(pending(&[]));
         numbers.answered(pending(&[5]), [htlc(5)]);
         assert!(!numbers.is_new(htlc(6)), "offered again, and gone");

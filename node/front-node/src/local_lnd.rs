@@ -5,35 +5,37 @@ use super::net::{LndListener, LndNet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// An LND node for what stands beside it and serves nobody else: whichever node is there is the right one.
+/// The proxy's dialer for the LND that it runs next to. It accepts any node identity.
 #[derive(Clone)]
-pub struct Neighbour {
+pub struct LocalLnd {
     net: Arc<dyn LndNet>,
     listener: Arc<dyn LndListener>,
     address: String,
     macaroon: PathBuf,
 }
 
-impl Neighbour {
+impl LocalLnd {
+    /// Creates a dialer for this endpoint and macaroon file.
     pub fn new(net: Arc<dyn LndNet>, endpoint: &EndpointConfig, macaroon: PathBuf) -> Self {
         Self { listener: net.listener(endpoint), net, address: endpoint.address.clone(), macaroon }
     }
 
-    /// How it is reached.
+    /// Returns the connector for LND's endpoint.
     pub fn listener(&self) -> Arc<dyn LndListener> {
         Arc::clone(&self.listener)
     }
 
-    /// Connects, once LND serves calls. The client does not reconnect: a restarted LND may have other flags.
+    /// Connects and checks that LND serves RPCs. The client does not reconnect, because a restarted LND may have
+    /// different flags.
     ///
     /// # Errors
-    /// It does not yet, or is not reached.
+    /// LND is unreachable or not active yet, or the address belongs to a proxy.
     pub async fn connect(&self) -> Result<LndClient, LndError> {
         let (channel, _) = self.listener.connect_once().await?;
         let client = LndClient::new(channel, &self.address, self.read_macaroon().await?);
         client.require_active().await?;
         if client.is_shared() {
-            let reason = "a proxy answers there, and not LND: correct lnd.address".to_owned();
+            let reason = "this address belongs to a proxy, not to LND: correct lnd.address".to_owned();
             return Err(LndError::Unreachable { endpoint: self.address.clone(), reason });
         }
         Ok(client)

@@ -1,21 +1,23 @@
 use std::collections::BTreeSet;
 
-/// More different reasons than a node that is gone has; past them they are told anew.
+/// The maximum number of remembered errors, which is more than one outage produces. At this limit the set is cleared,
+/// so errors are logged again.
 const REASONS_MAX: usize = 16;
 
-/// Why a node was lost, as the log was told since it was last well: reasons that take turns are told once each.
+/// The errors that have been logged since the last recovery. It lets a retry loop log each error once, even if several
+/// alternate.
 #[derive(Debug, Default)]
 pub struct Told {
     reasons: BTreeSet<String>,
 }
 
 impl Told {
-    /// All is well: what goes wrong next is news.
+    /// Clears the set after a recovery, so that the next error is logged.
     pub fn forget(&mut self) {
         self.reasons.clear();
     }
 
-    /// Whether this reason was not told yet. It is now.
+    /// Records an error, and returns whether it is new and should be logged.
     pub fn is_news(&mut self, reason: &str) -> bool {
         if self.reasons.contains(reason) {
             return false;

@@ -1,7 +1,7 @@
-//! `/metrics`, `/livez`, `/readyz`.
+//! The HTTP server for `/metrics`, `/livez` and `/readyz`.
 
-use super::desk::Standing;
 use super::run::{ProxyError, listen};
+use super::slot::SlotStatus;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,18 +15,18 @@ use tokio::sync::watch;
 pub(super) fn serve(
     listener: TcpListener,
     metrics: PrometheusHandle,
-    standing: watch::Receiver<Standing>,
+    slot_status: watch::Receiver<SlotStatus>,
 ) -> std::io::Result<HttpServer> {
     let router = liveness()
         .route("/metrics", get(move || std::future::ready(metrics_page(&metrics))))
         .route("/readyz", get(ready))
-        .with_state(standing);
+        .with_state(slot_status);
     HttpServer::start(listener, router)
 }
 
 /// Serves `/livez` for this process, whether it is active or a standby.
 pub fn serve_liveness(address: SocketAddr) -> Result<HttpServer, ProxyError> {
-    // Shared, because the next process binds it during a reload.
+    // The port is shared, because the next process binds it during a reload.
     HttpServer::start(listen(address, true)?, liveness()).map_err(|error| ProxyError::Listen(address, error))
 }
 
@@ -34,12 +34,14 @@ fn liveness<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new().route("/livez", get(|| std::future::ready("ok\n")))
 }
 
-/// Ready: HTLCs come here. Whoever intercepts may be away.
-async fn ready(State(standing): State<watch::Receiver<Standing>>) -> (StatusCode, String) {
-    match standing.borrow().clone() {
-        Standing::Held => (StatusCode::OK, "ok\n".into()),
-        Standing::HeldForOthers(why) => (StatusCode::OK, format!("ok, but not for the cluster: {why}\n")),
-        Standing::Away(why) | Standing::Refused(why) => {
+/// Reports ready while the proxy holds the interceptor slot, even if no client is connected.
+async fn ready(State(slot_status): State<watch::Receiver<SlotStatus>>) -> (StatusCode, String) {
+    match slot_status.borrow().clone() {
+        SlotStatus::Held => (StatusCode::OK, "ok\n".into()),
+        SlotStatus::HeldWithoutCluster(why) => {
+            (StatusCode::OK, format!("ok, but not for the cluster: {why}\n"))
+        }
+        SlotStatus::NotHeld(why) | SlotStatus::Refused(why) => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("[-]seat failed: {why}\n"))
         }
     }

@@ -6,10 +6,12 @@ use mux_raft::machine::model::FailReason;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::Msat;
 
-/// How a recorded reason sounds. The same at every replica and at every replay: it depends on nothing but
-/// the reason and the HTLC. `outgoing_amount_msat` is the HTLC's amount as its payer knows it.
+/// Builds the failure for a reason that is recorded in the Raft log. The result depends only on the reason and the
+/// HTLC, so it is the same on every replica and for every replay. `outgoing_amount_msat` is the HTLC's amount as the
+/// payer knows it.
 ///
-/// A trouble of ours sounds like a set that stayed incomplete: payers try again, and blame nobody on the way.
+/// A temporary problem in the cluster is reported as `mpp_timeout`, after which payers retry without penalizing the
+/// route.
 #[must_use]
 pub fn answer_for(reason: FailReason, outgoing_amount_msat: Msat, key: &FailureKey) -> Failure {
     match reason {
@@ -26,13 +28,13 @@ pub fn answer_for(reason: FailReason, outgoing_amount_msat: Msat, key: &FailureK
     }
 }
 
-/// As [`answer_for`], for an HTLC whose failure key is not at hand (a replay): peels its onion again.
+/// Builds the failure like [`answer_for`], but first peels the onion again to get the failure key. Used for replays.
 #[must_use]
 pub fn answer_recorded(keys: &ClusterKeys, htlc: &InterceptedHtlc<'_>, reason: FailReason) -> Failure {
     match peel(keys.node_secret(), &htlc.hash, htlc.onion) {
         Ok(peeled) => answer_for(reason, htlc.outgoing_amount_msat, &peeled.failure_key),
-        // Recorded HTLCs were peeled before, so this is another onion under the same circuit key: not
-        // LND as we know it. The answer has to be a failure all the same.
+        // A recorded HTLC's onion was peeled before, so this is a different onion under the same circuit key. LND is
+        // not known to do that, but the response must still be a failure.
         Err(error) => Failure::Code(error.into()),
     }
 }

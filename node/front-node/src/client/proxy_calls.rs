@@ -8,32 +8,36 @@ use std::sync::atomic::Ordering;
 use tonic::Status;
 
 impl LndClient {
-    /// LND has heard what was called before on this connection. For whoever needs nothing else of it any answer will do: an LND that
-    /// keeps no records of HTLCs, or does not show them to this macaroon, lets it intercept all the same. Replicas need the records.
+    /// Waits until LND has received the earlier calls on this connection.
+    ///
+    /// For a proxy, any response from LND is enough, including an error: it can intercept even if LND stores no HTLC
+    /// resolutions or the macaroon may not read them. A replica needs the resolutions, so its call must succeed.
     ///
     /// # Errors
-    /// Why there was no answer, or, for a replica, as [`Self::answers`].
+    /// LND did not respond. For a replica, see [`Self::answers`].
     pub async fn hears(&self) -> Result<(), LndError> {
         if self.expected.is_some() {
             return self.answers().await;
         }
         let mut client = self.lightning.clone();
-        // No channel has this number.
+        // No channel has the id 0.
         let call = client.lookup_htlc_resolution(LookupHtlcResolutionRequest::default());
         self.any_answer("LookupHtlcResolution", call).await.map(drop)
     }
 
-    /// An LND with `--no-macaroons` lets everybody do everything. It listens on private addresses alone then, which a proxy before it
-    /// need not do. Nor may it be asked what a macaroon permits: some versions end with a nil pointer
-    /// (`CheckMacaroonPermissions` in its rpcserver.go).
+    /// Checks that LND requires macaroons.
+    ///
+    /// With `--no-macaroons`, LND allows every call. It then listens only on private addresses, but a proxy in front of
+    /// it might not. Some versions of such an LND also crash with a nil pointer in `CheckMacaroonPermissions`
+    /// (rpcserver.go).
     ///
     /// # Errors
-    /// [`Refusal::NoMacaroons`], or why there was no answer.
+    /// [`Refusal::NoMacaroons`], or LND did not respond.
     pub async fn asks_for_macaroons(&self) -> Result<(), LndError> {
         let mut client = self.lightning.clone();
         let call = client.list_macaroon_i_ds(ListMacaroonIDsRequest {});
         let refused = self.any_answer("ListMacaroonIDs", call).await?;
-        // That this macaroon does not permit the call is an answer, too.
+        // A permission error also shows that LND checks macaroons.
         match refused {
             Some(status) if status.message().contains("macaroon authentication disabled") => {
                 Err(Refusal::NoMacaroons.into())
@@ -42,11 +46,11 @@ impl LndClient {
         }
     }
 
-    /// Checks that LND allows this client's own macaroon to intercept. It needs neither the chain backend nor stored resolutions.
-    /// Call it only after [`Self::asks_for_macaroons`] has succeeded on this connection.
+    /// Checks that LND allows this client's own macaroon to intercept. The check needs neither the chain backend nor
+    /// stored resolutions. Call it only after [`Self::asks_for_macaroons`] has succeeded on this connection.
     ///
     /// # Errors
-    /// [`Refusal::Macaroon`], or why there was no answer.
+    /// [`Refusal::Macaroon`], or the call failed.
     pub async fn accepts_macaroon(&self) -> Result<(), LndError> {
         let macaroon = hex::decode(self.macaroon.0.read().as_bytes()).unwrap_or_default();
         let mut client = self.lightning.clone();
@@ -60,7 +64,8 @@ impl LndClient {
         if *self.macaroon.0.read() == value {
             return false;
         }
-        // An idle proxy makes no call that would reveal a revocation. This one records it.
+        // An idle proxy makes no call that would reveal a revocation. If this call fails for that reason, it sets
+        // `is_refused`.
         let _ = self.accepts_macaroon().await;
         let candidate = Self::new(self.channel.clone(), &self.endpoint, other);
         if !self.is_refused() || candidate.accepts_macaroon().await.is_err() {
@@ -71,7 +76,7 @@ impl LndClient {
         true
     }
 
-    /// Any word of LND's will do: why it refused, if it did.
+    /// Waits for any response from LND, and returns the status if the response is an error.
     async fn any_answer<T>(
         &self,
         call: &'static str,
@@ -85,24 +90,25 @@ impl LndClient {
         // The macaroon need not permit these calls, so a denial does not mark it as refused.
         match LndError::from_status(call, &self.endpoint, &status) {
             error @ LndError::NotActive { .. } => Err(error),
-            // Those of the connection have a source, those of LND have none.
+            // Transport errors have a source, and LND's own errors have none.
             error if status.source().is_some() => Err(error),
             _ => Ok(Some(status)),
         }
     }
 
-    /// Whether LND would let the holder of this macaroon intercept HTLCs.
+    /// Checks that LND would allow a client with this macaroon to intercept HTLCs.
     ///
     /// # Errors
-    /// LND's, as it would say it.
+    /// The status that LND would return to that client, or `UNAVAILABLE` after a timeout.
     pub async fn may_intercept(&self, macaroon: bytes::Bytes) -> Result<(), Status> {
         let mut client = self.lightning.clone();
         let call = client.check_macaroon_permissions(interceptor_permission(macaroon));
         match tokio::time::timeout(CALL_DEADLINE, call).await {
             Ok(Ok(_)) => Ok(()),
-            // For a stranger's macaroon it is InvalidArgument here, and Unknown with the call itself.
+            // For an invalid macaroon, this call returns `InvalidArgument`, but `HtlcInterceptor` itself returns
+            // `Unknown`.
             Ok(Err(status)) => Err(Status::unknown(status.message())),
-            Err(_) => Err(Status::unavailable("LND does not say whether this macaroon permits to intercept")),
+            Err(_) => Err(Status::unavailable("the proxy timed out while checking this macaroon with LND")),
         }
     }
 }

@@ -1,34 +1,37 @@
 use futures::future::BoxFuture;
-use muxd_front_node::{LndClient, LndError, Neighbour, Refusal};
+use muxd_front_node::{LndClient, LndError, LocalLnd, Refusal};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Pauses between tries to reach LND, and for a list that it did not give.
+/// The delay before retrying a failed connection or call to LND.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
 
-/// The first of them after LND has refused the seat: who has it may let go at any moment. Then they double.
+/// The first delay after LND rejects the interceptor stream. It is short because the slot may be released at any
+/// moment, and then doubles.
 const RETRY_MIN: Duration = Duration::from_millis(2);
 
-/// A replica that has taken the seat while the proxy was away gives it back within some seconds: so long it is asked for this often.
+/// The period during which the retry delay is capped at [`RETRY_SOON`]. A replica that took the slot while the proxy
+/// was down releases it within seconds.
 const RETURN_MAX: Duration = Duration::from_secs(10);
 const RETRY_SOON: Duration = Duration::from_millis(40);
 
-/// Between two looks at an LND that must not be used as it is.
+/// The delay between checks of an LND whose flags make it unusable.
 const UNUSABLE_RETRY: Duration = Duration::from_secs(2);
 
-/// When LND is asked for the seat again.
-pub(super) struct Retries {
+/// The backoff for requesting LND's interceptor slot.
+pub(super) struct SlotBackoff {
     pause: Duration,
-    /// Since when it has refused that.
+    /// The time of the first failed attempt since the proxy last held the slot.
     refused: Option<Instant>,
 }
 
-impl Retries {
+impl SlotBackoff {
     pub(super) const fn new() -> Self {
         Self { pause: RETRY_MIN, refused: None }
     }
 
-    /// LND fails every new HTLC meanwhile. But it writes a line for each try that it refuses.
+    /// Returns the delay before the next attempt. LND fails new HTLCs while the slot is empty, but it also logs every
+    /// rejected attempt.
     pub(super) fn next(&mut self, was_held: bool) -> Duration {
         if was_held {
             *self = Self::new();
@@ -42,11 +45,12 @@ impl Retries {
     }
 }
 
-/// To an LND that asks for macaroons. `is_doubted`: LND ran without `--requireinterceptor`, and must say first that it does not any more.
+/// Connects to LND after a delay, and checks that it requires macaroons. `lacked_interceptor_flag` means that LND ran without
+/// `--requireinterceptor`, so it must first report that the flag is now set.
 pub(super) fn connect(
-    lnd: Neighbour,
+    lnd: LocalLnd,
     after: Duration,
-    is_doubted: bool,
+    lacked_interceptor_flag: bool,
 ) -> BoxFuture<'static, Result<LndClient, LndError>> {
     Box::pin(async move {
         sleep(after).await;
@@ -56,7 +60,7 @@ pub(super) fn connect(
             sleep(UNUSABLE_RETRY).await;
         }
         asks?;
-        if is_doubted && !client.checked_info().await?.require_htlc_interceptor {
+        if lacked_interceptor_flag && !client.checked_info().await?.require_htlc_interceptor {
             sleep(UNUSABLE_RETRY).await;
             return Err(Refusal::InterceptorNotRequired.into());
         }

@@ -1,0 +1,178 @@
+//! A cache of the LND nodes that have passed the preflight checks, which survives restarts.
+//!
+//! `GetInfo` reports a node's identity, but blocks while the node's chain backend is stalled. A server at the same
+//! address that has the key of the same certificate is the same node, so a restarted replica can accept its payments
+//! without waiting.
+
+use mux_raft::types::NodePubkey;
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The name of the cache file in a replica's data directory.
+const FILE: &str = "FRONT_NODES";
+
+const HEADING: &str = "\
+# LND nodes that this replica has verified: address, public key, and SHA-256 of the certificate file that it trusted at the time.
+# Proxies are listed too. If a proxy also serves other interceptors, the replica never calls its node directly.
+# Without this file, a starting replica verifies each node again, which can block on LND's chain backend.
+";
+
+/// The markers that replace the certificate hash in a proxy's entry.
+const PROXIES: [&str; 2] = ["proxy", "proxy-for-others-too"];
+
+/// The nodes and proxies that a replica has verified. Clones share the entries.
+#[derive(Clone, Debug, Default)]
+pub struct Acquaintances {
+    state: Arc<CacheState>,
+}
+
+#[derive(Debug, Default)]
+struct CacheState {
+    /// The entries, one for each line of the file.
+    met: Mutex<BTreeSet<String>>,
+    /// The cache file. With `None`, the entries are kept only in memory.
+    file: Option<PathBuf>,
+    /// The lock that serializes writes, so that the last write contains the latest entries.
+    writing: Mutex<()>,
+}
+
+/// A cache entry: a node or its proxy, at one address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerifiedEndpoint(String);
+
+impl VerifiedEndpoint {
+    /// Creates the entry for a node. `certificate` is the PEM text against which the server was authenticated.
+    pub fn new(address: &str, node: &NodePubkey, certificate: &[u8]) -> Self {
+        Self(format!("{address} {node} {}", hex::encode(Sha256::digest(certificate))))
+    }
+
+    /// Creates the entry for a node's proxy. `serves_others` is true if the proxy has interceptors other than the
+    /// cluster.
+    pub fn proxy(address: &str, node: &NodePubkey, serves_others: bool) -> Self {
+        Self(format!("{address} {node} {}", if serves_others { PROXIES[1] } else { PROXIES[0] }))
+    }
+}
+
+impl Acquaintances {
+    /// Loads the cache from a replica's data directory, and saves later changes there. Does blocking I/O.
+    ///
+    /// An unreadable file results in an empty cache, which only costs a `GetInfo` call for each node.
+    #[must_use]
+    pub fn kept_in(data_dir: &Path) -> Self {
+        let file = data_dir.join(FILE);
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let met = text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect();
+        Self {
+            state: Arc::new(CacheState { met: Mutex::new(met), file: Some(file), writing: Mutex::default() }),
+        }
+    }
+
+    /// Returns whether the cache contains this entry.
+    pub fn knows(&self, one: &VerifiedEndpoint) -> bool {
+        self.state.met.lock().contains(&one.0)
+    }
+
+    /// Adds an entry that has just been verified.
+    pub(crate) fn meet(&self, one: VerifiedEndpoint) {
+        if self.state.met.lock().insert(one.0) {
+            self.save();
+        }
+    }
+
+    /// Removes an entry that is no longer valid.
+    pub fn part(&self, one: &VerifiedEndpoint) {
+        if self.state.met.lock().remove(&one.0) {
+            self.save();
+        }
+    }
+
+    /// Removes the node's entries for all addresses, so that it is verified again. Entries for its proxies remain.
+    pub fn forget(&self, node: &NodePubkey) {
+        let name = node.to_string();
+        let mut met = self.state.met.lock();
+        let before = met.len();
+        let is_proxy = |line: &str| PROXIES.iter().any(|kind| line.split(' ').nth(2) == Some(kind));
+        met.retain(|line| is_proxy(line) || line.split(' ').nth(1) != Some(&name));
+        let changed = met.len() < before;
+        drop(met);
+        if changed {
+            self.save();
+        }
+    }
+
+    /// Writes the file in the background, because the disk may hang and no caller needs the result.
+    fn save(&self) {
+        let Some(file) = self.state.file.clone() else { return };
+        let state = Arc::clone(&self.state);
+        tokio::task::spawn_blocking(move || {
+            let _writing = state.writing.lock();
+            let lines: String = state.met.lock().iter().map(|line| format!("{line}\n")).collect();
+            if let Err(error) = replace(&file, &format!("{HEADING}{lines}")) {
+                tracing::warn!(file = %file.display(), %error, "cannot save the cache of verified front nodes");
+            }
+        });
+    }
+}
+
+fn replace(file: &Path, text: &str) -> io::Result<()> {
+    let unfinished = file.with_extension("new");
+    std::fs::write(&unfinished, text)?;
+    std::fs::rename(&unfinished, file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn node(byte: u8) -> NodePubkey {
+        NodePubkey([byte; 33])
+    }
+
+    /// Waits until the saved cache satisfies `is_so`.
+    async fn noted(dir: &Path, is_so: impl Fn(&Acquaintances) -> bool) {
+        while !is_so(&Acquaintances::kept_in(dir)) {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn what_was_met_is_known_to_the_next_process_until_it_is_forgotten() {
+        let dir = tempfile::tempdir().unwrap();
+        let met = Acquaintances::kept_in(dir.path());
+        let [alice, bob] = [2, 3].map(|byte| VerifiedEndpoint::new("lnd:10009", &node(byte), b"pem"));
+        assert!(!met.knows(&alice));
+        met.meet(alice.clone());
+        met.meet(bob.clone());
+        noted(dir.path(), |noted| noted.knows(&alice) && noted.knows(&bob)).await;
+        met.forget(&node(2));
+        assert!(!met.knows(&alice) && met.knows(&bob));
+        noted(dir.path(), |noted| !noted.knows(&alice) && noted.knows(&bob)).await;
+    }
+
+    #[tokio::test]
+    async fn another_address_identity_or_certificate_is_somebody_else() {
+        let met = Acquaintances::default();
+        met.meet(VerifiedEndpoint::new("lnd:10009", &node(2), b"pem"));
+        assert!(met.knows(&VerifiedEndpoint::new("lnd:10009", &node(2), b"pem")));
+        for (address, byte, certificate) in
+            [("lnd:10010", 2, &b"pem"[..]), ("lnd:10009", 3, b"pem"), ("lnd:10009", 2, b"other")]
+        {
+            assert!(
+                !met.knows(&VerifiedEndpoint::new(address, &node(byte), certificate)),
+                "{address} {byte}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_read_knows_nobody() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(FILE), [0xff, b'\n', 0]).unwrap();
+        assert!(Acquaintances::kept_in(dir.path()).state.met.lock().is_empty());
+    }
+}

@@ -1,0 +1,133 @@
+//! Hot restart: a new process takes over the same ports, for an upgrade or a configuration change. LND's interceptor
+//! slot is empty only between the old process releasing it and the new, already connected process taking it.
+//!
+//! The processes take turns sending one byte:
+//!
+//! 1. The new process has connected to LND.
+//! 2. The old process has made its ports shareable.
+//! 3. The new process is listening.
+//! 4. The old process has released the slot.
+//!
+//! If the new process fails before step 4, the old process keeps running.
+
+use super::run::Proxy;
+use super::standby::PARENT_VARIABLE;
+use rand::Rng as _;
+use std::ffi::OsString;
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener as StdListener, UnixStream as StdStream};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+/// The environment variable with the name of the old process's socket. The name is random, and only the same user can
+/// read it.
+const VARIABLE: &str = "MUXD_PROXY_PREDECESSOR";
+
+/// The timeout for each step of the other process.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a failed successor may take to exit before it is killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The socket between the old and the new process during a hot restart.
+#[derive(Debug)]
+pub struct Line {
+    stream: UnixStream,
+}
+
+impl Line {
+    /// Connects to the process that this one must take over from. Returns `None` if this is not a hot restart.
+    ///
+    /// # Errors
+    /// The old process has exited.
+    pub fn to_predecessor() -> io::Result<Option<Self>> {
+        let Some(name) = std::env::var_os(VARIABLE) else { return Ok(None) };
+        let stream = StdStream::connect_addr(&address(&name)?)?;
+        stream.set_nonblocking(true)?;
+        Ok(Some(Self { stream: UnixStream::from_std(stream)? }))
+    }
+
+    pub(super) async fn send_step(&mut self) -> io::Result<()> {
+        self.stream.write_all(&[1]).await
+    }
+
+    pub(super) async fn await_step(&mut self) -> io::Result<()> {
+        timeout(STEP_TIMEOUT, self.stream.read_exact(&mut [0])).await??;
+        Ok(())
+    }
+
+    /// Waits until the other process has exited.
+    pub(super) async fn ended(mut self) {
+        while let Ok(1..) = self.stream.read(&mut [0]).await {}
+    }
+}
+
+/// Starts the program that is now on disk, with the same arguments, and hands over to it. Returns the new process id.
+///
+/// # Errors
+/// The hot restart failed, and this proxy keeps running.
+pub async fn hand_over(proxy: &Proxy) -> io::Result<u32> {
+    if std::process::id() == 1 {
+        let why =
+            "this process is PID 1, so its exit would stop the container: restart the container instead";
+        return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+    }
+    let (mut successor, mut line) = start().await?;
+    let pid = successor.id().ok_or_else(|| io::Error::other("the new proxy process has exited"))?;
+    let prepared = async {
+        line.await_step().await?;
+        proxy.share_ports(true)?;
+        line.send_step().await?;
+        line.await_step().await
+    };
+    if let Err(error) = prepared.await {
+        // A failing successor closes the socket before it logs the reason.
+        if timeout(EXIT_TIMEOUT, successor.wait()).await.is_err() {
+            successor.kill().await?;
+        }
+        proxy.share_ports(false)?;
+        return Err(io::Error::new(
+            error.kind(),
+            format!("the new proxy process failed to take over ({error}): see its log output"),
+        ));
+    }
+    proxy.resign().await;
+    // If the new process has died by now, the service manager restarts the proxy.
+    let _ = line.send_step().await;
+    Ok(pid)
+}
+
+async fn start() -> io::Result<(Child, Line)> {
+    let name: OsString = format!("mux-proxy-{}", hex::encode(rand::rng().random::<[u8; 16]>())).into();
+    let listener = StdListener::bind_addr(&address(&name)?)?;
+    listener.set_nonblocking(true)?;
+    let listener = UnixListener::from_std(listener)?;
+    let mut successor = Command::from(own_command()?).env(VARIABLE, &name).spawn()?;
+    let line = tokio::select! {
+        line = timeout(STEP_TIMEOUT, listener.accept()) => line??.0,
+        status = successor.wait() => {
+            let why = format!("the new proxy process exited during startup ({}): see its log output", status?);
+            return Err(io::Error::other(why));
+        }
+    };
+    Ok((successor, Line { stream: line }))
+}
+
+/// Returns this process's command line, without the environment variables that gave it its role.
+pub fn own_command() -> io::Result<std::process::Command> {
+    let mut arguments = std::env::args_os();
+    let program = arguments
+        .next()
+        .ok_or_else(|| io::Error::other("cannot find the path of this program: argv[0] is missing"))?;
+    let mut command = std::process::Command::new(program);
+    command.args(arguments).env_remove(VARIABLE).env_remove(PARENT_VARIABLE);
+    Ok(command)
+}
+
+fn address(name: &OsString) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(name.as_encoded_bytes())
+}

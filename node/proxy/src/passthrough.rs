@@ -1,0 +1,156 @@
+//! Relays to LND every call that the proxy does not serve itself. Requests, streams and errors pass through unchanged.
+
+use super::access;
+use super::clients::{InterceptorHandler, SitHandler};
+use super::routing::ClientRole;
+use super::service::Side;
+use super::slot::{SlotHandle, SlotStatus};
+use super::upstream::Upstream;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::middleware::map_response;
+use axum::routing::post;
+use http::{HeaderValue, Request, Response};
+use mux_proto::mux::proxy::v1::{SitRequest, SitResponse};
+use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
+use mux_raft::network::{ChannelError, InboundConnectionInfo};
+use muxd_front_node::{ALONE, LndError, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal};
+use parking_lot::Mutex;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Weak};
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::transport::server::TlsConnectInfo;
+use tonic_prost::ProstCodec;
+use tower::{Service as _, ServiceExt as _};
+
+/// The LND method that the proxy serves itself.
+const HTLC_INTERCEPTOR: &str = "/routerrpc.Router/HtlcInterceptor";
+
+/// The method through which replicas share the interceptor stream.
+const SIT: &str = "/mux.proxy.v1.SeatService/Sit";
+
+/// Relays clients' calls to LND. Each client connection gets its own connection to LND, so a client that stops reading
+/// blocks no other client.
+#[derive(Clone)]
+pub(super) struct Passthrough {
+    listener: Arc<dyn LndListener>,
+    slot_status: watch::Receiver<SlotStatus>,
+    pairs: Arc<Mutex<Vec<ConnectionPair>>>,
+    pub(super) allows_remote_unlock: bool,
+}
+
+/// A weak reference to a client's connection, and the matching connection to LND.
+struct ConnectionPair {
+    from: Weak<AtomicUsize>,
+    to: Upstream,
+}
+
+impl Passthrough {
+    /// Creates a passthrough. `slot_status` must be the slot status for the same LND.
+    pub(super) fn new(listener: Arc<dyn LndListener>, slot_status: watch::Receiver<SlotStatus>) -> Self {
+        Self { listener, slot_status, pairs: Arc::default(), allows_remote_unlock: false }
+    }
+
+    /// Returns the client's connection to LND, and opens one if there is none or it has closed.
+    async fn upstream_for(&self, client: &Weak<AtomicUsize>) -> Result<Upstream, Status> {
+        let known = |pairs: &mut Vec<ConnectionPair>| {
+            pairs.retain(|pair| {
+                pair.to.is_open() && (pair.from.strong_count() > 0 || pair.from.ptr_eq(client))
+            });
+            pairs.iter().find(|pair| pair.from.ptr_eq(client)).map(|pair| pair.to.clone())
+        };
+        if let Some(to) = known(&mut self.pairs.lock()) {
+            return Ok(to);
+        }
+        let to = Upstream::connect(&*self.listener).await?;
+        let mut pairs = self.pairs.lock();
+        // A concurrent call from the same client may have connected first.
+        if let Some(to) = known(&mut pairs) {
+            return Ok(to);
+        }
+        pairs.push(ConnectionPair { from: client.clone(), to: to.clone() });
+        Ok(to)
+    }
+
+    async fn pass(&self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
+        access::refuse_bound(request.headers())?;
+        if let SlotStatus::Refused(why) = &*self.slot_status.borrow()
+            && *why == LndError::from(Refusal::NoMacaroons).to_string()
+        {
+            return Err(Status::failed_precondition(why));
+        }
+        if request.headers_mut().insert(PROXY, HeaderValue::from_static("passed")).is_some() {
+            return Err(Status::failed_precondition(
+                "this call already passed through a proxy: set that proxy's lnd.address to LND itself",
+            ));
+        }
+        let connection_info = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
+        if !self.allows_remote_unlock {
+            access::refuse_remote_unlock(
+                request.uri().path(),
+                connection_info.and_then(|connection_info| connection_info.get_ref().address),
+            )?;
+        }
+        let client = connection_info
+            .map(|connection_info| connection_info.get_ref().calls.connection())
+            .unwrap_or_default();
+        let mut upstream = self.upstream_for(&client).await?;
+        if access::needs_macaroon(request.uri().path()) {
+            upstream.require_macaroons().await?;
+        }
+        let ready = upstream.channel.ready().await.map_err(broken)?;
+        let answer = ready.call(request.map(tonic::body::Body::new)).await.map_err(broken)?;
+        Ok(answer.map(Body::new))
+    }
+}
+
+fn broken(error: ChannelError) -> Status {
+    let error: Box<dyn std::error::Error + Send + Sync> = error.into();
+    Status::unavailable(format!("the proxy's connection to LND failed: {error}"))
+}
+
+/// Builds the routes for one listener. `serves_others` is true if there are interceptors other than the cluster.
+pub(super) fn router(
+    slot: SlotHandle,
+    (side, serves_others): (Side, bool),
+    passthrough: Passthrough,
+) -> Router {
+    let role = match side {
+        Side::Cluster => ClientRole::Exclusive,
+        Side::Interceptor(place) => ClientRole::Interceptor(place),
+    };
+    let intercept = InterceptorHandler { slot: slot.clone(), role };
+    let intercepted = move |request: Request<Body>| async move {
+        let codec = ProstCodec::<ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse>::default();
+        let answer = tonic::server::Grpc::new(codec).streaming(intercept, request).await;
+        answer.map(Body::new)
+    };
+    let router =
+        Router::new().route(HTLC_INTERCEPTOR, post(intercepted)).fallback(pass).with_state(passthrough);
+    let slot_status = slot.slot_status();
+    let seated = move |request: Request<Body>| async move {
+        let codec = ProstCodec::<SitResponse, SitRequest>::default();
+        let answer = tonic::server::Grpc::new(codec).streaming(SitHandler { slot }, request).await;
+        answer.map(Body::new)
+    };
+    let kind = HeaderValue::from_static(match side {
+        Side::Interceptor(_) => NO_CLUSTER,
+        Side::Cluster if serves_others => OTHERS,
+        Side::Cluster => ALONE,
+    });
+    // This response header lets replicas detect the proxy and use `SitHandler`.
+    let introduce = move |mut answer: Response<Body>| {
+        let is_refused = side == Side::Cluster && matches!(*slot_status.borrow(), SlotStatus::Refused(_));
+        let kind = if is_refused { HeaderValue::from_static(REFUSED) } else { kind.clone() };
+        answer.headers_mut().insert(PROXY, kind);
+        std::future::ready(answer)
+    };
+    let router = if side == Side::Cluster { router.route(SIT, post(seated)) } else { router };
+    router.layer(map_response(introduce))
+}
+
+async fn pass(State(passthrough): State<Passthrough>, request: Request<Body>) -> Response<Body> {
+    passthrough.pass(request).await.unwrap_or_else(|status| status.into_http())
+}

@@ -1,0 +1,557 @@
+//! Decides which client gets each HTLC, and whose response counts. The router does no I/O: it takes events and returns
+//! outputs.
+//!
+//! HTLCs in the range of virtual scids go to the cluster's replicas first. All other HTLCs, and those that a replica
+//! resumes, pass through the interceptors in configuration order. The first interceptor that settles or fails an HTLC
+//! resolves it.
+//!
+//! * `replays` detects forwards that may be replays.
+//! * `failure_guard` withholds failures that would end LND's stream.
+//! * `cluster` selects the active replica.
+//! * `validation` checks a response against its HTLC.
+
+mod cluster;
+mod failure_guard;
+mod replays;
+#[cfg(test)]
+mod tests;
+mod validation;
+
+use failure_guard::FailureGuard;
+use mux_raft::mutant::{Mutant, planted};
+use muxd_front_node::{Numbers, guarded_resume};
+use muxd_lightning::htlc::{Changes, Failure, HtlcAction, HtlcId, HtlcRequest, Resolution};
+use muxd_lightning::keys::is_virtual_scid;
+use muxd_lightning::screen::is_on_chain;
+use replays::ListQuery;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Status;
+
+/// An intercepted HTLC, as LND delivered it.
+pub(super) type SharedRequest = Arc<HtlcRequest>;
+
+/// The number of blocks before an HTLC's auto-fail height in which a client's response is passed on only if it settles.
+/// A response that reaches LND too late would end the stream for all clients.
+const LATE_BLOCKS: u32 = 2;
+
+/// The time after which an HTLC that no replica has ever seen is failed back, if no replica is connected.
+const FAIL_BACK_AFTER: Duration = Duration::from_secs(120);
+
+/// The time after which a forward is treated as a replay if LND has not listed its channels. Payers wait for a minute.
+const UNVERIFIED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The maximum number of remembered HTLCs that were withdrawn from a client, whose response may still be in flight.
+const REVOKED_MAX: usize = 65_536;
+
+/// The identifier of a client's stream. Later streams have higher ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct ClientId(pub(super) u64);
+
+/// The kind of client that owns a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClientRole {
+    /// A replica that uses `Sit`. `claim` is the Raft log index at which it became the link owner, or 0 if it is not
+    /// the owner.
+    Replica { claim: u64 },
+    /// A client that calls LND's `HtlcInterceptor` on the cluster's listener, such as an older replica. As with LND,
+    /// there can be only one.
+    Exclusive,
+    /// The interceptor at this index in the configuration.
+    Interceptor(usize),
+}
+
+/// Whether HTLCs wait for an interceptor that is slow or disconnected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WaitPolicy {
+    /// HTLCs wait for the interceptor, even while it is disconnected.
+    Required,
+    /// HTLCs skip the interceptor after this timeout, or immediately while it is disconnected.
+    Optional(Duration),
+}
+
+/// An action that the router asks its caller to perform.
+#[derive(Clone, Debug)]
+pub(super) enum Output {
+    /// Send this response to LND.
+    Answer(Resolution),
+    /// Deliver this HTLC to a client.
+    Offer(ClientId, SharedRequest),
+    /// Notify a replica whether it is now the active replica.
+    Served(ClientId, bool),
+    /// Close a client's stream with this status.
+    End(ClientId, Status),
+}
+
+/// An HTLC that LND has delivered and the proxy has not answered yet.
+#[derive(Debug)]
+struct HeldHtlc {
+    offer: SharedRequest,
+    is_on_chain: bool,
+    /// See [`Numbers::is_first`].
+    is_first: bool,
+    since: Duration,
+    stage: HtlcStage,
+}
+
+#[derive(Debug)]
+enum HtlcStage {
+    /// The HTLC is in the range of virtual scids and waits for a replica. `is_unseen` means that no replica has ever
+    /// seen it, provided that it was added during this stream.
+    Cluster { is_unseen: bool },
+    /// The HTLC is a forward that may be a replay, and waits for LND to confirm that it is new or still pending.
+    Unverified,
+    /// The HTLC is a forward that is passing through the interceptors.
+    Interceptors(ChainProgress),
+}
+
+/// An HTLC's progress through the chain of interceptors.
+#[derive(Debug)]
+struct ChainProgress {
+    /// The index of the current interceptor.
+    at: usize,
+    /// The client that has the HTLC, and the time of delivery.
+    asked: Option<(ClientId, Duration)>,
+    /// Whether the HTLC may be a replay, which LND may have forwarded already.
+    may_be_replay: bool,
+    changes: Changes,
+}
+
+/// The routing state for one LND's interceptor stream. All times are durations since an arbitrary fixed instant.
+#[derive(Debug)]
+pub(super) struct HtlcRouter {
+    interceptors: Vec<WaitPolicy>,
+    /// Whether HTLCs with virtual scids go to a cluster first. Otherwise they are ordinary forwards.
+    has_cluster: bool,
+    clients: BTreeMap<ClientId, ClientRole>,
+    htlcs: BTreeMap<HtlcId, HeldHtlc>,
+    numbers: Numbers,
+    list_query: ListQuery,
+    failure_guard: FailureGuard,
+    /// The HTLCs that were withdrawn from a client before it answered. A late response to one is not an error.
+    revoked: BTreeSet<(ClientId, HtlcId)>,
+    height: u32,
+    outputs: Vec<Output>,
+}
+
+impl HtlcRouter {
+    pub(super) fn new(interceptors: Vec<WaitPolicy>, has_cluster: bool) -> Self {
+        Self {
+            interceptors,
+            has_cluster,
+            clients: BTreeMap::new(),
+            htlcs: BTreeMap::new(),
+            numbers: Numbers::default(),
+            list_query: ListQuery::default(),
+            failure_guard: FailureGuard::default(),
+            revoked: BTreeSet::new(),
+            height: 0,
+            outputs: Vec::new(),
+        }
+    }
+
+    pub(super) const fn has_cluster(&self) -> bool {
+        self.has_cluster
+    }
+
+    /// Takes the pending outputs.
+    pub(super) fn take_outputs(&mut self) -> Vec<Output> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// Handles the end of LND's stream. LND replays its HTLCs on the next one. The clients' streams are closed too, so
+    /// that their earlier responses are not mistaken for responses to the replays.
+    pub(super) fn stream_ended(&mut self, now: Duration, why: &Status) {
+        self.failure_guard.blame(now);
+        if !planted(Mutant::ProxyKeepsStreams) {
+            for client in std::mem::take(&mut self.clients).into_keys() {
+                self.outputs.push(Output::End(client, why.clone()));
+            }
+        }
+        self.htlcs.clear();
+        self.revoked.clear();
+        (self.numbers, self.list_query) = (Numbers::default(), ListQuery::default());
+    }
+
+    /// Handles a new block height from LND.
+    pub(super) fn block(&mut self, height: u32) {
+        self.height = height;
+        let is_over = |htlc: &HeldHtlc| {
+            let end =
+                if htlc.is_on_chain { htlc.offer.incoming_expiry } else { auto_fail_height(&htlc.offer) };
+            end <= height
+        };
+        let over: Vec<HtlcId> =
+            self.htlcs.iter().filter(|(_, htlc)| is_over(htlc)).map(|(key, _)| *key).collect();
+        for key in over {
+            self.end(key, None);
+        }
+        self.resume_expiring_replays();
+    }
+
+    /// Adds a client's stream.
+    ///
+    /// # Errors
+    /// LND's error for a second interceptor, if the role is already taken.
+    pub(super) fn connect(
+        &mut self,
+        now: Duration,
+        client: ClientId,
+        role: ClientRole,
+    ) -> Result<(), Status> {
+        let is_taken = match role {
+            ClientRole::Interceptor(_) => self.clients.values().any(|other| *other == role),
+            ClientRole::Exclusive => self.is_claimed(),
+            ClientRole::Replica { .. } => false,
+        };
+        if is_taken {
+            return Err(Status::unknown("interceptor already exists"));
+        }
+        let served = self.served();
+        self.clients.insert(client, role);
+        match role {
+            ClientRole::Replica { .. } | ClientRole::Exclusive => self.serve_from(served),
+            ClientRole::Interceptor(place) => self.serve_interceptor(now, client, place),
+        }
+        Ok(())
+    }
+
+    /// Removes a client whose stream has ended.
+    pub(super) fn disconnect(&mut self, now: Duration, client: ClientId) {
+        let served = self.served();
+        let Some(role) = self.clients.remove(&client) else { return };
+        self.revoked.retain(|(owner, _)| *owner != client);
+        match role {
+            ClientRole::Replica { .. } | ClientRole::Exclusive => self.serve_from(served),
+            ClientRole::Interceptor(_) => {
+                for key in self.asked_of(client) {
+                    self.ask_next(now, key);
+                }
+            }
+        }
+    }
+
+    /// Handles an HTLC that LND delivers, for the first time or as a replay.
+    pub(super) fn offered(&mut self, now: Duration, offer: SharedRequest) {
+        let Some(key) = offer.id else { return };
+        let is_on_chain = is_on_chain(offer.auto_fail_height, offer.incoming_expiry);
+        let is_ours = self.has_cluster
+            && is_virtual_scid(offer.outgoing_requested_chan_id)
+            && !planted(Mutant::ProxyShowsOurs);
+        let was_there = self.htlcs.contains_key(&key);
+        let is_first = !is_on_chain && self.numbers.is_first(key);
+        let stage = if is_ours {
+            HtlcStage::Cluster { is_unseen: is_first && !was_there }
+        } else {
+            HtlcStage::Unverified
+        };
+        // LND delivers a held HTLC again when it goes on chain. A response to the off-chain delivery may still be in
+        // flight.
+        if is_on_chain {
+            self.end(key, None);
+            // Any client may have the preimage, and a replica cannot resume an on-chain HTLC to pass it on.
+            for client in self.connected_interceptors() {
+                self.outputs.push(Output::Offer(client, Arc::clone(&offer)));
+            }
+        }
+        self.htlcs.insert(key, HeldHtlc { offer, is_on_chain, is_first, since: now, stage });
+        if !is_ours {
+            self.pass_to_interceptors(now, key);
+        } else if let Some(replica) = self.served() {
+            self.show(replica, key);
+        }
+    }
+
+    /// Handles a client's response. An error stands for a response that the adapter rejected, and ends the client's
+    /// stream.
+    pub(super) fn answered(&mut self, now: Duration, client: ClientId, answer: Result<Resolution, Status>) {
+        if let Err(status) = self.take_answer(now, client, answer) {
+            self.outputs.push(Output::End(client, status));
+            self.disconnect(now, client);
+        }
+    }
+
+    /// Applies the timeouts that have expired by `now`.
+    pub(super) fn tick(&mut self, now: Duration) {
+        let is_cluster_away = self.served().is_none();
+        let (mut overdue, mut timed_out) = (Vec::new(), Vec::new());
+        for (key, htlc) in &self.htlcs {
+            match &htlc.stage {
+                HtlcStage::Unverified if now.saturating_sub(htlc.since) >= UNVERIFIED_TIMEOUT => {
+                    timed_out.push(*key)
+                }
+                HtlcStage::Cluster { is_unseen } if is_cluster_away => {
+                    let (is_fresh, limit) = match planted(Mutant::ProxyForgetsShown) {
+                        true => (true, FAIL_BACK_AFTER / 100),
+                        false => (*is_unseen && self.came_meanwhile(*key), FAIL_BACK_AFTER),
+                    };
+                    if is_fresh && now.saturating_sub(htlc.since) >= limit && !self.is_late(htlc) {
+                        overdue.push((*key, None));
+                    }
+                }
+                HtlcStage::Interceptors(ChainProgress { at, asked: Some((client, since)), .. })
+                    if !htlc.is_on_chain =>
+                {
+                    if let Some(WaitPolicy::Optional(limit)) = self.interceptors.get(*at)
+                        && now.saturating_sub(*since) >= *limit
+                    {
+                        overdue.push((*key, Some(*client)));
+                    }
+                }
+                _ => {}
+            }
+        }
+        for (key, client) in overdue {
+            if let Some(client) = client {
+                self.revoke(client, key);
+                self.advance(now, key, Changes::default());
+            } else {
+                // Fail the HTLC back the way LND does while its interceptor slot is empty.
+                let answer = Resolution::new(key, HtlcAction::Fail(None));
+                self.refuse(now, key, answer);
+            }
+        }
+        for key in timed_out {
+            self.start_chain(now, key);
+        }
+    }
+
+    /// Counts the connected clients in this role. All of the cluster's clients count as the same role.
+    pub(super) fn clients_as(&self, role: ClientRole) -> usize {
+        let is_same = |other: &&ClientRole| match (role, other) {
+            (ClientRole::Interceptor(one), ClientRole::Interceptor(other)) => one == *other,
+            (ClientRole::Interceptor(_), _) | (_, ClientRole::Interceptor(_)) => false,
+            _ => true,
+        };
+        self.clients.values().filter(is_same).count()
+    }
+
+    /// Returns the number of HTLCs that wait for this role, and the arrival time of the oldest.
+    pub(super) fn waiting_for(&self, role: ClientRole) -> (usize, Option<Duration>) {
+        let waits = |htlc: &&HeldHtlc| match (&htlc.stage, role) {
+            (HtlcStage::Cluster { .. }, ClientRole::Replica { .. } | ClientRole::Exclusive) => true,
+            (HtlcStage::Interceptors(chain), ClientRole::Interceptor(place)) => chain.at == place,
+            _ => false,
+        };
+        let waiting = self.htlcs.values().filter(waits);
+        waiting.fold((0, None), |(count, oldest), htlc| {
+            let oldest = oldest.map_or(htlc.since, |oldest: Duration| oldest.min(htlc.since));
+            (count.saturating_add(1), Some(oldest))
+        })
+    }
+
+    fn serve_interceptor(&mut self, now: Duration, client: ClientId, place: usize) {
+        let mut turns = Vec::new();
+        for (key, htlc) in &self.htlcs {
+            match &htlc.stage {
+                // Any interceptor may have the preimage.
+                _ if htlc.is_on_chain => {
+                    self.outputs.push(Output::Offer(client, Arc::clone(&htlc.offer)));
+                }
+                HtlcStage::Interceptors(ChainProgress { at, asked: None, .. }) if *at == place => {
+                    turns.push(*key)
+                }
+                _ => {}
+            }
+        }
+        for key in turns {
+            self.ask_next(now, key);
+        }
+    }
+
+    /// Returns the HTLCs that this interceptor has not answered yet.
+    fn asked_of(&self, client: ClientId) -> Vec<HtlcId> {
+        let has = |htlc: &HeldHtlc| match &htlc.stage {
+            HtlcStage::Interceptors(ChainProgress { asked: Some((asked, _)), .. }) => *asked == client,
+            _ => false,
+        };
+        self.htlcs.iter().filter(|(_, htlc)| has(htlc)).map(|(key, _)| *key).collect()
+    }
+
+    fn connected_interceptors(&self) -> Vec<ClientId> {
+        let interceptors = self.clients.iter().filter(|(_, role)| matches!(role, ClientRole::Interceptor(_)));
+        interceptors.map(|(client, _)| *client).collect()
+    }
+
+    /// Routes an HTLC that is not the cluster's. A possible replay waits for LND's list first.
+    fn pass_to_interceptors(&mut self, now: Duration, key: HtlcId) {
+        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
+        (htlc.stage, htlc.since) = (HtlcStage::Unverified, now);
+        if htlc.is_on_chain || self.is_new(key) {
+            self.start_chain(now, key);
+        }
+    }
+
+    fn start_chain(&mut self, now: Duration, key: HtlcId) {
+        let may_be_replay = !self.is_new(key);
+        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
+        htlc.stage = HtlcStage::Interceptors(ChainProgress {
+            at: 0,
+            asked: None,
+            may_be_replay,
+            changes: Changes::default(),
+        });
+        self.ask_next(now, key);
+    }
+
+    /// Delivers an HTLC to the current interceptor, or resumes it if no interceptor is left.
+    fn ask_next(&mut self, now: Duration, key: HtlcId) {
+        let is_late = self.htlcs.get(&key).is_some_and(|htlc| self.is_late(htlc));
+        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
+        let HtlcStage::Interceptors(chain) = &mut htlc.stage else { return };
+        if htlc.is_on_chain {
+            return;
+        }
+        chain.asked = None;
+        while let Some(policy) = self.interceptors.get(chain.at) {
+            let role = ClientRole::Interceptor(chain.at);
+            let client = self.clients.iter().find(|(_, other)| **other == role).map(|(client, _)| *client);
+            match (client, policy) {
+                (Some(client), _) => {
+                    chain.asked = Some((client, now));
+                    self.outputs.push(Output::Offer(client, chain.changes.applied_to(&htlc.offer)));
+                    return;
+                }
+                (None, WaitPolicy::Required) => return,
+                (None, WaitPolicy::Optional(_)) => chain.at = chain.at.saturating_add(1),
+            }
+        }
+        let changes = std::mem::take(&mut chain.changes);
+        if chain.may_be_replay {
+            self.resume_replay(key);
+        } else if !is_late {
+            self.end(key, Some(Resolution::new(key, HtlcAction::Resume(changes))));
+        }
+    }
+
+    /// Advances an HTLC past the current interceptor, and merges that interceptor's changes.
+    fn advance(&mut self, now: Duration, key: HtlcId, changes: Changes) {
+        if let Some(HeldHtlc { stage: HtlcStage::Interceptors(chain), .. }) = self.htlcs.get_mut(&key) {
+            chain.changes.merge(changes);
+            chain.at = chain.at.saturating_add(1);
+            self.ask_next(now, key);
+        }
+    }
+
+    /// Hands a possible replay back to LND. The interceptors' changes are discarded, because they could undo the guard.
+    fn resume_replay(&mut self, key: HtlcId) {
+        let Some(htlc) = self.htlcs.get(&key) else { return };
+        let action = if planted(Mutant::ProxyResumesReplay) {
+            HtlcAction::Resume(Changes::default())
+        } else {
+            guarded_resume(&htlc.offer)
+        };
+        self.end(key, Some(Resolution::new(key, action)));
+    }
+
+    /// Fails an HTLC back, unless that response is known to end LND's stream. LND then holds the HTLC until it
+    /// auto-fails or goes on chain.
+    fn refuse(&mut self, now: Duration, key: HtlcId, answer: Resolution) {
+        if !matches!(answer.action, HtlcAction::Fail(Some(Failure::Message(_)))) {
+            if self.failure_guard.is_harmful(&key) {
+                return;
+            }
+            self.failure_guard.sent(now, key);
+        }
+        self.end(key, Some(answer));
+    }
+
+    fn take_answer(
+        &mut self,
+        now: Duration,
+        client: ClientId,
+        answer: Result<Resolution, Status>,
+    ) -> Result<(), Status> {
+        let Some(role) = self.clients.get(&client).copied() else { return Ok(()) };
+        let answer = answer?;
+        let key = answer.id;
+        let was_revoked = self.revoked.remove(&(client, key));
+        // A replaced replica does not know what the cluster has decided since, so it may only settle.
+        let has_turn = !was_revoked && !self.is_replaced(client);
+        let is_for = |htlc: &&HeldHtlc| match (&htlc.stage, role) {
+            (HtlcStage::Cluster { .. }, ClientRole::Replica { .. } | ClientRole::Exclusive) => true,
+            (_, ClientRole::Interceptor(_)) if htlc.is_on_chain => true,
+            (HtlcStage::Interceptors(chain), ClientRole::Interceptor(_)) => {
+                was_revoked || chain.asked.is_some_and(|(asked, _)| asked == client)
+            }
+            _ => false,
+        };
+        let Some(htlc) = self.htlcs.get(&key).filter(is_for) else {
+            return if has_turn { Err(validation::unknown(key)) } else { Ok(()) };
+        };
+        let is_possible = validation::check(&answer.action, &htlc.offer, htlc.is_on_chain);
+        // An interceptor that resumes everything must not lose its stream over the cluster's on-chain HTLCs.
+        let is_bystander =
+            matches!((&htlc.stage, role), (HtlcStage::Cluster { .. }, ClientRole::Interceptor(_)));
+        if (!has_turn || is_bystander)
+            && (!matches!(answer.action, HtlcAction::Settle(_)) || is_possible.is_err())
+        {
+            return Ok(());
+        }
+        is_possible?;
+        match (&htlc.stage, &answer.action) {
+            (_, HtlcAction::Settle(_)) => self.end(key, Some(answer)),
+            // A replica's only change is its replay guard. The proxy's stream is older, so the proxy decides itself
+            // whether a guard is needed.
+            (HtlcStage::Cluster { .. }, HtlcAction::Resume(_)) => self.pass_to_interceptors(now, key),
+            // LND is about to auto-fail the HTLC.
+            _ if self.is_late(htlc) => {}
+            (HtlcStage::Interceptors(chain), HtlcAction::Fail(_))
+                if chain.may_be_replay && planted(Mutant::ProxyAsksNoMore) =>
+            {
+                self.resume_replay(key);
+            }
+            // A later interceptor may have the preimage.
+            (HtlcStage::Interceptors(chain), HtlcAction::Fail(_))
+                if chain.may_be_replay && !planted(Mutant::ProxyFailsAgain) =>
+            {
+                self.advance(now, key, Changes::default())
+            }
+            (_, HtlcAction::Resume(changes)) => self.advance(now, key, changes.clone()),
+            (_, HtlcAction::Fail(_)) => self.refuse(now, key, answer),
+        }
+        // Resolving the HTLC marked it as withdrawn from this client, but the client has already answered.
+        self.revoked.remove(&(client, key));
+        Ok(())
+    }
+
+    /// Returns whether LND may auto-fail the HTLC before a response reaches it.
+    fn is_late(&self, htlc: &HeldHtlc) -> bool {
+        let is_late = self.height.saturating_add(LATE_BLOCKS) >= auto_fail_height(&htlc.offer);
+        !htlc.is_on_chain && is_late && !planted(Mutant::ProxyPassesLate)
+    }
+
+    /// Stops tracking an HTLC, and sends `answer` to LND if there is one. Clients that have the HTLC may still respond
+    /// without an error.
+    fn end(&mut self, key: HtlcId, answer: Option<Resolution>) {
+        let Some(htlc) = self.htlcs.remove(&key) else { return };
+        match &htlc.stage {
+            HtlcStage::Cluster { .. } => {
+                self.served().into_iter().for_each(|replica| self.revoke(replica, key))
+            }
+            HtlcStage::Interceptors(ChainProgress { asked: Some((client, _)), .. }) => {
+                self.revoke(*client, key)
+            }
+            HtlcStage::Interceptors(_) | HtlcStage::Unverified => {}
+        }
+        if htlc.is_on_chain {
+            for client in self.connected_interceptors() {
+                self.revoke(client, key);
+            }
+        }
+        self.outputs.extend(answer.map(Output::Answer));
+    }
+
+    fn revoke(&mut self, client: ClientId, key: HtlcId) {
+        if self.revoked.len() >= REVOKED_MAX {
+            self.revoked.pop_first();
+        }
+        self.revoked.insert((client, key));
+    }
+}
+
+/// Returns the height at which LND auto-fails an HTLC.
+fn auto_fail_height(offer: &HtlcRequest) -> u32 {
+    u32::try_from(offer.auto_fail_height).unwrap_or(0)
+}

@@ -1,0 +1,74 @@
+//! Selects the active replica, which receives the cluster's HTLCs.
+
+use super::{ClientId, ClientRole, HtlcId, HtlcRouter, HtlcStage, Output};
+use mux_raft::mutant::{Mutant, planted};
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+impl HtlcRouter {
+    /// Records the Raft log index at which a replica became the link owner. 0 withdraws its claim.
+    pub(in super::super) fn claimed(&mut self, client: ClientId, log_index: u64) {
+        let served = self.served();
+        if let Some(ClientRole::Replica { claim }) = self.clients.get_mut(&client) {
+            *claim = log_index;
+            self.serve_from(served);
+        }
+    }
+
+    /// Returns the active replica, which is the one with the latest claim. Without claims, an exclusive client is
+    /// active, or else the replica that connected first, so that a newcomer does not take over work in progress.
+    pub(super) fn served(&self) -> Option<ClientId> {
+        let rank = |(client, role): (&ClientId, &ClientRole)| match role {
+            ClientRole::Replica { .. } if planted(Mutant::ProxyServesFirst) => {
+                Some(((0, false, 0, Reverse(*client)), *client))
+            }
+            ClientRole::Replica { claim: 0 } => Some(((0, false, 0, Reverse(*client)), *client)),
+            ClientRole::Exclusive => Some(((0, true, 0, Reverse(*client)), *client)),
+            // Equal claims come from two streams of the same replica, and the later stream is the live one.
+            ClientRole::Replica { claim } => Some(((*claim, false, client.0, Reverse(*client)), *client)),
+            ClientRole::Interceptor(_) => None,
+        };
+        self.clients.iter().filter_map(rank).max().map(|(_, client)| client)
+    }
+
+    /// Returns whether a replica with a claim, or an exclusive client, is connected.
+    pub(super) fn is_claimed(&self) -> bool {
+        let claims = |role: &ClientRole| {
+            !matches!(role, ClientRole::Interceptor(_) | ClientRole::Replica { claim: 0 })
+        };
+        self.clients.values().any(claims)
+    }
+
+    /// Returns whether this client is a replica other than the active one.
+    pub(super) fn is_replaced(&self, client: ClientId) -> bool {
+        let is_of_cluster =
+            matches!(self.clients.get(&client), Some(ClientRole::Replica { .. } | ClientRole::Exclusive));
+        is_of_cluster && self.served() != Some(client) && !planted(Mutant::ProxyHearsReplaced)
+    }
+
+    /// Notifies both replicas if the active replica has changed, and delivers the cluster's HTLCs to the new one.
+    pub(super) fn serve_from(&mut self, before: Option<ClientId>) {
+        let next = self.served();
+        if next == before {
+            return;
+        }
+        for (client, is_served) in [(before, false), (next, true)] {
+            let replica =
+                client.filter(|client| matches!(self.clients.get(client), Some(ClientRole::Replica { .. })));
+            self.outputs.extend(replica.map(|replica| Output::Served(replica, is_served)));
+        }
+        let Some(next) = next else { return };
+        let ours = self.htlcs.iter().filter(|(_, htlc)| matches!(htlc.stage, HtlcStage::Cluster { .. }));
+        for key in ours.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.show(next, key);
+        }
+    }
+
+    pub(super) fn show(&mut self, replica: ClientId, key: HtlcId) {
+        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
+        if let HtlcStage::Cluster { is_unseen } = &mut htlc.stage {
+            *is_unseen = false;
+        }
+        self.outputs.push(Output::Offer(replica, Arc::clone(&htlc.offer)));
+    }
+}

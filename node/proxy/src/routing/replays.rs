@@ -1,0 +1,155 @@
+//! Determines whether a forward is still pending, and whether LND may have forwarded it already.
+//!
+//! LND replays HTLCs when it starts and when a channel reconnects. A replayed HTLC may be held, already forwarded, or
+//! resolved long ago. Only a new HTLC ([`Numbers`](muxd_front_node::Numbers)) may be resumed or failed as the
+//! interceptors say. Any other is either settled by an interceptor or gets a
+//! [`guarded_resume`](muxd_front_node::guarded_resume). A list of pending HTLCs that was requested after the delivery
+//! shows which are new, already forwarded, or resolved.
+
+use super::{
+    ChainProgress, FAIL_BACK_AFTER, HeldHtlc, HtlcId, HtlcRouter, HtlcStage, UNVERIFIED_TIMEOUT,
+    auto_fail_height,
+};
+use mux_raft::mutant::{Mutant, planted};
+use muxd_front_node::{Commitment, Listing};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The time to wait for a channel event before requesting a list. LND 0.21 sends the event that shows an HTLC to be new
+/// just before or after it delivers the HTLC.
+const GRACE: Duration = Duration::from_millis(20);
+
+/// The pause after a list, as a multiple of the call's duration. Listing channels is expensive for LND.
+const PAUSE: u32 = 5;
+
+/// The state of the channel list queries: the one in flight, and the earliest time for the next.
+#[derive(Debug, Default)]
+pub(super) struct ListQuery {
+    since: Option<Duration>,
+    not_before: Duration,
+    /// Whether LND has returned a list on this stream.
+    is_first_over: bool,
+}
+
+impl HtlcRouter {
+    /// Returns whether LND certainly never delivered this HTLC before, to the proxy or to any other client.
+    pub(super) fn is_new(&self, key: HtlcId) -> bool {
+        self.htlcs.get(&key).is_some_and(|htlc| htlc.is_first) && self.came_meanwhile(key)
+    }
+
+    /// Returns whether the HTLC is known to have been added during this stream.
+    pub(super) fn came_meanwhile(&self, key: HtlcId) -> bool {
+        self.numbers.came_meanwhile(key)
+    }
+
+    /// Returns whether the caller must request a channel list now. If so, the query is recorded as in flight.
+    pub(in super::super) fn asks_for_list(&mut self, now: Duration) -> bool {
+        if self.list_query.since.is_some() || now < self.list_query.not_before {
+            return false;
+        }
+        let is_cluster_away = self.served().is_none();
+        let waits = |(key, htlc): (&HtlcId, &HeldHtlc)| match &htlc.stage {
+            HtlcStage::Unverified => now >= htlc.since.saturating_add(GRACE),
+            HtlcStage::Cluster { is_unseen } => {
+                let is_soon_due = now >= htlc.since.saturating_add(FAIL_BACK_AFTER / 2);
+                *is_unseen && is_cluster_away && is_soon_due && !self.came_meanwhile(*key)
+            }
+            HtlcStage::Interceptors(_) => false,
+        };
+        let is_needed = !self.list_query.is_first_over || self.htlcs.iter().any(waits);
+        if is_needed {
+            self.list_query.since = Some(now);
+            self.numbers.asked();
+        }
+        is_needed
+    }
+
+    /// Handles a channel list whose call lasted `took`. `forwarded` has the pending HTLCs for which LND still lists an
+    /// outgoing HTLC.
+    pub(in super::super) fn listed(
+        &mut self,
+        now: Duration,
+        took: Duration,
+        (listing, forwarded): (&Listing, &BTreeSet<HtlcId>),
+    ) {
+        let Some(asked) = self.list_query.since.take() else { return };
+        // Cap the pause, so that an HTLC delivered just after this query started gets the next list before it times
+        // out.
+        let pause = took.saturating_mul(PAUSE).min(UNVERIFIED_TIMEOUT.saturating_sub(took.saturating_mul(3)));
+        self.list_query.not_before = now.saturating_add(pause);
+        self.list_query.is_first_over = true;
+        let is_meant = |htlc: &HeldHtlc| matches!(htlc.stage, HtlcStage::Unverified) && htlc.since <= asked;
+        let meant = self.htlcs.iter().filter(|(_, htlc)| is_meant(htlc));
+        let is_there = |key: &HtlcId, hash: &[u8]| {
+            let there = listing.pending.get(&key.chan_id).and_then(|there| there.get(&key.htlc_id));
+            there.is_some_and(|pending| pending.0 == hash) || planted(Mutant::ProxyAnswersGhosts)
+        };
+        let (alive, gone): (Vec<HtlcId>, Vec<HtlcId>) =
+            meant.map(|(key, _)| *key).partition(|key| is_there(key, &self.htlcs[key].offer.payment_hash));
+        let pending = listing.pending.iter().flat_map(|(chan_id, there)| {
+            there.keys().map(|htlc_id| HtlcId { chan_id: *chan_id, htlc_id: *htlc_id })
+        });
+        self.numbers.answered(listing.clone(), pending);
+        self.recheck_unseen(asked);
+        // Do not respond. LND holds the stale request until its auto-fail height, and a response could stop LND from
+        // replaying another HTLC of the same channel.
+        for key in gone {
+            tracing::info!(
+                chan_id = key.chan_id,
+                htlc_id = key.htlc_id,
+                "ignoring LND's replay of an HTLC that is already resolved"
+            );
+            self.htlcs.remove(&key);
+        }
+        for key in alive {
+            if forwarded.contains(&key) {
+                self.resume_replay(key);
+            } else {
+                self.start_chain(now, key);
+            }
+        }
+    }
+
+    /// Handles a channel's new commitment, which may prove that waiting HTLCs are new.
+    pub(in super::super) fn committed(&mut self, now: Duration, chan_id: u64, commitment: &Commitment) {
+        self.numbers.committed(chan_id, commitment);
+        let of_channel = HtlcId { chan_id, htlc_id: 0 }..=HtlcId { chan_id, htlc_id: u64::MAX };
+        let waiting =
+            self.htlcs.range(of_channel).filter(|(_, htlc)| matches!(htlc.stage, HtlcStage::Unverified));
+        let waiting: Vec<HtlcId> = waiting.map(|(key, _)| *key).collect();
+        for key in waiting {
+            if self.is_new(key) {
+                self.start_chain(now, key);
+            }
+        }
+    }
+
+    /// Clears `is_unseen` for the cluster's HTLCs that may predate this stream, because a replica may have seen them on
+    /// an earlier one.
+    fn recheck_unseen(&mut self, asked: Duration) {
+        for (key, found) in &mut self.htlcs {
+            if let HtlcStage::Cluster { is_unseen } = &mut found.stage
+                && found.since <= asked
+            {
+                *is_unseen &= self.numbers.came_meanwhile(*key);
+            }
+        }
+    }
+
+    /// Sends a guarded resume for each possible replay that LND is about to auto-fail, even if an interceptor has not
+    /// responded. LND may have forwarded such an HTLC already.
+    pub(super) fn resume_expiring_replays(&mut self) {
+        let is_last_moment =
+            |offer| self.height.saturating_add(super::LATE_BLOCKS) >= auto_fail_height(offer);
+        let may_be_out = |stage: &HtlcStage| {
+            matches!(stage, HtlcStage::Interceptors(ChainProgress { may_be_replay: true, .. }))
+        };
+        let due = self
+            .htlcs
+            .iter()
+            .filter(|(_, htlc)| !htlc.is_on_chain && may_be_out(&htlc.stage) && is_last_moment(&htlc.offer));
+        for key in due.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.resume_replay(key);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The task that holds LND's interceptor slot, and the handles through which clients attach to it.
+//!
+//! * `task` owns LND's stream and drives the [`HtlcRouter`].
+//! * `retries` decides when to reconnect to LND.
+//! * `notifications` follows LND's blocks, channels and flags.
+
+mod notifications;
+mod retries;
+mod task;
+
+use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
+use super::telemetry::ProxyMetrics;
+use mux_raft::types::LogIndex;
+use muxd_front_node::Told;
+use muxd_front_node::{LndClient, LocalLnd};
+use muxd_lightning::htlc::Resolution;
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use task::SlotTask;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+/// The maximum number of HTLCs that a client has not read yet. A client that exceeds it is disconnected. LND holds at
+/// most a few tens of thousands.
+const OFFERS_MAX: usize = 65_536;
+
+/// The capacity of each of the task's input queues.
+const EVENTS_MAX: usize = 4_096;
+
+/// A message from the proxy to a client.
+pub(super) enum ClientMessage {
+    /// An HTLC that the client may answer.
+    Offer(SharedRequest),
+    /// For a replica only: whether it now receives the cluster's HTLCs.
+    Served(bool),
+}
+
+/// A message to the slot task.
+enum TaskEvent {
+    Attach {
+        role: ClientRole,
+        reply: oneshot::Sender<Result<ClientSession, Status>>,
+    },
+    /// A client's response, and the time at which it arrived.
+    Answered(ClientId, Result<Resolution, Status>, Instant),
+    Claimed(ClientId, LogIndex),
+    Left(ClientId),
+    /// A request to release LND's interceptor slot. The task replies once the slot is free.
+    Resign(oneshot::Sender<()>),
+}
+
+/// Whether the proxy holds LND's interceptor slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum SlotStatus {
+    /// The proxy does not hold the slot, for this reason.
+    NotHeld(String),
+    /// The proxy cannot take the slot until LND's settings or the proxy's macaroon are corrected.
+    Refused(String),
+    /// The proxy holds the slot.
+    Held,
+    /// The proxy holds the slot, but replicas cannot use this LND, for this reason.
+    HeldWithoutCluster(String),
+}
+
+/// The status with which the proxy closed a client's stream, if it did.
+pub(super) type CloseReason = Arc<RwLock<Option<Status>>>;
+
+/// A handle for attaching clients to the slot task. Clones refer to the same task.
+#[derive(Clone)]
+pub(super) struct SlotHandle {
+    events: mpsc::Sender<TaskEvent>,
+    /// The current connection to LND, if any.
+    lnd: Arc<RwLock<Option<LndClient>>>,
+    slot_status: watch::Receiver<SlotStatus>,
+}
+
+/// An attached client's stream. Dropping it detaches the client.
+pub(super) struct ClientSession {
+    id: ClientId,
+    events: mpsc::Sender<TaskEvent>,
+    /// The messages for the client.
+    pub(super) told: mpsc::Receiver<ClientMessage>,
+    /// The reason why the messages ended, if the proxy closed the stream.
+    pub(super) end: CloseReason,
+}
+
+impl SlotHandle {
+    /// Starts the slot task, which runs until `stop` is cancelled.
+    ///
+    /// `interceptors` has each interceptor's name and timeout policy. With `has_cluster`, HTLCs with virtual scids go
+    /// to the replicas first. `client` is an existing connection to LND, if any.
+    pub(super) fn start(
+        lnd: LocalLnd,
+        interceptors: Vec<(String, WaitPolicy)>,
+        has_cluster: bool,
+        client: Option<LndClient>,
+        stop: CancellationToken,
+    ) -> Self {
+        let (events, heard) = mpsc::channel(EVENTS_MAX);
+        let (status_sender, slot_status) =
+            watch::channel(SlotStatus::NotHeld("the proxy has not connected to LND yet".into()));
+        let connection = Arc::default();
+        let (names, policy) = interceptors.into_iter().unzip();
+        let task = SlotTask {
+            router: HtlcRouter::new(policy, has_cluster),
+            events: events.clone(),
+            clients: BTreeMap::new(),
+            last_client: 0,
+            began: Instant::now(),
+            lnd: Arc::clone(&connection),
+            status_sender,
+            logged_errors: Told::default(),
+            settles_since: None,
+            measure: ProxyMetrics::new(names),
+        };
+        let task = Box::pin(task.run(lnd, client, heard));
+        tokio::spawn(async move { stop.run_until_cancelled(task).await });
+        Self { events, lnd: connection, slot_status }
+    }
+
+    /// Subscribes to the status of the interceptor slot.
+    pub(super) fn slot_status(&self) -> watch::Receiver<SlotStatus> {
+        self.slot_status.clone()
+    }
+
+    /// Returns the current connection to LND.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if there is none.
+    pub(super) fn lnd(&self) -> Result<LndClient, Status> {
+        self.lnd.read().clone().ok_or_else(lnd_unavailable)
+    }
+
+    /// Attaches a client's stream.
+    ///
+    /// # Errors
+    /// LND's error for a second interceptor, or `UNAVAILABLE` if the proxy does not hold the slot.
+    pub(super) async fn attach(&self, role: ClientRole) -> Result<ClientSession, Status> {
+        let (reply, place) = oneshot::channel();
+        self.events.send(TaskEvent::Attach { role, reply }).await.map_err(|_| lnd_unavailable())?;
+        place.await.map_err(|_| lnd_unavailable())?
+    }
+}
+
+impl SlotHandle {
+    /// Releases LND's interceptor slot permanently, and returns once it is free. The clients' streams end.
+    pub(super) async fn resign(&self) {
+        let (free, is_free) = oneshot::channel();
+        if self.events.send(TaskEvent::Resign(free)).await.is_ok() {
+            let _ = is_free.await;
+        }
+    }
+}
+
+impl ClientSession {
+    /// Returns a sender for this client's responses.
+    pub(super) fn answers(&self) -> ResponseSender {
+        ResponseSender { id: self.id, events: self.events.clone() }
+    }
+}
+
+impl Drop for ClientSession {
+    fn drop(&mut self) {
+        let (events, left) = (self.events.clone(), TaskEvent::Left(self.id));
+        if let Err(mpsc::error::TrySendError::Full(left)) = events.try_send(left) {
+            tokio::spawn(async move { events.send(left).await });
+        }
+    }
+}
+
+/// Passes one client's responses and claims to the slot task.
+pub(super) struct ResponseSender {
+    id: ClientId,
+    events: mpsc::Sender<TaskEvent>,
+}
+
+impl ResponseSender {
+    pub(super) async fn send(&self, answer: Result<Resolution, Status>) {
+        // Sending fails only while the proxy shuts down, and LND then replays the HTLC.
+        let _ = self.events.send(TaskEvent::Answered(self.id, answer, Instant::now())).await;
+    }
+
+    /// Reports the Raft log index at which this replica became the link owner.
+    pub(super) async fn claim(&self, at: LogIndex) {
+        let _ = self.events.send(TaskEvent::Claimed(self.id, at)).await;
+    }
+}
+
+fn lnd_unavailable() -> Status {
+    Status::unavailable("the proxy cannot reach its LND, or LND is still starting")
+}

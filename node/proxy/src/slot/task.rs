@@ -1,0 +1,404 @@
+//! The task that holds LND's interceptor slot. It feeds events from LND, the clients and a timer into the
+//! [`HtlcRouter`], and sends the router's outputs.
+//!
+//! The task never waits for a client, because LND stops all forwarding while its interceptor does not read.
+
+use super::notifications::{LndNotification, follow};
+use super::retries::{RETRY, SlotBackoff, connect};
+use super::{
+    ClientMessage, ClientSession, CloseReason, EVENTS_MAX, OFFERS_MAX, SlotStatus, TaskEvent, lnd_unavailable,
+};
+use crate::routing::{ClientId, HtlcRouter, Output, SharedRequest};
+use crate::telemetry::ProxyMetrics;
+use bytes::Bytes;
+use muxd_front_node::{LndClient, LndError, LocalLnd, Refusal};
+use muxd_front_node::{
+    Told, stream::Answers as LndAnswers, stream::Stream as Interception, stream::StreamItem,
+};
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+
+/// The interval between checks for timeouts.
+const TICK: Duration = Duration::from_millis(50);
+
+/// The time after which the slot counts as reliably held. Before that, a rejection from LND may still be in flight.
+const SETTLED_AFTER: Duration = Duration::from_secs(1);
+
+pub(super) struct SlotTask {
+    pub(super) router: HtlcRouter,
+    /// The sender that is cloned for each client that attaches.
+    pub(super) events: mpsc::Sender<TaskEvent>,
+    pub(super) clients: BTreeMap<ClientId, (mpsc::Sender<ClientMessage>, CloseReason)>,
+    pub(super) last_client: u64,
+    pub(super) began: Instant,
+    pub(super) lnd: Arc<RwLock<Option<LndClient>>>,
+    pub(super) status_sender: watch::Sender<SlotStatus>,
+    /// The errors that have been logged since the slot was last reliably held.
+    pub(super) logged_errors: Told,
+    /// The time at which the slot was acquired. It is cleared after [`SETTLED_AFTER`].
+    pub(super) settles_since: Option<Instant>,
+    pub(super) measure: ProxyMetrics,
+}
+
+/// A connection to LND, with its interceptor stream (open or being opened) and its notifications.
+struct LndConnection {
+    client: LndClient,
+    stream: Interception,
+    /// Completes when the interceptor stream has closed.
+    closed: oneshot::Receiver<()>,
+    news: mpsc::Receiver<LndNotification>,
+    /// Triggers a request for LND's list of pending HTLCs.
+    ask: Arc<Notify>,
+    /// Starts the notification task once the slot is held. No other call may be in flight before the interceptor stream
+    /// is opened.
+    slot_held: Arc<Notify>,
+    _follower: AbortOnDropHandle<()>,
+}
+
+impl SlotTask {
+    pub(super) async fn run(
+        mut self,
+        lnd: LocalLnd,
+        client: Option<LndClient>,
+        mut events: mpsc::Receiver<TaskEvent>,
+    ) {
+        let mut connecting = match client {
+            Some(client) => Box::pin(std::future::ready(Ok(client))),
+            None => connect(lnd.clone(), Duration::ZERO, false),
+        };
+        let mut retries = SlotBackoff::new();
+        let mut up: Option<LndConnection> = None;
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                client = &mut connecting, if up.is_none() => match client {
+                    Ok(client) => up = Some(self.request_slot(client, lnd.clone())),
+                    Err(error) => {
+                        let is_unusable = matches!(error, LndError::Refused(Refusal::InterceptorNotRequired));
+                        self.record_not_held(&error);
+                        connecting = connect(lnd.clone(), RETRY, is_unusable);
+                    }
+                },
+                Some(heard) = next_input(&mut up) => match heard {
+                    LndInput::Stream(StreamItem::Held) => {
+                        self.held(&mut up);
+                        self.ask_for_list(up.as_ref());
+                    }
+                    LndInput::Stream(StreamItem::Request(offer)) => {
+                        self.router.offered(self.began.elapsed(), compact(offer));
+                    }
+                    LndInput::Stream(StreamItem::Ended(error)) => {
+                        let was_held = up.take().is_some_and(|up| up.stream.held);
+                        self.lost(&error);
+                        connecting = connect(lnd.clone(), retries.next(was_held), false);
+                    }
+                    LndInput::Notification(LndNotification::NotRequired) => {
+                        up = None;
+                        self.lost(&Refusal::InterceptorNotRequired.into());
+                        connecting = connect(lnd.clone(), RETRY, true);
+                    }
+                    LndInput::Notification(news) => self.handle_notification(news),
+                },
+                event = events.recv() => match event {
+                    Some(TaskEvent::Resign(free)) => {
+                        if let Some(up) = up.take() {
+                            up.leave().await;
+                        }
+                        let _ = free.send(());
+                        return;
+                    }
+                    Some(event) => {
+                        let is_held = up.as_ref().is_some_and(|up| up.stream.held);
+                        self.event(event, is_held);
+                    }
+                    None => return,
+                },
+                _ = tick.tick() => {
+                    let now = self.began.elapsed();
+                    self.router.tick(now);
+                    self.measure.update_gauges(&self.router, now);
+                    self.settle();
+                    self.ask_for_list(up.as_ref());
+                }
+            }
+            self.send(up.as_ref().map(|up| &up.stream.answers));
+        }
+    }
+}
+
+impl LndConnection {
+    /// Closes the interceptor stream, and returns once LND has received the close.
+    async fn leave(self) {
+        drop(self.stream);
+        let _ = self.closed.await;
+        let _ = self.client.hears().await;
+    }
+}
+
+impl SlotTask {
+    /// Requests the interceptor slot on a new connection. The subscriptions start only after the slot is held.
+    fn request_slot(&self, client: LndClient, lnd: LocalLnd) -> LndConnection {
+        let (told, news) = mpsc::channel(EVENTS_MAX);
+        let ask = Arc::new(Notify::new());
+        let follower = Box::pin(follow(client.clone(), lnd, told, Arc::clone(&ask)));
+        let slot_held = Arc::new(Notify::new());
+        let slot_acquired = Arc::clone(&slot_held);
+        let (open, closed) = oneshot::channel();
+        *self.lnd.write() = Some(client.clone());
+        LndConnection {
+            stream: Interception::open(client.clone(), open),
+            client,
+            closed,
+            news,
+            ask,
+            slot_held,
+            _follower: AbortOnDropHandle::new(tokio::spawn(async move {
+                slot_acquired.notified().await;
+                follower.await;
+            })),
+        }
+    }
+
+    /// Records that the slot is held, and starts the subscriptions. The baseline list of pending HTLCs must be
+    /// requested only after this.
+    fn held(&mut self, up: &mut Option<LndConnection>) {
+        if let Some(up) = up {
+            self.measure.slot_held(true);
+            self.settles_since = Some(Instant::now());
+            up.stream.held = true;
+            up.slot_held.notify_one();
+            self.status_sender.send_replace(SlotStatus::Held);
+        }
+    }
+
+    /// Once the slot is reliably held, logs that and resets the suppression of repeated errors.
+    fn settle(&mut self) {
+        if self.settles_since.is_some_and(|since| since.elapsed() >= SETTLED_AFTER) {
+            self.settles_since = None;
+            self.logged_errors.forget();
+            tracing::info!("acquired LND's interceptor slot");
+        }
+    }
+
+    /// Requests a channel list if the router needs one. The check scans all HTLCs, so it does not run after every
+    /// event.
+    fn ask_for_list(&mut self, up: Option<&LndConnection>) {
+        if let Some(up) = up.filter(|up| up.stream.held)
+            && self.router.asks_for_list(self.began.elapsed())
+        {
+            up.ask.notify_one();
+        }
+    }
+
+    fn lost(&mut self, error: &LndError) {
+        *self.lnd.write() = None;
+        self.record_not_held(error);
+        let why = Status::unavailable(format!("the proxy's interceptor stream to LND ended: {error}"));
+        self.router.stream_ended(self.began.elapsed(), &why);
+    }
+
+    /// Records that the slot is not held. Each distinct error is logged once, even if several alternate.
+    fn record_not_held(&mut self, error: &LndError) {
+        self.measure.slot_held(false);
+        self.settles_since = None;
+        let why = match error {
+            LndError::Refused(_) => SlotStatus::Refused(error.to_string()),
+            _ => SlotStatus::NotHeld(error.to_string()),
+        };
+        self.status_sender.send_replace(why);
+        if self.logged_errors.is_news(&error.to_string()) {
+            tracing::warn!(%error, "the proxy does not hold LND's interceptor slot; retrying, and LND will replay its held HTLCs afterwards");
+        }
+    }
+
+    fn handle_notification(&mut self, news: LndNotification) {
+        let now = self.began.elapsed();
+        match news {
+            LndNotification::Block(height) => self.router.block(height),
+            LndNotification::Listed(took, listing, forwarded) => {
+                self.router.listed(now, took, (&listing, &forwarded))
+            }
+            LndNotification::Committed(chan_id, commitment) => {
+                self.router.committed(now, chan_id, &commitment)
+            }
+            LndNotification::NoRecords if self.router.has_cluster() => {
+                let why = Refusal::ResolutionsNotStored;
+                tracing::warn!(%why, "replicas cannot use this LND, so the proxy handles only HTLCs that are not for the cluster");
+                self.status_sender.send_replace(SlotStatus::HeldWithoutCluster(why.to_string()));
+            }
+            LndNotification::NoRecords => {}
+            LndNotification::NotRequired => unreachable!("see `run`"),
+        }
+    }
+
+    fn event(&mut self, event: TaskEvent, is_held: bool) {
+        let now = self.began.elapsed();
+        match event {
+            TaskEvent::Attach { role, reply } => {
+                self.last_client = self.last_client.saturating_add(1);
+                let id = ClientId(self.last_client);
+                let attached =
+                    if is_held { self.router.connect(now, id, role) } else { Err(lnd_unavailable()) };
+                let place = attached.map(|()| {
+                    let (send_to_client, told) = mpsc::channel(OFFERS_MAX);
+                    let end = CloseReason::default();
+                    self.clients.insert(id, (send_to_client, Arc::clone(&end)));
+                    ClientSession { id, events: self.events.clone(), told, end }
+                });
+                // If the client has already disconnected, dropping the session detaches it.
+                let _ = reply.send(place);
+            }
+            TaskEvent::Answered(client, answer, came) => {
+                self.router.answered(now, client, answer);
+                ProxyMetrics::record_latency(came);
+            }
+            TaskEvent::Claimed(client, at) => self.router.claimed(client, at),
+            TaskEvent::Left(client) => self.left(client),
+            TaskEvent::Resign(_) => unreachable!("see `run`"),
+        }
+    }
+
+    fn left(&mut self, client: ClientId) {
+        self.clients.remove(&client);
+        self.router.disconnect(self.began.elapsed(), client);
+    }
+
+    /// Sends the router's pending outputs without blocking.
+    fn send(&mut self, answers: Option<&LndAnswers>) {
+        loop {
+            let outputs = self.router.take_outputs();
+            if outputs.is_empty() {
+                return;
+            }
+            for output in outputs {
+                match output {
+                    Output::Answer(answer) => {
+                        ProxyMetrics::answered(&answer.action);
+                        answers.into_iter().for_each(|answers| answers.send(answer.clone()));
+                    }
+                    Output::Offer(client, offer) => self.send_to_client(client, ClientMessage::Offer(offer)),
+                    Output::Served(client, is_served) => {
+                        self.send_to_client(client, ClientMessage::Served(is_served))
+                    }
+                    Output::End(client, status) => self.close_client(client, status),
+                }
+            }
+        }
+    }
+
+    fn send_to_client(&mut self, client: ClientId, what: ClientMessage) {
+        let Some((told, _)) = self.clients.get(&client) else { return };
+        if let Err(mpsc::error::TrySendError::Full(_)) = told.try_send(what) {
+            let why = "the client has too many unread HTLCs: read the stream without blocking";
+            self.close_client(client, Status::resource_exhausted(why));
+            self.router.disconnect(self.began.elapsed(), client);
+        }
+    }
+
+    fn close_client(&mut self, client: ClientId, status: Status) {
+        // Dropping the sender ends the client's stream, which then reads this status.
+        if let Some((_, end)) = self.clients.remove(&client) {
+            *end.write() = Some(status);
+        }
+    }
+}
+
+/// Copies the request's byte fields, so that they do not keep the much larger receive buffer alive.
+fn compact(offer: SharedRequest) -> SharedRequest {
+    let mut offer = Arc::unwrap_or_clone(offer);
+    let own = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
+    [&mut offer.onion_blob, &mut offer.payment_hash].into_iter().for_each(own);
+    offer.custom_records.values_mut().chain(offer.in_wire_custom_records.values_mut()).for_each(own);
+    Arc::new(offer)
+}
+
+/// An input from LND.
+enum LndInput {
+    Stream(StreamItem),
+    Notification(LndNotification),
+}
+
+/// Waits for the next input from LND. Returns `None` if there is no connection.
+async fn next_input(up: &mut Option<LndConnection>) -> Option<LndInput> {
+    let LndConnection { stream, news, .. } = up.as_mut()?;
+    tokio::select! {
+        Some(item) = stream.items.recv() => Some(LndInput::Stream(item)),
+        Some(news) = news.recv() => Some(LndInput::Notification(news)),
+        else => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routing::{ClientRole, WaitPolicy};
+    use muxd_lightning::htlc::{HtlcId, HtlcRequest};
+    use tonic::Code;
+
+    /// Creates an on-chain HTLC, which all interceptors receive at the same time.
+    fn offer(htlc_id: u64) -> SharedRequest {
+        Arc::new(HtlcRequest {
+            id: Some(HtlcId { chan_id: 1, htlc_id }),
+            incoming_expiry: 900,
+            auto_fail_height: 900,
+            ..HtlcRequest::default()
+        })
+    }
+
+    /// Creates a task with two required interceptors.
+    fn task(events: mpsc::Sender<TaskEvent>) -> SlotTask {
+        SlotTask {
+            router: HtlcRouter::new(vec![WaitPolicy::Required; 2], false),
+            events,
+            clients: BTreeMap::new(),
+            last_client: 0,
+            began: Instant::now(),
+            lnd: Arc::default(),
+            status_sender: watch::channel(SlotStatus::Held).0,
+            logged_errors: Told::default(),
+            settles_since: None,
+            measure: ProxyMetrics::new(Vec::new()),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn troubles_are_told_once_until_the_seat_is_had_for_good() {
+        let mut task = task(mpsc::channel(1).0);
+        let taken = LndError::from_status("HtlcInterceptor", "a:1", &Status::unknown("it is taken"));
+        let is_told_again = |task: &mut SlotTask| task.logged_errors.is_news(&taken.to_string());
+        task.record_not_held(&taken);
+        task.settles_since = Some(Instant::now());
+        task.settle();
+        assert!(!is_told_again(&mut task), "the refusal may be on its way");
+        tokio::time::sleep(SETTLED_AFTER).await;
+        task.settle();
+        assert!(is_told_again(&mut task));
+    }
+
+    #[tokio::test]
+    async fn one_that_does_not_read_is_shown_out_and_stops_nobody_else() {
+        let (events, _heard) = mpsc::channel(EVENTS_MAX);
+        let mut task = task(events);
+        let mut attach = |place| {
+            let (reply, mut attached) = oneshot::channel();
+            task.event(TaskEvent::Attach { role: ClientRole::Interceptor(place), reply }, true);
+            attached.try_recv().unwrap().unwrap()
+        };
+        let (slow, mut quick) = (attach(0), attach(1));
+        for number in 0..=u64::try_from(OFFERS_MAX).unwrap() {
+            assert!(slow.end.read().is_none(), "it has room for {number}");
+            task.router.offered(Duration::ZERO, offer(number));
+            task.send(None);
+            assert!(matches!(quick.told.try_recv(), Ok(ClientMessage::Offer(_))), "{number}");
+        }
+        assert_eq!(slow.end.read().as_ref().map(Status::code), Some(Code::ResourceExhausted));
+        assert!(quick.end.read().is_none());
+    }
+}
