@@ -1,4 +1,4 @@
-//! The plain HTTP pages, over a real socket.
+//! Tests the health and metrics endpoints over a real socket.
 
 #![allow(clippy::unwrap_used, reason = "a test's support may panic like a test")]
 
@@ -18,14 +18,14 @@ use tokio::sync::watch;
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// Nothing here takes that long unless it hangs.
+/// Timeout that only a hung request reaches.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// There is one recorder in a process.
+/// The metrics recorder is global, so all tests share it.
 static METRICS: LazyLock<metrics_exporter_prometheus::PrometheusHandle> =
     LazyLock::new(|| install_metrics().unwrap());
 
-struct Pages {
+struct TestServer {
     readiness: Arc<Readiness>,
     raft: watch::Sender<RaftStatus>,
     server: HttpServer,
@@ -37,8 +37,8 @@ struct Page {
     body: String,
 }
 
-impl Pages {
-    /// Of a replica whose consensus runs but has seen nobody yet.
+impl TestServer {
+    /// Serves the endpoints of a replica that runs Raft but has not reached any peer yet.
     async fn start() -> Self {
         let readiness = Arc::new(Readiness::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -73,17 +73,17 @@ async fn get(address: SocketAddr, path: &str) -> Page {
 
 #[tokio::test]
 async fn a_replica_without_a_quorum_is_alive_and_one_that_stopped_is_not() {
-    let pages = Pages::start().await;
-    assert_eq!(pages.get("/livez").await.code, 200, "before it has found anybody");
+    let pages = TestServer::start().await;
+    assert_eq!(pages.get("/livez").await.code, 200, "alive before it has reached a peer");
     pages.readiness.set_serving();
     pages.quorum(true);
     pages.quorum(false);
     let page = pages.get("/livez").await;
     assert_eq!((page.code, page.body.as_str()), (200, "ok\n"));
-    assert_eq!(pages.get("/readyz").await.code, 503, "but gets no work");
-    assert_eq!(pages.get("/readyz/without-quorum").await.code, 503, "it knows nothing yet");
+    assert_eq!(pages.get("/readyz").await.code, 503, "not ready without a quorum");
+    assert_eq!(pages.get("/readyz/without-quorum").await.code, 503, "no log entry is applied yet");
     pages.raft.send_modify(|raft| raft.applied = 1);
-    assert_eq!(pages.get("/readyz/without-quorum").await.code, 200, "except what it can do alone");
+    assert_eq!(pages.get("/readyz/without-quorum").await.code, 200, "ready for requests that need no quorum");
     pages.raft.send_modify(|raft| raft.fatal = Some("the disk is gone".into()));
     let page = pages.get("/livez").await;
     assert_eq!(page.code, 503);
@@ -92,7 +92,7 @@ async fn a_replica_without_a_quorum_is_alive_and_one_that_stopped_is_not() {
 
 #[tokio::test]
 async fn readyz_names_its_reasons_and_lists_all_checks_when_asked() {
-    let pages = Pages::start().await;
+    let pages = TestServer::start().await;
     let page = pages.get("/readyz").await;
     assert_eq!(page.code, 503);
     for reason in ["[-]api failed", "[-]leader failed", "[-]quorum failed", "[+]consensus ok"] {
@@ -113,12 +113,12 @@ async fn readyz_names_its_reasons_and_lists_all_checks_when_asked() {
     let page = pages.get("/readyz").await;
     assert_eq!(page.code, 503);
     assert!(page.body.contains("[-]not-draining failed"), "{}", page.body);
-    assert_eq!(pages.get("/livez").await.code, 200, "it stops in order");
+    assert_eq!(pages.get("/livez").await.code, 200, "alive during a graceful shutdown");
 }
 
 #[tokio::test]
 async fn every_metric_shown_says_what_it_means() {
-    let pages = Pages::start().await;
+    let pages = TestServer::start().await;
     let log = LocalConsensus::new(1, NOW_MS);
     let policy = FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
     log.commit(Command::PutFrontNode { node: NodePubkey([2; 33]), alias: "alice".into(), policy }, None);
@@ -141,7 +141,7 @@ async fn every_metric_shown_says_what_it_means() {
 
 #[tokio::test]
 async fn other_pages_are_not_there() {
-    let pages = Pages::start().await;
+    let pages = TestServer::start().await;
     assert_eq!(pages.get("/").await.code, 404);
     let address = pages.server.address();
     tokio::time::timeout(DEADLINE, pages.server.stop()).await.unwrap();

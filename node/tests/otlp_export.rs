@@ -1,4 +1,4 @@
-//! Spans reach a collector, in the trace of the caller; and a collector that is gone costs nothing else.
+//! Checks that an API call is exported to an OTLP collector as a span in the caller's trace.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
@@ -45,6 +45,9 @@ async fn a_call_is_a_span_in_its_callers_trace() {
     assert!(told.contains(&hex::encode(&added.hash)), "{told}");
     assert!(!told.contains(&added.payment_request), "{told}");
     let links: Vec<_> = span.links.iter().map(|link| &link.trace_id[..]).collect();
-    assert_eq!(links, [&added.hash[..16]], "it shows the way to the payment's HTLCs");
-    assert!(spans.try_recv().is_err(), "with a share of 0 only what callers ask for is sent");
+    assert_eq!(links, [&added.hash[..16]], "the span links to the payment's trace");
+    assert!(
+        spans.try_recv().is_err(),
+        "with a sample ratio of 0, only calls that the caller samples are exported"
+    );
 }

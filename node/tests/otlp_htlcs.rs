@@ -1,4 +1,5 @@
-//! The life of HTLCs as spans at a collector: those of one payment share a trace, from the offer to the answer.
+//! Checks that each HTLC is exported as a span from interception to resolution, and that the HTLCs of one payment share
+//! a trace.
 
 #![allow(clippy::unwrap_used, reason = "a test's support may panic like a test")]
 
@@ -20,11 +21,11 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use otlp_support::collect;
 use std::sync::Arc;
 
-/// Of two parts.
+/// Preimage byte of the payment that has two parts.
 const SPLIT: u8 = 7;
 const WHOLE: u8 = 8;
 
-/// A link to a scripted LND.
+/// Starts a link to a scripted LND.
 async fn link(lnd: &FakeLnd, dir: &std::path::Path) -> (Links, link_support::Listener) {
     let listener = lnd.listen(dir, "tls.cert").await;
     std::fs::write(dir.join("macaroon"), MACAROON).unwrap();
@@ -63,7 +64,7 @@ async fn the_htlcs_of_a_payment_are_spans_of_its_trace_from_the_offer_to_the_ans
     ];
     let telemetry = init_logs(&Config::parse(&files.replicas[0].config, &settings).unwrap()).unwrap();
     let lnd = FakeLnd::new(HEIGHT);
-    // Of a payment in parts every channel must be active.
+    // A multi-part payment settles only if all its channels are active.
     let active = Channel { active: true, chan_id: CHANNEL, ..Channel::default() };
     lnd.script.lock().channels = vec![active];
     let (links, _listener) = link(&lnd, dir.path()).await;
@@ -76,7 +77,7 @@ async fn the_htlcs_of_a_payment_are_spans_of_its_trace_from_the_offer_to_the_ans
     };
     lnd.offer(part(0));
     lnd.offer(request(WHOLE, 1));
-    until("the whole one is settled", || lnd.actions().len() == 1).await;
+    until("the single-part payment is settled", || lnd.actions().len() == 1).await;
     lnd.offer(part(2));
     until("all are settled", || lnd.actions().len() == 3).await;
     links.stop().await;
@@ -103,16 +104,17 @@ async fn the_htlcs_of_a_payment_are_spans_of_its_trace_from_the_offer_to_the_ans
             assert_eq!(
                 htlc.parent_span_id,
                 hash(payment).0[16..24],
-                "the payment is what they have in common"
+                "the parent span id is derived from the payment hash"
             );
             let told = told(htlc);
             assert!(told.contains("HTLC answered") && told.contains("settle"), "{told}");
             assert!(screened.iter().any(|screen| screen.parent_span_id == htlc.span_id));
-            // Not its end: an HTLC may be answered by what is applied before its proposal hears that it is committed.
+            // Compare only start times. A child span can end after its HTLC, because the entry may be applied before
+            // the proposal call returns.
             let begin = |span: &Span| span.start_time_unix_nano;
             assert!(all.iter().all(|span| span.parent_span_id != htlc.span_id || begin(span) >= begin(htlc)));
         }
-        // An entry may carry HTLCs of several payments: then it is in one trace, and linked to the others.
+        // A log entry may carry HTLCs of several payments. Its span is then in one trace and linked to the others.
         let carries = |span: &&Span| {
             span.name == "htlcs_proposed"
                 && (span.trace_id == id || span.links.iter().any(|link| link.trace_id == id))

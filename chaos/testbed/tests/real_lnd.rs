@@ -16,22 +16,22 @@ mod standby;
 
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::types::PaymentHash;
-use network::{Firewall, Network, Payment, Payments, Programs, SendPayment, invoice};
+use network::{BackgroundPayments, Firewall, Network, Payment, Programs, SendPayment, invoice};
 use std::time::Duration;
 
-/// How long the front nodes' chain backend stands still: longer than anybody waits for an answer that needs it.
+/// How long the front nodes' chain backend is paused. Longer than the timeout of any call that depends on it.
 const STANDSTILL: Duration = Duration::from_secs(20);
 
-/// How long an accepted payment waits for an application here.
+/// Accept timeout in milliseconds for held payments that the test lets time out.
 const HELD_MS: u64 = 15_000;
 
-/// How long it may take until one that waits for an application gets its answer.
+/// Accept timeout in milliseconds for held payments that must not time out.
 const HELD_LONG_MS: u64 = 300_000;
 
-/// Payments between two faults, and after the last.
+/// Number of payments between two faults, and after the last fault.
 const MEANWHILE: usize = 20;
 
-/// What the firewall lets pass.
+/// Largest amount in msat that the firewall lets through.
 const MOST_MSAT: u64 = 5_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,16 +47,16 @@ async fn payers_of_real_lnd_nodes_are_served_through_every_fault() {
         ended.push(network.pay_over(channel.chan_id, &invoice).await);
     }
 
-    network.step("HTLCs that LND offers long after their end pay for nothing");
+    network.step("resolved HTLCs that LND replays do not count as payments");
     ended.extend(ghosts(&mut network).await);
 
     network.step("HTLCs that are held while LND is killed are settled and cancelled afterwards");
     ended.push(held_over_a_restart(&mut network).await);
 
-    network.step("each replica is killed, and payments go on");
+    network.step("each replica is killed, and payments continue");
     ended.extend(killed(&mut network).await);
 
-    network.step("the front nodes' chain backend stands still, and payments go on");
+    network.step("the front nodes' chain backend is paused, and payments continue");
     ended.extend(without_backend(&mut network).await);
 
     network.step("payer and cluster agree on every payment");
@@ -72,36 +72,36 @@ async fn behind_proxies_no_payment_fails_and_others_intercept_too() {
     let firewall = Firewall::start(&network.proxies[0], &network.fronts[0], MOST_MSAT).await;
 
     network.step("each replica is killed twice, and every payment succeeds");
-    let payments = Payments::start(&network);
+    let payments = BackgroundPayments::start(&network);
     for turn in 0..2 * network.cluster.replicas.len() {
         let at = turn % network.cluster.replicas.len();
-        payments.go_on(MEANWHILE).await;
+        payments.wait_for_more(MEANWHILE).await;
         network.cluster.replicas[at].process.kill().await.unwrap();
-        payments.go_on(MEANWHILE).await;
+        payments.wait_for_more(MEANWHILE).await;
         network.cluster.restart_replica(at).unwrap();
         network.wait_ready().await;
     }
     let ended = payments.stop().await;
     println!("          {} payments", ended.len());
-    let failed: Vec<_> = ended.iter().filter(|payment| !payment.well()).collect();
+    let failed: Vec<_> = ended.iter().filter(|payment| !payment.succeeded()).collect();
     assert!(failed.is_empty(), "{failed:?}");
-    assert_eq!(firewall.counts(), (0, 0), "it sees nothing of the cluster's");
+    assert_eq!(firewall.counts(), (0, 0), "the firewall sees none of the cluster's HTLCs");
 
-    network.step("a firewall beside the cluster fails what others send through the node above its limit");
-    // Of which the node keeps 1 % back.
+    network.step("a firewall on the same proxy fails forwarded HTLCs above its limit");
+    // Give alice outbound liquidity towards carol. The channel reserve takes 1 % of the capacity.
     let request = AddInvoiceRequest { amount_msat: 300_000_000, ..AddInvoiceRequest::default() };
     let invoice = network.clients()[0].add_invoice(request).await.unwrap();
     let [payer, carol] = &*network.payers else { panic!("two payers") };
     let alice = carol.channels().await.into_iter().find(|one| one.remote_pubkey == network.fronts[0].pubkey);
     let over_alice =
         SendPayment { outgoing_chan_ids: vec![alice.unwrap().chan_id], ..SendPayment::to(&invoice) };
-    assert!(carol.client.pay(over_alice).await.unwrap().well());
+    assert!(carol.client.pay(over_alice).await.unwrap().succeeded());
     let small = carol.invoice_by(&network.fronts[0], 1_000).await;
     let payment = payer.client.pay(small).await.unwrap();
-    assert!(payment.well(), "{payment:?}");
+    assert!(payment.succeeded(), "{payment:?}");
     let large = SendPayment { timeout_seconds: 2, ..carol.invoice_by(&network.fronts[0], 9_000).await };
     let payment = payer.client.pay(large).await.unwrap();
-    assert!(!payment.well(), "{payment:?}");
+    assert!(!payment.succeeded(), "{payment:?}");
     let (passed, refused) = firewall.counts();
     assert!(passed == 1 && refused > 0, "{passed} {refused}");
 
@@ -110,15 +110,15 @@ async fn behind_proxies_no_payment_fails_and_others_intercept_too() {
     network.end().await;
 }
 
-/// LND numbers the HTLCs of a package wrongly when it is started again: one that was held then, beside others that were
-/// settled, is offered again at every later start, although nothing is left of it.
+/// Triggers an LND bug: after a restart, LND misnumbers the HTLCs of a forwarding package. An HTLC that was held while
+/// others in its package were settled is replayed at every later start, even after it is resolved.
 async fn ghosts(network: &mut Network) -> Vec<Payment> {
     let clients = network.clients();
     let hold = Settings { auto_settle: Some(false), accept_timeout_ms: Some(HELD_MS), ..Settings::default() };
     clients[0].update_settings(hold).await.unwrap();
     let alice = network.channel_to(0).await;
 
-    // Together, so that they come in one package or two; the payer does not try again when they time out.
+    // Pay concurrently, so that the HTLCs arrive in one or two packages. The payer does not retry after they time out.
     let mut paying = Vec::new();
     for _ in 0..4 {
         let (payer, invoice) = (network.payers[0].client.clone(), invoice(&clients).await);
@@ -134,13 +134,13 @@ async fn ghosts(network: &mut Network) -> Vec<Payment> {
     }
     accepted.sort_by_key(|(htlc_id, ..)| *htlc_id);
 
-    // However they were divided, one that is held comes after one that was settled.
+    // Settle every second HTLC. However the packages are split, a held HTLC then follows a settled one.
     let mut held = Vec::new();
     for (at, (_, hash, invoice, paying)) in accepted.into_iter().enumerate() {
         if at % 2 == 0 {
             clients[0].settle(hash).await.unwrap();
             network.wait_state(hash, InvoiceState::Settled).await;
-            assert!(paying.await.unwrap().well());
+            assert!(paying.await.unwrap().succeeded());
         } else {
             held.push((hash, invoice, paying));
         }
@@ -151,20 +151,23 @@ async fn ghosts(network: &mut Network) -> Vec<Payment> {
     for (hash, invoice, paying) in held {
         network.wait_state(hash, InvoiceState::Open).await;
         let payment = paying.await.unwrap();
-        assert!(!payment.well(), "{payment:?}");
+        assert!(!payment.succeeded(), "{payment:?}");
         unpaid.push(invoice);
     }
     let at_once = Settings { auto_settle: Some(true), ..Settings::default() };
     clients[0].update_settings(at_once).await.unwrap();
     network.fronts[0].restart().await;
     network.wait_channels().await;
-    // Only then do new invoices name it.
+    // New invoices include the node only once the cluster is ready.
     network.wait_ready().await;
 
-    // What is new comes after what is offered again.
+    // LND delivers a new HTLC after the replays, so this payment shows that they were processed.
     let mut ended = vec![network.pay_over(alice, &invoice(&clients).await).await];
-    // None with an LND that numbers them right.
-    println!("          {} HTLCs were offered after their end", network.told("not there any more"));
+    // The count is zero if LND numbers the HTLCs correctly.
+    println!(
+        "          {} HTLCs were replayed after their resolution",
+        network.count_logged("not there any more")
+    );
     for invoice in unpaid {
         let hash = PaymentHash::try_from(invoice.hash.as_ref()).unwrap();
         network.wait_state(hash, InvoiceState::Open).await;
@@ -173,7 +176,7 @@ async fn ghosts(network: &mut Network) -> Vec<Payment> {
     ended
 }
 
-/// Two payments wait for an application while their LND is killed; then it takes one. Returns that.
+/// Kills LND while two payments are held, then cancels one and settles the other. Returns the settled payment.
 async fn held_over_a_restart(network: &mut Network) -> Payment {
     let clients = network.clients();
     let hold =
@@ -198,48 +201,48 @@ async fn held_over_a_restart(network: &mut Network) -> Payment {
     clients[0].cancel(cancelled, &invoice.payment_request).await.unwrap();
     clients[0].settle(settled).await.unwrap();
     let refused = refused.await.unwrap();
-    assert!(!refused.well(), "{refused:?}");
+    assert!(!refused.succeeded(), "{refused:?}");
     let invoice = network.wait_state(cancelled, InvoiceState::Canceled).await;
     assert_eq!(invoice.amount_received_msat, 0, "{invoice:?}");
     let at_once = Settings { auto_settle: Some(true), ..Settings::default() };
     clients[0].update_settings(at_once).await.unwrap();
     let paid = paid.await.unwrap();
-    assert!(paid.well(), "{paid:?}");
+    assert!(paid.succeeded(), "{paid:?}");
     paid
 }
 
 async fn killed(network: &mut Network) -> Vec<Payment> {
-    let payments = Payments::start(network);
+    let payments = BackgroundPayments::start(network);
     for at in 0..network.cluster.replicas.len() {
-        payments.go_on(MEANWHILE).await;
+        payments.wait_for_more(MEANWHILE).await;
         network.cluster.replicas[at].process.kill().await.unwrap();
-        payments.go_on(MEANWHILE).await;
+        payments.wait_for_more(MEANWHILE).await;
         network.cluster.restart_replica(at).unwrap();
         network.wait_ready().await;
     }
     let mut ended = payments.stop().await;
-    let failed = ended.iter().filter(|payment| !payment.well()).count();
+    let failed = ended.iter().filter(|payment| !payment.succeeded()).count();
     assert!(failed * 100 <= ended.len(), "{failed} of {} failed while replicas were killed", ended.len());
 
-    // Payers remember for minutes who refused them.
-    let payments = Payments::start(network);
-    payments.go_on(MEANWHILE).await;
+    // Payers penalize a node for minutes after a failure, so check that later payments all succeed.
+    let payments = BackgroundPayments::start(network);
+    payments.wait_for_more(MEANWHILE).await;
     let after = payments.stop().await;
-    assert!(after.iter().all(Payment::well), "{after:?}");
+    assert!(after.iter().all(Payment::succeeded), "{after:?}");
     ended.extend(after);
     ended
 }
 
 async fn without_backend(network: &mut Network) -> Vec<Payment> {
-    let payments = Payments::start(network);
-    payments.go_on(MEANWHILE).await;
-    // Just as a block comes.
+    let payments = BackgroundPayments::start(network);
+    payments.wait_for_more(MEANWHILE).await;
+    // Pause the backend just as a block arrives.
     network.chain.mine(1).await;
     network.fronts_chain.process.pause().unwrap();
     tokio::time::sleep(STANDSTILL).await;
     network.fronts_chain.process.resume().unwrap();
-    payments.go_on(MEANWHILE).await;
+    payments.wait_for_more(MEANWHILE).await;
     let ended = payments.stop().await;
-    assert!(ended.iter().all(Payment::well), "{ended:?}");
+    assert!(ended.iter().all(Payment::succeeded), "{ended:?}");
     ended
 }

@@ -1,4 +1,4 @@
-//! Certificates that have ended, and how they are renewed, with the programs themselves and with the commands of the manual.
+//! Certificate expiry and renewal, tested with the real binaries and the commands in the manual.
 
 use crate::free;
 use muxd::init::{ClusterFiles, ClusterPlan, write_cluster};
@@ -9,27 +9,27 @@ use std::time::{Duration, Instant, SystemTime};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// `muxcli`: no replica can be asked.
+/// Exit code of `muxcli` when no replica is available.
 const UNAVAILABLE: i32 = 4;
 
-/// Ended with the test, whatever happens.
+/// A `muxd` process that is killed on drop.
 struct Replica(Child);
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        // Gone already, as a rule.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A cluster of one, on free ports.
-struct World {
+/// The files of a single-replica cluster on free ports.
+struct TestCluster {
     dir: tempfile::TempDir,
     files: ClusterFiles,
 }
 
-impl World {
+impl TestCluster {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut plan = ClusterPlan::loopback(dir.path().join("mux-cluster"), 1);
@@ -56,8 +56,8 @@ impl World {
         Replica(command.stderr(log).stdout(Stdio::null()).spawn().unwrap())
     }
 
-    /// Times that the replica said this.
-    fn told(&self, text: &str) -> usize {
+    /// Counts the occurrences of `text` in the replica's log output.
+    fn count_logged(&self, text: &str) -> usize {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap().matches(text).count()
     }
 
@@ -79,7 +79,7 @@ impl World {
             .unwrap()
     }
 
-    /// Puts an API certificate there that ended long ago, with the key that is there.
+    /// Replaces the API certificate with an expired one for the same key.
     fn expire_api(&self) {
         let key = KeyPair::from_pem(&std::fs::read_to_string(self.file("api.key")).unwrap()).unwrap();
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
@@ -98,7 +98,7 @@ fn text(output: &Output) -> String {
 fn until(what: &str, mut done: impl FnMut() -> bool) {
     let until = Instant::now() + DEADLINE;
     while !done() {
-        assert!(Instant::now() < until, "{what} takes too long");
+        assert!(Instant::now() < until, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -108,7 +108,7 @@ fn hang_up(replica: &Replica) {
     assert!(sent.unwrap().success());
 }
 
-/// Seconds since the Unix epoch.
+/// Returns a certificate's expiry in Unix seconds.
 fn end_of(cert: &Path) -> i64 {
     let pem = std::fs::read(cert).unwrap();
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).unwrap();
@@ -117,19 +117,19 @@ fn end_of(cert: &Path) -> i64 {
 
 #[test]
 fn an_api_certificate_that_has_ended_is_named_by_everybody_and_renewed_without_a_restart() {
-    let world = World::new();
+    let world = TestCluster::new();
     let sound = std::fs::read(world.file("api.pem")).unwrap();
     world.expire_api();
 
     let checked = world.check();
     let said = text(&checked);
-    assert!(checked.status.success(), "it warns: the replica can run, and its clock may be wrong: {said}");
+    assert!(checked.status.success(), "expiry is only a warning, because the clock may be wrong: {said}");
     assert!(said.contains("api.tls_cert") && said.contains("the certificate has expired"), "{said}");
-    assert!(said.contains("put a new one in its place"), "{said}");
+    assert!(said.contains("replace the certificate"), "{said}");
 
     let replica = world.start();
-    let ended = format!("the certificate api in {} has ended", world.file("api.pem").display());
-    until("the replica's own word", || world.told(&ended) == 1);
+    let ended = format!("the certificate api in {} has expired", world.file("api.pem").display());
+    until("the expiry in the log output", || world.count_logged(&ended) == 1);
     let mut refused = None;
     until("the API", || {
         let output = world.status();
@@ -140,22 +140,22 @@ fn an_api_certificate_that_has_ended_is_named_by_everybody_and_renewed_without_a
     let refused = refused.unwrap();
     assert_eq!(refused.status.code(), Some(UNAVAILABLE));
     let said = text(&refused);
-    assert!(said.contains("api.tls_cert, has ended: put a new one in its place"), "{said}");
+    assert!(said.contains("api.tls_cert, has expired: replace it"), "{said}");
 
     std::fs::write(world.file("api.pem"), &sound).unwrap();
     hang_up(&replica);
     until("the renewed certificate", || world.status().status.success());
 
-    // One that has ended already takes the place of a sound one: told at once.
+    // When an expired certificate replaces a valid one, the replica logs it immediately.
     world.expire_api();
     hang_up(&replica);
-    until("the replica's word", || world.told(&ended) == 2);
+    until("the second expiry in the log output", || world.count_logged(&ended) == 2);
     assert_eq!(world.status().status.code(), Some(UNAVAILABLE));
 }
 
 #[test]
 fn the_configuration_is_enough_for_muxcli_although_an_authority_issued_the_certificate_for_elsewhere() {
-    let world = World::new();
+    let world = TestCluster::new();
     let authority = std::fs::read_to_string(&world.files.ca_cert).unwrap();
     let authority_key = KeyPair::from_pem(&std::fs::read_to_string(&world.files.ca_key).unwrap()).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&authority, authority_key).unwrap();
@@ -169,7 +169,7 @@ fn the_configuration_is_enough_for_muxcli_although_an_authority_issued_the_certi
 
 #[test]
 fn muxcli_says_what_to_do_when_a_replica_shows_another_certificate() {
-    let world = World::new();
+    let world = TestCluster::new();
     let _replica = world.start();
     until("the API", || world.status().status.success());
     let other = write_cluster(&ClusterPlan::loopback(world.dir.path().join("other"), 1)).unwrap();
@@ -183,10 +183,10 @@ fn muxcli_says_what_to_do_when_a_replica_shows_another_certificate() {
         .output();
     let output = output.unwrap();
     assert_eq!(output.status.code(), Some(UNAVAILABLE));
-    assert!(text(&output).contains("give the replica's current api.tls_cert"), "{}", text(&output));
+    assert!(text(&output).contains("pass the replica's current api.tls_cert"), "{}", text(&output));
 }
 
-/// The commands of the manual that openssl carries out.
+/// Returns the manual's shell commands for renewing a replica's certificates.
 fn commands() -> Vec<String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/certificates.md");
     let page = std::fs::read_to_string(page).unwrap();
@@ -199,18 +199,15 @@ fn commands() -> Vec<String> {
 
 #[test]
 fn the_commands_of_the_manual_renew_a_replicas_certificates_while_it_runs() {
-    let version = Command::new("openssl").arg("version").output();
-    if !version.is_ok_and(|output| text(&output).starts_with("OpenSSL 3")) {
-        println!("skipped: the recipe needs OpenSSL 3");
-        return;
-    }
-    let world = World::new();
+    let version = Command::new("openssl").arg("version").output().expect("this test needs OpenSSL 3");
+    assert!(text(&version).starts_with("OpenSSL 3"), "this test needs OpenSSL 3, found {}", text(&version));
+    let world = TestCluster::new();
     world.expire_api();
     let replica = world.start();
-    let ended = format!("the certificate api in {} has ended", world.file("api.pem").display());
-    until("the first look", || world.told(&ended) == 1);
+    let ended = format!("the certificate api in {} has expired", world.file("api.pem").display());
+    until("the expiry in the log output", || world.count_logged(&ended) == 1);
     let before = ["api.pem", "raft.pem"].map(|name| end_of(&world.file(name)));
-    // Renewed within the same second the two would be the same.
+    // Expiry times have a resolution of one second. Wait, so that the renewed certificates expire later.
     std::thread::sleep(Duration::from_millis(1_100));
     let commands = commands();
     assert!(commands.len() >= 5, "{commands:?}");
@@ -222,10 +219,10 @@ fn the_commands_of_the_manual_renew_a_replicas_certificates_while_it_runs() {
     for (name, before) in ["api.pem", "raft.pem"].into_iter().zip(before) {
         assert!(end_of(&world.file(name)) > before, "{name}");
     }
-    // Complains of a certificate that is not this replica's, or not the authority's.
+    // `check-config` rejects a certificate that names another replica or was not issued by the CA.
     let checked = world.check();
     assert!(checked.status.success() && !text(&checked).contains("expire"), "{}", text(&checked));
     hang_up(&replica);
-    until("both are in use", || world.told("reloaded: new connections use it") == 2);
+    until("both certificates to be reloaded", || world.count_logged("reloaded: new connections use it") == 2);
     until("the API", || world.status().status.success());
 }

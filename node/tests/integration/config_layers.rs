@@ -1,4 +1,4 @@
-//! File, environment and flags as `muxd check-config` sees them, and what `muxd` does with mistakes.
+//! How `muxd` combines the configuration file, the environment and flags, and how it reports errors in them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -14,12 +14,16 @@ fn cluster(dir: &Path) -> PathBuf {
     let output = muxd(&["init", "--dir", target.to_str().unwrap(), "--network", "signet"], &[]);
     assert!(output.status.success(), "{}", stderr(&output));
     let said = String::from_utf8(output.stdout).unwrap();
-    assert!(said.contains("Back up") && said.contains("muxd run --config"), "it says what is next: {said}");
+    assert!(
+        said.contains("Back up") && said.contains("muxd run --config"),
+        "init prints the next steps: {said}"
+    );
     (1..=3).for_each(|id| listen_anywhere(&target.join(format!("replica-{id}/muxd.toml"))));
     target
 }
 
-/// Tests run side by side, and a check takes the ports for a moment: with those that `init` writes they would meet.
+/// Sets every listen address to port 0. `check-config` briefly binds the ports, so parallel tests would collide on
+/// those that `init` writes.
 fn listen_anywhere(config: &Path) {
     let text = std::fs::read_to_string(config).unwrap();
     let anywhere: Vec<_> = text
@@ -60,7 +64,7 @@ fn flags_win_over_the_environment_and_that_over_the_file() {
     assert!(by_flag.contains("replica 2 of \"bank\""), "{by_flag}");
 }
 
-/// A StatefulSet's pods have one file and a name each.
+/// The pods of a StatefulSet share one configuration file and differ only in their names.
 #[test]
 fn a_pod_is_the_replica_that_its_name_says() {
     let dir = tempfile::tempdir().unwrap();
@@ -75,7 +79,7 @@ fn a_pod_is_the_replica_that_its_name_says() {
     let output = check(&config, &environment, &[]);
     let said = String::from_utf8(output.stdout.clone()).unwrap();
     assert!(said.contains("replica 2 of \"mux\""), "{said} {}", stderr(&output));
-    assert_eq!(check(&config, &[], &[]).status.code(), Some(64), "nobody says which one it is");
+    assert_eq!(check(&config, &[], &[]).status.code(), Some(64), "neither an id nor a name is set");
 }
 
 #[test]
@@ -86,7 +90,7 @@ fn a_mistake_in_the_environment_is_named_and_ends_with_64() {
     assert_eq!(output.status.code(), Some(64));
     let said = stderr(&output);
     assert!(said.contains("api.listne") && said.contains("environment"), "{said}");
-    assert!(said.contains("listen"), "it says what would be right: {said}");
+    assert!(said.contains("listen"), "the error suggests the correct key: {said}");
     let output = check(&config, &[("MUX__RAFT__HEARTBEAT_MS", "soon")], &[]);
     assert_eq!(output.status.code(), Some(64));
     assert!(stderr(&output).contains("raft.heartbeat_ms"), "{}", stderr(&output));
@@ -99,16 +103,19 @@ fn a_variable_with_too_few_underscores_is_warned_of() {
     let environment = [
         ("MUX_API__LISTEN", "127.0.0.1:1"),
         ("MUX_TELEMETRY_OTLP_ENDPOINT", ""),
-        // What Kubernetes sets for a Service of this name.
+        // Kubernetes sets this variable for a Service named `mux-api`.
         ("MUX_API_PORT", "tcp://10.0.0.1:10009"),
         ("MUX__LINKS__RESCUE", "False"),
     ];
     let output = check(&config, &environment, &["--print-config"]);
     let (said, printed) = (stderr(&output), String::from_utf8_lossy(&output.stdout).into_owned());
     assert!(output.status.success() && printed.contains("rescue = false # env"), "{said}{printed}");
-    assert!(said.contains("environment variable MUX_API__LISTEN: api.listen: it is not read"), "{said}");
+    assert!(
+        said.contains("environment variable MUX_API__LISTEN: api.listen: the variable is ignored"),
+        "{said}"
+    );
     assert!(said.contains("rename it to MUX__TELEMETRY__OTLP__ENDPOINT"), "{said}");
-    assert_eq!(said.matches("it is not read").count(), 2, "{said}");
+    assert_eq!(said.matches("the variable is ignored").count(), 2, "{said}");
 }
 
 #[test]
@@ -150,14 +157,14 @@ fn every_mistake_is_told_in_one_run_with_place_key_and_remedy() {
         assert_eq!(output.status.code(), Some(64));
         let said = stderr(&output);
         for part in [
-            "environment variable MUX__RAFT__HEARTBEET_MS: raft.heartbeet_ms: there is no such key",
+            "environment variable MUX__RAFT__HEARTBEET_MS: raft.heartbeet_ms: unknown key",
             "did you mean \"heartbeat_ms\"?",
             "flag --set metrics.listen: metrics.listen: cannot listen on",
             "muxd.toml: raft.tls_ca: ",
             "front_nodes[0].pubkey: ",
-            "front_nodes[1].alias: \"alice\" is the alias of front_nodes[0], too",
+            "front_nodes[1].alias: \"alice\" is also the alias of front_nodes[0]",
             "front_nodes[0].macaroon: ",
-            "front_nodes[0].endpoints: there is none",
+            "front_nodes[0].endpoints: the front node has no endpoint",
         ] {
             assert!(said.contains(part), "{command}: {part} is not in {said}");
         }
@@ -211,20 +218,20 @@ fn rust_log_is_told_where_it_wins_and_where_it_is_wrong() {
     let config = cluster(dir.path()).join("replica-1/muxd.toml");
     let output = check(&config, &[("RUST_LOG", "muxd=trace")], &["--print-config"]);
     let printed = String::from_utf8(output.stdout).unwrap();
-    assert!(printed.contains("# file; RUST_LOG=\"muxd=trace\" wins over it"), "{printed}");
+    assert!(printed.contains("# file; overridden by RUST_LOG=\"muxd=trace\""), "{printed}");
     let output = check(&config, &[("RUST_LOG", "muxd=loud")], &[]);
     assert_eq!(output.status.code(), Some(64));
-    assert!(stderr(&output).contains("RUST_LOG wins over it"), "{}", stderr(&output));
-    // The port is ours, so that the replica ends at once.
+    assert!(stderr(&output).contains("RUST_LOG overrides this key"), "{}", stderr(&output));
+    // Occupy the metrics port, so that the replica exits immediately.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = format!("metrics.listen={}", taken.local_addr().unwrap());
     let output =
         muxd(&["run", "--config", config.to_str().unwrap(), "--set", &port, "--set", "log.filter=a=b"], &[]);
     assert_eq!(output.status.code(), Some(64));
-    assert!(stderr(&output).contains("log.filter: \"a=b\" is no filter"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("log.filter: \"a=b\" is not a valid filter"), "{}", stderr(&output));
 }
 
-/// Hexadecimal, Base64 in two alphabets, and Base64 of the file, as Kubernetes shows it.
+/// Returns the seed as hex, as Base64 in both alphabets, and as Base64 of the whole file, as in a Kubernetes Secret.
 fn forms_of(seed: &Path) -> Vec<String> {
     use base64::Engine as _;
     use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
@@ -293,7 +300,9 @@ fn a_line_that_is_no_toml_is_named_without_its_value() {
 
 #[test]
 fn init_warns_of_a_number_of_replicas_that_helps_nobody() {
-    for (count, warned) in [("1", Some("survives no failure")), ("3", None), ("4", Some("an even number"))] {
+    for (count, warned) in
+        [("1", Some("cannot tolerate a failure")), ("3", None), ("4", Some("an even number"))]
+    {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join("cluster");
         let output = muxd(&["init", "--dir", target.to_str().unwrap(), "--replicas", count], &[]);

@@ -1,7 +1,7 @@
-//! Whatever the manual and the programs' own advice tell an operator to type exists: every command line of `muxd` and
-//! `muxcli` is found in the text and parsed by the programs' own definitions. And the manual tells of every command.
+//! Parses every `muxd` and `muxcli` command line in the manual and in the programs' own output with the real CLI
+//! definitions. Also checks that the manual covers every command.
 
-use crate::commands_support::{Definitions, Told, lines_in};
+use crate::commands_support::{Definitions, DocumentedCommand, lines_in};
 use clap::{Command, CommandFactory as _};
 use muxd::init::{AddReplica, ClusterPlan, add_replica, next_steps, next_steps_of_added, write_cluster};
 use muxd::muxcli::Cli;
@@ -11,16 +11,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Complete command lines that the manual has at least.
+/// Minimum number of complete command lines that the test must find in the manual.
 const LINES_MIN: usize = 35;
 
-/// Commands and flags that the manual mentions within sentences at least.
+/// Minimum number of inline mentions of commands and flags that the test must find in the manual.
 const MENTIONS_MIN: usize = 60;
 
-/// Pages on which a flag alone (`--seeds N`) is one of the demo, the benchmark or the tests.
+/// Pages on which a bare flag such as `--seeds N` belongs to the demo, the benchmark or the tests.
 const OF_OTHER_PROGRAMS: [&str; 4] = ["README.md", "benchmarks.md", "development.md", "testing.md"];
 
-/// Every page of the manual.
+/// Reads every page of the manual.
 fn pages() -> BTreeMap<PathBuf, String> {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap();
     let pages = fs::read_dir(top.join("docs")).unwrap().map(|entry| entry.unwrap().path());
@@ -28,7 +28,7 @@ fn pages() -> BTreeMap<PathBuf, String> {
     all.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
-fn wrong(found: impl IntoIterator<Item = Told>) -> Vec<String> {
+fn wrong(found: impl IntoIterator<Item = DocumentedCommand>) -> Vec<String> {
     let definitions = Definitions::new();
     let found = found.into_iter();
     found.filter_map(|told| definitions.check(&told).err().map(|why| format!("{told:?}: {why}"))).collect()
@@ -40,9 +40,9 @@ fn every_command_in_the_manual_exists() {
     for (path, text) in pages() {
         let mut found = lines_in(&text);
         if OF_OTHER_PROGRAMS.iter().any(|name| path.ends_with(name)) {
-            found.retain(|told| !matches!(told, Told::Flag(_)));
+            found.retain(|told| !matches!(told, DocumentedCommand::Flag(_)));
         }
-        let lines = found.iter().filter(|told| matches!(told, Told::Line(_))).count();
+        let lines = found.iter().filter(|told| matches!(told, DocumentedCommand::Line(_))).count();
         whole += lines;
         mentions += found.len() - lines;
         let wrong = wrong(found);
@@ -51,7 +51,7 @@ fn every_command_in_the_manual_exists() {
     assert!(whole >= LINES_MIN && mentions >= MENTIONS_MIN, "{whole} lines and {mentions} mentions");
 }
 
-/// Of a program, without its name: `front-node add`.
+/// Lists all leaf subcommands of `of`, such as `front-node add`, each prefixed with `before`.
 fn commands(of: &Command, before: &str) -> Vec<String> {
     let named = |command: &Command| format!("{before}{}", command.get_name());
     let of_one = |command: &Command| match commands(command, &format!("{} ", named(command))) {
@@ -66,7 +66,7 @@ fn every_command_is_in_the_manual() {
     let manual: String = pages().into_values().collect();
     let muxd = commands(&muxd::cli::definition(), "muxd ");
     for command in muxd.iter().chain(&commands(&Cli::command(), "")) {
-        assert!(manual.contains(command), "no page tells of `{command}`");
+        assert!(manual.contains(command), "the manual does not mention `{command}`");
     }
 }
 
@@ -81,7 +81,7 @@ fn every_key_of_the_configuration_is_in_the_manual() {
         for (name, value) in section {
             let key = format!("{before}{name}");
             match value.as_table() {
-                // Replicas, by their numbers.
+                // A table that is documented as a whole, such as the replicas by id, needs no entry for each key.
                 _ if page.contains(&format!("`{key}`")) => {}
                 Some(table) => sections.push((format!("{key}."), table)),
                 None => missing.push(key),
@@ -94,7 +94,7 @@ fn every_key_of_the_configuration_is_in_the_manual() {
 #[test]
 fn every_link_within_the_manual_leads_somewhere() {
     let pages = pages();
-    // As GitHub makes them.
+    // Derive the anchor from a heading as GitHub does.
     let anchor = |heading: &str| {
         let kept = |letter: &char| letter.is_alphanumeric() || [' ', '-', '_'].contains(letter);
         heading.to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-")
@@ -105,7 +105,7 @@ fn every_link_within_the_manual_leads_somewhere() {
             let (file, heading) = target.split_once('#').unwrap_or((target, ""));
             let file = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
             let file = file.canonicalize().unwrap_or_else(|_| panic!("{}: {target}", path.display()));
-            // It may be a page that stands beside what it explains, or a directory.
+            // The target may be a page outside `docs/`, or a directory.
             let there = std::fs::read_to_string(&file).unwrap_or_default();
             let found = there
                 .lines()

@@ -1,4 +1,4 @@
-//! Invoices: what they announce, what is refused, and that they come back.
+//! BOLT 11 invoices: their contents, the rejection of invalid requests, and parsing them back.
 
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, Currency};
 use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind};
@@ -8,6 +8,7 @@ use muxd::invoice::{
     create, parse,
 };
 use muxd::keys::{ClusterKeys, ClusterSeed, Network};
+use rand::{SeedableRng as _, rngs::StdRng};
 use secp256k1::{SECP256K1, SecretKey};
 use std::time::Duration;
 
@@ -43,11 +44,15 @@ fn spec() -> InvoiceSpec {
     }
 }
 
-fn make(spec: &InvoiceSpec) -> Result<IssuedInvoice, InvoiceError> {
-    create(&keys(1), Network::Regtest, spec, NOW_S, &mut rand::rng())
+fn rng() -> StdRng {
+    StdRng::seed_from_u64(1)
 }
 
-/// Decodes with the library alone.
+fn make(spec: &InvoiceSpec) -> Result<IssuedInvoice, InvoiceError> {
+    create(&keys(1), Network::Regtest, spec, NOW_S, &mut rng())
+}
+
+/// Decodes an invoice with `lightning-invoice` only, independently of our parser.
 fn decode(issued: &IssuedInvoice) -> Bolt11Invoice {
     issued.payment_request.parse().unwrap()
 }
@@ -126,7 +131,7 @@ fn every_network_has_its_prefix() {
         (Network::Simnet, "lnsb1"),
     ] {
         let spec = InvoiceSpec { amount_msat: Msat::ZERO, ..spec() };
-        let issued = create(&keys(1), network, &spec, NOW_S, &mut rand::rng()).unwrap();
+        let issued = create(&keys(1), network, &spec, NOW_S, &mut rng()).unwrap();
         assert!(issued.payment_request.starts_with(prefix), "{}", issued.payment_request);
         parse(&keys(1), network, &issued.payment_request).unwrap();
     }
@@ -143,9 +148,9 @@ fn a_hold_invoice_is_for_the_callers_hash() {
 
 #[test]
 fn own_invoices_never_share_a_hash() {
-    let first = make(&spec()).unwrap();
-    let second = make(&spec()).unwrap();
-    assert_ne!(first.hash, second.hash);
+    let mut rng = rng();
+    let mut next_hash = || create(&keys(1), Network::Regtest, &spec(), NOW_S, &mut rng).unwrap().hash;
+    assert_ne!(next_hash(), next_hash());
 }
 
 #[test]
@@ -156,7 +161,7 @@ fn impossible_requests_are_refused_by_name() {
         refused(InvoiceSpec { description: InvoiceDescription::Plain(long), ..spec() }),
         InvoiceError::DescriptionTooLong(640)
     );
-    // Bytes count, not characters.
+    // The limit is in bytes, not characters.
     let long = "☕".repeat(214);
     assert_eq!(
         refused(InvoiceSpec { description: InvoiceDescription::Plain(long), ..spec() }),
@@ -194,7 +199,7 @@ fn impossible_requests_are_refused_by_name() {
         InvoiceError::InvalidHint(node)
     );
     for now_s in [u64::MAX, u64::MAX / 1000, 1 << 36] {
-        let error = create(&keys(1), Network::Regtest, &spec(), now_s, &mut rand::rng()).unwrap_err();
+        let error = create(&keys(1), Network::Regtest, &spec(), now_s, &mut rng()).unwrap_err();
         assert_eq!(error, InvoiceError::Timestamp(now_s));
     }
 }
@@ -247,7 +252,7 @@ fn what_we_did_not_make_is_refused() {
             "{garbage}"
         );
     }
-    // Altered: the checksum notices.
+    // The bech32 checksum detects a changed character.
     let mut altered = text.clone().into_bytes();
     let at = altered.len() - 20;
     altered[at] = if altered[at] == b'q' { b'p' } else { b'q' };

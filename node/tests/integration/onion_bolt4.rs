@@ -1,6 +1,6 @@
-//! Onions and failure packets against BOLT 4's test vectors: against the files where they are at hand, and
-//! in any case against a few facts taken from them (lightning/bolts, bolt04/onion-test.json and
-//! onion-error-test.json, CC-BY 4.0).
+//! Checks onions and failure packets against BOLT 4's test vectors (lightning/bolts, bolt04/onion-test.json and
+//! onion-error-test.json, CC-BY 4.0). The inputs and the hashes of the expected packets are embedded here. One ignored
+//! test compares them with the original files.
 
 use mux_raft::types::{Msat, PaymentHash};
 use muxd::onion::payer::{OnionError, build_onion, frame, read_failure, shared_secrets};
@@ -22,10 +22,10 @@ const SHARED_SECRETS: [&str; 5] = [
     "b5756b9b542727dbafc6765a49488b023a725d631af688fc031217e90770c328",
 ];
 
-/// SHA-256 of the onion that the file has.
+/// SHA-256 of the onion in onion-test.json.
 const ONION_SHA256: &str = "92e0742510440ed2368e1c03aed09d49a2e4cb4409c88ee0ad02a35c4a4b495a";
 
-/// SHA-256 of the failure packet that the file has.
+/// SHA-256 of the failure packet in onion-error-test.json.
 const ERROR_SHA256: &str = "3ba4a39c222872dbe9d2a583aedb40d6baf29fc46c4379152997939d5144115c";
 
 fn session_key() -> SecretKey {
@@ -37,7 +37,7 @@ fn hop_keys() -> Vec<SecretKey> {
     (0x41..=0x45_u8).map(|byte| SecretKey::from_slice(&[byte; 32]).unwrap()).collect()
 }
 
-/// The five payloads with their lengths.
+/// The payloads of the five hops, each with its length prefix.
 fn payloads() -> Vec<Vec<u8>> {
     let counting: Vec<u8> = (0..60).map(|at| at % 15 + 1).collect();
     let long = "22".to_owned()
@@ -64,14 +64,11 @@ fn sha256(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-/// A vector file, or `None` (said aloud) if it is not there.
-fn vectors(name: &str) -> Option<serde_json::Value> {
+/// Reads a test vector file from outside the repository.
+fn vectors(name: &str) -> serde_json::Value {
     let path = Path::new(VECTORS).join(name);
-    if !path.exists() {
-        eprintln!("SKIPPED: no {} here; only the embedded facts were checked", path.display());
-        return None;
-    }
-    Some(serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap())
+    let file = std::fs::read(&path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+    serde_json::from_slice(&file).unwrap()
 }
 
 fn unhex(value: &serde_json::Value) -> Vec<u8> {
@@ -120,7 +117,7 @@ fn five_hops_peel_the_onion_of_bolt_4() {
     );
 }
 
-/// The key of the hop that fails, as its own peel gives it, and those of the hops before it.
+/// Returns the failure key that each hop derives when it peels the onion, in route order.
 fn failure_keys() -> Vec<FailureKey> {
     let mut packet = build_onion(&session_key(), &route(), &HASH).unwrap().packet;
     let mut keys = Vec::new();
@@ -146,37 +143,37 @@ fn the_failure_packet_is_that_of_bolt_4() {
 }
 
 #[test]
+#[ignore = "needs BOLT 4's vector files in ../shared/vectors, next to the repository"]
 fn the_vector_files_say_the_same() {
-    if let Some(file) = vectors("onion-test.json") {
-        let generate = &file["generate"];
-        let hops: Vec<(PublicKey, Vec<u8>)> = generate["hops"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|hop| (PublicKey::from_slice(&unhex(&hop["pubkey"])).unwrap(), unhex(&hop["payload"])))
-            .collect();
-        assert_eq!(hops, route(), "the embedded route is not the file's");
-        let session = SecretKey::from_slice(&unhex(&generate["session_key"])).unwrap();
-        let hash = PaymentHash::try_from(&unhex(&generate["associated_data"])[..]).unwrap();
-        let built = build_onion(&session, &hops, &hash).unwrap();
-        assert_eq!(built.packet.to_vec(), unhex(&file["onion"]));
-        let mut packet = unhex(&file["onion"]);
-        for (key, (_, payload)) in file["decode"].as_array().unwrap().iter().zip(&hops) {
-            let key = SecretKey::from_slice(&unhex(key)).unwrap();
-            let hop = forwarder::take_layer(&key, &hash, &packet).unwrap();
-            assert_eq!(&frame(&hop.payload), payload);
-            packet = hop.next.map_or_else(Vec::new, |next| next.to_vec());
-        }
-        assert!(packet.is_empty(), "the last hop has nobody after it");
+    let file = vectors("onion-test.json");
+    let generate = &file["generate"];
+    let hops: Vec<(PublicKey, Vec<u8>)> = generate["hops"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|hop| (PublicKey::from_slice(&unhex(&hop["pubkey"])).unwrap(), unhex(&hop["payload"])))
+        .collect();
+    assert_eq!(hops, route(), "the embedded route is not the file's");
+    let session = SecretKey::from_slice(&unhex(&generate["session_key"])).unwrap();
+    let hash = PaymentHash::try_from(&unhex(&generate["associated_data"])[..]).unwrap();
+    let built = build_onion(&session, &hops, &hash).unwrap();
+    assert_eq!(built.packet.to_vec(), unhex(&file["onion"]));
+    let mut packet = unhex(&file["onion"]);
+    for (key, (_, payload)) in file["decode"].as_array().unwrap().iter().zip(&hops) {
+        let key = SecretKey::from_slice(&unhex(key)).unwrap();
+        let hop = forwarder::take_layer(&key, &hash, &packet).unwrap();
+        assert_eq!(&frame(&hop.payload), payload);
+        packet = hop.next.map_or_else(Vec::new, |next| next.to_vec());
     }
-    if let Some(file) = vectors("onion-error-test.json") {
-        let hops = file["generate"]["hops"].as_array().unwrap();
-        let secrets: Vec<[u8; 32]> =
-            hops.iter().map(|hop| unhex(&hop["hop_shared_secret"]).try_into().unwrap()).collect();
-        let read = read_failure(&secrets, &unhex(&file["errorpacket"])).unwrap();
-        assert_eq!(read.source_index, 4);
-        assert_eq!(read.code.to_be_bytes().to_vec(), unhex(&file["generate"]["failure_message"]));
-    }
+    assert!(packet.is_empty(), "the last hop has no next packet");
+
+    let file = vectors("onion-error-test.json");
+    let hops = file["generate"]["hops"].as_array().unwrap();
+    let secrets: Vec<[u8; 32]> =
+        hops.iter().map(|hop| unhex(&hop["hop_shared_secret"]).try_into().unwrap()).collect();
+    let read = read_failure(&secrets, &unhex(&file["errorpacket"])).unwrap();
+    assert_eq!(read.source_index, 4);
+    assert_eq!(read.code.to_be_bytes().to_vec(), unhex(&file["generate"]["failure_message"]));
 }
 
 #[test]
@@ -215,7 +212,7 @@ fn every_altered_byte_of_an_onion_is_refused() {
         let error = peel(&key, &HASH, &altered).unwrap_err();
         match at {
             0 => assert_eq!(error, PeelError::Version(1)),
-            // The parity, or another x: maybe a point, but not this one.
+            // Changing the key's parity or x coordinate gives either an invalid point or a different key.
             1..34 => assert!(matches!(error, PeelError::Key | PeelError::Hmac), "byte {at}: {error}"),
             _ => assert_eq!(error, PeelError::Hmac, "byte {at}"),
         }
@@ -249,12 +246,12 @@ fn payload_lengths_that_make_no_sense_are_payload_errors() {
         let error = peeled.payload.unwrap_err();
         (error.fault, error.offset)
     };
-    assert_eq!(fault(vec![0]), (PayloadFault::Length, 0), "the old fixed format");
+    assert_eq!(fault(vec![0]), (PayloadFault::Length, 0), "legacy fixed-size payload");
     assert_eq!(fault(vec![1, 0]), (PayloadFault::Length, 0), "reserved");
     assert_eq!(fault(vec![0xfd, 0, 2, 0, 0]), (PayloadFault::Encoding, 0));
-    assert_eq!(fault(vec![0xfd, 0xff, 0xff]), (PayloadFault::Length, 0), "beyond the end");
-    assert_eq!(fault(vec![0xff; 9]), (PayloadFault::Length, 0), "beyond any end");
-    // Room for the payload, none for the HMAC.
+    assert_eq!(fault(vec![0xfd, 0xff, 0xff]), (PayloadFault::Length, 0), "longer than the packet");
+    assert_eq!(fault(vec![0xff; 9]), (PayloadFault::Length, 0), "the largest possible length");
+    // The payload fits into the packet, but the HMAC does not.
     assert_eq!(fault(vec![0xfd, 0x04, 0xf6]), (PayloadFault::Length, 0));
 }
 
@@ -273,7 +270,7 @@ proptest::proptest! {
         let _ = peel(&hop_keys()[4], &HASH, &bytes);
     }
 
-    /// Genuine packets whose payload is arbitrary: past the HMAC, right into the parser.
+    /// Wraps arbitrary payloads in valid packets, so that they pass the HMAC check and reach the parser.
     #[test]
     fn no_genuine_payload_panics(payload in proptest::collection::vec(proptest::num::u8::ANY, 0..300)) {
         let public = hop_keys()[4].public_key(SECP256K1);

@@ -1,9 +1,9 @@
-//! A second opinion: onions that LDK makes are opened by us, and failures that we encrypt are read by a
-//! real LDK payer, through a real LDK node that plays the front node.
+//! Interoperability with LDK: our code peels onions that LDK builds, and a real LDK payer decodes the failures that our
+//! code encrypts. A second LDK node acts as the front node.
 //!
-//! LDK does not show a failure's data to its user without its test features (which pull in a C++ build of
-//! Bitcoin's consensus code), but it authenticates the whole packet before it logs source and code. So the
-//! data is looked at in the very bytes that LDK found genuine.
+//! LDK exposes a failure's data only with its test features, which pull in a C++ build of Bitcoin's consensus code. But
+//! it authenticates the whole packet before it logs the source and the code, so the tests read the data from the bytes
+//! that LDK authenticated.
 
 mod nodes;
 
@@ -20,7 +20,8 @@ use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use muxd::onion::{FailureKey, FailureMessage, ONION_PACKET_BYTES, forwarder, peel};
 use muxd::screen::{Failure, InterceptedHtlc, RejectCause, Screened, screen};
-use nodes::{HEIGHT, Pair};
+use nodes::{HEIGHT, NodePair};
+use rand::{SeedableRng as _, rngs::StdRng};
 use secp256k1::{PublicKey, SECP256K1, SecretKey};
 
 const AMOUNT: Msat = Msat(5_000_000);
@@ -30,8 +31,8 @@ fn keys() -> ClusterKeys {
     ClusterKeys::derive(&ClusterSeed::from_bytes([1; 32]))
 }
 
-/// A genuine invoice's hash and secret.
-fn invoice() -> (PaymentHash, PaymentSecret) {
+/// Returns the hash and payment secret of a valid invoice. Each seed gives a different invoice.
+fn invoice(seed: u64) -> (PaymentHash, PaymentSecret) {
     let terms = InvoiceTerms {
         kind: InvoiceKind::Stateless,
         amount_msat: AMOUNT,
@@ -39,7 +40,7 @@ fn invoice() -> (PaymentHash, PaymentSecret) {
         min_final_cltv: 80,
         key_epoch: 0,
     };
-    let (secret, hash) = keys().secrets().issue(&terms, &mut rand::rng()).unwrap();
+    let (secret, hash) = keys().secrets().issue(&terms, &mut StdRng::seed_from_u64(seed)).unwrap();
     (hash, secret)
 }
 
@@ -60,7 +61,7 @@ fn hop(pubkey: PublicKey, scid: u64, fee_msat: Msat, cltv_delta: u32) -> RouteHo
     }
 }
 
-/// Payer → front node → virtual node, as the hint of an invoice makes it.
+/// Builds the path payer → front node → virtual node, as from an invoice's route hint.
 fn path(front: PublicKey, first_scid: u64) -> Path {
     let hops = vec![
         hop(front, first_scid, FEE, u32::from(policy().cltv_delta)),
@@ -74,13 +75,13 @@ fn bytes(onion: &OnionPacket) -> Vec<u8> {
     [&[onion.version], key.as_slice(), &onion.hop_data, &onion.hmac].concat()
 }
 
-/// The front node's view: its layer off, and what LND would offer to us.
-struct Forwarded {
+/// An onion after the front node has peeled its layer, with the inner packet that LND would deliver to the cluster.
+struct ForwardedOnion {
     hop: forwarder::Hop,
     next: [u8; ONION_PACKET_BYTES],
 }
 
-impl Forwarded {
+impl ForwardedOnion {
     fn new(front: &SecretKey, hash: &PaymentHash, onion: &OnionPacket) -> Self {
         let hop = forwarder::take_layer(front, hash, &bytes(onion)).unwrap();
         let next = hop.next.unwrap();
@@ -110,7 +111,7 @@ impl Forwarded {
 fn onions_made_by_ldk_are_opened_and_offered() {
     let front = SecretKey::from_slice(&[0x22; 32]).unwrap();
     for round in 1..=50_u8 {
-        let (hash, secret) = invoice();
+        let (hash, secret) = invoice(round.into());
         let mut recipient = RecipientOnionFields::secret_only(ldk::PaymentSecret(secret.0));
         if round % 2 == 0 {
             recipient.payment_metadata = Some(vec![round; usize::from(round)]);
@@ -129,7 +130,7 @@ fn onions_made_by_ldk_are_opened_and_offered() {
             [round; 32],
         )
         .unwrap();
-        let forwarded = Forwarded::new(&front, &hash, &onion);
+        let forwarded = ForwardedOnion::new(&front, &hash, &onion);
         let peeled = peel(keys().node_secret(), &hash, &forwarded.next).unwrap();
         assert!(peeled.is_final);
         let payload = peeled.payload.unwrap();
@@ -168,7 +169,7 @@ fn keysend_made_by_ldk_is_refused() {
     )
     .unwrap();
     let hash = PaymentHash(hash.0);
-    let forwarded = Forwarded::new(&front, &hash, &onion);
+    let forwarded = ForwardedOnion::new(&front, &hash, &onion);
     let peeled = peel(keys().node_secret(), &hash, &forwarded.next).unwrap();
     assert!(peeled.payload.unwrap().has_keysend_preimage);
     assert!(matches!(
@@ -177,39 +178,40 @@ fn keysend_made_by_ldk_is_refused() {
     ));
 }
 
-/// What an LDK payer makes of a failure.
-struct Heard {
+/// How an LDK payer interprets a failure.
+struct PayerFailure {
     log: String,
     permanent: bool,
     scid: Option<u64>,
     update: Option<NetworkUpdate>,
 }
 
-/// One payment of an LDK payer over an LDK front node. `fail` gets what the front node forwards and the
-/// virtual node's failure key, and answers with the virtual node's failure packet.
+/// Sends one payment from the LDK payer through the LDK front node. `fail` receives the forwarded onion and the
+/// incoming amount and expiry, and returns the virtual node's failure packet.
 fn pay(
-    pair: &mut Pair,
+    pair: &mut NodePair,
     (hash, secret): (PaymentHash, PaymentSecret),
-    fail: impl FnOnce(&Forwarded, Msat, u32) -> [u8; 292],
-) -> Heard {
+    fail: impl FnOnce(&ForwardedOnion, Msat, u32) -> [u8; 292],
+) -> PayerFailure {
     let route = Route { paths: vec![path(pair.front_id(), pair.scid())], route_params: None };
     let recipient = RecipientOnionFields::secret_only(ldk::PaymentSecret(secret.0));
     let id = PaymentId(hash.0);
     pair.payer.manager.send_payment_with_route(route, ldk::PaymentHash(hash.0), recipient, id).unwrap();
     let add = pair.deliver_htlc();
     assert_eq!(add.payment_hash.0, hash.0);
-    let forwarded = Forwarded::new(&pair.front.keys.get_node_secret_key(), &hash, &add.onion_routing_packet);
+    let forwarded =
+        ForwardedOnion::new(&pair.front.keys.get_node_secret_key(), &hash, &add.onion_routing_packet);
     let mut packet = fail(&forwarded, Msat(add.amount_msat), add.cltv_expiry);
     forwarded.hop.failure_key.wrap(&mut packet);
-    pair.payer.outside.clear_log();
+    pair.payer.stubs.clear_log();
     pair.fail_htlc(&packet);
-    let mut heard = None;
+    let mut outcome = None;
     for event in pair.payer.events() {
         if let Event::PaymentPathFailed { payment_failed_permanently, failure, short_channel_id, .. } = event
         {
             let PathFailure::OnPath { network_update } = failure else { panic!("{failure:?}") };
-            let log = pair.payer.outside.onion_error();
-            heard = Some(Heard {
+            let log = pair.payer.stubs.onion_error();
+            outcome = Some(PayerFailure {
                 log,
                 permanent: payment_failed_permanently,
                 scid: short_channel_id,
@@ -217,12 +219,12 @@ fn pay(
             });
         }
     }
-    heard.expect("the payer heard of the failure")
+    outcome.expect("the payer reports a path failure")
 }
 
 #[test]
 fn an_ldk_payer_attributes_every_failure_to_the_virtual_node() {
-    let mut pair = Pair::connected();
+    let mut pair = NodePair::connected();
     let virtual_node = *keys().node_public();
     let messages = [
         FailureMessage::IncorrectOrUnknownPaymentDetails { htlc_msat: AMOUNT, height: HEIGHT },
@@ -233,29 +235,29 @@ fn an_ldk_payer_attributes_every_failure_to_the_virtual_node() {
         FailureMessage::UnknownNextPeer,
         FailureMessage::TemporaryNodeFailure,
     ];
-    for message in messages {
-        let (hash, secret) = invoice();
-        let heard = pay(&mut pair, (hash, secret), |forwarded, _, _| {
+    for (seed, message) in (1..).zip(messages) {
+        let (hash, secret) = invoice(seed);
+        let outcome = pay(&mut pair, (hash, secret), |forwarded, _, _| {
             peel(keys().node_secret(), &hash, &forwarded.next).unwrap().failure_key.encrypt(&message)
         });
-        assert!(heard.log.contains(&format!("Onion Error[from {virtual_node}: ")), "{}", heard.log);
-        assert!(heard.log.contains(&format!("({:#x})", message.code())), "{message:?}: {}", heard.log);
+        assert!(outcome.log.contains(&format!("Onion Error[from {virtual_node}: ")), "{}", outcome.log);
+        assert!(outcome.log.contains(&format!("({:#x})", message.code())), "{message:?}: {}", outcome.log);
         match message {
-            // For good: the payer neither tries again nor blames anybody.
+            // A permanent failure: the payer neither retries nor penalizes a hop.
             FailureMessage::IncorrectOrUnknownPaymentDetails { .. } => {
-                assert!(heard.permanent && heard.scid.is_none() && heard.update.is_none());
+                assert!(outcome.permanent && outcome.scid.is_none() && outcome.update.is_none());
             }
-            // The last hop is blamed, and other hints are tried.
+            // The payer penalizes the last channel and may try other route hints.
             FailureMessage::FinalIncorrectCltvExpiry { .. }
             | FailureMessage::FinalIncorrectHtlcAmount { .. } => {
-                assert!(!heard.permanent);
-                assert_eq!(heard.scid, Some(policy().scid));
+                assert!(!outcome.permanent);
+                assert_eq!(outcome.scid, Some(policy().scid));
             }
-            FailureMessage::MppTimeout => assert!(!heard.permanent),
+            FailureMessage::MppTimeout => assert!(!outcome.permanent),
             FailureMessage::InvalidOnionPayload { .. } | FailureMessage::UnknownNextPeer => {}
             FailureMessage::TemporaryNodeFailure => {
-                assert!(!heard.permanent);
-                assert!(matches!(heard.update,
+                assert!(!outcome.permanent);
+                assert!(matches!(outcome.update,
                     Some(NetworkUpdate::NodeFailure { node_id, is_permanent: false })
                         if node_id == virtual_node));
             }
@@ -265,12 +267,12 @@ fn an_ldk_payer_attributes_every_failure_to_the_virtual_node() {
 
 #[test]
 fn an_ldk_payers_probe_hears_incorrect_details_with_amount_and_height() {
-    let mut pair = Pair::connected();
-    let (hash, mut secret) = invoice();
+    let mut pair = NodePair::connected();
+    let (hash, mut secret) = invoice(1);
     secret.0[5] ^= 1;
     let mut packet_at_source = None;
     let mut virtual_key = None;
-    let heard = pay(&mut pair, (hash, secret), |forwarded, amount, expiry| {
+    let outcome = pay(&mut pair, (hash, secret), |forwarded, amount, expiry| {
         let Screened::Reject { failure: Failure::Message(message), cause } =
             forwarded.screened(hash, amount, expiry)
         else {
@@ -281,10 +283,10 @@ fn an_ldk_payers_probe_hears_incorrect_details_with_amount_and_height() {
         packet_at_source = Some(*message);
         *message
     });
-    assert!(heard.permanent);
-    assert!(heard.log.contains("0x400f") && heard.log.contains(&keys().node_public().to_string()));
-    // The bytes that LDK authenticated say amount and height. With the virtual node's layer off they are
-    // in the clear: 32 bytes of HMAC, 2 of length, 2 of code.
+    assert!(outcome.permanent);
+    assert!(outcome.log.contains("0x400f") && outcome.log.contains(&keys().node_public().to_string()));
+    // The bytes that LDK authenticated contain the amount and the height. Removing the virtual node's layer leaves
+    // plaintext, in which they follow 32 bytes of HMAC, 2 of length and 2 of failure code.
     let mut plain = packet_at_source.unwrap();
     FailureKey::wrap(&virtual_key.unwrap(), &mut plain);
     let expected = format!("000e400f{:016x}{HEIGHT:08x}00f2", AMOUNT.0);
@@ -293,13 +295,13 @@ fn an_ldk_payers_probe_hears_incorrect_details_with_amount_and_height() {
 
 #[test]
 fn an_altered_failure_is_nobodys_to_an_ldk_payer() {
-    let mut pair = Pair::connected();
-    let (hash, secret) = invoice();
-    let heard = pay(&mut pair, (hash, secret), |forwarded, _, _| {
+    let mut pair = NodePair::connected();
+    let (hash, secret) = invoice(1);
+    let outcome = pay(&mut pair, (hash, secret), |forwarded, _, _| {
         let peeled = peel(keys().node_secret(), &hash, &forwarded.next).unwrap();
         let mut packet = peeled.failure_key.encrypt(&FailureMessage::MppTimeout);
         packet[100] ^= 1;
         packet
     });
-    assert!(!heard.log.contains("Onion Error[from"), "{}", heard.log);
+    assert!(!outcome.log.contains("Onion Error[from"), "{}", outcome.log);
 }

@@ -1,4 +1,4 @@
-//! A collector that keeps what it is sent.
+//! An OTLP collector that passes the spans it receives to the test.
 
 #![allow(unreachable_pub)] // shared test code
 #![allow(clippy::unwrap_used)] // test code, outside of test functions
@@ -32,7 +32,7 @@ impl TraceService for Collector {
     }
 }
 
-/// Where it listens, and what comes.
+/// Starts a collector. Returns its address and a channel with the spans it receives.
 pub async fn collect() -> (SocketAddr, mpsc::UnboundedReceiver<Span>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -1,13 +1,14 @@
-//! A minute of kills, pauses and restarts under load; afterwards everybody's books agree.
+//! Kills, pauses and restarts processes under load for a minute, then checks that the payers, LND nodes and replicas
+//! agree on every payment.
 //!
-//! `MUX_CHAOS_SECS` (default 60) and `MUX_CHAOS_SEED` (default 1) may be set; with
-//! `MUX_CHAOS_KEEP` the files stay.
+//! `MUX_CHAOS_SECS` (default 60) sets the duration and `MUX_CHAOS_SEED` (default 1) the seed. Set `MUX_CHAOS_KEEP` to
+//! keep the cluster's files.
 
 use mux_testbed::{
     cluster::{Cluster, ClusterOptions, Executable, Faults},
-    demo::{Job, Load, Mix},
-    ledger::{Expectation, Ledger, PaymentEnd, PaymentRecord, check::check},
-    payer::Patience,
+    demo::{Job, JobMix, Load},
+    ledger::{Expectation, Ledger, PaymentOutcome, PaymentRecord, check::check},
+    payer::RetryPolicy,
 };
 use std::{
     sync::{
@@ -18,13 +19,13 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// Payments under way at a time.
+/// Number of concurrent payments.
 const PAYERS: usize = 6;
 
-/// Between two payments of one payer: with these, two cores are busy and not drowned.
+/// Pause between two payments of one payer. Keeps two cores busy without overloading them.
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// How long everything may take to come to rest.
+/// Timeout for all payments to resolve after the last fault.
 const REST: Duration = Duration::from_secs(90);
 
 fn from_env(name: &str) -> Option<u64> {
@@ -42,7 +43,7 @@ async fn chaos_leaves_every_payment_with_one_end_and_the_books_in_agreement() {
     let mut cluster = Cluster::start(options).await.unwrap();
     cluster.replicas[0].client.set_mpp_timeout(20_000).await.unwrap();
     let ledger = Arc::new(Ledger::default());
-    let load = Load::new(&cluster, ledger.clone(), Patience::default(), seed).await.unwrap();
+    let load = Load::new(&cluster, ledger.clone(), RetryPolicy::default(), seed).await.unwrap();
 
     let over = Arc::new(AtomicBool::new(false));
     let next = Arc::new(AtomicUsize::new(0));
@@ -77,7 +78,7 @@ async fn chaos_leaves_every_payment_with_one_end_and_the_books_in_agreement() {
     assert!(!faults.is_empty(), "nothing was broken");
 }
 
-/// How long honest payments took: a long tail is worth a look even if nothing is wrong.
+/// Prints the durations of valid payments. A long tail is worth investigating even if the test passes.
 fn tell_durations(payments: &[PaymentRecord]) {
     let mut honest: Vec<_> =
         payments.iter().filter(|payment| payment.order.expect == Expectation::Settle).collect();
@@ -85,7 +86,7 @@ fn tell_durations(payments: &[PaymentRecord]) {
     for payment in honest.iter().take(3) {
         println!("{} ms: {payment:?}", payment.ended_unix_ms - payment.started_unix_ms);
     }
-    for payment in honest.iter().filter(|payment| payment.ends != [PaymentEnd::Settled]) {
+    for payment in honest.iter().filter(|payment| payment.ends != [PaymentOutcome::Settled]) {
         println!("failed: {payment:?}");
     }
     if let Some(middle) = honest.get(honest.len() / 2) {
@@ -93,12 +94,12 @@ fn tell_durations(payments: &[PaymentRecord]) {
     }
 }
 
-/// One payer after the other, until it is over.
+/// Makes one payment after another until `over` is set.
 async fn pay(load: Load, next: Arc<AtomicUsize>, over: Arc<AtomicBool>) {
     while !over.load(Ordering::Relaxed) {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        let job = if number.is_multiple_of(7) { Job::Forward } else { Mix { honest: false }.job(number) };
-        // An invoice that cannot be had is no payment: the cluster was without a quorum for a moment.
+        let job = if number.is_multiple_of(7) { Job::Forward } else { JobMix { honest: false }.job(number) };
+        // Creating the invoice can fail while the cluster has no quorum. That does not count as a payment.
         if let Err(error) = load.run(job).await {
             println!("not paid: {error}");
         }

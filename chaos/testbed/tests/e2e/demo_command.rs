@@ -1,4 +1,4 @@
-//! The README's first command, as a user runs it, and as a user ends it.
+//! Runs and stops the README's first command, `demo`, as a user would.
 
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_testbed::cluster::{ReplicaClient, until};
@@ -37,18 +37,18 @@ fn demo_pays_through_two_kills_and_its_ledger_balances() {
     assert!(failover["p95"].as_u64() <= failover["max"].as_u64());
 }
 
-/// A kept cluster, ready.
-struct Kept {
+/// A running `demo --keep` process whose cluster is ready.
+struct RunningDemo {
     demo: Child,
     endpoints: Value,
 }
 
-impl Kept {
+impl RunningDemo {
     fn start() -> Self {
         let mut demo =
             demo().args(["--payments", "0", "--keep", "--json"]).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(demo.stdout.take().unwrap()).lines();
-        let line = lines.map(Result::unwrap).find(|line| line.starts_with('{')).expect("a line for machines");
+        let line = lines.map(Result::unwrap).find(|line| line.starts_with('{')).expect("a JSON line");
         let line: Value = serde_json::from_str(&line).unwrap();
         Self { demo, endpoints: line["endpoints"].clone() }
     }
@@ -67,11 +67,11 @@ impl Kept {
         PathBuf::from(self.endpoints["dir"].as_str().unwrap())
     }
 
-    /// Waits until every process of the cluster is gone.
+    /// Waits until every process of the cluster has exited.
     async fn wait_gone(&self) {
         let pids = [self.all("replicas", "pid"), self.all("lnd", "pid")].concat();
         assert_eq!(pids.len(), 5);
-        until("every process is gone", SOON, || {
+        until("every process has exited", SOON, || {
             std::future::ready(pids.iter().all(|pid| is_gone(pid)).then_some(()))
         })
         .await
@@ -79,9 +79,9 @@ impl Kept {
     }
 }
 
-impl Drop for Kept {
+impl Drop for RunningDemo {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.demo.kill();
         let _ = self.demo.wait();
     }
@@ -96,7 +96,7 @@ fn is_gone(pid: &str) -> bool {
 
 #[tokio::test]
 async fn kept_cluster_can_be_paid_until_it_is_told_to_end() {
-    let mut kept = Kept::start();
+    let mut kept = RunningDemo::start();
     let address = kept.all("replicas", "grpc")[1].parse().unwrap();
     let client = ReplicaClient::new(address, &kept.dir().join("cluster")).unwrap();
     let request = AddInvoiceRequest { amount_msat: 50_000, ..AddInvoiceRequest::default() };
@@ -126,7 +126,7 @@ async fn kept_cluster_can_be_paid_until_it_is_told_to_end() {
 
 #[tokio::test]
 async fn no_process_outlives_a_killed_demo() {
-    let kept = Kept::start();
+    let kept = RunningDemo::start();
     kept.signal(Signal::KILL);
     kept.wait_gone().await;
     std::fs::remove_dir_all(kept.dir()).unwrap();

@@ -1,23 +1,20 @@
-//! Replicas that die, are cut off, or leave in order.
+//! Failover when a replica is killed, is cut off from LND, or shuts down gracefully.
 
-use crate::support::{ALICE, BOB, SOON, World};
+use crate::support::{ALICE, BOB, SOON, TestCluster};
 use mux_proto::{
     lndsim::v1::{RestartRequest, Stage},
     mux::v1::InvoiceState,
 };
 use mux_testbed::{
-    cluster::{Way, until},
+    cluster::{RelayState, until},
     demo::Job,
     payer::PaymentPlan,
 };
 use std::time::Duration;
 
-/// An orderly end takes no longer (promised to supervisors).
-const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_go_on_whichever_replica_is_lost() {
-    let mut world = World::start(|options| options.proxied = true).await;
+    let mut world = TestCluster::start(|options| options.proxied = true).await;
 
     world.step("another replica takes over a link whose owner died");
     let owner = owner(&mut world, ALICE).await;
@@ -28,15 +25,15 @@ async fn payments_go_on_whichever_replica_is_lost() {
 
     world.step("the link moves away from a replica that is cut off from its LND");
     let owner = self::owner(&mut world, BOB).await;
-    world.cluster.ways[owner][BOB].set(Way::Cut);
+    world.cluster.ways[owner][BOB].set(RelayState::Cut);
     pay_through(&world, BOB).await;
     assert_ne!(self::owner(&mut world, BOB).await, owner);
-    world.cluster.ways[owner][BOB].set(Way::Open);
+    world.cluster.ways[owner][BOB].set(RelayState::Open);
 
-    world.step("with two of three dead after the decision, the survivor still settles, and forwards pass");
+    world.step("with two of three dead after the decision, the survivor still settles, and forwarded HTLCs are resumed");
     survivor(&mut world).await;
 
-    world.step("a replica that is told to stop hands over and ends with 0");
+    world.step("on SIGTERM a replica hands over and exits with 0");
     for lnd in [ALICE, BOB] {
         let owner = self::owner(&mut world, lnd).await;
         orderly(&mut world, owner, lnd).await;
@@ -44,22 +41,23 @@ async fn payments_go_on_whichever_replica_is_lost() {
     let leader = world.cluster.leader().await.unwrap();
     orderly(&mut world, leader, ALICE).await;
 
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-async fn owner(world: &mut World, lnd: usize) -> usize {
+async fn owner(world: &mut TestCluster, lnd: usize) -> usize {
     let node = world.cluster.lnds[lnd].node;
     world.cluster.owner_of(node).await.unwrap()
 }
 
-async fn pay_through(world: &World, lnd: usize) {
+async fn pay_through(world: &TestCluster, lnd: usize) {
     let (text, _) = world.invoice(200_000).await;
     let front = world.cluster.lnds[lnd].node;
-    world.pay_well(PaymentPlan::new("one way only", text, 1).only_through(front)).await;
+    world.pay_settled(PaymentPlan::new("through one node only", text, 1).only_through(front)).await;
 }
 
-/// The decision is committed, LND loses the answer, and two replicas die: the one that is left repeats it.
-async fn survivor(world: &mut World) {
+/// Commits a settle decision, kills two replicas, and makes LND lose the settle. The surviving replica must send it
+/// again.
+async fn survivor(world: &mut TestCluster) {
     let survivor = owner(world, ALICE).await;
     let alice = world.cluster.lnds[ALICE].node;
     world.limit(ALICE, Stage::Mailbox).await;
@@ -84,12 +82,13 @@ async fn survivor(world: &mut World) {
     world.wait_state(hash, InvoiceState::Settled).await;
 }
 
-/// SIGTERM: its link is with somebody else before it is gone, and it ends with 0 in time.
-async fn orderly(world: &mut World, at: usize, lnd: usize) {
+/// Sends SIGTERM to a replica, and checks that it exits with 0 and that another replica owns the link to `lnd`.
+async fn orderly(world: &mut TestCluster, at: usize, lnd: usize) {
     let paying: Vec<_> = (0..3).map(|_| spawn_job(world)).collect();
-    let status = world.cluster.replicas[at].process.terminate(SHUTDOWN_MAX).await.unwrap();
+    // A replica that overruns `shutdown.grace_secs` exits with 70.
+    let status = world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
     assert!(status.success(), "{status}");
-    until("the link is with another replica", SOON, || {
+    until("another replica owns the link", SOON, || {
         let node = world.cluster.lnds[lnd].node;
         let asked = (0..world.cluster.replicas.len()).filter(|other| *other != at);
         let clients: Vec<_> = asked.map(|other| world.cluster.replicas[other].client.clone()).collect();
@@ -110,7 +109,7 @@ async fn orderly(world: &mut World, at: usize, lnd: usize) {
     world.cluster.wait_ready(SOON).await.unwrap();
 }
 
-fn spawn_job(world: &World) -> tokio::task::JoinHandle<()> {
+fn spawn_job(world: &TestCluster) -> tokio::task::JoinHandle<()> {
     let load = world.load.clone();
     tokio::spawn(async move {
         load.run(Job::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();

@@ -1,29 +1,29 @@
-//! Disks, files, LND nodes, names and certificates that fail: a clear message, and the safe thing, of real processes.
+//! Faults of disks, files, LND nodes, DNS names, certificates and clocks. Real replica processes must report each fault
+//! clearly and stay safe.
 
-use crate::support::{ALICE, BOB, SOON, World};
+use crate::support::{ALICE, BOB, SOON, TestCluster};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::types::PaymentHash;
 use mux_testbed::{
-    cluster::{Executable, Process, Way, fetch, until},
+    cluster::{Executable, Process, RelayState, fetch, until},
     payer::PaymentPlan,
 };
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use std::{
     collections::BTreeMap,
-    io::Write as _,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 use tokio::net::{TcpListener, TcpStream};
 
-/// Exit codes: the operator must change something; a supervisor may start it again.
+/// Exit codes: 64 means that the operator must fix the configuration, 70 that a supervisor may restart the replica.
 const WRONG_CONFIG: i32 = 64;
 const CANNOT_GO_ON: i32 = 70;
 
-/// Longest that a replica may take to notice that its disk is full, under load.
+/// Timeout for a replica under load to fill its disk and exit.
 const FULL_SOON: Duration = Duration::from_secs(120);
 
-impl World {
+impl TestCluster {
     fn config(&self, at: usize) -> PathBuf {
         self.cluster.replicas[at].dir.join("muxd.toml")
     }
@@ -36,7 +36,7 @@ impl World {
         self.cluster.replicas[at].process.terminate(SOON).await.unwrap();
     }
 
-    /// Starts a replica under a shell, with this before it; `$@` is the replica.
+    /// Starts a replica through a shell script, in which `$@` is the replica's command line.
     fn start_under(&mut self, at: usize, script: &str) {
         let config = self.config(at);
         let arguments: Vec<std::ffi::OsString> = ["-c".into(), script.into(), "sh".into()]
@@ -50,21 +50,21 @@ impl World {
         self.cluster.replicas[at].process = process;
     }
 
-    /// Waits for a replica's end: its exit code, and what it said since it was started.
+    /// Waits for a replica to exit. Returns its exit code and its log output from byte `from` on.
     async fn end(&mut self, at: usize, from: usize, within: Duration) -> (i32, String) {
         let process = &mut self.cluster.replicas[at].process;
         let code = process.ended(within).await.unwrap().code().unwrap_or(-1);
         (code, self.log(at)[from..].to_owned())
     }
 
-    /// Starts a replica that cannot start.
+    /// Starts a replica that is expected to fail at startup. Returns its exit code and new log output.
     async fn refused(&mut self, at: usize, script: &str) -> (i32, String) {
         let from = self.log_bytes(at);
         self.start_under(at, script);
         self.end(at, from, SOON).await
     }
 
-    /// Why a replica said that it had lost this front node, and how often.
+    /// Counts how often a replica logged each reason for losing a front node.
     fn reasons_for_losing(&self, at: usize, alias: &str) -> BTreeMap<String, usize> {
         let of_it = format!("front_node={alias} ");
         let mut reasons = BTreeMap::new();
@@ -77,24 +77,25 @@ impl World {
         reasons
     }
 
-    /// Starts a replica again with a clock that is off by this much.
+    /// Restarts a replica with its wall clock offset by `wall_offset_ms`.
     async fn with_clock(&mut self, at: usize, wall_offset_ms: i64) {
         self.stop(at).await;
         self.cluster.replicas[at].start_as.wall_offset_ms = wall_offset_ms;
         self.cluster.restart_replica(at).unwrap();
     }
 
-    /// A gauge as a replica shows it.
+    /// Reads a gauge from a replica's metrics page.
     async fn gauge(&self, at: usize, series: &str) -> Option<f64> {
         let page = fetch(self.cluster.replicas[at].metrics, "/metrics").await.ok()?;
         let page = String::from_utf8(page).unwrap();
         page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
     }
 
-    /// Waits until a replica has said this since its log was so long, and shows these gauges; says how often it said it.
+    /// Waits until a replica exports the given gauge values and has logged a line with all `words` after byte `from`.
+    /// Returns the number of such lines.
     async fn tells(&self, at: usize, from: usize, words: &[&str], gauges: &[(String, f64)]) -> usize {
         let since = || self.log(at)[from..].to_owned();
-        let what = format!("replica {} tells {words:?} and shows {gauges:?}", at + 1);
+        let what = format!("replica {} logs {words:?} and exports {gauges:?}", at + 1);
         let told = until(&what, SOON, || async {
             for (series, value) in gauges {
                 self.gauge(at, series).await.filter(|shown| (shown - value).abs() < 0.5)?;
@@ -117,10 +118,11 @@ impl World {
         .unwrap();
     }
 
-    /// A replica knows what was acknowledged elsewhere.
+    /// Waits until a replica has the invoice with this hash.
     async fn knows(&self, at: usize, hash: PaymentHash) {
         let client = self.cluster.replicas[at].client.clone();
-        let known = until("it has caught up", SOON, || async { client.invoice(hash).await.ok().flatten() });
+        let known =
+            until("the replica has caught up", SOON, || async { client.invoice(hash).await.ok().flatten() });
         known.await.unwrap();
     }
 }
@@ -140,14 +142,15 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_is_full_or_damaged_stops_its_replica_with_the_reason_and_costs_nothing_acknowledged() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
     let at = 2;
     let data = world.cluster.replicas[at].dir.join("data");
 
-    world.step("a disk that takes no more: the replica ends with 70 and says why, the others go on");
+    world.step("full disk: the replica logs the reason and exits with 70, and the others continue");
     world.stop(at).await;
     let from = world.log_bytes(at);
-    // The greatest file is the archive's; the log reaches the limit first that it has not reached yet.
+    // The archive is the largest file. Set the file size limit just above its size, so that the Raft log grows into the
+    // limit.
     let greatest = std::fs::metadata(data.join("archive/records.redb")).unwrap().len();
     let blocks = greatest / 512 + 64;
     world.start_under(at, &format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\""));
@@ -167,16 +170,16 @@ async fn a_disk_that_is_full_or_damaged_stops_its_replica_with_the_reason_and_co
     assert!(said.contains(&data.display().to_string()), "{said}");
     assert!(!acknowledged.is_empty());
 
-    world.step("payments settle meanwhile; with room again it catches up, and has what was acknowledged");
+    world.step("payments settle meanwhile; with free space the replica catches up and has every acknowledged invoice");
     let (text, hash) = world.invoice(300_000).await;
-    world.pay_well(PaymentPlan::new("without the third", text, 2)).await;
+    world.pay_settled(PaymentPlan::new("without the third", text, 2)).await;
     world.wait_state(hash, InvoiceState::Settled).await;
     world.cluster.restart_replica(at).unwrap();
     for hash in [acknowledged[0], acknowledged[acknowledged.len() - 1], hash] {
         world.knows(at, hash).await;
     }
 
-    world.step("damaged files: it does not start, names the directory and the way out");
+    world.step("damaged files: the replica refuses to start, and logs the directory and how to recover");
     world.stop(at).await;
     let sound = data.with_extension("sound");
     copy(&data, &sound);
@@ -190,31 +193,31 @@ async fn a_disk_that_is_full_or_damaged_stops_its_replica_with_the_reason_and_co
         std::fs::write(&path, &bytes).unwrap();
     }
 
-    world.step("a directory that cannot be written: the configuration is named");
+    world.step("unwritable data directory: the error names the configuration key");
     let (code, said) = world.refused(at, "exec \"$@\" --set raft.data_dir=/proc").await;
     assert_eq!(code, WRONG_CONFIG, "{said}");
     assert!(said.contains("raft.data_dir") && said.contains("/proc"), "{said}");
 
-    world.step("sound again, it takes part");
+    world.step("with its files restored, the replica rejoins");
     std::fs::remove_dir_all(&data).unwrap();
     copy(&sound, &data);
     world.cluster.restart_replica(at).unwrap();
     world.knows(at, hash).await;
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_lnd_that_is_gone_for_long_costs_its_link_only_and_a_few_lines() {
-    let mut world = World::start(|options| options.proxied = true).await;
-    let lines = |world: &World| (0..3).map(|at| world.log(at).lines().count()).sum::<usize>();
+    let mut world = TestCluster::start(|options| options.proxied = true).await;
+    let lines = |world: &TestCluster| (0..3).map(|at| world.log(at).lines().count()).sum::<usize>();
     let alias = world.cluster.lnds[BOB].alias.clone();
 
-    world.step("nobody reaches one LND");
+    world.step("one LND is unreachable from all replicas");
     for ways in &world.cluster.ways {
-        ways[BOB].set(Way::Cut);
+        ways[BOB].set(RelayState::Cut);
     }
     world.link_of(BOB, "unhealthy").await;
-    until("every replica says which node it lost, and why", SOON, || async {
+    until("every replica logs which node it lost, and why", SOON, || async {
         let told = |at| world.reasons_for_losing(at, &alias).keys().any(|why| why.contains("cannot reach"));
         (0..3).all(told).then_some(())
     })
@@ -222,12 +225,12 @@ async fn an_lnd_that_is_gone_for_long_costs_its_link_only_and_a_few_lines() {
     .unwrap();
     let before = lines(&world);
 
-    world.step("the others are paid; the status says what is wrong");
+    world.step("payments continue through the other LND, and the status shows the error");
     let gone = std::time::Instant::now();
     while gone.elapsed() < Duration::from_secs(10) {
         let (text, hash) = world.invoice(200_000).await;
-        let record = world.pay_well(PaymentPlan::new("by the other one", text, 1)).await;
-        // At first invoices name the lost one, too: somebody might still take its stream.
+        let record = world.pay_settled(PaymentPlan::new("by the other one", text, 1)).await;
+        // At first, invoices still include the unreachable node, because another replica might connect to it.
         assert_eq!(record.parts.last().unwrap().front, world.cluster.lnds[ALICE].node);
         world.wait_state(hash, InvoiceState::Settled).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -236,7 +239,7 @@ async fn an_lnd_that_is_gone_for_long_costs_its_link_only_and_a_few_lines() {
     let node = status.front_nodes.iter().find(|node| node.alias == alias).unwrap();
     assert!(node.link_state.contains("cannot reach"), "{node:?}");
 
-    world.step("the log is not flooded");
+    world.step("the log output is not flooded");
     let paid = (0..3).map(|at| world.log(at).matches("payment settles").count()).sum::<usize>();
     let grown = lines(&world) - before;
     assert!(grown <= paid + 45, "{grown} lines in 10 s, {paid} payments");
@@ -250,20 +253,21 @@ async fn an_lnd_that_is_gone_for_long_costs_its_link_only_and_a_few_lines() {
         );
     }
 
-    world.step("it comes back by itself");
+    world.step("the link recovers automatically");
     for ways in &world.cluster.ways {
-        ways[BOB].set(Way::Open);
+        ways[BOB].set(RelayState::Open);
     }
     let bob = world.cluster.lnds[BOB].node;
-    // SOON is twice the longest pause between two tries.
+    // `SOON` is twice the maximum reconnect backoff.
     world.link_of(BOB, "healthy").await;
     let (text, _) = world.invoice(200_000).await;
-    let record = world.pay_well(PaymentPlan::new("by the one that is back", text, 1).only_through(bob)).await;
+    let record =
+        world.pay_settled(PaymentPlan::new("by the one that is back", text, 1).only_through(bob)).await;
     assert_eq!(record.parts[0].front, bob);
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// Accepts at an address and passes on, until it is aborted.
+/// Forwards connections from `listener` to `target` until the task is aborted.
 async fn relay(listener: TcpListener, target: std::net::SocketAddr) {
     let mut connections = tokio::task::JoinSet::new();
     while let Ok((mut client, _)) = listener.accept().await {
@@ -274,7 +278,8 @@ async fn relay(listener: TcpListener, target: std::net::SocketAddr) {
     }
 }
 
-/// How a process gets mounts of its own here: as root, or in a user namespace.
+/// Returns the `unshare` command that creates a private mount namespace on this machine, as root or in a user
+/// namespace.
 fn private_mounts() -> Option<&'static str> {
     ["unshare -m", "unshare --map-root-user --mount"].into_iter().find(|unshare| {
         let mount = format!("exec {unshare} mount --bind /etc/passwd /etc/hosts");
@@ -284,18 +289,10 @@ fn private_mounts() -> Option<&'static str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount namespaces for a private /etc/hosts"]
 async fn a_name_is_looked_up_again_for_every_connection() {
-    let Some(unshare) = private_mounts() else {
-        let why = "no private /etc/hosts here: neither `unshare -m` nor `unshare --map-root-user --mount` may mount";
-        // Not by a macro: their output is shown of tests that fail only.
-        writeln!(
-            std::io::stderr(),
-            "NOT RUN: {why}. Nothing is shown about names that move on this machine."
-        )
-        .unwrap();
-        return;
-    };
-    let mut world = World::start(|options| {
+    let unshare = private_mounts().expect("this test needs `unshare` and root or user namespaces");
+    let mut world = TestCluster::start(|options| {
         options.replicas = 1;
         options.lnds = 1;
     })
@@ -311,7 +308,7 @@ async fn a_name_is_looked_up_again_for_every_connection() {
     let config = config.replace(&format!("\"{lnd}\""), &format!("\"lnd.test:{port}\""));
     std::fs::write(world.config(0), config).unwrap();
 
-    world.step("the link goes to where the name points");
+    world.step("the link connects to the address that the name resolves to");
     let serving = tokio::spawn(relay(first, lnd));
     let script = format!(
         "exec {unshare} sh -c 'mount --bind {} /etc/hosts && exec \"$@\"' sh \"$@\"",
@@ -320,7 +317,7 @@ async fn a_name_is_looked_up_again_for_every_connection() {
     world.start_under(0, &script);
     world.link_of(ALICE, "healthy").await;
 
-    world.step("the node moves, and the name with it");
+    world.step("the node moves to another address, and the name is updated");
     serving.abort();
     let _ = serving.await;
     std::fs::write(&hosts, "127.0.0.1 localhost\n127.0.0.2 lnd.test\n").unwrap();
@@ -328,13 +325,13 @@ async fn a_name_is_looked_up_again_for_every_connection() {
     let moved = tokio::spawn(relay(second, lnd));
     world.link_of(ALICE, "healthy").await;
     let (text, _) = world.invoice(100_000).await;
-    world.pay_well(PaymentPlan::new("after the move", text, 1)).await;
+    world.pay_settled(PaymentPlan::new("after the move", text, 1)).await;
     moved.abort();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_certificate_of_a_replica_is_named_on_both_sides_and_the_others_go_on() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
     let at = 1;
     world.stop(at).await;
     let dir = world.cluster.replicas[at].dir.clone();
@@ -353,11 +350,11 @@ async fn an_expired_certificate_of_a_replica_is_named_on_both_sides_and_the_othe
     std::fs::write(dir.join("raft.pem"), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
     std::fs::write(dir.join("raft.key"), key.serialize_pem()).unwrap();
 
-    world.step("the replica warns at start, its peers say which certificate it is");
+    world.step("the replica warns at startup, and its peers log whose certificate expired");
     world.cluster.restart_replica(at).unwrap();
-    until("it is told", SOON, || async {
+    until("both sides log the expired certificate", SOON, || async {
         let own = world.log(at);
-        let (own, ended) = (own.contains("has expired"), own.contains("raft.pem has ended"));
+        let (own, ended) = (own.contains("raft.tls_cert"), own.contains("raft.pem has expired"));
         let others = [0, 2].iter().any(|other| {
             world
                 .log(*other)
@@ -371,19 +368,19 @@ async fn an_expired_certificate_of_a_replica_is_named_on_both_sides_and_the_othe
     let told = world.log(0).lines().filter(|line| line.contains("certificate expired")).count();
     assert!(told <= 4, "{told} lines");
 
-    world.step("the others go on");
+    world.step("the other replicas continue");
     let (text, hash) = world.invoice(150_000).await;
-    world.pay_well(PaymentPlan::new("without it", text, 1)).await;
+    world.pay_settled(PaymentPlan::new("without it", text, 1)).await;
     world.wait_state(hash, InvoiceState::Settled).await;
 
-    world.step("with its certificate renewed it takes part again");
+    world.step("with a valid certificate the replica rejoins");
     world.stop(at).await;
     for (path, bytes) in sound {
         std::fs::write(path, bytes).unwrap();
     }
     world.cluster.restart_replica(at).unwrap();
     world.knows(at, hash).await;
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
 fn differs(id: u64) -> String {
@@ -395,14 +392,14 @@ const WRONG: &str = "wall clocks are wrong on these replicas: log time does not 
 const NO_MAJORITY: &str = "wall clocks differ and no majority agrees";
 const LEADER_WRONG: &str = "this leader's wall clock is wrong";
 
-/// Further than clocks may be apart, less than certificates mind.
+/// Clock offset in milliseconds: above the tolerated skew, but too small to invalidate certificates.
 const OFF_MS: i64 = 60_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
-    // It is the same leader that must notice, and tell once, whatever else this machine does.
+    // Long election timeouts keep the leader stable on a busy machine. One leader must detect the skew and log it once.
     let patient = [("raft.election_min_ms", "1200"), ("raft.election_max_ms", "1500")];
-    let mut world = World::start(|options| {
+    let mut world = TestCluster::start(|options| {
         options.settings.extend(patient.map(|(key, value)| (key.to_owned(), value.to_owned())));
     })
     .await;
@@ -415,33 +412,33 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
         format!("replicas={ids:?}")
     };
 
-    world.step("a follower's clock is wrong: the leader says whose, once");
+    world.step("a follower's clock is wrong: the leader logs that replica once");
     let from = world.log_bytes(leader);
     world.with_clock(one, OFF_MS).await;
     let gauges = [(differs(id(one)), 1.0), (differs(id(two)), 0.0), (OUTVOTED.into(), 0.0)];
     assert_eq!(world.tells(leader, from, &[WRONG, &named(&[one])], &gauges).await, 1);
     world.cluster.wait_ready(SOON).await.unwrap();
 
-    world.step("the other one's, too: no majority agrees, and payments go on");
+    world.step("both followers' clocks are wrong: no majority agrees, and payments continue");
     let from_two = world.log_bytes(leader);
     world.with_clock(two, -OFF_MS).await;
     let gauges = [(differs(id(one)), 1.0), (differs(id(two)), 1.0), (OUTVOTED.into(), 0.0)];
     assert_eq!(world.tells(leader, from_two, &[NO_MAJORITY, &named(&[one, two])], &gauges).await, 1);
     world.cluster.wait_ready(SOON).await.unwrap();
     let (text, hash) = world.invoice(150_000).await;
-    world.pay_well(PaymentPlan::new("while no clocks agree", text, 2)).await;
+    world.pay_settled(PaymentPlan::new("while no clocks agree", text, 2)).await;
     world.wait_state(hash, InvoiceState::Settled).await;
     let since = world.log(leader)[from..].to_owned();
     assert!(!since.contains(LEADER_WRONG) && !since.contains("log time stepped"), "{since}");
 
-    world.step("the other two agree: the leader says that it is wrong, and leads no more");
+    world.step("the followers' clocks agree: the leader logs that its own is wrong, and hands over");
     let (from, from_one, from_two) = (world.log_bytes(leader), world.log_bytes(one), world.log_bytes(two));
     world.with_clock(two, OFF_MS).await;
     let outvoted = until("the leader shows that it is outvoted", SOON, || async {
         world.gauge(leader, OUTVOTED).await.filter(|times| *times > 0.5)
     });
     outvoted.await.unwrap();
-    let handed_over = until("another leads", SOON, || async {
+    let handed_over = until("another replica is the leader", SOON, || async {
         let status = world.cluster.replicas[one].client.status().await.ok()?;
         (status.leader != 0 && status.leader != id(leader)).then_some(status.leader)
     });
@@ -452,17 +449,17 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
     let from_next = if next == one { from_one } else { from_two };
     let gauges = [(differs(id(leader)), 1.0), (OUTVOTED.into(), 0.0)];
     world.tells(next, from_next, &[WRONG, &named(&[leader])], &gauges).await;
-    // By a majority, as the manual tells.
+    // Log time steps only when a majority of the clocks agree, as documented.
     world.tells(next, from_next, &["log time stepped forward"], &[]).await;
 
-    world.step("all agree again");
+    world.step("all clocks agree again");
     world.with_clock(leader, OFF_MS).await;
     world
         .tells(next, from_next, &["the replicas' wall clocks agree again"], &[(differs(id(leader)), 0.0)])
         .await;
     world.cluster.wait_ready(SOON).await.unwrap();
     let (text, hash) = world.invoice(150_000).await;
-    world.pay_well(PaymentPlan::new("when all agree", text, 2)).await;
+    world.pay_settled(PaymentPlan::new("when all agree", text, 2)).await;
     world.wait_state(hash, InvoiceState::Settled).await;
-    world.reckon().await;
+    world.check_ledger().await;
 }

@@ -1,6 +1,6 @@
-//! What LND nodes do to a payment: restarts, lost answers, force-closes.
+//! Effects of LND restarts, lost HTLC resolutions and force-closes on a payment.
 
-use crate::support::{ALICE, BOB, SOON, World};
+use crate::support::{ALICE, BOB, SOON, TestCluster};
 use mux_proto::{
     lndsim::v1::{
         ForceCloseRequest, OpenChannelRequest, RestartRequest, SetChainViewRequest, Stage,
@@ -10,7 +10,7 @@ use mux_proto::{
 };
 use mux_raft::{machine::model::SESSION_FRESH_MS, types::PaymentHash};
 use mux_testbed::{
-    cluster::{Way, until},
+    cluster::{RelayState, until},
     ledger::{Expectation, PaymentRecord},
     payer::PaymentPlan,
 };
@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_lnd_forgets_or_takes_to_chain_the_payment_keeps_its_verdict() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
 
     world.step("a settle that LND lost in a crash is repeated on the replay");
     lost_settle(&mut world).await;
@@ -34,7 +34,7 @@ async fn whatever_lnd_forgets_or_takes_to_chain_the_payment_keeps_its_verdict() 
     assert_eq!(paying.await.unwrap().settled_msat(), 500_000);
     assert!(world.htlcs(ALICE, hash).await.iter().any(|htlc| htlc.offers > 1), "offered again");
 
-    world.step("a killed LND process comes back to the same answers");
+    world.step("after a kill and restart, LND receives the same resolutions");
     let (text, hash) = world.invoice(500_000).await;
     world.limit(BOB, Stage::Mailbox).await;
     let bob = world.cluster.lnds[BOB].node;
@@ -51,22 +51,22 @@ async fn whatever_lnd_forgets_or_takes_to_chain_the_payment_keeps_its_verdict() 
     world.step("LND records its claim and the peer's timeout as settled, and only the claim counts");
     claim_and_timeout(&mut world).await;
 
-    world.step("an undecided HTLC that goes on chain is left alone, and its set fails");
+    world.step("an undecided HTLC that goes on chain gets no resolution, and its set fails");
     undecided_on_chain(&mut world).await;
 
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// More than any HTLC of a payment has left.
+/// Enough blocks for every HTLC of a payment to expire.
 const BLOCKS_TO_EXPIRY: u32 = 200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dust_that_goes_on_chain_is_not_settled_afterwards_and_told_if_it_was_before() {
-    let mut world = World::start(|options| options.proxied = true).await;
+    let mut world = TestCluster::start(|options| options.proxied = true).await;
     let hold = Settings { auto_settle: Some(false), ..Settings::default() };
     world.cluster.replicas[0].client.update_settings(hold).await.unwrap();
 
-    world.step("dust that is lost while its SETTLE is on the way makes its payment PARTIAL");
+    world.step("dust that is lost while its SETTLE is in flight makes its payment PARTIAL");
     dust_lost_under_way(&mut world).await;
     reopen(&world).await;
 
@@ -79,16 +79,17 @@ async fn dust_that_goes_on_chain_is_not_settled_afterwards_and_told_if_it_was_be
     assert_eq!(tokio::time::timeout(SOON, paying).await.unwrap().unwrap().settled_msat(), 0);
     reopen(&world).await;
 
-    world.step("an owner that stood still does not vouch for dust that was lost meanwhile");
+    world.step("a link owner does not confirm a dust HTLC that was lost while the owner was paused");
     stood_still(&mut world).await;
 
-    // LND holds the dead ones until they expire.
+    // LND holds the lost HTLCs until they expire.
     world.mine(BLOCKS_TO_EXPIRY).await;
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// The application's wish waits for the owner's word; the first that it can say is that the HTLC is gone.
-async fn stood_still(world: &mut World) {
+/// Pauses the link owner while a dust HTLC is lost. The settle request must wait for the owner, whose first report is
+/// that the HTLC is gone.
+async fn stood_still(world: &mut TestCluster) {
     let (hash, paying) = dust(world).await;
     let alice = world.cluster.lnds[ALICE].node;
     let owner = world.cluster.owner_of(alice).await.unwrap();
@@ -104,8 +105,8 @@ async fn stood_still(world: &mut World) {
     assert_eq!(tokio::time::timeout(SOON, paying).await.unwrap().unwrap().settled_msat(), 0);
 }
 
-/// Of which no commitment has an output, held by the cluster.
-async fn dust(world: &mut World) -> (PaymentHash, JoinHandle<PaymentRecord>) {
+/// Starts a payment that is too small for a commitment output, and waits until the cluster has accepted it.
+async fn dust(world: &mut TestCluster) -> (PaymentHash, JoinHandle<PaymentRecord>) {
     let alice = world.cluster.lnds[ALICE].node;
     let (text, hash) = world.invoice(300_000).await;
     let plan = PaymentPlan::new("dust", text, 1).only_through(alice).expecting(Expectation::Any);
@@ -114,31 +115,31 @@ async fn dust(world: &mut World) -> (PaymentHash, JoinHandle<PaymentRecord>) {
     (hash, paying)
 }
 
-async fn dust_lost_under_way(world: &mut World) {
+async fn dust_lost_under_way(world: &mut TestCluster) {
     let (hash, paying) = dust(world).await;
     let alice = world.cluster.lnds[ALICE].node;
     let owner = world.cluster.owner_of(alice).await.unwrap();
-    // Neither the SETTLE gets to alice nor her news to its owner, who does not know it yet.
-    world.cluster.ways[owner][ALICE].set(Way::Stalled);
+    // Stall the connection: alice does not receive the SETTLE, and the link owner does not learn of the close.
+    world.cluster.ways[owner][ALICE].set(RelayState::Stalled);
     world.cluster.replicas[owner].client.settle(hash).await.unwrap();
     close(world, world.htlcs(ALICE, hash).await[0].chan_id).await;
-    world.cluster.ways[owner][ALICE].set(Way::Cut);
-    until("alice noticed", SOON, || async {
+    world.cluster.ways[owner][ALICE].set(RelayState::Cut);
+    until("alice detects the disconnect", SOON, || async {
         let state = world.cluster.lnds[ALICE].state().await.unwrap();
         (!state.interceptor_connected).then_some(())
     })
     .await
     .unwrap();
-    world.cluster.ways[owner][ALICE].set(Way::Open);
+    world.cluster.ways[owner][ALICE].set(RelayState::Open);
     let invoice = world.wait_state(hash, InvoiceState::Partial).await;
     assert_eq!(invoice.amount_received_msat, 0);
     assert_eq!(tokio::time::timeout(SOON, paying).await.unwrap().unwrap().settled_msat(), 0);
     let end = world.htlcs(ALICE, hash).await.remove(0);
-    // LND holds it and offers it to the next stream even now, and takes the SETTLE; nothing comes of it.
+    // LND still holds the HTLC, replays it on the next stream and accepts the SETTLE, which has no effect.
     assert!(end.lost_as_dust && !end.preimage_revealed, "{end:?}");
 }
 
-async fn lost_settle(world: &mut World) {
+async fn lost_settle(world: &mut TestCluster) {
     let alice = world.cluster.lnds[ALICE].node;
     world.limit(ALICE, Stage::Mailbox).await;
     let (text, hash) = world.invoice(500_000).await;
@@ -154,12 +155,12 @@ async fn lost_settle(world: &mut World) {
     world.wait_state(hash, InvoiceState::Settled).await;
 }
 
-/// The peer takes the preimage and stops signing; LND goes to chain with the HTLC on its commitment.
-async fn decided_on_chain(world: &mut World) {
+/// The peer takes the preimage and stops signing. LND force-closes with the HTLC on its commitment.
+async fn decided_on_chain(world: &mut TestCluster) {
     let alice = world.cluster.lnds[ALICE].node;
     world.limit(ALICE, Stage::Sent).await;
     let (text, hash) = world.invoice(700_000_000).await;
-    let record = world.pay_well(PaymentPlan::new("not signed", text, 1).only_through(alice)).await;
+    let record = world.pay_settled(PaymentPlan::new("not signed", text, 1).only_through(alice)).await;
     world.wait_state(hash, InvoiceState::Settling).await;
     let chan_id = record.parts[0].chan_id;
     close(world, chan_id).await;
@@ -172,7 +173,7 @@ async fn decided_on_chain(world: &mut World) {
 }
 
 /// Two payments go on chain. Only the claim of the first one confirms.
-async fn claim_and_timeout(world: &mut World) {
+async fn claim_and_timeout(world: &mut TestCluster) {
     let alice = world.cluster.lnds[ALICE].node;
     let mut hashes = Vec::new();
     for is_stuck in [false, true] {
@@ -180,7 +181,8 @@ async fn claim_and_timeout(world: &mut World) {
         world.cluster.lnds[ALICE].control().set_chain_view(view).await.unwrap();
         world.limit(ALICE, Stage::Sent).await;
         let (text, hash) = world.invoice(800_000).await;
-        let record = world.pay_well(PaymentPlan::new("claimed on chain", text, 1).only_through(alice)).await;
+        let record =
+            world.pay_settled(PaymentPlan::new("claimed on chain", text, 1).only_through(alice)).await;
         close(world, record.parts[0].chan_id).await;
         world.wait_htlc(ALICE, hash, |htlc| htlc.answers.iter().any(|answer| answer.on_chain)).await;
         // In one step, so that the cluster sees LND's record only after the expiry.
@@ -194,7 +196,7 @@ async fn claim_and_timeout(world: &mut World) {
     assert_eq!(world.wait_state(hashes[1], InvoiceState::Partial).await.amount_received_msat, 0);
 }
 
-async fn undecided_on_chain(world: &mut World) {
+async fn undecided_on_chain(world: &mut TestCluster) {
     let alice = world.cluster.lnds[ALICE].node;
     let (text, hash) = world.invoice(600_000_000).await;
     let mut half = PaymentPlan::new("half, then on chain", text, 2).only_through(alice);
@@ -213,14 +215,14 @@ async fn undecided_on_chain(world: &mut World) {
     reopen(world).await;
 }
 
-async fn close(world: &World, chan_id: u64) {
+async fn close(world: &TestCluster, chan_id: u64) {
     let request = ForceCloseRequest { chan_id, commitment: Commitment::Local.into(), wait_for_block: false };
     world.cluster.lnds[ALICE].control().force_close(request).await.unwrap();
     world.mine(1).await;
 }
 
-/// Mines a few blocks at a time, so that everybody can keep up, until LND has resolved the HTLC.
-async fn mine_until_final(world: &World, hash: PaymentHash) {
+/// Mines a few blocks at a time, so that the replicas keep up, until LND has resolved the HTLC.
+async fn mine_until_final(world: &TestCluster, hash: PaymentHash) {
     for _ in 0..100 {
         if world.htlcs(ALICE, hash).await.iter().all(|htlc| htlc.r#final.is_some()) {
             return;
@@ -231,7 +233,7 @@ async fn mine_until_final(world: &World, hash: PaymentHash) {
     panic!("not final: {:?}", world.htlcs(ALICE, hash).await);
 }
 
-/// A new channel from the payer to alice.
-async fn reopen(world: &World) {
+/// Opens a new channel from the payer to alice.
+async fn reopen(world: &TestCluster) {
     world.cluster.lnds[ALICE].control().open_channel(OpenChannelRequest::default()).await.unwrap();
 }

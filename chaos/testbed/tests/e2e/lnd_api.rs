@@ -1,6 +1,6 @@
-//! An application that was written for LND, against a whole cluster.
+//! Uses the LND-compatible API of a whole cluster, as an application written for LND would.
 
-use crate::support::{SOON, World};
+use crate::support::{SOON, TestCluster};
 use mux_proto::lndapi::invoicesrpc::{
     AddHoldInvoiceRequest, CancelInvoiceMsg, SettleInvoiceMsg, SubscribeSingleInvoiceRequest,
 };
@@ -19,9 +19,9 @@ use tonic::{Code, Streaming};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_of_lnd_holds_settles_cancels_and_resumes() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
 
-    world.step("a payment is held over both front nodes, and settled by its preimage at another replica");
+    world.step("a payment is held on both front nodes, and settled with its preimage on another replica");
     let preimage = Preimage([1; 32]);
     let text = hold(&world, 0, &preimage).await;
     let mut changes = follow_one(&world, 1, &preimage).await;
@@ -37,7 +37,7 @@ async fn an_application_of_lnd_holds_settles_cancels_and_resumes() {
     assert_eq!((settled.state(), settled.r_preimage.as_ref()), (Settled, &preimage.0[..]));
     paying.await.unwrap();
 
-    world.step("another one is cancelled, and its payer has his money back");
+    world.step("a second invoice is cancelled, and its HTLCs are failed back");
     let preimage = Preimage([2; 32]);
     let text = hold(&world, 1, &preimage).await;
     let mut changes = follow_one(&world, 2, &preimage).await;
@@ -49,22 +49,22 @@ async fn an_application_of_lnd_holds_settles_cancels_and_resumes() {
     assert_eq!(next(&mut changes).await.state(), Canceled);
     paying.await.unwrap();
 
-    world.step("a subscriber whose replica is killed goes on at another one, and misses nothing");
+    world.step("a subscriber whose replica is killed resumes on another replica and misses no event");
     subscriber(&mut world).await;
 
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocations_and_subscriptions_follow_the_quorum() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
 
     world.step("a replica that was down during a revocation never accepts the macaroon");
     let revoked = client_with(&world, 2, Standard::ReadOnly);
     revoked.status().await.unwrap();
     world.cluster.replicas[2].process.kill().await.unwrap();
     let key = Standard::ReadOnly.root_key_id().to_string();
-    let revoke = || async { world.said(0, &["macaroon", "revoke", &key]).await.done().then_some(()) };
+    let revoke = || async { world.try_cli(0, &["macaroon", "revoke", &key]).await.done().then_some(()) };
     until("the revocation is committed", SOON, revoke).await.unwrap();
     world.cluster.restart_replica(2).unwrap();
     let refused =
@@ -86,30 +86,30 @@ async fn revocations_and_subscriptions_follow_the_quorum() {
         .unwrap();
     assert_eq!(next(&mut stream).await.state(), Open);
 
-    world.step("without a quorum it ends, and stateless invoices still work");
+    world.step("without a quorum the subscription closes, and stateless invoices still work");
     world.cluster.replicas[other].process.kill().await.unwrap();
     let end = tokio::time::timeout(SOON, stream.message()).await.unwrap().unwrap_err();
     assert_eq!(end.code(), Code::Unavailable, "{end}");
     shop.add_invoice(AddInvoiceRequest { stateless: true, ..request }).await.unwrap();
 }
 
-/// A client of one replica that sends a revocable macaroon instead of the admin token.
-fn client_with(world: &World, at: usize, macaroon: Standard) -> ReplicaClient {
+/// Creates a client for one replica that sends a revocable macaroon instead of the admin token.
+fn client_with(world: &TestCluster, at: usize, macaroon: Standard) -> ReplicaClient {
     let dir = tempfile::tempdir().unwrap();
     std::fs::copy(&world.cluster.tls_cert, dir.path().join("api.pem")).unwrap();
     std::fs::copy(world.cluster.lnd_macaroon(macaroon), dir.path().join("admin.macaroon")).unwrap();
     ReplicaClient::new(world.cluster.replicas[at].grpc, dir.path()).unwrap()
 }
 
-/// A hold invoice made at a replica: its text.
-async fn hold(world: &World, at: usize, preimage: &Preimage) -> String {
+/// Creates a hold invoice on a replica and returns its payment request.
+async fn hold(world: &TestCluster, at: usize, preimage: &Preimage) -> String {
     let hash = preimage.payment_hash().0.to_vec().into();
     let request = AddHoldInvoiceRequest { hash, value: 900, ..Default::default() };
     let mut holds = world.cluster.replicas[at].client.holds.clone();
     holds.add_hold_invoice(request).await.unwrap().into_inner().payment_request
 }
 
-async fn follow_one(world: &World, at: usize, preimage: &Preimage) -> Streaming<Invoice> {
+async fn follow_one(world: &TestCluster, at: usize, preimage: &Preimage) -> Streaming<Invoice> {
     let r_hash = preimage.payment_hash().0.to_vec().into();
     let mut holds = world.cluster.replicas[at].client.holds.clone();
     holds.subscribe_single_invoice(SubscribeSingleInvoiceRequest { r_hash }).await.unwrap().into_inner()
@@ -119,14 +119,14 @@ async fn next(stream: &mut Streaming<Invoice>) -> Invoice {
     tokio::time::timeout(SOON, stream.message()).await.unwrap().unwrap().unwrap()
 }
 
-/// Adds an invoice at a replica: its text.
-async fn add(world: &World, at: usize) -> String {
+/// Creates an invoice on a replica and returns its payment request.
+async fn add(world: &TestCluster, at: usize) -> String {
     let request = Invoice { value: 10, ..Default::default() };
     let mut lightning = world.cluster.replicas[at].client.lightning.clone();
     lightning.add_invoice(request).await.unwrap().into_inner().payment_request
 }
 
-async fn subscriber(world: &mut World) {
+async fn subscriber(world: &mut TestCluster) {
     let texts = [add(world, 0).await, add(world, 1).await];
     let from = |add_index, settle_index| InvoiceSubscription { add_index, settle_index };
     let mut lightning = world.cluster.replicas[0].client.lightning.clone();
@@ -138,22 +138,22 @@ async fn subscriber(world: &mut World) {
     }
     world.cluster.replicas[0].process.kill().await.unwrap();
     assert!(stream.message().await.is_err());
-    // While nobody listens.
-    let third = until("an invoice can be made", SOON, || async {
+    // Create and pay an invoice while no subscriber is connected.
+    let third = until("an invoice can be created", SOON, || async {
         let mut lightning = world.cluster.replicas[1].client.lightning.clone();
         let made = lightning.add_invoice(Invoice { value: 10, ..Default::default() }).await;
         made.ok().map(|made| made.into_inner().payment_request)
     })
     .await
     .unwrap();
-    world.pay_well(PaymentPlan::new("meanwhile", third, 1)).await;
+    world.pay_settled(PaymentPlan::new("meanwhile", third, 1)).await;
     let mut lightning = world.cluster.replicas[2].client.lightning.clone();
     let mut stream = lightning.subscribe_invoices(from(4, 1)).await.unwrap().into_inner();
     for _ in 0..2 {
         seen.push(told(&next(&mut stream).await));
     }
     for text in texts {
-        world.pay_well(PaymentPlan::new("later", text, 1)).await;
+        world.pay_settled(PaymentPlan::new("later", text, 1)).await;
         seen.push(told(&next(&mut stream).await));
     }
     assert_eq!(seen, [(3, Open), (4, Open), (5, Open), (5, Settled), (3, Settled), (4, Settled)]);

@@ -1,53 +1,53 @@
-//! A cluster that grows and shrinks by what an operator types, while payments go on.
+//! Adds and removes replicas with `muxcli member` while payments continue.
 
-use crate::support::{SOON, World, payments::Payments};
+use crate::support::{SOON, TestCluster, payments::BackgroundPayments};
 use mux_raft::machine::level::{ARCHIVE, WANTED};
 use mux_testbed::{cluster::until, payer::PaymentPlan};
 use std::path::Path;
 
-/// `muxcli`: the cluster said no.
+/// Exit code of `muxcli` when the cluster rejects a request.
 const REFUSED: Option<i32> = Some(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
-    let mut world = World::start(|_| {}).await;
-    let load = Payments::start(&world);
+    let mut world = TestCluster::start(|_| {}).await;
+    let load = BackgroundPayments::start(&world);
 
-    world.step("the fourth learns first, and is promoted by another command");
+    world.step("replica 4 joins as a learner, and a second command promotes it");
     let (_, address) = world.cluster.start_another(4, &[]).await.unwrap();
     let said = world.cli(1, &["member", "add", "4", &address, "--learner"]).await;
-    assert_eq!(said, "replica 4 learns\n");
+    assert_eq!(said, "replica 4 was added as a learner\n");
     let members = world.cli(2, &["member", "list"]).await;
     assert!(row(&members, "4").contains(&"learner".to_owned()), "{members}");
-    until("the fourth may vote", SOON, || async {
-        world.said(3, &["member", "promote", "4"]).await.done().then_some(())
+    until("replica 4 is promoted", SOON, || async {
+        world.try_cli(3, &["member", "promote", "4"]).await.done().then_some(())
     })
     .await
     .unwrap();
-    load.go_on(3).await;
+    load.wait_for_more(3).await;
     world.wait_members(3, 4).await;
 
-    world.step("the fifth copies the log and votes, by one call of a program");
+    world.step("a single API call adds replica 5 as a voter");
     let (_, address) = world.cluster.start_another(5, &[]).await.unwrap();
     world.cluster.replicas[0].client.add_member(5, &address, SOON * 3).await.unwrap();
-    load.go_on(3).await;
+    load.wait_for_more(3).await;
     world.wait_members(4, 5).await;
 
-    world.step("an id that was used, and an address that is taken, are refused");
-    let again = world.said(0, &["member", "add", "5", "127.0.0.1:1"]).await;
-    assert!(again.code == REFUSED && again.err.contains("replica 5 is a member already"), "{again:?}");
+    world.step("adding an id that is already a member is refused");
+    let again = world.try_cli(0, &["member", "add", "5", "127.0.0.1:1"]).await;
+    assert!(again.code == REFUSED && again.err.contains("replica 5 is already a member"), "{again:?}");
 
-    world.step("five become four become three, the leader first");
+    world.step("the cluster shrinks to four and then three replicas, each time by removing the leader");
     for count in [4, 3] {
         let leader = world.cluster.leader().await.unwrap();
         let id = world.cluster.replicas[leader].id;
         let other = (leader + 1) % world.cluster.replicas.len();
         let said = world.cli(other, &["member", "remove", &id.to_string()]).await;
-        assert_eq!(said, format!("replica {id} is removed\n"));
+        assert_eq!(said, format!("replica {id} was removed\n"));
         let status = world.cluster.replicas[leader].process.ended(SOON).await.unwrap();
         assert!(status.success(), "{status}");
         world.cluster.forget(leader);
-        load.go_on(3).await;
+        load.wait_for_more(3).await;
         world.wait_members(0, count).await;
         let members = world.cli(0, &["member", "list"]).await;
         assert!(row(&members, &id.to_string()).is_empty(), "{members}");
@@ -55,21 +55,21 @@ async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
     load.stop().await;
     world.cluster.wait_ready(SOON).await.unwrap();
 
-    world.step("with three, a replica is not given away without force");
+    world.step("removing one of three replicas requires --force");
     let id = world.cluster.replicas[0].id.to_string();
-    let refused = world.said(1, &["member", "remove", &id]).await;
+    let refused = world.try_cli(1, &["member", "remove", &id]).await;
     assert!(
         refused.code == REFUSED && refused.err.contains("the next failure stops the cluster"),
         "{refused:?}"
     );
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// As a chart does that is scaled up: it names the newcomer in every configuration, and restarts all.
+/// Mimics scaling up a Helm chart, which adds the new replica to every configuration and restarts all replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins() {
-    let mut world = World::start(|_| {}).await;
-    until("the log remembers removals", SOON, || async {
+    let mut world = TestCluster::start(|_| {}).await;
+    until("the feature level supports recording removals", SOON, || async {
         let status = world.cluster.replicas[0].client.status().await.ok()?;
         (status.feature_level >= u32::from(ARCHIVE)).then_some(())
     })
@@ -77,7 +77,7 @@ async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins()
     .unwrap();
     let (_, address) = world.cluster.start_another(4, &[]).await.unwrap();
 
-    world.step("every configuration names the fourth, and all are restarted");
+    world.step("replica 4 is added to every configuration, and all replicas restart");
     for at in 0..4 {
         world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
         let config = world.cluster.replicas[at].dir.join("muxd.toml");
@@ -90,10 +90,10 @@ async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins()
     }
     world.wait_members(0, 3).await;
 
-    world.step("it runs, and says what to type");
+    world.step("replica 4 keeps running and logs the command that adds it");
     let add = format!("muxcli member add 4 {address}");
     let log = world.cluster.replicas[3].process.log().to_owned();
-    until("it says how to add it", SOON, || async {
+    until("replica 4 logs the command", SOON, || async {
         std::fs::read_to_string(&log).ok()?.contains(&add).then_some(())
     })
     .await
@@ -103,40 +103,41 @@ async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins()
     world.wait_members(3, 4).await;
     assert!(!std::fs::read_to_string(&log).unwrap().contains("was removed"));
 
-    world.step("once removed it is removed, whatever the configurations say");
-    // As long as another one is not heard, the cluster has no failure to spare.
-    until("it is removed", SOON, || async {
-        (world.said(0, &["member", "remove", "4"]).await.code == Some(0)).then_some(())
+    world.step("a removed replica stays removed, even if the configurations list it");
+    // Retry, because the removal is refused while another replica appears unreachable.
+    until("replica 4 is removed", SOON, || async {
+        (world.try_cli(0, &["member", "remove", "4"]).await.code == Some(0)).then_some(())
     })
     .await
     .unwrap();
     let status = world.cluster.replicas[3].process.ended(SOON).await.unwrap();
     assert!(status.success(), "{status}");
     world.cluster.forget(3);
-    let again = world.said(0, &typed).await;
+    let again = world.try_cli(0, &typed).await;
     assert!(again.code == REFUSED && again.err.contains("replica 4 was removed"), "{again:?}");
     world.cluster.wait_ready(SOON).await.unwrap();
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// As a deployment tool does whose pods keep their names and their volumes: it says who is wanted, and starts and ends processes.
+/// Mimics a StatefulSet, whose pods keep their names and volumes: declares the desired members, then starts and stops
+/// processes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_become_five_become_three_become_five_with_what_was_on_their_disks() {
     let three = ["member", "want", "mux-0", "mux-1", "mux-2"];
     let five = [&three[..], &["mux-3", "mux-4"]].concat();
-    let mut world = World::start(|_| {}).await;
-    until("the log takes names", SOON, || async {
+    let mut world = TestCluster::start(|_| {}).await;
+    until("the feature level supports desired members", SOON, || async {
         let status = world.cluster.replicas[0].client.status().await.ok()?;
         (status.feature_level >= u32::from(WANTED)).then_some(())
     })
     .await
     .unwrap();
-    let load = Payments::start(&world);
+    let load = BackgroundPayments::start(&world);
     let (request, hash) = world.invoice(1_000_000).await;
 
-    world.step("two more are wanted, and join by themselves");
+    world.step("two more desired members are declared, and join automatically");
     let said = world.cli(1, &five).await;
-    assert_eq!(said, "mux-3 is awaited\nmux-4 is awaited\n");
+    assert_eq!(said, "mux-3 has not joined yet\nmux-4 has not joined yet\n");
     let listed = world.cli(2, &["member", "list"]).await;
     assert!(row(&listed, "mux-3").contains(&"AWAITED".to_owned()), "{listed}");
     for (id, name) in [(4, "mux-3"), (5, "mux-4")] {
@@ -146,29 +147,29 @@ async fn three_become_five_become_three_become_five_with_what_was_on_their_disks
         world.cluster.restart_replica(at).unwrap();
     }
     world.wait_members(0, 5).await;
-    load.go_on(3).await;
+    load.wait_for_more(3).await;
 
-    world.step("what would cost the quorum changes nothing");
+    world.step("a change that would lose the quorum is refused");
     cannot_shrink_with_two_silent(&mut world, &three).await;
 
-    world.step("two of them are wanted no more: they end by themselves, and keep their disks");
+    world.step("two replicas are no longer desired: they exit and keep their disks");
     let said = world.cli(0, &three).await;
-    assert!(said.contains("replica 4 is removed\n") && said.contains("replica 5 is removed\n"), "{said}");
+    assert!(said.contains("replica 4 was removed\n") && said.contains("replica 5 was removed\n"), "{said}");
     for at in [3, 4] {
         let status = world.cluster.replicas[at].process.ended(SOON).await.unwrap();
         assert!(status.success(), "{status}");
     }
     world.wait_members(0, 3).await;
-    load.go_on(3).await;
-    assert_eq!(world.cli(0, &three).await, "nothing changes\n", "it may be said again");
+    load.wait_for_more(3).await;
+    assert_eq!(world.cli(0, &three).await, "no changes\n", "the command is idempotent");
 
-    world.step("they are wanted again, and come back as others");
+    world.step("both are desired again, and rejoin with new ids");
     world.cli(2, &five).await;
     for at in [3, 4] {
         world.cluster.restart_replica(at).unwrap();
     }
-    until("all five vote", SOON * 3, || async {
-        let said = world.said(0, &["member", "list"]).await;
+    until("all five replicas are voters", SOON * 3, || async {
+        let said = world.try_cli(0, &["member", "list"]).await;
         let votes = said.out.lines().filter(|line| line.contains(" voter ") || line.contains(" leader "));
         (said.done() && votes.count() == 5).then_some(())
     })
@@ -181,29 +182,29 @@ async fn three_become_five_become_three_become_five_with_what_was_on_their_disks
         replica.id = replica.client.status().await.unwrap().replica_id;
         assert!(replica.id > 1_000);
     }
-    load.go_on(3).await;
+    load.wait_for_more(3).await;
     load.stop().await;
 
-    world.step("an invoice of the beginning is known to one of them, and paid");
+    world.step("a rejoined replica has the invoice created at the start, which can still be paid");
     let known = world.cluster.replicas[4].client.invoice(hash).await.unwrap();
     assert!(known.is_some_and(|invoice| invoice.payment_request == request));
-    world.pay_well(PaymentPlan::new("of the beginning", request, 2)).await;
+    world.pay_settled(PaymentPlan::new("created at the start", request, 2)).await;
     world.cluster.wait_ready(SOON).await.unwrap();
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// Of five members, the first three of which are wanted.
-async fn cannot_shrink_with_two_silent(world: &mut World, want: &[&str]) {
+/// Stops two of the three desired members, and checks that the five-member cluster refuses to shrink.
+async fn cannot_shrink_with_two_silent(world: &mut TestCluster, want: &[&str]) {
     for at in [1, 2] {
         world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
     }
-    until("two are silent", SOON, || async {
-        let said = world.said(0, &["member", "list"]).await;
-        (said.done() && said.out.matches("SILENT").count() == 2).then_some(())
+    until("two replicas are unreachable", SOON, || async {
+        let said = world.try_cli(0, &["member", "list"]).await;
+        (said.done() && said.out.matches("UNREACHABLE").count() == 2).then_some(())
     })
     .await
     .unwrap();
-    let refused = world.said(0, &[want, &["--force"]].concat()).await;
+    let refused = world.try_cli(0, &[want, &["--force"]].concat()).await;
     assert!(refused.code == REFUSED && refused.err.contains("nothing was changed"), "{refused:?}");
     assert!(refused.err.contains("first bring back"), "{refused:?}");
     for at in [1, 2] {
@@ -214,7 +215,7 @@ async fn cannot_shrink_with_two_silent(world: &mut World, want: &[&str]) {
     assert_eq!(members["wanted"].as_array().map(Vec::len), Some(5), "{members}");
 }
 
-/// Configures a replica that `muxd add-replica` made by the name of a pod, as a chart does.
+/// Reconfigures a replica created by `muxd add-replica` to use a pod name instead of an id, as the Helm chart does.
 fn give_name(dir: &Path, name: &str, address: &str) {
     let config = dir.join("muxd.toml");
     let text = std::fs::read_to_string(&config).unwrap();
@@ -227,7 +228,7 @@ fn give_name(dir: &Path, name: &str, address: &str) {
     std::fs::write(&config, text.lines().map(named).collect::<Vec<_>>().join("\n")).unwrap();
 }
 
-/// What the table says of one replica.
+/// Returns the columns of one replica's row in the output of `member list`.
 fn row(members: &str, id: &str) -> Vec<String> {
     let rows = members.lines().map(|line| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
     rows.into_iter().find(|row| row.first().is_some_and(|first| first == id)).unwrap_or_default()

@@ -1,9 +1,9 @@
-//! What operators see of a cluster of real processes: logs, traces, pages, and no secret in any of them.
+//! Checks the logs, traces and metrics of a cluster of real processes, and that they contain no secrets.
 
 #[path = "../../../../node/tests/otlp_support/mod.rs"]
 mod otlp_support;
 
-use crate::support::{SOON, World};
+use crate::support::{SOON, TestCluster};
 use mux_proto::mux::v1::{
     AddInvoiceRequest, InvoiceState, Settings, SettleInvoiceRequest,
     invoice_service_client::InvoiceServiceClient,
@@ -26,21 +26,21 @@ use tonic::{
 };
 
 const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-/// Of the caller.
+/// The caller's span id.
 const SPAN_ID: &str = "00f067aa0ba902b7";
 
-/// Metrics that a short and happy life does not bring forth. Counters are not asked for: they begin with the first
-/// thing that they count.
+/// Prefixes of metrics that a short, fault-free run does not export. Counters are not required either, because they
+/// appear only after their first increment.
 const SILENT: [&str; 3] = ["mux_archive_", "mux_snapshot_", "mux_proxy_"];
 
-impl World {
+impl TestCluster {
     fn lines(&self, at: usize, words: &[&str]) -> Vec<String> {
         let log = self.log(at);
         let fits = |line: &&str| words.iter().all(|word| line.contains(word));
         log.lines().filter(fits).map(ToOwned::to_owned).collect()
     }
 
-    /// Names of all metrics that any replica shows.
+    /// Returns the names of all metrics that any replica exports.
     async fn shown(&self) -> BTreeSet<String> {
         let mut seen = BTreeSet::new();
         for replica in &self.cluster.replicas {
@@ -71,7 +71,7 @@ impl World {
         self.invoices(at).await.add_invoice(self.traced(message, &traceparent)).await.unwrap();
     }
 
-    /// The leader and one that does not lead.
+    /// Returns the indexes of the leader and of one follower.
     async fn leader_and_follower(&self) -> (usize, usize) {
         let leader = self.cluster.replicas[0].client.status().await.unwrap().leader;
         let leader = usize::try_from(leader).unwrap() - 1;
@@ -81,12 +81,12 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_payment_has_one_line() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
     let (leader, follower) = world.leader_and_follower().await;
 
-    world.step("the trace id of a call stands in the logs of the replica called and of the leader");
+    world.step("a call's trace id is logged by the replica that was called and by the leader");
     world.add_traced(follower, format!("00-{TRACE_ID}-{SPAN_ID}-01")).await;
-    let told = until("both replicas tell of the call", SOON, || async {
+    let told = until("both replicas log the call", SOON, || async {
         let own = world.lines(follower, &[TRACE_ID, "call answered"]);
         let forwarded = world.lines(leader, &[TRACE_ID, "committed a proposal of another replica"]);
         (!own.is_empty() && !forwarded.is_empty()).then_some((own, forwarded))
@@ -94,9 +94,9 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
     let (own, forwarded) = told.await.unwrap();
     assert!(own[0].contains("InvoiceService/AddInvoice") && own[0].contains("payment_hash="), "{own:?}");
     assert!(forwarded[0].contains("term=") && forwarded[0].contains("index="), "{forwarded:?}");
-    assert!(world.lines(3 - leader - follower, &[TRACE_ID]).is_empty(), "the third has no part in it");
+    assert!(world.lines(3 - leader - follower, &[TRACE_ID]).is_empty(), "the third replica is not involved");
 
-    world.step("a call whose caller does not ask for it is not told at level info");
+    world.step("an unsampled call is not logged at level info");
     let unsampled = TRACE_ID.replace('4', "5");
     world.add_traced(follower, format!("00-{unsampled}-00f067aa0ba902b7-00")).await;
     world.add_traced(follower, format!("00-{}-00f067aa0ba902b7-01", TRACE_ID.replace('4', "6"))).await;
@@ -104,7 +104,7 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
 
     world.step("a settled payment has one line in all logs together");
     let (text, hash) = world.invoice(600_000).await;
-    world.pay_well(PaymentPlan::new("three parts", text, 3)).await;
+    world.pay_settled(PaymentPlan::new("three parts", text, 3)).await;
     world.wait_state(hash, InvoiceState::Settled).await;
     let hash = hash.to_string();
     let lines: Vec<_> = (0..3).flat_map(|at| world.lines(at, &[&hash])).collect();
@@ -113,8 +113,8 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
         assert!(lines[0].contains(field), "{field}: {}", lines[0]);
     }
 
-    world.step("every metric shown is in the catalogue with its labels, and every one is shown");
-    until("every metric is shown", SOON, || async {
+    world.step("the exported metrics and their labels match the catalogue");
+    until("every metric is exported", SOON, || async {
         let seen = world.shown().await;
         let mut asked =
             CATALOGUE.iter().filter(|metric| metric.kind != Kind::Counter).map(|metric| metric.name);
@@ -127,7 +127,7 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
     let unknown: Vec<_> = world.shown().await.into_iter().filter(|name| !known(name)).collect();
     assert!(unknown.is_empty(), "{unknown:?}");
     for replica in &world.cluster.replicas {
-        until("it is ready", SOON, || async {
+        until("the replica is ready", SOON, || async {
             let page = fetch(replica.metrics, "/readyz?verbose").await.ok()?;
             let page = String::from_utf8(page).ok()?;
             (page.contains("[+]quorum ok") && page.ends_with("ready\n")).then_some(())
@@ -135,10 +135,10 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
         .await
         .unwrap();
     }
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// The metric's name in a line of the page, after a look at its labels.
+/// Returns the metric name in a line of the metrics page, after checking its labels against the catalogue.
 fn series(line: &str) -> Option<String> {
     if line.starts_with('#') || !(line.starts_with("mux_") || line.starts_with("process_")) {
         return None;
@@ -158,18 +158,18 @@ fn series(line: &str) -> Option<String> {
     Some(metric.name.to_owned())
 }
 
-/// A number among the attributes of a span or of an event.
+/// Returns an integer attribute of a span or event.
 fn number(attributes: &[KeyValue], name: &str) -> Option<i64> {
     let value = attributes.iter().find(|pair| pair.key == name)?.value.as_ref()?.value.as_ref()?;
     match value {
         Value::IntValue(number) => Some(*number),
-        // What may not fit into 63 bits.
+        // A `u64` may not fit into OTLP's signed integer, so it is exported as a string.
         Value::StringValue(text) => text.parse().ok(),
         _ => None,
     }
 }
 
-/// Where in the log a span's events of this name say that they are, `(term, index)`.
+/// Returns the Raft log position `(term, index)` recorded in the span's event with this name.
 fn place(span: &Span, event: &str) -> Option<(i64, i64)> {
     let event = span.events.iter().find(|told| told.name == event)?;
     Some((number(&event.attributes, "term")?, number(&event.attributes, "index")?))
@@ -178,7 +178,7 @@ fn place(span: &Span, event: &str) -> Option<(i64, i64)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_traced_wish_to_settle_is_followed_to_its_decision_and_to_the_htlcs() {
     let (collector, mut spans) = otlp_support::collect().await;
-    let mut world = World::start(|options| {
+    let mut world = TestCluster::start(|options| {
         options.settings.push(("telemetry.otlp.endpoint".into(), format!("\"http://{collector}\"")));
         options.settings.push(("telemetry.otlp.sample_ratio".into(), "1.0".into()));
     })
@@ -189,7 +189,7 @@ async fn a_traced_wish_to_settle_is_followed_to_its_decision_and_to_the_htlcs() 
     let paying = world.begin(PaymentPlan::new("held", text, 2));
     world.wait_state(hash, InvoiceState::Accepted).await;
 
-    world.step("an application settles, by way of a replica that does not lead");
+    world.step("an application settles, through a follower");
     let (leader, follower) = world.leader_and_follower().await;
     let wish = SettleInvoiceRequest { hash: hash.0.to_vec().into(), ..Default::default() };
     let wish = world.traced(wish, &format!("00-{TRACE_ID}-{SPAN_ID}-01"));
@@ -199,9 +199,7 @@ async fn a_traced_wish_to_settle_is_followed_to_its_decision_and_to_the_htlcs() 
     let hash_told = hash.to_string();
     let decision = world.lines(leader, &[&hash_told, "payment settles"]).remove(0);
 
-    world.step(
-        "its spans lead from the call to the leader's entry, and to the HTLCs that were answered by it",
-    );
+    world.step("the spans connect the call to the leader's log entry and to the HTLCs that it settled");
     let payment = &hash.0[..16];
     let mut all = Vec::new();
     let told = async {
@@ -233,18 +231,19 @@ async fn a_traced_wish_to_settle_is_followed_to_its_decision_and_to_the_htlcs() 
     assert!(decision.contains(&format!("term={term} index={index}")), "{decision} is not at {decided:?}");
     assert!(call.links.iter().any(|link| link.trace_id == payment), "{call:#?}");
     for htlc in all.iter().filter(|span| span.name == "htlc" && span.trace_id == payment) {
-        // By the state as it was then: more may have been applied.
+        // The event records the applied position when the HTLC was answered, which may be later than the decision.
         assert!(place(htlc, "HTLC answered") >= Some(decided), "{htlc:#?}");
     }
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn at_the_most_talkative_level_no_secret_is_told() {
-    // Everything that is compiled in, down to the libraries.
+    // Enable every level that is compiled in, including the libraries' logs.
     let filter = "trace,openraft=debug,sled=debug".to_owned();
     let mut world =
-        World::start(|options| options.settings.push(("log.filter".into(), format!("{filter:?}")))).await;
+        TestCluster::start(|options| options.settings.push(("log.filter".into(), format!("{filter:?}"))))
+            .await;
     world.step("payments that settle, stored and stateless");
     for stored in [true, false] {
         world.load.run(Job::Pay { stored, open_amount: false, parts: 2 }).await.unwrap();
@@ -256,7 +255,7 @@ async fn at_the_most_talkative_level_no_secret_is_told() {
     world.load.run(Job::Cheat(Deviation::WrongSecret)).await.unwrap();
     world.load.run(Job::Cheat(Deviation::AlreadyPaid)).await.unwrap();
 
-    world.step("every replica wrote for debugging, and nothing of it is a secret");
+    world.step("every replica wrote debug output, and it contains no secret");
     for at in 0..3 {
         let (trace, debug) = (world.lines(at, &[" TRACE "]), world.lines(at, &[" DEBUG ", "muxd"]));
         assert!(trace.len() > 100 && debug.len() > 1, "{} {}", trace.len(), debug.len());
@@ -272,7 +271,7 @@ async fn at_the_most_talkative_level_no_secret_is_told() {
     assert!(report.preimages >= 4 && report.secrets > report.preimages + 15, "{report:?}");
     assert!(report.bytes > 200_000, "{report:?}");
 
-    world.step("a secret in a log is found");
+    world.step("the leak check detects a secret that is added to a log file");
     let (text, _) = world.invoice(50_000).await;
     let log = world.cluster.replicas[2].process.log().to_owned();
     writeln!(std::fs::OpenOptions::new().append(true).open(log).unwrap(), "{text}").unwrap();

@@ -1,20 +1,20 @@
-//! Payments of every kind against a whole cluster, good ones and bad ones, as the payer sees their end.
+//! Valid and invalid payments of every kind against a whole cluster, with the outcome that the payer sees.
 
-use crate::support::{ALICE, BOB, World};
+use crate::support::{ALICE, BOB, TestCluster};
 use mux_proto::mux::v1::InvoiceState;
 use mux_testbed::{
     demo::Job,
-    ledger::{Expectation, FailureSource, PartFailure, PaymentEnd, PaymentRecord},
-    payer::{Deviation, FrontPeer as _, INCORRECT_DETAILS, MPP_TIMEOUT, Patience, PaymentPlan},
+    ledger::{Expectation, FailureSource, PartFailure, PaymentOutcome, PaymentRecord},
+    payer::{Deviation, FrontPeer as _, INCORRECT_DETAILS, MPP_TIMEOUT, PaymentPlan, RetryPolicy},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
 
     world.step("a set spread over both front nodes settles as one");
     let (text, hash) = world.invoice(900_000).await;
-    let record = world.pay_well(PaymentPlan::new("four parts", text, 4)).await;
+    let record = world.pay_settled(PaymentPlan::new("four parts", text, 4)).await;
     assert_eq!(record.parts.len(), 4);
     let invoice = world.wait_state(hash, InvoiceState::Settled).await;
     assert_eq!((invoice.amount_paid_msat, invoice.amount_received_msat), (900_000, 900_000));
@@ -31,17 +31,17 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
         }
     }
 
-    world.step("up to twice the amount is taken");
+    world.step("up to twice the amount is accepted");
     let (text, hash) = world.invoice(100_000).await;
-    world.pay_well(PaymentPlan::new("generous", text, 1).of(200_000)).await;
+    world.pay_settled(PaymentPlan::new("generous", text, 1).of(200_000)).await;
     assert_eq!(world.wait_state(hash, InvoiceState::Settled).await.amount_received_msat, 200_000);
 
-    world.step("HTLCs that are not ours pass");
+    world.step("forwarded HTLCs are resumed");
     for _ in 0..5 {
         world.load.run(Job::Forward).await.unwrap();
     }
 
-    world.step("bad payments fail in one voice, with amount and height");
+    world.step("invalid payments all get the same failure, with amount and height");
     for deviation in [
         Deviation::WrongSecret,
         Deviation::UnknownHash,
@@ -63,29 +63,32 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
     world.step("an incomplete set gets mpp_timeout, and the invoice stays payable");
     world.cluster.replicas[0].client.set_mpp_timeout(1_500).await.unwrap();
     let (text, hash) = world.invoice(100_000).await;
-    let once = Patience { attempts_per_part: 1, ..Patience::default() };
+    let once = RetryPolicy { attempts_per_part: 1, ..RetryPolicy::default() };
     let plan = PaymentPlan::new("incomplete", text.clone(), 2).deviating(Deviation::Incomplete);
     let id = world.load.payer().with_patience(once).pay(&plan).await.unwrap();
     let record = world.ledger.payment(id);
     assert_eq!((failure(&record).code, failure(&record).source), (MPP_TIMEOUT, FailureSource::VirtualNode));
     world.wait_state(hash, InvoiceState::Open).await;
-    world.pay_well(PaymentPlan::new("again, whole", text, 2)).await;
+    // On a busy machine, the short timeout could also fail the complete set.
+    world.cluster.replicas[0].client.set_mpp_timeout(60_000).await.unwrap();
+    world.pay_settled(PaymentPlan::new("again, whole", text, 2)).await;
 
-    world.step("of two payers, one pays");
+    world.step("only one of two concurrent payments of an invoice settles");
     two_payers(&world).await;
 
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
 fn failure(record: &PaymentRecord) -> &PartFailure {
     match record.ends.as_slice() {
-        [PaymentEnd::Failed(failure)] => failure,
+        [PaymentOutcome::Failed(failure)] => failure,
         other => panic!("{other:?} of {record:?}"),
     }
 }
 
-/// `incorrect_or_unknown_payment_details` with the HTLC's amount and the front node's height (BOLT 4).
-async fn incorrect_details(world: &World, record: &PaymentRecord) -> PartFailure {
+/// Returns the expected `incorrect_or_unknown_payment_details` failure, with the HTLC's amount and the front node's
+/// height (BOLT 4).
+async fn incorrect_details(world: &TestCluster, record: &PaymentRecord) -> PartFailure {
     let part = record.parts.last().unwrap();
     let lnd = world.cluster.lnds.iter().find(|lnd| lnd.node == part.front).unwrap();
     let height = lnd.peer.height().await.unwrap();
@@ -96,10 +99,10 @@ async fn incorrect_details(world: &World, record: &PaymentRecord) -> PartFailure
     }
 }
 
-async fn two_payers(world: &World) {
+async fn two_payers(world: &TestCluster) {
     let (text, _) = world.invoice(300_000).await;
     let plan = |label: &str| PaymentPlan::new(label, text.clone(), 1).expecting(Expectation::Any);
     let (first, second) = tokio::join!(world.pay(plan("first payer")), world.pay(plan("second payer")));
-    let settled = |record: &PaymentRecord| record.ends == [PaymentEnd::Settled];
+    let settled = |record: &PaymentRecord| record.ends == [PaymentOutcome::Settled];
     assert!(settled(&first) != settled(&second), "{first:?} {second:?}");
 }

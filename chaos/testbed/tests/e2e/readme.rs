@@ -1,16 +1,17 @@
-//! The manual is true: whatever its pages tell an operator to do with LND nodes and in operations is done here as it is
-//! written, in its order, on a fresh cluster, and after every block the cluster is paid.
+//! Runs the manual's setup and operations instructions as written, in order, on a new cluster. After every code block,
+//! the cluster must be able to receive a payment.
 
 use crate::readme_support::{
-    document::{Block, Place, What, blocks},
+    document::{BlockContent, BlockLocation, CodeBlock, blocks},
     lnd,
-    machine::{Machine, lines_up},
+    machine::{ManualRunner, poll_until},
 };
 use std::{path::Path, time::Duration};
 
 const DEMO: &str = env!("CARGO_BIN_EXE_demo");
 
-/// What is carried out, in this order: pages, each with its sections that have something to do. The last one ends the cluster.
+/// The pages to run, in order, each with its sections that contain instructions. The last section destroys the original
+/// cluster.
 const PAGES: [(&str, &[&str]); 5] = [
     (
         "getting-started.md",
@@ -45,12 +46,12 @@ const PAGES: [(&str, &[&str]); 5] = [
     ("backup-and-restore.md", &["Back up", "Restore"]),
 ];
 
-/// Files are looked at every 10 s.
+/// Timeout for a certificate reload. Replicas poll the files every 10 s.
 const RELOADED_MAX: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_manual_tells_to_do_works_as_it_is_written() {
-    let mut machine = Machine::new(Path::new(DEMO), &["alice", "bob", "carol"]).await;
+    let mut machine = ManualRunner::new(Path::new(DEMO), &["alice", "bob", "carol"]).await;
     let mut flags = 0;
     for (page, sections) in PAGES {
         let all = blocks(&read(page)).unwrap();
@@ -67,20 +68,20 @@ async fn what_the_manual_tells_to_do_works_as_it_is_written() {
             }
             let outcome = machine.carry_out(block).await;
             outcome.unwrap_or_else(|why| failed(&machine, page, block, &why));
-            flags += usize::from(block.what == What::Flags);
+            flags += usize::from(block.what == BlockContent::Flags);
             if let Err(why) = after(&mut machine, block).await {
                 failed(&machine, page, block, &why);
             }
         }
     }
-    assert_eq!(flags, 1, "but for LND's flags, everything was done");
+    assert_eq!(flags, 1, "only the block with LND's flags is skipped");
 }
 
 fn read(page: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)).unwrap()
 }
 
-fn failed(machine: &Machine, page: &str, block: &Block, why: &str) -> ! {
+fn failed(machine: &ManualRunner, page: &str, block: &CodeBlock, why: &str) -> ! {
     for id in machine.running() {
         let log = machine.log(id);
         let last: Vec<_> = log.lines().rev().take(30).collect();
@@ -89,8 +90,8 @@ fn failed(machine: &Machine, page: &str, block: &Block, why: &str) -> ! {
     panic!("docs/{page}:{} ({}): {why}", block.line, block.section)
 }
 
-/// What has happened when one reads this section.
-async fn before(machine: &mut Machine, section: &str) {
+/// Sets up the situation that a section of the manual assumes.
+async fn before(machine: &mut ManualRunner, section: &str) {
     match section {
         "Replace a replica" => {
             machine.lose(2).await;
@@ -109,11 +110,11 @@ async fn before(machine: &mut Machine, section: &str) {
     }
 }
 
-/// What must have come of it.
-async fn after(machine: &mut Machine, block: &Block) -> Result<(), String> {
+/// Checks the expected result of a code block.
+async fn after(machine: &mut ManualRunner, block: &CodeBlock) -> Result<(), String> {
     match (block.section.as_str(), &block.what) {
         ("Remove a replica", _) => machine.ended_well(4).await?,
-        ("Graceful shutdown and rolling restart", What::Console(commands))
+        ("Graceful shutdown and rolling restart", BlockContent::Console(commands))
             if commands.iter().any(|line| line.contains(" drain ")) =>
         {
             machine.ended_well(3).await?;
@@ -121,7 +122,8 @@ async fn after(machine: &mut Machine, block: &Block) -> Result<(), String> {
         ("Renew a replica's certificates", _) => {
             for what in ["api", "raft"] {
                 let line = format!("reloaded: new connections use it what=\"{what}\"");
-                lines_up(&line, RELOADED_MAX, async || machine.log(1).contains(&line).then_some(())).await?;
+                poll_until(&line, RELOADED_MAX, async || machine.log(1).contains(&line).then_some(()))
+                    .await?;
             }
         }
         _ => {}
@@ -131,12 +133,12 @@ async fn after(machine: &mut Machine, block: &Block) -> Result<(), String> {
 
 #[tokio::test]
 async fn a_manual_that_is_not_true_is_found() {
-    let mut machine = Machine::new(Path::new(DEMO), &[]).await;
-    let block = |line: &str| Block {
+    let mut machine = ManualRunner::new(Path::new(DEMO), &[]).await;
+    let block = |line: &str| CodeBlock {
         section: "Add a replica".into(),
         line: 1,
-        place: Place::In("".into()),
-        what: What::Console(vec![line.into()]),
+        place: BlockLocation::In("".into()),
+        what: BlockContent::Console(vec![line.into()]),
     };
     machine.carry_out(&block("target/release/muxd init --dir mux-cluster")).await.unwrap();
     for wrong in [

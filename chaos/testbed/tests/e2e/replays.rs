@@ -1,7 +1,7 @@
-//! What a link must get right when LND or a replica forgets, lies about the height, or falls silent: nothing
-//! is answered twice, every end is found, and nothing secret is written down on the way.
+//! Link behaviour when LND or a replica loses state, reports a wrong block height or stops responding. No HTLC may be
+//! answered twice, every final resolution must be detected, and no secret may be logged.
 
-use crate::support::{ALICE, BOB, SOON, World};
+use crate::support::{ALICE, BOB, SOON, TestCluster};
 use mux_proto::{
     lndsim::v1::{
         DropFinalEventsRequest, ForceCloseRequest, GetStateResponse, HtlcEntry, OpenChannelRequest,
@@ -13,8 +13,8 @@ use mux_proto::{
 };
 use mux_raft::types::PaymentHash;
 use mux_testbed::{
-    cluster::{Way, until},
-    ledger::PaymentEnd,
+    cluster::{RelayState, until},
+    ledger::PaymentOutcome,
     payer::PaymentPlan,
 };
 use std::{
@@ -22,16 +22,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The third LND node.
+/// Index of the third LND node.
 const CAROL: usize = 2;
 
-/// Both sides' keepalives, and the time after which a leader moves a link.
+/// Timeout for recovery from a half-open connection. Covers the keepalives of both sides and the leader's delay before
+/// it moves a link.
 const HALF_OPEN_MAX: Duration = Duration::from_secs(40);
 
-/// HTLCs without an end are looked up every 30 s.
+/// Timeout for the periodic lookup of unresolved HTLCs, which runs every 30 s.
 const LOOK_UP_MAX: Duration = Duration::from_secs(45);
 
-/// No node can be this far ahead.
+/// An implausibly large lead in block height.
 const ABSURD_BLOCKS: u32 = 5_000;
 
 /// Below LND's dust limit: no output on chain, so a force-close loses it.
@@ -39,10 +40,10 @@ const DUST_MSAT: u64 = 300_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_answered_twice_no_end_is_missed_and_nothing_leaks() {
-    let mut world = World::start(|options| {
+    let mut world = TestCluster::start(|options| {
         options.proxied = true;
         options.lnds = 3;
-        // As talkative as an operator can make it.
+        // Use the most verbose logging that an operator can configure.
         options.settings =
             vec![("log.filter".into(), "\"debug,openraft=info,sled=info,muxd=trace,mux_raft=trace\"".into())];
     })
@@ -51,27 +52,27 @@ async fn nothing_is_answered_twice_no_end_is_missed_and_nothing_leaks() {
     world.step("a decided part that LND lost makes the invoice PARTIAL, and FAILED for lnmux");
     lost_part(&mut world).await;
 
-    world.step("an end that no event told is found by looking it up (awaited below)");
+    world.step("LND drops the final event of an HTLC, so that only a lookup can find it (checked below)");
     let dropping = DropFinalEventsRequest { drop: true };
     world.cluster.lnds[CAROL].control().drop_final_events(dropping).await.unwrap();
     let (unheard, _) = pay_through(&world, CAROL).await;
 
-    world.step("the link moves away from a replica whose way to its LND is half open");
+    world.step("the link moves away from a replica whose connection to LND is half-open");
     half_open(&mut world).await;
 
-    world.step("the end that no event told is known");
+    world.step("the lookup has found the resolution whose event was dropped");
     looked_up(&world, unheard).await;
     let hearing = DropFinalEventsRequest { drop: false };
     world.cluster.lnds[CAROL].control().drop_final_events(hearing).await.unwrap();
 
     world.step("LND replays nothing to a restarted owner: nothing is answered");
     replay_of_nothing(&mut world).await;
-    world.step("LND replays everything to restarted replicas: each offer is answered once");
+    world.step("LND replays everything to restarted replicas: each delivery is answered once");
     replay_of_everything(&mut world).await;
 
     heights(&mut world).await;
 
-    world.step("each offer had at most one answer, and every answer was taken");
+    world.step("each delivery of an HTLC got at most one answer, and LND accepted every answer");
     for lnd in [ALICE, BOB, CAROL] {
         let books = world.cluster.lnds[lnd].books().await.unwrap();
         for htlc in &books.htlcs {
@@ -88,39 +89,39 @@ async fn nothing_is_answered_twice_no_end_is_missed_and_nothing_leaks() {
     assert!(leaks.preimages >= 10 && leaks.secrets > leaks.preimages, "{leaks:?}");
     assert!(leaks.pages == 6 && leaks.bytes > 500_000, "{leaks:?}");
 
-    world.step("and it would be found there");
+    world.step("the leak check detects a secret that is added to a log file");
     plant_macaroon(&world);
     let found = world.cluster.look_for_leaks().await.unwrap().violations;
     assert!(found.len() == 1 && found[0].evidence.contains("macaroon"), "{found:?}");
 
-    world.step("the books agree");
-    world.reckon().await;
+    world.step("the ledger balances");
+    world.check_ledger().await;
 }
 
-/// What a careless log line would do.
-fn plant_macaroon(world: &World) {
+/// Appends the macaroon to a replica's log file, as a careless log statement would.
+fn plant_macaroon(world: &TestCluster) {
     let macaroon = hex::encode(std::fs::read(&world.cluster.macaroon).unwrap());
     let log = world.cluster.replicas[1].process.log();
     let mut log = std::fs::OpenOptions::new().append(true).open(log).unwrap();
     writeln!(log, "call with macaroon {macaroon}").unwrap();
 }
 
-async fn state(world: &World, lnd: usize) -> GetStateResponse {
+async fn state(world: &TestCluster, lnd: usize) -> GetStateResponse {
     world.cluster.lnds[lnd].state().await.unwrap()
 }
 
-fn one_part(world: &World, label: &str, text: &str, lnd: usize) -> PaymentPlan {
+fn one_part(world: &TestCluster, label: &str, text: &str, lnd: usize) -> PaymentPlan {
     PaymentPlan::new(label, text, 1).only_through(world.cluster.lnds[lnd].node)
 }
 
-async fn pay_through(world: &World, lnd: usize) -> (PaymentHash, Duration) {
+async fn pay_through(world: &TestCluster, lnd: usize) -> (PaymentHash, Duration) {
     let (text, hash) = world.invoice(500_000).await;
     let begun = Instant::now();
-    world.pay_well(one_part(world, "one way only", &text, lnd)).await;
+    world.pay_settled(one_part(world, "through one node only", &text, lnd)).await;
     (hash, begun.elapsed())
 }
 
-async fn owner(world: &mut World, lnd: usize) -> usize {
+async fn owner(world: &mut TestCluster, lnd: usize) -> usize {
     let node = world.cluster.lnds[lnd].node;
     world.cluster.owner_of(node).await.unwrap()
 }
@@ -130,11 +131,11 @@ fn assert_answered_once_per_offer(htlc: &HtlcEntry) {
     assert!(htlc.answers.iter().all(|answer| answer.error.is_empty()), "{htlc:?}");
 }
 
-/// The payer has the preimage of three dust parts; alice's channel closes before her part is final.
-async fn lost_part(world: &mut World) {
+/// Pays in three dust parts. After the payer has the preimage, alice's channel closes before the part on it is final.
+async fn lost_part(world: &mut TestCluster) {
     world.limit(ALICE, Stage::Sent).await;
     let (text, hash) = world.invoice(DUST_MSAT).await;
-    let record = world.pay_well(PaymentPlan::new("a part is lost", text, 3)).await;
+    let record = world.pay_settled(PaymentPlan::new("a part is lost", text, 3)).await;
     let node = world.cluster.lnds[ALICE].node;
     let part = record.parts.iter().find(|part| part.front == node).unwrap();
     world.wait_state(hash, InvoiceState::Settling).await;
@@ -156,9 +157,10 @@ async fn lost_part(world: &mut World) {
     world.cluster.lnds[ALICE].control().open_channel(OpenChannelRequest::default()).await.unwrap();
 }
 
-/// Nobody connects anew meanwhile, so that it is the regular look-up that finds it.
-async fn looked_up(world: &World, hash: PaymentHash) {
-    until("the end is looked up", LOOK_UP_MAX, || async {
+/// Waits until the invoice is settled. No replica reconnects to that LND meanwhile, so only the periodic lookup can
+/// find the resolution.
+async fn looked_up(world: &TestCluster, hash: PaymentHash) {
+    until("the lookup finds the final resolution", LOOK_UP_MAX, || async {
         let invoice = world.cluster.replicas[0].client.invoice(hash).await.ok()??;
         (invoice.state() == InvoiceState::Settled).then_some(())
     })
@@ -166,22 +168,24 @@ async fn looked_up(world: &World, hash: PaymentHash) {
     .unwrap();
 }
 
-/// Nobody is told that the way is dead: the replica is healthy for Raft, LND's slot stays taken.
-async fn half_open(world: &mut World) {
+/// Stalls the link owner's connection to LND without closing it. The replica stays healthy in Raft, and LND's
+/// interceptor slot stays occupied.
+async fn half_open(world: &mut TestCluster) {
     let owner = owner(world, BOB).await;
-    world.cluster.ways[owner][BOB].set(Way::Stalled);
+    world.cluster.ways[owner][BOB].set(RelayState::Stalled);
     let paying = tokio::time::timeout(HALF_OPEN_MAX, pay_through(world, BOB)).await;
     let (hash, took) = paying.expect("the link moves, and the HTLC that waits is answered");
     println!("          after {took:?}");
     assert_ne!(self::owner(world, BOB).await, owner);
     assert!(world.cluster.replicas[owner].is_up());
     world.wait_state(hash, InvoiceState::Settled).await;
-    world.cluster.ways[owner][BOB].set(Way::Open);
+    world.cluster.ways[owner][BOB].set(RelayState::Open);
     world.cluster.wait_ready(SOON).await.unwrap();
 }
 
-/// The answer is in LND's mailbox, so LND does not offer the HTLC again, though it is not final.
-async fn replay_of_nothing(world: &mut World) {
+/// Restarts the link owner while the answer is in LND's mailbox. LND does not replay the HTLC, although it is not
+/// final.
+async fn replay_of_nothing(world: &mut TestCluster) {
     world.limit(ALICE, Stage::Mailbox).await;
     let (text, hash) = world.invoice(500_000).await;
     let paying = world.begin(one_part(world, "answered, then its owner dies", &text, ALICE));
@@ -190,13 +194,13 @@ async fn replay_of_nothing(world: &mut World) {
     let streams = state(world, ALICE).await.streams_accepted;
     world.cluster.replicas[owner].process.kill().await.unwrap();
     world.cluster.restart_replica(owner).unwrap();
-    until("somebody has the stream again", SOON, || async {
+    until("a replica has the stream again", SOON, || async {
         let state = state(world, ALICE).await;
         (state.interceptor_connected && state.streams_accepted > streams).then_some(())
     })
     .await
     .unwrap();
-    // Whoever has the stream now has answered this one, so it would have answered the other one too.
+    // Once the new link owner has resumed this forwarded HTLC, it would also have answered a replay of the earlier one.
     let resumed = resumed(world).await;
     let load = world.load.clone();
     let forward = tokio::spawn(async move { load.forward_through(ALICE).await });
@@ -211,15 +215,15 @@ async fn replay_of_nothing(world: &mut World) {
     world.wait_state(hash, InvoiceState::Settled).await;
 }
 
-/// Forwards through alice that were let pass.
-async fn resumed(world: &World) -> usize {
+/// Counts the forwarded HTLCs that were resumed on alice.
+async fn resumed(world: &TestCluster) -> usize {
     let books = world.cluster.lnds[ALICE].books().await.unwrap();
     let answers = books.htlcs.iter().flat_map(|htlc| &htlc.answers);
     answers.filter(|answer| answer.action.starts_with("RESUME")).count()
 }
 
-/// LND loses an answer and is offered one part of a set that waits for more, while every replica is dead.
-async fn replay_of_everything(world: &mut World) {
+/// Restarts LND while all replicas are down. LND loses one answer, and also replays one part of an incomplete set.
+async fn replay_of_everything(world: &mut TestCluster) {
     let alice = world.cluster.lnds[ALICE].node;
     world.limit(ALICE, Stage::Mailbox).await;
     let (text, decided) = world.invoice(500_000).await;
@@ -249,8 +253,8 @@ async fn replay_of_everything(world: &mut World) {
     world.cluster.wait_ready(SOON).await.unwrap();
 }
 
-/// Waits until every replica's state says so about a front node.
-async fn wait_front(world: &World, lnd: usize, what: &str, fits: impl Fn(&FrontNodeStatus) -> bool) {
+/// Waits until the front node's status satisfies `fits` on every replica.
+async fn wait_front(world: &TestCluster, lnd: usize, what: &str, fits: impl Fn(&FrontNodeStatus) -> bool) {
     let node = world.cluster.lnds[lnd].node;
     until(what, SOON, || async {
         for replica in &world.cluster.replicas {
@@ -266,25 +270,25 @@ async fn wait_front(world: &World, lnd: usize, what: &str, fits: impl Fn(&FrontN
     .unwrap();
 }
 
-async fn set_height(world: &World, lnd: usize, height: u32) {
+async fn set_height(world: &TestCluster, lnd: usize, height: u32) {
     let request = SetHeightRequest { height };
     world.cluster.lnds[lnd].control().set_height(request).await.unwrap();
-    // While it catches up with thousands of blocks it knows none.
+    // The height is unknown while the node catches up with thousands of blocks.
     wait_front(world, lnd, "the height is known", |front| front.synced && front.block_height == height).await;
 }
 
-async fn chain_view(world: &World, lnd: usize, view: SetChainViewRequest) {
+async fn chain_view(world: &TestCluster, lnd: usize, view: SetChainViewRequest) {
     world.cluster.lnds[lnd].control().set_chain_view(view).await.unwrap();
 }
 
-async fn heights(world: &mut World) {
-    world.step("a node whose view of the chain is frozen is judged by two others, and paid through");
+async fn heights(world: &mut TestCluster) {
+    world.step("a node with a frozen chain view is checked against the other two, and still receives");
     frozen(world).await;
-    world.step("of three nodes an absurdly high one is left out");
+    world.step("with three nodes, an implausibly high block height is ignored");
     one_of_three_too_high(world).await;
-    world.step("of two nodes an absurdly high one has the other's payments wait");
+    world.step("with two nodes, an implausibly high block height delays payments through the other node");
     one_of_two_too_high(world).await;
-    world.step("a reorganisation that lowers the height stops nobody");
+    world.step("a reorg that lowers the height does not stop payments");
     let reorg = ReorgRequest { depth: 6, new_blocks: 3 };
     let view = world.cluster.lnds[ALICE].control().reorg(reorg).await.unwrap().into_inner();
     wait_front(world, ALICE, "the lower height", |front| front.block_height == view.height).await;
@@ -293,19 +297,19 @@ async fn heights(world: &mut World) {
     pay_through_all(world).await;
 }
 
-async fn pay_through_all(world: &World) {
+async fn pay_through_all(world: &TestCluster) {
     for lnd in [ALICE, BOB, CAROL] {
         pay_through(world, lnd).await;
     }
 }
 
-async fn frozen(world: &mut World) {
+async fn frozen(world: &mut TestCluster) {
     let (text, hash) = world.invoice(500_000).await;
     chain_view(world, ALICE, SetChainViewRequest { frozen: Some(true), ..Default::default() }).await;
     world.mine(10).await;
     wait_front(world, ALICE, "alice is flagged", |front| front.height_flagged).await;
-    // New invoices leave it out, those that name it are paid.
-    world.pay_well(one_part(world, "over a frozen node", &text, ALICE)).await;
+    // New invoices omit alice, but existing invoices can still be paid through alice.
+    world.pay_settled(one_part(world, "over a frozen node", &text, ALICE)).await;
     world.wait_state(hash, InvoiceState::Settled).await;
     pay_through(world, BOB).await;
     pay_through(world, CAROL).await;
@@ -314,7 +318,7 @@ async fn frozen(world: &mut World) {
     pay_through(world, ALICE).await;
 }
 
-async fn one_of_three_too_high(world: &mut World) {
+async fn one_of_three_too_high(world: &mut TestCluster) {
     let height = state(world, CAROL).await.chain.unwrap().height;
     set_height(world, CAROL, height + ABSURD_BLOCKS).await;
     wait_front(world, CAROL, "carol is flagged", |front| front.height_flagged).await;
@@ -324,14 +328,14 @@ async fn one_of_three_too_high(world: &mut World) {
     pay_through(world, CAROL).await;
 }
 
-async fn one_of_two_too_high(world: &mut World) {
+async fn one_of_two_too_high(world: &mut TestCluster) {
     let height = state(world, BOB).await.chain.unwrap().height;
     let (text, hash) = world.invoice(500_000).await;
     chain_view(world, CAROL, SetChainViewRequest { synced_to_chain: Some(false), ..Default::default() })
         .await;
     wait_front(world, CAROL, "carol is not synced", |front| !front.synced).await;
     set_height(world, BOB, height + ABSURD_BLOCKS).await;
-    // It is not known which of the two is right: what the other one has waits.
+    // The cluster cannot determine which height is correct, so the payment through alice waits.
     let paying = world.begin(one_part(world, "one of two is too high", &text, ALICE));
     world.wait_state(hash, InvoiceState::Accepted).await;
     let held = world.htlcs(ALICE, hash).await;
@@ -341,6 +345,6 @@ async fn one_of_two_too_high(world: &mut World) {
     chain_view(world, CAROL, SetChainViewRequest { synced_to_chain: Some(true), ..Default::default() }).await;
     wait_front(world, CAROL, "carol is synced", |front| front.synced).await;
     let record = tokio::time::timeout(SOON, paying).await.unwrap().unwrap();
-    assert_eq!(record.ends, [PaymentEnd::Settled], "{record:?}");
+    assert_eq!(record.ends, [PaymentOutcome::Settled], "{record:?}");
     world.wait_state(hash, InvoiceState::Settled).await;
 }

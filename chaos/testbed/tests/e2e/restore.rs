@@ -1,6 +1,6 @@
-//! A cluster is lost for good and begins anew from a backup that is older than what it did last.
+//! Restores a lost cluster from a backup that does not contain its most recent changes.
 
-use crate::support::{ALICE, BOB, SOON, World, payments::Payments};
+use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments};
 use mux_proto::{
     lndsim::v1::{RestartRequest, Stage},
     mux::v1::{GetStatusResponse, InvoiceState},
@@ -11,7 +11,7 @@ use mux_raft::{
 };
 use mux_testbed::{
     cluster::{fetch, until},
-    ledger::{PaymentEnd, PaymentRecord, check::Violation},
+    ledger::{PaymentOutcome, PaymentRecord, check::Violation},
     payer::PaymentPlan,
 };
 use std::{
@@ -25,9 +25,9 @@ const AMOUNT_MSAT: u64 = 400_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_lnd_settled_after_the_backup_is_settled_in_full_by_the_restored_cluster() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
     let (text, paid) = world.invoice(AMOUNT_MSAT).await;
-    world.pay_well(PaymentPlan::new("paid before the backup", text, 2)).await;
+    world.pay_settled(PaymentPlan::new("paid before the backup", text, 2)).await;
     world.wait_state(paid, InvoiceState::Settled).await;
     let (later, _) = world.invoice(AMOUNT_MSAT).await;
 
@@ -38,16 +38,16 @@ async fn what_lnd_settled_after_the_backup_is_settled_in_full_by_the_restored_cl
     let paying = world.begin(PaymentPlan::new("decided after the backup", text, 2));
     world.wait_state(torn, InvoiceState::Accepted).await;
     let backup = world.cluster.dir().join("backup");
-    let stored = async |world: &World| {
+    let stored = async |world: &TestCluster| {
         let page = fetch(world.cluster.replicas[0].metrics, "/metrics").await.unwrap();
         !String::from_utf8(page).unwrap().contains("\nmux_backup_stored_timestamp_seconds 0\n")
     };
     assert!(!stored(&world).await);
     world.cli(0, &["backup", "save", path(&backup)]).await;
-    assert!(stored(&world).await, "it has told the replica so");
+    assert!(stored(&world).await, "muxcli reported the saved backup to the replica");
     world.cli(0, &["backup", "inspect", path(&backup)]).await;
 
-    world.step("the decision is taken; one part becomes final, the other one's answer is lost");
+    world.step("the invoice is settled: one part becomes final, and LND loses the settle of the other");
     world.cli(0, &["invoice", "settle", &torn.to_string()]).await;
     world.wait_htlc(ALICE, torn, |htlc| htlc.stage() == Stage::Final).await;
     world.wait_htlc(BOB, torn, |htlc| !htlc.answers.is_empty()).await;
@@ -55,7 +55,7 @@ async fn what_lnd_settled_after_the_backup_is_settled_in_full_by_the_restored_cl
     world.cluster.lnds[BOB].control().restart(RestartRequest::default()).await.unwrap();
     world.limit(BOB, Stage::Final).await;
 
-    world.step("a new cluster of one replica begins from the backup");
+    world.step("a new single-replica cluster is restored from the backup");
     restore(&mut world, &backup, 2, &[]).await;
     let status = wait_status(&world, |status| {
         status.restoration.as_ref().is_some_and(|restored| restored.in_doubt.is_empty())
@@ -65,22 +65,22 @@ async fn what_lnd_settled_after_the_backup_is_settled_in_full_by_the_restored_cl
     assert_eq!((restored.asked, restored.differences.len()), (2, 1), "{restored:?}");
     assert!(restored.differences[0].what.starts_with("settled after the backup"), "{restored:?}");
 
-    world.step("the other part is settled, too, and what was paid stays paid");
+    world.step("the other part is settled, too, and paid invoices stay paid");
     let record = paying.await.unwrap();
-    assert_eq!(record.ends, [PaymentEnd::Settled], "{record:?}");
+    assert_eq!(record.ends, [PaymentOutcome::Settled], "{record:?}");
     let invoice = world.wait_state(torn, InvoiceState::Settled).await;
     assert_eq!(invoice.amount_received_msat, AMOUNT_MSAT);
     world.wait_state(paid, InvoiceState::Settled).await;
 
-    world.step("the new cluster is paid");
+    world.step("the new cluster receives a payment");
     world.cli(0, &["settings", "--auto-settle", "true"]).await;
-    world.pay_well(PaymentPlan::new("after the restoration", later, 2)).await;
-    world.reckon().await;
+    world.pay_settled(PaymentPlan::new("after the restoration", later, 2)).await;
+    world.check_ledger().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_ends_the_wait_for_a_node_that_stays_away_after_a_restoration() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
     world.cli(0, &["settings", "--auto-settle", "false"]).await;
     let (text, held) = world.invoice(AMOUNT_MSAT).await;
     let paying = world.begin(PaymentPlan::new("held at the backup", text, 2));
@@ -96,36 +96,36 @@ async fn an_operator_ends_the_wait_for_a_node_that_stays_away_after_a_restoratio
         |status: &GetStatusResponse| status.restoration.as_ref().is_some_and(|now| now.in_doubt.len() == 1);
     let status = wait_status(&world, waits_for_one).await;
     let in_doubt = status.restoration.unwrap().in_doubt;
-    let refused = world.said(0, &["invoice", "settle", &held.to_string()]).await;
+    let refused = world.try_cli(0, &["invoice", "settle", &held.to_string()]).await;
     assert!(!refused.done(), "nothing is decided meanwhile: {refused:?}");
 
-    world.step("an operator decides without its word");
-    let said = world.said(0, &["restore", "accept"]).await;
-    assert!(said.done() && said.out.contains("without LND's word on 1 HTLCs"), "{said:?}");
+    world.step("the operator accepts the restore without a report from that node");
+    let said = world.try_cli(0, &["restore", "accept"]).await;
+    assert!(said.done() && said.out.contains("stopped waiting for LND to report on 1 HTLCs"), "{said:?}");
     assert!(said.out.contains(&in_doubt[0]), "{said:?}, {in_doubt:?}");
     let given_up = |status: &GetStatusResponse| {
         status.restoration.as_ref().is_some_and(|now| now.in_doubt.is_empty() && now.given_up == in_doubt)
     };
     wait_status(&world, given_up).await;
 
-    world.step("it does come back, and the payment is settled in full");
+    world.step("the node comes back after all, and the payment is settled in full");
     world.cluster.restart_lnd(BOB).await.unwrap();
     until("the application settles", SOON, || async {
-        world.said(0, &["invoice", "settle", &held.to_string()]).await.done().then_some(())
+        world.try_cli(0, &["invoice", "settle", &held.to_string()]).await.done().then_some(())
     })
     .await
     .unwrap();
     let record = paying.await.unwrap();
-    assert_eq!(record.ends, [PaymentEnd::Settled], "{record:?}");
+    assert_eq!(record.ends, [PaymentOutcome::Settled], "{record:?}");
     world.wait_state(held, InvoiceState::Settled).await;
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_restored_in_a_later_term_grows_back_and_outlives_the_replica_it_began_with() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
     let (text, paid) = world.invoice(AMOUNT_MSAT).await;
-    world.pay_well(PaymentPlan::new("paid before the backup", text, 2)).await;
+    world.pay_settled(PaymentPlan::new("paid before the backup", text, 2)).await;
     world.wait_state(paid, InvoiceState::Settled).await;
 
     let (_, open) = world.invoice(AMOUNT_MSAT).await;
@@ -135,7 +135,7 @@ async fn a_cluster_restored_in_a_later_term_grows_back_and_outlives_the_replica_
         let began = Instant::now();
         loop {
             let leader = world.cluster.leader().await.unwrap();
-            let said = world.said(leader, &["transfer-leader"]).await;
+            let said = world.try_cli(leader, &["transfer-leader"]).await;
             if said.done() {
                 break;
             }
@@ -150,13 +150,13 @@ async fn a_cluster_restored_in_a_later_term_grows_back_and_outlives_the_replica_
     }
     let backup = world.cluster.dir().join("backup");
     assert!(
-        !world.said(0, &["backup", "save", path(&backup)]).await.done(),
-        "nobody can say whether that is all"
+        !world.try_cli(0, &["backup", "save", path(&backup)]).await.done(),
+        "without a quorum the replica's state may be stale"
     );
     world.cli(0, &["backup", "save", "--without-quorum", path(&backup)]).await;
     kill_all(&mut world).await;
 
-    world.step("a new cluster of one replica begins from the backup, and is ready");
+    world.step("a new single-replica cluster is restored from the backup and becomes ready");
     restore(&mut world, &backup, 0, &["--void-open"]).await;
     world.cluster.wait_ready(SOON).await.unwrap();
     let term = world.json(0, &["status"]).await["term"].as_u64().unwrap();
@@ -164,69 +164,69 @@ async fn a_cluster_restored_in_a_later_term_grows_back_and_outlives_the_replica_
     world.wait_state(open, InvoiceState::Canceled).await;
     world.wait_state(paid, InvoiceState::Settled).await;
 
-    world.step("it grows back to three, as the manual tells");
+    world.step("the cluster grows back to three replicas, as the manual describes");
     let like = config_of(&world);
     let like = [OsStr::new("--like"), like.as_os_str()];
     let (_, address) = world.cluster.start_another(4, &like).await.unwrap();
     world.cli(0, &["member", "add", "4", &address]).await;
     let (_, address) = world.cluster.start_another(5, &like).await.unwrap();
     world.cli(0, &["member", "add", "5", &address, "--learner"]).await;
-    until("the last one may vote", SOON, || async {
-        world.said(1, &["member", "promote", "5"]).await.done().then_some(())
+    until("replica 5 is promoted", SOON, || async {
+        world.try_cli(1, &["member", "promote", "5"]).await.done().then_some(())
     })
     .await
     .unwrap();
     world.wait_members(2, 3).await;
     world.cluster.wait_ready(SOON).await.unwrap();
 
-    world.step("it is paid, also after the loss of the replica that was restored");
+    world.step("payments succeed, even after the restored replica is lost");
     world.reload().await;
-    let load = Payments::start(&world);
-    load.go_on(3).await;
+    let load = BackgroundPayments::start(&world);
+    load.wait_for_more(3).await;
     world.cluster.replicas[0].process.kill().await.unwrap();
-    load.go_on(5).await;
+    load.wait_for_more(5).await;
     load.stop().await;
     world.wait_state(paid, InvoiceState::Settled).await;
     world.cluster.restart_replica(0).unwrap();
     world.wait_members(1, 3).await;
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// What the books of a restored cluster cannot have: payments of which not all parts had begun at its backup. That their
-/// money is where it belongs (`paid_unreceived` and the like) is not excused.
+/// Ledger rules that a restored cluster may violate for payments whose parts had not all arrived at the time of the
+/// backup. Rules about where the money is, such as `paid_unreceived`, still apply.
 const NOT_IN_BOOKS: [&str; 6] = [
     "acknowledged_invoice_lost",
     "received_differs",
     "received_for_unknown_invoice",
     "revealed_without_decision",
     "settled_beyond_the_set",
-    // Some had: the decision is known from LND, the other parts are not.
+    // Only some parts were in the backup: the cluster learns the decision from LND, but not the other parts.
     "partial_without_loss",
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_that_is_saved_while_payments_run_costs_no_money_and_nothing_acknowledged_before() {
-    let mut world = World::start(|_| {}).await;
+    let mut world = TestCluster::start(|_| {}).await;
     let (later, open) = world.invoice(AMOUNT_MSAT).await;
 
-    world.step("a backup is saved while payments run, which go on until the cluster is lost");
-    let loads: Vec<_> = (0..4).map(|_| Payments::start(&world)).collect();
+    world.step("a backup is saved while payments run, which continue until the cluster is lost");
+    let loads: Vec<_> = (0..4).map(|_| BackgroundPayments::start(&world)).collect();
     for load in &loads {
-        load.go_on(3).await;
+        load.wait_for_more(3).await;
     }
     let (backup, before, summary) = save_under_way(&world).await;
     for load in loads {
-        load.go_on(2).await;
+        load.wait_for_more(2).await;
         load.stop().await;
     }
     kill_all(&mut world).await;
     let unresolved = unresolved(&summary.state);
     let all = world.ledger.snapshot();
     println!("{} payments before the save, {} in all, {unresolved} HTLCs in doubt", before.len(), all.len());
-    assert!(all.iter().all(|payment| payment.ends == [PaymentEnd::Settled]));
+    assert!(all.iter().all(|payment| payment.ends == [PaymentOutcome::Settled]));
     assert!(before.len() >= 12 && all.len() >= before.len() + 4);
 
-    world.step("a new cluster begins from it, and hears from LND how what was under way ended");
+    world.step("a new cluster is restored, and learns from LND how the in-flight HTLCs were resolved");
     restore(&mut world, &backup, unresolved, &[]).await;
     let status = wait_status(&world, |status| {
         status.restoration.as_ref().is_some_and(|restored| restored.in_doubt.is_empty())
@@ -237,30 +237,31 @@ async fn a_backup_that_is_saved_while_payments_run_costs_no_money_and_nothing_ac
     let settled_since = |what: &str| what.starts_with("settled after the backup");
     assert!(restored.differences.iter().all(|difference| settled_since(&difference.what)), "{restored:?}");
 
-    world.step("what was acknowledged before the save is there, and what was paid stays paid");
+    world.step("invoices acknowledged before the backup exist, and paid invoices stay paid");
     for payment in &before {
         let hash = payment.order.hash;
         let known = world.cluster.replicas[0].client.invoice(hash).await.unwrap();
         assert!(known.is_some(), "{payment:?}");
-        if payment.ends == [PaymentEnd::Settled] {
+        if payment.ends == [PaymentOutcome::Settled] {
             let invoice = world.wait_state(hash, InvoiceState::Settled).await;
             assert_eq!(invoice.amount_received_msat, payment.settled_msat());
         }
     }
     world.wait_state(open, InvoiceState::Open).await;
 
-    world.step("the new cluster is paid; of what it cannot know, the money is there");
+    world.step("the new cluster receives payments, and no money paid after the backup is lost");
     world.reload().await;
-    world.pay_well(PaymentPlan::new("after the restoration", later, 2)).await;
-    let load = Payments::start(&world);
-    load.go_on(3).await;
+    world.pay_settled(PaymentPlan::new("after the restoration", later, 2)).await;
+    let load = BackgroundPayments::start(&world);
+    load.wait_for_more(3).await;
     load.stop().await;
     let mut unknown = Vec::new();
     for payment in &all {
         let hash = payment.order.hash;
         let undecided = match summary.state.invoice(&hash) {
             Some(invoice) => invoice.state == model::InvoiceState::Open,
-            // Archived, or of later. What nobody had tried to pay is still open.
+            // The invoice is archived, or newer than the backup. An archived invoice without a payment attempt is still
+            // open.
             None => {
                 let known = world.cluster.replicas[0].client.invoice(hash).await.unwrap();
                 known.is_none_or(|invoice| invoice.state() == InvoiceState::Open)
@@ -274,15 +275,16 @@ async fn a_backup_that_is_saved_while_payments_run_costs_no_money_and_nothing_ac
     assert!(!unknown.is_empty() && unknown.len() < all.len());
     let of_later = |evidence: &str| unknown.iter().any(|hash| evidence.contains(hash));
     world
-        .reckon_but(|violation| {
+        .check_ledger_except(|violation| {
             let Violation { rule, evidence } = violation;
             *rule == "sums_differ" || (NOT_IN_BOOKS.contains(rule) && of_later(evidence))
         })
         .await;
 }
 
-/// One backup with HTLCs that are under way, and the payments whose invoices were acknowledged before it.
-async fn save_under_way(world: &World) -> (PathBuf, Vec<PaymentRecord>, BackupSummary) {
+/// Saves backups until one contains in-flight HTLCs. Also returns the payments whose invoices were acknowledged before
+/// that backup.
+async fn save_under_way(world: &TestCluster) -> (PathBuf, Vec<PaymentRecord>, BackupSummary) {
     for attempt in 0..20 {
         let before = world.ledger.snapshot();
         let backup = world.cluster.dir().join(format!("backup-{attempt}"));
@@ -292,21 +294,21 @@ async fn save_under_way(world: &World) -> (PathBuf, Vec<PaymentRecord>, BackupSu
             return (backup, before, summary);
         }
     }
-    panic!("nothing is ever under way");
+    panic!("no backup contained an in-flight HTLC");
 }
 
 fn unresolved(state: &State) -> usize {
     state.front_nodes().map(|front| state.unresolved_htlcs(&front.node).count()).sum()
 }
 
-async fn kill_all(world: &mut World) {
+async fn kill_all(world: &mut TestCluster) {
     for replica in &mut world.cluster.replicas {
         replica.process.kill().await.unwrap();
     }
 }
 
-/// The first replica, alone, under another cluster's name and in a new data directory.
-async fn restore(world: &mut World, backup: &Path, in_doubt: usize, how: &[&str]) {
+/// Restores the first replica as a single-replica cluster, with a new cluster name and an empty data directory.
+async fn restore(world: &mut TestCluster, backup: &Path, in_doubt: usize, how: &[&str]) {
     world.cluster.replicas.truncate(1);
     let config = config_of(world);
     let text = std::fs::read_to_string(&config).unwrap();
@@ -316,7 +318,7 @@ async fn restore(world: &mut World, backup: &Path, in_doubt: usize, how: &[&str]
     std::fs::write(&config, &renamed).unwrap();
     let command = [&["restore", "--new-cluster", "--config", path(&config), path(backup)], how].concat();
     let founders = world.cluster.muxd(&command).await.unwrap();
-    assert!(founders.code == Some(64) && founders.err.contains("must name replica 1 alone"), "{founders:?}");
+    assert!(founders.code == Some(64) && founders.err.contains("must list only replica 1"), "{founders:?}");
     std::fs::write(&config, alone(&renamed)).unwrap();
     let refused = world.cluster.muxd(&command).await.unwrap();
     assert!(refused.code == Some(64) && refused.err.contains("is not empty"), "{refused:?}");
@@ -327,7 +329,7 @@ async fn restore(world: &mut World, backup: &Path, in_doubt: usize, how: &[&str]
     world.cluster.restart_replica(0).unwrap();
 }
 
-/// The same configuration with the first replica as the only founder.
+/// Returns the configuration with the first replica as the only initial member.
 fn alone(config: &str) -> String {
     let (before, members) = config.split_once("[cluster.initial_members]\n").unwrap();
     let mut lines = members.lines();
@@ -337,7 +339,7 @@ fn alone(config: &str) -> String {
     format!("{before}[cluster.initial_members]\n{own}\n{}\n", rest.join("\n"))
 }
 
-fn config_of(world: &World) -> PathBuf {
+fn config_of(world: &TestCluster) -> PathBuf {
     world.cluster.replicas[0].dir.join("muxd.toml")
 }
 
@@ -346,10 +348,10 @@ fn data_dir(config: &str) -> PathBuf {
     config["raft"]["data_dir"].as_str().unwrap().into()
 }
 
-async fn wait_status(world: &World, fits: impl Fn(&GetStatusResponse) -> bool) -> GetStatusResponse {
+async fn wait_status(world: &TestCluster, fits: impl Fn(&GetStatusResponse) -> bool) -> GetStatusResponse {
     let last = Mutex::new(String::from("no answer"));
     let client = &world.cluster.replicas[0].client;
-    until("the restored replica says so", SOON + Duration::from_secs(20), || async {
+    until("the restored replica reports the expected status", SOON + Duration::from_secs(20), || async {
         let status = client.status().await;
         *last.lock().unwrap() = format!("{status:?}");
         status.ok().filter(&fits)

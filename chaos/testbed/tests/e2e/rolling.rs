@@ -1,6 +1,6 @@
-//! All replicas are restarted, or upgraded, one after the other, while payments go on.
+//! Rolling restarts and rolling upgrades while payments continue.
 
-use crate::support::{ALICE, BOB, SOON, UNAVAILABLE, World, payments::Payments};
+use crate::support::{ALICE, BOB, SOON, TestCluster, UNAVAILABLE, payments::BackgroundPayments};
 use mux_proto::lndsim::v1::{ChannelRef, ForceCloseRequest, OpenChannelRequest};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::machine::{
@@ -8,47 +8,44 @@ use mux_raft::machine::{
     level::{ARCHIVE, CLIENTS, FIRST},
 };
 use mux_raft::types::Preimage;
-use mux_testbed::cluster::{StartAs, until};
+use mux_testbed::cluster::{StartOptions, until};
 use mux_testbed::payer::PaymentPlan;
 use std::time::{Duration, Instant};
 
-/// `shutdown.grace_secs`, and what a busy machine may take longer.
-const GRACE_MAX: Duration = Duration::from_secs(20);
-
-/// Several rounds in which the leader asks the others what they run.
+/// Long enough for the leader to query the other replicas' versions several times.
 const ROUNDS: Duration = Duration::from_millis(2_500);
 
-/// Several rounds in which replicas ask each other for their versions, of which some may go unanswered.
+/// Timeout for replicas to learn each other's versions. Allows for several unanswered queries.
 const KNOWN_WITHIN: Duration = Duration::from_secs(60);
 
-/// Payments after which the cluster is said to go on.
+/// Number of completed payments that shows that the cluster is making progress.
 const SOME: usize = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_loses_no_payment() {
-    let mut world = World::start(|_| {}).await;
-    let load = Payments::start(&world);
+    let mut world = TestCluster::start(|_| {}).await;
+    let load = BackgroundPayments::start(&world);
     for at in 0..3 {
         let name = world.cluster.replicas[at].name.clone();
         world.step(&format!("{name} is drained and started again"));
         world.drain(at).await;
         let status = world.cluster.replicas[at].process.ended(SOON).await.unwrap();
         assert!(status.success(), "{name}: {status}");
-        load.go_on(SOME).await;
+        load.wait_for_more(SOME).await;
         world.cluster.restart_replica(at).unwrap();
         world.wait_members((at + 1) % 3, 3).await;
     }
     for at in 0..3 {
         let name = world.cluster.replicas[at].name.clone();
-        world.step(&format!("{name} is ended by a signal and started again"));
+        world.step(&format!("{name} is stopped with SIGTERM and started again"));
         end(&mut world, at).await;
-        load.go_on(SOME).await;
+        load.wait_for_more(SOME).await;
         world.cluster.restart_replica(at).unwrap();
         world.wait_members((at + 1) % 3, 3).await;
     }
     load.stop().await;
     world.cluster.wait_ready(SOON).await.unwrap();
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,18 +61,18 @@ async fn a_rolling_upgrade_from_the_second_version_does_so_too() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hold_invoices_accepted_at_level_6_become_commitments() {
-    upgrade_with_holds(StartAs { feature_level_max: Some(CLIENTS), ..StartAs::default() }).await;
+    upgrade_with_holds(StartOptions { feature_level_max: Some(CLIENTS), ..StartOptions::default() }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the muxd of version 0.6.0 in MUX_TEST_PREVIOUS_MUXD"]
 async fn hold_invoices_accepted_by_the_previous_release_become_commitments() {
     let binary = std::env::var_os("MUX_TEST_PREVIOUS_MUXD").expect("set MUX_TEST_PREVIOUS_MUXD");
-    upgrade_with_holds(StartAs { binary: Some(binary.into()), ..StartAs::default() }).await;
+    upgrade_with_holds(StartOptions { binary: Some(binary.into()), ..StartOptions::default() }).await;
 }
 
-async fn upgrade_with_holds(old: StartAs) {
-    let mut world = World::start(|options| (options.start_as, options.lnd_proxies) = (old, true)).await;
+async fn upgrade_with_holds(old: StartOptions) {
+    let mut world = TestCluster::start(|options| (options.start_as, options.lnd_proxies) = (old, true)).await;
     rises_to(&world, CLIENTS).await;
     let client = world.cluster.replicas[0].client.clone();
     let mut holds = Vec::new();
@@ -88,16 +85,16 @@ async fn upgrade_with_holds(old: StartAs) {
         holds.push((preimage, accepted, paying));
     }
 
-    world.step("the replicas are upgraded under payments");
-    let load = Payments::start(&world);
+    world.step("the replicas are upgraded while payments continue");
+    let load = BackgroundPayments::start(&world);
     for at in 0..3 {
         end(&mut world, at).await;
-        world.cluster.replicas[at].start_as = StartAs::default();
+        world.cluster.replicas[at].start_as = StartOptions::default();
         world.cluster.restart_replica(at).unwrap();
         follows(&mut world, &load, at).await;
     }
     rises_to(&world, COMMAND_FORMAT).await;
-    load.go_on(SOME).await;
+    load.wait_for_more(SOME).await;
     load.stop().await;
 
     world.step("the margin grows, one peer force-closes and the other goes offline");
@@ -128,14 +125,14 @@ async fn upgrade_with_holds(old: StartAs) {
         world.wait_state(preimage.payment_hash(), InvoiceState::Settled).await;
         paying.await.unwrap();
     }
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// From a version that knows this level to the present one.
+/// Upgrades the cluster from a version whose highest feature level is `old` to the current version.
 async fn upgrade(old: u16) {
-    let mut world = World::start(|options| options.start_as.feature_level_max = Some(old)).await;
-    let load = Payments::start(&world);
-    load.go_on(SOME).await;
+    let mut world = TestCluster::start(|options| options.start_as.feature_level_max = Some(old)).await;
+    let load = BackgroundPayments::start(&world);
+    load.wait_for_more(SOME).await;
     rises_to(&world, old).await;
 
     let last = world.cluster.leader().await.unwrap();
@@ -150,23 +147,23 @@ async fn upgrade(old: u16) {
     for at in others {
         knows(&world, last, at, COMMAND_FORMAT).await;
     }
-    assert_eq!(levels(&mut world).await, [old; 3], "one does not know more");
+    assert_eq!(levels(&mut world).await, [old; 3], "one replica is not upgraded yet");
 
-    world.step("what needs more is refused, and names the replica that is behind");
+    world.step("a command that needs a higher level is refused, and the error names the old replica");
     let id = world.cluster.replicas[last].id;
     let keep = ["settings", "--keep-finished", "365"];
-    let said = world.said(others[0], &keep).await;
+    let said = world.try_cli(others[0], &keep).await;
     let named = format!("replica {id} runs");
     let refused = said.code == UNAVAILABLE && said.err.contains(&named);
     assert!(if old < ARCHIVE { refused } else { said.done() }, "{said:?}");
     let waits = format!("{old}; rises to {COMMAND_FORMAT} when replica {id} is upgraded");
-    until("the status names it", KNOWN_WITHIN, || async {
+    until("the status names the old replica", KNOWN_WITHIN, || async {
         world.cli(others[0], &["status"]).await.contains(&waits).then_some(())
     })
     .await
     .unwrap();
 
-    world.step("an upgraded replica is taken back, and upgraded again");
+    world.step("an upgraded replica is downgraded, and upgraded again");
     let at = others[0];
     for version in [Some(old), None] {
         end(&mut world, at).await;
@@ -174,26 +171,26 @@ async fn upgrade(old: u16) {
         follows(&mut world, &load, at).await;
     }
 
-    world.step("while the last one is away, the level stays");
+    world.step("the feature level does not rise while the last old replica is down");
     end(&mut world, last).await;
     let away = Instant::now();
     while away.elapsed() < ROUNDS {
-        load.go_on(1).await;
+        load.wait_for_more(1).await;
     }
     assert_eq!(levels(&mut world).await, [old; 2]);
 
-    world.step("with the last one the level rises by itself");
+    world.step("the feature level rises automatically after the last upgrade");
     world.cluster.upgrade_replica(last, None).unwrap();
     follows(&mut world, &load, last).await;
     rises_to(&world, COMMAND_FORMAT).await;
     world.cli(others[0], &keep).await;
-    load.go_on(SOME).await;
+    load.wait_for_more(SOME).await;
     load.stop().await;
-    world.reckon().await;
+    world.check_ledger().await;
 }
 
-/// Every replica is at this level soon.
-async fn rises_to(world: &World, level: u16) {
+/// Waits until every replica is at this feature level.
+async fn rises_to(world: &TestCluster, level: u16) {
     let clients: Vec<_> = world.cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
     until("the level rises everywhere", SOON, || async {
         for client in &clients {
@@ -205,22 +202,22 @@ async fn rises_to(world: &World, level: u16) {
     .unwrap();
 }
 
-/// SIGTERM: hands over and ends in time.
-async fn end(world: &mut World, at: usize) {
-    let status = world.cluster.replicas[at].process.terminate(GRACE_MAX).await.unwrap();
+/// Sends SIGTERM to a replica and checks that it exits with 0.
+async fn end(world: &mut TestCluster, at: usize) {
+    let status = world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
     assert!(status.success(), "{status}");
 }
 
-/// A replica that was started again follows the log, and payments go on.
-async fn follows(world: &mut World, load: &Payments, at: usize) {
+/// Waits until a restarted replica has caught up and more payments have completed.
+async fn follows(world: &mut TestCluster, load: &BackgroundPayments, at: usize) {
     world.wait_members((at + 1) % 3, 3).await;
-    load.go_on(SOME).await;
+    load.wait_for_more(SOME).await;
 }
 
-/// One replica has heard which level another one knows.
-async fn knows(world: &World, one: usize, other: usize, level: u16) {
+/// Waits until replica `one` reports `level` as the highest feature level of replica `other`.
+async fn knows(world: &TestCluster, one: usize, other: usize, level: u16) {
     let (client, id) = (&world.cluster.replicas[one].client, world.cluster.replicas[other].id);
-    until("its version is known", KNOWN_WITHIN, || async {
+    until("the other replica's version is known", KNOWN_WITHIN, || async {
         let status = client.status().await.ok()?;
         let member = status.members.iter().find(|member| member.id == id)?;
         (member.feature_level_max == u32::from(level)).then_some(())
@@ -229,8 +226,8 @@ async fn knows(world: &World, one: usize, other: usize, level: u16) {
     .unwrap();
 }
 
-/// The level as each replica that is up sees it.
-async fn levels(world: &mut World) -> Vec<u16> {
+/// Returns the feature level reported by each running replica.
+async fn levels(world: &mut TestCluster) -> Vec<u16> {
     let statuses = world.cluster.statuses().await;
     statuses.iter().map(|status| u16::try_from(status.feature_level).unwrap()).collect()
 }

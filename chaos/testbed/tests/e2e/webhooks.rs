@@ -1,34 +1,37 @@
-//! Webhooks of a real cluster, to a receiver of this test on loopback, while the replica that delivers them is killed.
+//! Webhook delivery from a real cluster to a local receiver, while the replica that delivers them is killed.
 
-use crate::support::{SOON, World, payments::Payments};
+use crate::support::{SOON, TestCluster, payments::BackgroundPayments};
 use mux_proto::mux::v1::InvoiceState;
 use mux_testbed::{
     cluster::until,
-    receiver::{Receiver, Whim},
+    receiver::{DeliveryFault, Receiver},
 };
 use std::collections::BTreeMap;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_change_is_told_in_order_although_the_leader_is_killed() {
     let allow = ("webhooks.allow".to_owned(), "[\"127.0.0.1\"]".to_owned());
-    let mut world = World::start(|options| options.settings.push(allow)).await;
-    let receiver = Receiver::start([127, 0, 0, 1].into(), Box::new(|_, _| Whim::None)).await.unwrap();
+    let mut world = TestCluster::start(|options| options.settings.push(allow)).await;
+    let receiver =
+        Receiver::start([127, 0, 0, 1].into(), Box::new(|_, _| DeliveryFault::None)).await.unwrap();
     let added = world.json(0, &["webhook", "add", &receiver.url("/")]).await;
     receiver.expect("/", added["secret"].as_str().unwrap()).unwrap();
-    let load = Payments::start(&world);
-    load.go_on(5).await;
-    until("the first are told", SOON, || async { (receiver.notes().told.len() >= 3).then_some(()) })
-        .await
-        .unwrap();
+    let load = BackgroundPayments::start(&world);
+    load.wait_for_more(5).await;
+    until("the first events are delivered", SOON, || async {
+        (receiver.notes().told.len() >= 3).then_some(())
+    })
+    .await
+    .unwrap();
 
-    world.step("the leader is killed, and the next one goes on");
+    world.step("the leader is killed, and the new leader continues the deliveries");
     let leader = world.cluster.leader().await.unwrap();
     world.cluster.replicas[leader].process.kill().await.unwrap();
-    load.go_on(5).await;
+    load.wait_for_more(5).await;
     load.stop().await;
     let other = world.any();
-    until("all is told", SOON, || async {
-        let said = world.said(other, &["webhook", "list", "--json"]).await;
+    until("all events are delivered", SOON, || async {
+        let said = world.try_cli(other, &["webhook", "list", "--json"]).await;
         let list: serde_json::Value = serde_json::from_str(&said.out).ok()?;
         (list["webhooks"][0]["pending_events"] == 0).then_some(())
     })
@@ -38,7 +41,7 @@ async fn every_change_is_told_in_order_although_the_leader_is_killed() {
     let invoices = world.cluster.replicas[other].client.list_invoices().await.unwrap();
     let notes = receiver.notes();
     assert_eq!(notes.wrong, [""; 0]);
-    // Invoice → (sequence, state) in the order in which they came.
+    // Maps each payment hash to its (sequence, state) events, in order of arrival.
     let mut told: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for change in notes.told {
         told.entry(change.payment_hash).or_default().push((change.sequence, change.state));
@@ -56,5 +59,5 @@ async fn every_change_is_told_in_order_although_the_leader_is_killed() {
     }
     world.cluster.restart_replica(leader).unwrap();
     world.wait_members(leader, 3).await;
-    world.reckon().await;
+    world.check_ledger().await;
 }

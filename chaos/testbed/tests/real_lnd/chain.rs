@@ -1,6 +1,6 @@
-//! btcd on simnet: blocks come when they are asked for.
+//! A btcd node on simnet that mines blocks on request.
 
-use super::{PATIENCE, Programs, free_ports, rpc::tls};
+use super::{Programs, TIMEOUT, free_ports, rpc::tls};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use mux_testbed::cluster::{Executable, Process, until};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use std::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Of everybody who may ask.
+/// RPC user name and password of every client.
 const USER: &str = "test";
 
 /// A running btcd.
@@ -26,16 +26,16 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// Alone, or with the blocks of another.
+    /// Starts btcd. With `follow`, it syncs blocks from that node.
     pub async fn start(programs: &Programs, dir: &Path, name: &str, follow: Option<&Self>) -> Self {
         let dir = dir.join(name);
         std::fs::create_dir_all(&dir).unwrap();
-        // Its own ones are of a curve that our TLS does not know.
+        // The certificate that btcd generates uses a curve that our TLS library does not support.
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let cert = dir.join("rpc.cert");
         std::fs::write(&cert, own.cert.pem()).unwrap();
         std::fs::write(dir.join("rpc.key"), own.signing_key.serialize_pem()).unwrap();
-        // Without one it writes into the user's home.
+        // Without a configuration file, btcd creates one in the user's home directory.
         std::fs::write(dir.join("btcd.conf"), "").unwrap();
         let [rpc, peers] = free_ports();
         let executable = Executable::at(&programs.btcd);
@@ -46,16 +46,16 @@ impl Chain {
         chain
     }
 
-    /// Starts it again, so that blocks pay this address.
+    /// Restarts btcd so that block rewards go to `address`.
     pub async fn restart_for(&mut self, address: &str) {
-        self.process.terminate(PATIENCE).await.unwrap();
+        self.process.terminate(TIMEOUT).await.unwrap();
         let mining = Some(format!("--miningaddr={address}"));
         self.process = launch(&self.executable, &self.dir, (self.rpc, self.peers), mining);
         self.serves().await;
     }
 
     async fn serves(&self) {
-        until("btcd answers", PATIENCE, || async { self.height().await.ok() }).await.unwrap();
+        until("btcd answers", TIMEOUT, || async { self.height().await.ok() }).await.unwrap();
     }
 
     pub async fn height(&self) -> io::Result<u64> {
@@ -66,13 +66,13 @@ impl Chain {
         self.call("generate", json!([blocks])).await.unwrap();
     }
 
-    /// Transactions wait for a block.
+    /// Returns whether the mempool contains a transaction.
     pub async fn has_transactions(&self) -> bool {
         let pool = self.call("getrawmempool", json!([])).await;
         pool.is_ok_and(|pool| pool.as_array().is_some_and(|pool| !pool.is_empty()))
     }
 
-    /// How an LND reaches it.
+    /// Returns the flags that connect an LND to this node.
     pub fn for_lnd(&self) -> Vec<String> {
         vec![
             "--bitcoin.simnet".to_owned(),

@@ -1,44 +1,47 @@
-//! What payers notice of faults who pay all the time: three front nodes, two payers, eight payments a second.
+//! Measures how faults affect payers under constant load: three front nodes, two payers, eight payments per second.
 
-use crate::network::{Network, Payment, Payments, Programs};
+use crate::network::{BackgroundPayments, Network, Payment, Programs};
 use std::{collections::BTreeMap, time::Duration};
 
-/// How long payers go on after the last fault, in seconds; they remember for minutes who refused them.
+/// Environment variable: how many seconds payments continue after the last fault. Payers penalize a node for minutes
+/// after a failure.
 const AFTERWARDS: &str = "MUX_REAL_LND_AFTERWARDS";
 const AFTERWARDS_DEFAULT: Duration = Duration::from_secs(120);
 
-/// If it is set, a `muxd proxy` stands beside each front node.
+/// Environment variable: if set, a `muxd proxy` runs next to each front node.
 const PROXIES: &str = "MUX_REAL_LND_PROXIES";
 
 /// How often each replica is killed.
 const ROUNDS: usize = 2;
 
-/// Between two faults.
+/// Interval between two faults.
 const EVERY: Duration = Duration::from_secs(12);
 
-/// How long a replica stays away.
+/// How long a killed replica stays down.
 const AWAY: Duration = Duration::from_secs(4);
 
-/// How long the front nodes' chain backend stands still.
+/// How long the front nodes' chain backend is paused.
 const STANDSTILL: Duration = Duration::from_secs(20);
 
-/// So many are found while payments are under way.
+/// Number of blocks mined while payments are in flight.
 const SOME_BLOCKS: u32 = 12;
 
-/// Between two of them. A payment that meets more than three is refused, as its invoice asks for more blocks.
+/// Interval between those blocks. A payment that is in flight for more than three blocks is rejected, because its
+/// remaining CLTV delta is below the invoice's minimum.
 const BLOCK_EVERY: Duration = Duration::from_secs(1);
 
-/// Two weeks' worth, as after a long outage of the chain backends. Nothing may be under way then: it would expire.
+/// Two weeks of blocks, as after a long outage of the chain backends. No payment may be in flight meanwhile, because it
+/// would expire.
 const MANY_BLOCKS: u32 = 2_000;
 
-/// So many payments that failed are told in full.
+/// Maximum number of failed payments that are printed in full.
 const TOLD_MAX: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes, and needs lnd and btcd"]
 async fn payers_while_each_replica_is_killed_twice() {
     let mut network = start().await;
-    let payments = Payments::start(&network);
+    let payments = BackgroundPayments::start(&network);
     for _ in 0..ROUNDS {
         for at in 0..network.cluster.replicas.len() {
             tokio::time::sleep(EVERY - AWAY).await;
@@ -63,7 +66,7 @@ async fn payers_while_the_chain_backend_stands_still() {
     let mut network = start().await;
     let mut failed = 0;
     for blocks in [0, 1] {
-        let payments = Payments::start(&network);
+        let payments = BackgroundPayments::start(&network);
         tokio::time::sleep(EVERY).await;
         if blocks > 0 {
             network.chain.mine(blocks).await;
@@ -73,7 +76,8 @@ async fn payers_while_the_chain_backend_stands_still() {
         network.fronts_chain.process.resume().unwrap();
         tokio::time::sleep(EVERY).await;
         failed +=
-            tell(&network, &format!("standstill just after {blocks} blocks"), &payments.stop().await).await;
+            tell(&network, &format!("backend paused just after {blocks} blocks"), &payments.stop().await)
+                .await;
     }
     failed += afterwards(&network).await;
     assert_eq!(failed, 0);
@@ -84,7 +88,7 @@ async fn payers_while_the_chain_backend_stands_still() {
 #[ignore = "takes minutes, and needs lnd and btcd"]
 async fn payers_while_thousands_of_blocks_come_at_once() {
     let network = start().await;
-    let payments = Payments::start(&network);
+    let payments = BackgroundPayments::start(&network);
     tokio::time::sleep(EVERY).await;
     for _ in 0..SOME_BLOCKS {
         network.mine(1).await;
@@ -105,17 +109,17 @@ async fn start() -> Network {
     Network::start(&programs, &["payer-1", "payer-2"], &["alice", "bob", "carol"], proxied).await
 }
 
-/// How many payments fail when everything is well again.
+/// Makes payments after the last fault and returns how many failed.
 async fn afterwards(network: &Network) -> usize {
     let seconds = std::env::var(AFTERWARDS).ok().map(|seconds| seconds.parse().unwrap());
-    let payments = Payments::start(network);
+    let payments = BackgroundPayments::start(network);
     tokio::time::sleep(seconds.map_or(AFTERWARDS_DEFAULT, Duration::from_secs)).await;
     tell(network, "afterwards", &payments.stop().await).await
 }
 
-/// Prints how many failed and how long the others took. Returns how many failed.
+/// Prints the number of failed payments and the latency of the others. Returns the number of failures.
 async fn tell(network: &Network, when: &str, payments: &[Payment]) -> usize {
-    let mut took: Vec<_> = payments.iter().filter(|payment| payment.well()).map(Payment::took).collect();
+    let mut took: Vec<_> = payments.iter().filter(|payment| payment.succeeded()).map(Payment::took).collect();
     took.sort_unstable();
     let percentile = |percent: usize| took.get(took.len().saturating_sub(1) * percent / 100);
     let mut refusals: BTreeMap<(u32, i32), usize> = BTreeMap::new();
@@ -123,9 +127,9 @@ async fn tell(network: &Network, when: &str, payments: &[Payment]) -> usize {
     for failure in attempts.filter_map(|attempt| attempt.failure.as_ref()) {
         *refusals.entry((failure.failure_source_index, failure.code)).or_default() += 1;
     }
-    let failed: Vec<_> = payments.iter().filter(|payment| !payment.well()).collect();
+    let failed: Vec<_> = payments.iter().filter(|payment| !payment.succeeded()).collect();
     println!(
-        "{when}: {} payments, {} failed; took {:?} (median, p99, most); refused attempts by (hop, code): {refusals:?}",
+        "{when}: {} payments, {} failed; took {:?} (median, p99, max); failed attempts by (hop, code): {refusals:?}",
         payments.len(),
         failed.len(),
         [50, 99, 100].map(|percent| percentile(percent).copied().unwrap_or_default()),

@@ -1,6 +1,6 @@
 //! One incoming HTLC causes at most one outgoing HTLC: payer → alice (the front node) → carol's hold invoice.
 
-use super::{Firewall, Lnd, Network, PATIENCE, Payment, Programs, SendPayment, rpc};
+use super::{Firewall, Lnd, Network, Payment, Programs, SendPayment, TIMEOUT, rpc};
 use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
 use mux_proto::lndapi::lnrpc::{HopHint, RouteHint};
 use mux_proto::lnrpc::Htlc;
@@ -10,7 +10,8 @@ use mux_testbed::cluster::until;
 use prost::Message;
 use tokio::task::JoinHandle;
 
-/// No RPC shows these steps, so the tests read LND's log: a link passes on a new HTLC or a replay; the switch gets a resumed one.
+/// Lines in LND's log, because no RPC shows these steps: a link passes a new HTLC to the switch, a link replays an
+/// HTLC, and the switch receives a resumed HTLC.
 const DELIVERED: &str = "packets to switch: reforward=false";
 const REPLAYED: &str = "packets to switch: reforward=true";
 const RESUMED: &str = "Committing fresh circuits";
@@ -30,7 +31,7 @@ struct DisconnectPeer {
     pub_key: String,
 }
 
-/// Omits the outbound fees, which makes them zero.
+/// A channel policy update. It omits the outbound fees, which sets them to zero.
 #[derive(Clone, PartialEq, Message)]
 struct PolicyUpdate {
     #[prost(bool, tag = "1")]
@@ -53,25 +54,25 @@ struct InboundFee {
 
 /// Repeats a call until LND accepts it.
 async fn call<T: Message + Default + Clone + 'static>(lnd: &Lnd, method: &'static str, request: T) {
-    let accepted = || async { lnd.client.call::<T, rpc::Nothing>(method, request.clone()).await.ok() };
-    until(method, PATIENCE, accepted).await.unwrap();
+    let accepted = || async { lnd.client.call::<T, rpc::EmptyMessage>(method, request.clone()).await.ok() };
+    until(method, TIMEOUT, accepted).await.unwrap();
 }
 
-struct Route {
+struct ForwardingTest {
     network: Network,
     firewall: Option<Firewall>,
     /// How many outgoing HTLCs alice should have sent.
     forwarded: u64,
 }
 
-impl Route {
-    /// Alice gets the policy under which her fee check is easiest to pass.
+impl ForwardingTest {
+    /// Starts the network. Alice gets the policy under which LND's fee check is easiest to pass.
     async fn start(is_proxied: bool) -> Self {
         let network =
             Network::start(&Programs::find().unwrap(), &["payer", "carol"], &["alice"], is_proxied).await;
         let liquidity = AddInvoiceRequest { amount_msat: 300_000_000, ..AddInvoiceRequest::default() };
         let invoice = network.clients()[0].add_invoice(liquidity).await.unwrap();
-        assert!(network.payers[1].client.pay(SendPayment::to(&invoice)).await.unwrap().well());
+        assert!(network.payers[1].client.pay(SendPayment::to(&invoice)).await.unwrap().succeeded());
         let policy = PolicyUpdate {
             global: true,
             time_lock_delta: 80,
@@ -96,7 +97,7 @@ impl Route {
     async fn attach_firewall(&mut self) {
         self.network.wait_ready().await;
         if let Some(proxy) = self.network.proxies.first() {
-            super::beside::wait_attached(proxy).await;
+            super::proxy::wait_attached(proxy).await;
             self.firewall = Some(Firewall::start(proxy, &self.network.fronts[0], u64::MAX).await);
         }
     }
@@ -106,11 +107,11 @@ impl Route {
     }
 
     async fn wait_logged(&self, text: &str, before: usize) {
-        until(text, PATIENCE, || async { (self.logged(text) > before).then_some(()) }).await.unwrap();
+        until(text, TIMEOUT, || async { (self.logged(text) > before).then_some(()) }).await.unwrap();
     }
 
     async fn wait_htlcs(&self, what: &str, fits: impl Fn(&[Htlc]) -> bool) -> Vec<Htlc> {
-        until(what, PATIENCE, || async {
+        until(what, TIMEOUT, || async {
             let channels = self.network.fronts[0].channels().await;
             let htlcs: Vec<_> = channels.into_iter().flat_map(|channel| channel.pending_htlcs).collect();
             fits(&htlcs).then_some(htlcs)
@@ -141,7 +142,8 @@ impl Route {
         (preimage, tokio::spawn(async move { payer.pay(payment).await.unwrap() }))
     }
 
-    /// The index of an outgoing HTLC counts all that were sent before it.
+    /// Waits for alice's outgoing HTLC and checks that no duplicate preceded it. An HTLC's index equals the number of
+    /// HTLCs sent before it.
     async fn wait_forwarded(&mut self) {
         let is_outgoing = |htlc: &Htlc| !htlc.incoming && htlc.locked_in;
         let htlcs = self.wait_htlcs("alice has forwarded", |htlcs| htlcs.iter().any(is_outgoing)).await;
@@ -185,7 +187,7 @@ impl Route {
         if with_restart {
             self.kill_interceptor().await;
         }
-        // The payer reconnects by itself.
+        // The payer reconnects automatically.
         let disconnect = DisconnectPeer { pub_key: self.network.payers[0].pubkey.clone() };
         call(&self.network.fronts[0], "/lnrpc.Lightning/DisconnectPeer", disconnect).await;
         self.wait_logged(REPLAYED, replayed).await;
@@ -199,10 +201,11 @@ impl Route {
         }
         self.wait_logged(RESUMED, resumed).await;
         self.network.payers[0].process.resume().unwrap();
-        assert!(payment.await.unwrap().well());
+        assert!(payment.await.unwrap().succeeded());
     }
 
-    /// The guard fails it back, and the payer's retry succeeds.
+    /// Restarts the interceptor before it answers a new forward. The guarded resume fails the HTLC back, and the
+    /// payer's retry succeeds.
     async fn restart_before_the_first_answer(&mut self) {
         self.network.step("the interceptor restarts while a new forward waits");
         self.firewall = None;
@@ -219,10 +222,10 @@ impl Route {
         let payment = payment.await.unwrap();
         let failures: Vec<_> =
             payment.attempts.iter().map(|attempt| Some(attempt.failure.as_ref()?.code)).collect();
-        assert_eq!((payment.well(), failures), (true, vec![Some(FEE_INSUFFICIENT), None]));
+        assert_eq!((payment.succeeded(), failures), (true, vec![Some(FEE_INSUFFICIENT), None]));
     }
 
-    /// The guard must not refund the payer while the outgoing HTLC is pending.
+    /// Restarts LND during a forward. The guarded resume must not refund the payer while the outgoing HTLC is pending.
     async fn restart_lnd_during_a_forward(&mut self) {
         self.network.step("LND restarts with an open circuit");
         let (preimage, payment) = self.pay(1_000_000).await;
@@ -235,7 +238,7 @@ impl Route {
         self.wait_logged(RESUMED, resumed).await;
         self.settle(&preimage).await;
         let payment = payment.await.unwrap();
-        assert!(payment.well() && payment.attempts.len() == 1, "{payment:?}");
+        assert!(payment.succeeded() && payment.attempts.len() == 1, "{payment:?}");
     }
 
     async fn run(mut self) {
@@ -251,11 +254,11 @@ impl Route {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn a_forward_is_paid_once_behind_a_proxy() {
-    Route::start(true).await.run().await;
+    ForwardingTest::start(true).await.run().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn a_forward_is_paid_once_without_a_proxy() {
-    Route::start(false).await.run().await;
+    ForwardingTest::start(false).await.run().await;
 }

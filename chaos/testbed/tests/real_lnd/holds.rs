@@ -1,9 +1,9 @@
-//! An accepted hold invoice is collected whatever its payer does, as LND's own is.
+//! The cluster collects an accepted hold invoice whatever the payer does, just as LND collects its own.
 //!
-//! The reference is a hold invoice of the front node itself, whose payer behaves in the same way. It has a channel of its own, so
-//! that a force-close by LND cannot save the cluster's HTLCs.
+//! The reference is a hold invoice of the front node itself, whose payer behaves in the same way. That payer has a
+//! separate channel, so that a force-close by LND cannot save the cluster's HTLCs.
 
-use crate::network::{HELD_MSAT, Held, Network, PATIENCE, Payee, Programs, SendPayment};
+use crate::network::{HELD_MSAT, HoldInvoice, Network, Payee, Programs, SendPayment, TIMEOUT};
 use mux_proto::lndapi::lnrpc::{
     self as api,
     invoice::InvoiceState::{Accepted, Settled},
@@ -15,11 +15,11 @@ const PAYER: usize = 0;
 const REFERENCE_PAYER: usize = 1;
 
 /// One accepted invoice of the cluster, and one of LND.
-struct Comparison {
+struct HoldInvoicePair {
     network: Network,
-    ours: Held,
-    reference: Held,
-    /// The real expiry of all HTLCs.
+    ours: HoldInvoice,
+    reference: HoldInvoice,
+    /// The actual expiry height of all HTLCs.
     expiry: u32,
 }
 
@@ -27,11 +27,11 @@ async fn network() -> Network {
     Network::start(&Programs::find().unwrap(), &["payer", "reference-payer"], &["alice"], true).await
 }
 
-impl Comparison {
+impl HoldInvoicePair {
     async fn start(parts: u64) -> Self {
         let network = network().await;
-        let ours = Held::accepted(&network, Payee::Cluster, PAYER, parts).await;
-        let reference = Held::accepted(&network, Payee::Lnd, REFERENCE_PAYER, parts).await;
+        let ours = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, parts).await;
+        let reference = HoldInvoice::accepted(&network, Payee::Lnd, REFERENCE_PAYER, parts).await;
         let expiry = network.fronts[0].htlc_expiry(ours.hash).await.unwrap();
         assert_eq!(network.fronts[0].htlc_expiry(reference.hash).await, Some(expiry));
         Self { network, ours, reference, expiry }
@@ -41,7 +41,7 @@ impl Comparison {
         for payer in &mut self.network.payers {
             payer.stop().await;
         }
-        until("the channels are inactive", PATIENCE, || async {
+        until("the channels are inactive", TIMEOUT, || async {
             self.network.fronts[0].channels().await.iter().all(|channel| !channel.active).then_some(())
         })
         .await
@@ -65,12 +65,12 @@ impl Comparison {
     }
 }
 
-async fn assert_collected(network: &Network, invoices: &[(usize, &Held)]) {
+async fn assert_collected(network: &Network, invoices: &[(usize, &HoldInvoice)]) {
     for (payer, held) in invoices {
         let name = network.payers[*payer].name;
         assert!(network.mine_until_resolved(*payer, held.hash).await, "{name} was refunded");
     }
-    // Far fewer than the CSV delay.
+    // Mine far fewer blocks than the CSV delay.
     network.mine(6).await;
     for (_, held) in invoices {
         assert_eq!(u64::try_from(held.wait(network, Settled).await.amt_paid_msat), Ok(HELD_MSAT));
@@ -80,12 +80,12 @@ async fn assert_collected(network: &Network, invoices: &[(usize, &Held)]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn payer_force_closes_before_the_settle() {
-    let test = Comparison::start(1).await;
+    let test = HoldInvoicePair::start(1).await;
     for payer in &test.network.payers {
         payer.force_close().await;
     }
     test.network.mine(8).await;
-    until("the cluster sees the HTLC on chain", PATIENCE, || async {
+    until("the cluster sees the HTLC on chain", TIMEOUT, || async {
         let invoice = test.network.clients()[0].invoice(test.ours.hash).await.ok()??;
         invoice.htlcs.iter().all(|htlc| htlc.on_chain).then_some(())
     })
@@ -98,7 +98,7 @@ async fn payer_force_closes_before_the_settle() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn payer_of_two_parts_is_offline_at_the_settle() {
-    let mut test = Comparison::start(2).await;
+    let mut test = HoldInvoicePair::start(2).await;
     test.stop_payers().await;
     test.settle().await;
     test.network.mine(135).await;
@@ -109,17 +109,17 @@ async fn payer_of_two_parts_is_offline_at_the_settle() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn payer_returns_when_the_restarted_front_node_would_fail_the_replay() {
-    let mut test = Comparison::start(1).await;
+    let mut test = HoldInvoicePair::start(1).await;
     test.stop_payers().await;
     test.settle().await;
     test.network.fronts[0].restart().await;
     let is_closed = test.network.mine_to_force_close(test.ours.hash, test.expiry).await;
     let fee_budget =
-        until("a fee bump", PATIENCE, || test.network.fronts[0].fee_budget_sat(test.expiry)).await;
+        until("a fee bump", TIMEOUT, || test.network.fronts[0].fee_budget_sat(test.expiry)).await;
     test.network.mine_to(test.expiry - 21).await;
     test.restart_payers().await;
     let reference = || test.network.payers[REFERENCE_PAYER].has_paid(test.reference.hash);
-    until("the payers have reconnected", PATIENCE, reference).await.unwrap();
+    until("the payers have reconnected", TIMEOUT, reference).await.unwrap();
     test.assert_both_collected().await;
     assert!(is_closed, "the protective force-close came late");
     assert!(
@@ -132,11 +132,11 @@ async fn payer_returns_when_the_restarted_front_node_would_fail_the_replay() {
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn application_settles_13_blocks_before_the_reported_expiry() {
     let network = network().await;
-    let in_time = Held::accepted(&network, Payee::Cluster, PAYER, 1).await;
-    let late = Held::accepted(&network, Payee::Cluster, PAYER, 1).await;
+    let in_time = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, 1).await;
+    let late = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, 1).await;
     let reported = u32::try_from(in_time.wait(&network, Accepted).await.htlcs[0].expiry_height).unwrap();
     network.mine_to(reported - 13).await;
-    until("the cluster knows the height", PATIENCE, || async {
+    until("the cluster knows the height", TIMEOUT, || async {
         let status = network.clients()[0].status().await.ok()?;
         (status.front_nodes[0].block_height == reported - 13).then_some(())
     })
@@ -159,8 +159,9 @@ async fn application_settles_13_blocks_before_the_reported_expiry() {
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn front_node_does_not_replay_a_part_after_its_restart() {
     let mut network = network().await;
-    let reference = Held::accepted(&network, Payee::Lnd, REFERENCE_PAYER, 1).await;
-    let ours = [Held::add(&network, Payee::Cluster).await, Held::add(&network, Payee::Cluster).await];
+    let reference = HoldInvoice::accepted(&network, Payee::Lnd, REFERENCE_PAYER, 1).await;
+    let ours =
+        [HoldInvoice::add(&network, Payee::Cluster).await, HoldInvoice::add(&network, Payee::Cluster).await];
     let mut requests = Vec::new();
     for held in &ours {
         let own = api::Invoice { value: 1_000, ..Default::default() };
@@ -179,7 +180,7 @@ async fn front_node_does_not_replay_a_part_after_its_restart() {
     }
     let only_ours =
         || async { (network.payers[PAYER].channels().await[0].pending_htlcs.len() == 2).then_some(()) };
-    until("the payments to the node itself are settled", PATIENCE, only_ours).await.unwrap();
+    until("the payments to the node itself are settled", TIMEOUT, only_ours).await.unwrap();
     network.fronts[0].restart().await;
     network.wait_channels().await;
     network.wait_ready().await;
@@ -187,7 +188,7 @@ async fn front_node_does_not_replay_a_part_after_its_restart() {
     for held in [&reference, &ours[0], &ours[1]] {
         held.settle(&network).await;
     }
-    // Its answer follows those to all replayed HTLCs.
+    // The cluster answers this new payment only after all replayed HTLCs.
     let after = crate::network::invoice(&network.clients()).await;
     network.pay_over(network.channel_to(0).await, &after).await;
     network.wait_state(after.hash[..].try_into().unwrap(), InvoiceState::Settled).await;

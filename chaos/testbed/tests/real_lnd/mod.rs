@@ -1,20 +1,20 @@
-//! Real LND nodes on a chain of their own, and a cluster in front of them.
+//! A private simnet with real LND nodes, and a cluster that receives payments through them.
 
-#![allow(unreachable_pub)] // as if it were a library
+#![allow(unreachable_pub)] // shared test code
 #![allow(clippy::unwrap_used, clippy::panic)] // test code, outside of test functions
 
-mod beside;
 mod chain;
 mod forwards;
-mod held;
+mod hold_invoice;
 mod node;
 mod payments;
+mod proxy;
 mod rpc;
 
-pub use beside::Firewall;
-pub use held::{HELD_MSAT, Held, Payee};
+pub use hold_invoice::{HELD_MSAT, HoldInvoice, Payee};
 pub use node::Lnd;
-pub use payments::{Payments, invoice};
+pub use payments::{BackgroundPayments, invoice};
+pub use proxy::Firewall;
 pub use rpc::{Payment, SendPayment};
 
 use chain::Chain;
@@ -23,7 +23,7 @@ use mux_proto::{
     mux::v1::{AddInvoiceResponse, Invoice, InvoiceState},
 };
 use mux_raft::types::PaymentHash;
-use mux_testbed::cluster::{Beside, Cluster, ClusterOptions, Executable, ReplicaClient, until};
+use mux_testbed::cluster::{Cluster, ClusterOptions, Executable, ProxyProcess, ReplicaClient, until};
 use payments::AMOUNT_MSAT;
 use std::{
     cell::RefCell,
@@ -34,30 +34,31 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// What may take a while on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout when waiting for a condition. Allows for a busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Environment variable: the `demo` executable that runs replicas and proxies, if not the one of this build.
+/// Environment variable: the `demo` executable that runs replicas and proxies. Defaults to the one from this build.
 const EXECUTABLE: &str = "MUX_TEST_EXECUTABLE";
 
-/// So many blocks, and simnet has segregated witness.
+/// Number of blocks after which SegWit is active on simnet.
 const BLOCKS_FIRST: u32 = 400;
 
-/// Of each channel, in satoshi: no more than every LND takes.
+/// Capacity of each channel in satoshis, below LND's default maximum.
 const CAPACITY: i64 = 16_000_000;
 
-/// What a payer is started with. It signs for all that it sent in this time at once, so that payments made together arrive
-/// in one package; and it tells of attempts that failed.
+/// LND flags for payers. The commit interval batches concurrent payments into one forwarding package, and failed
+/// attempts stay visible.
 const PAYER: &[&str] = &[
     "--channel-commit-interval=200ms",
     "--keep-failed-payment-attempts",
     "--bitcoin.defaultremotedelay=200",
 ];
 
-/// What `PAYER` demands of front nodes. It ends after the cluster would call an unresolved HTLC UNCONFIRMED.
+/// The CSV delay in blocks that `PAYER` imposes on front nodes. It expires after the cluster would mark an unresolved
+/// HTLC as UNCONFIRMED.
 pub const CSV_DELAY: u32 = 200;
 
-/// The calls that docs/getting-started.md tells to permit.
+/// The macaroon permissions listed in docs/getting-started.md.
 pub const PERMISSIONS: &[&str] = &[
     "/lnrpc.Lightning/GetInfo",
     "/lnrpc.Lightning/ListChannels",
@@ -73,14 +74,14 @@ pub const PERMISSIONS: &[&str] = &[
     "/lnrpc.Lightning/AddInvoice",
 ];
 
-/// The real programs.
+/// Paths of the `lnd` and `btcd` executables.
 pub struct Programs {
     lnd: PathBuf,
     btcd: PathBuf,
 }
 
 impl Programs {
-    /// Finds them on the PATH. The error names what is missing.
+    /// Finds the executables on the PATH. The error names the missing ones.
     pub fn find() -> Result<Self, String> {
         let on_path = |name: &str| {
             let path = std::env::var_os("PATH").unwrap_or_default();
@@ -95,24 +96,25 @@ impl Programs {
     }
 }
 
-/// Payers with a channel to each of the front nodes, and a cluster that receives over them.
+/// Payers with a channel to each front node, and a cluster that receives through those nodes.
 pub struct Network {
     pub cluster: Cluster,
-    /// The first gets what blocks pay.
+    /// The paying nodes. The first one receives the block rewards.
     pub payers: Vec<Lnd>,
     pub fronts: Vec<Lnd>,
-    /// Beside each of them, or none.
-    pub proxies: Vec<Beside>,
-    /// The front nodes' own: payers go on while it stands still.
+    /// One proxy per front node, or none.
+    pub proxies: Vec<ProxyProcess>,
+    /// A separate chain backend for the front nodes, so that payers keep working while it is paused.
     pub fronts_chain: Chain,
     pub chain: Chain,
     began: Instant,
-    /// Last, so that it is removed after the processes are gone.
-    dir: Files,
+    /// Declared last, so that the directory is removed after the processes are killed.
+    dir: NetworkDir,
 }
 
 impl Network {
-    /// `is_proxied`: a `muxd proxy` stands beside each front node, with one interceptor beside the cluster.
+    /// Starts and funds the network. With `is_proxied`, each front node gets a `muxd proxy` that has a listener for one
+    /// additional interceptor.
     pub async fn start(
         programs: &Programs,
         payers: &[&'static str],
@@ -120,19 +122,19 @@ impl Network {
         is_proxied: bool,
     ) -> Self {
         let began = Instant::now();
-        let dir = Files(tempfile::Builder::new().prefix("mux-real-lnd-").tempdir().unwrap());
+        let dir = NetworkDir(tempfile::Builder::new().prefix("mux-real-lnd-").tempdir().unwrap());
         let mut chain = Chain::start(programs, dir.0.path(), "btcd", None).await;
         let payers = start_all(programs, dir.0.path(), payers, &chain, PAYER).await;
         chain.restart_for(&payers[0].address().await).await;
         chain.mine(BLOCKS_FIRST).await;
         let fronts_chain = Chain::start(programs, dir.0.path(), "btcd-of-front-nodes", Some(&chain)).await;
-        until("the front nodes' btcd has the blocks", PATIENCE, || async {
+        until("the front nodes' btcd has the blocks", TIMEOUT, || async {
             (fronts_chain.height().await.ok()? >= u64::from(BLOCKS_FIRST)).then_some(())
         })
         .await
         .unwrap();
         let fronts = start_all(programs, dir.0.path(), fronts, &fronts_chain, node::FRONT_NODE).await;
-        // Replicas are started again later: a build meanwhile must not change what they are.
+        // Copy the executable, so that a concurrent build cannot change what restarted replicas run.
         let executable = dir.0.path().join("demo");
         let source = std::env::var_os(EXECUTABLE).unwrap_or_else(|| env!("CARGO_BIN_EXE_demo").into());
         std::fs::copy(source, &executable).unwrap();
@@ -141,7 +143,7 @@ impl Network {
             dir: Some(dir.0.path().join("mux")),
             settings: vec![
                 ("cluster.network".to_owned(), "\"simnet\"".to_owned()),
-                // As `muxd init` wrote it up to 0.6.0. Later versions must raise it to their default.
+                // The value that `muxd init` wrote up to 0.6.0. Later versions must raise it to their default.
                 ("links.rescue_margin_blocks".to_owned(), "4".to_owned()),
             ],
             ..ClusterOptions::new(Executable::at(executable))
@@ -154,7 +156,7 @@ impl Network {
         for at in 0..network.fronts.len() {
             let mut endpoint = network.fronts[at].grpc;
             if is_proxied {
-                let proxy = beside::start(&executable, network.dir.0.path(), &network.fronts[at]).await;
+                let proxy = proxy::start(&executable, network.dir.0.path(), &network.fronts[at]).await;
                 endpoint = proxy.address;
                 network.proxies.push(proxy);
             }
@@ -164,7 +166,7 @@ impl Network {
         network
     }
 
-    /// Blocks that every running node has seen.
+    /// Mines blocks and waits until every running node has seen them.
     pub async fn mine(&self, blocks: u32) {
         self.chain.mine(blocks).await;
         for lnd in self.fronts.iter().chain(&self.payers).filter(|lnd| !lnd.is_stopped) {
@@ -173,15 +175,15 @@ impl Network {
     }
 
     async fn fund(&self) {
-        // A wallet spends coins of blocks only after the next ones.
+        // The wallet can spend block rewards only after further blocks.
         self.mine(2).await;
         for lnd in self.fronts.iter().chain(&self.payers) {
             lnd.wait_state(WalletState::ServerActive).await;
         }
-        let [first, others @ ..] = &*self.payers else { panic!("nobody pays") };
+        let [first, others @ ..] = &*self.payers else { panic!("the network needs a payer") };
         let mut sat_by_address = HashMap::new();
         for front in &self.fronts {
-            // For the fees of a close.
+            // Funds for the fees of a channel close.
             sat_by_address.insert(front.address().await, CAPACITY);
         }
         for payer in others {
@@ -201,7 +203,7 @@ impl Network {
     async fn open_channel(&self, payer: &Lnd, front: &Lnd) {
         let addr = rpc::PeerAddress { pubkey: front.pubkey.clone(), host: front.peers.to_string() };
         let connect = rpc::ConnectPeer { addr: Some(addr) };
-        let _: rpc::Nothing = payer.client.call("/lnrpc.Lightning/ConnectPeer", connect).await.unwrap();
+        let _: rpc::EmptyMessage = payer.client.call("/lnrpc.Lightning/ConnectPeer", connect).await.unwrap();
         let open = rpc::OpenChannel {
             sat_per_vbyte: 10,
             node_pubkey: hex::decode(&front.pubkey).unwrap(),
@@ -210,21 +212,21 @@ impl Network {
         self.spend(payer, "/lnrpc.Lightning/OpenChannelSync", &open).await;
     }
 
-    /// Asks a payer for a transaction until it has the coins, and confirms it.
-    async fn spend<Ask: prost::Message + Default + Clone + 'static>(
+    /// Retries a call that publishes a transaction until the payer has the coins, then confirms the transaction.
+    async fn spend<Req: prost::Message + Default + Clone + 'static>(
         &self,
         payer: &Lnd,
         method: &'static str,
-        ask: &Ask,
+        ask: &Req,
     ) {
         let refused = RefCell::new(None);
-        let sent = until(method, PATIENCE, || async {
-            let said = payer.client.call::<Ask, rpc::Nothing>(method, ask.clone()).await;
+        let sent = until(method, TIMEOUT, || async {
+            let said = payer.client.call::<Req, rpc::EmptyMessage>(method, ask.clone()).await;
             said.map_err(|status| refused.replace(Some(status))).ok()
         });
         sent.await.unwrap_or_else(|error| panic!("{error}: {refused:?}"));
         let known = || async { self.chain.has_transactions().await.then_some(()) };
-        until("the transaction is known", PATIENCE, known).await.unwrap();
+        until("the transaction is in the mempool", TIMEOUT, known).await.unwrap();
         self.mine(1).await;
     }
 
@@ -241,7 +243,7 @@ impl Network {
         macaroon
     }
 
-    /// Makes it a front node of the running cluster, as an operator does. `endpoint`: where replicas connect.
+    /// Adds a front node to the running cluster with `muxcli`. Replicas connect to it at `endpoint`.
     async fn add(&self, front: &Lnd, endpoint: SocketAddr) {
         let macaroon = self.bake(front, PERMISSIONS).await;
         let (address, cert, macaroon) =
@@ -252,40 +254,40 @@ impl Network {
         assert!(added.done(), "{added:?}");
     }
 
-    /// Tells where the test is, so that a failure has a name.
+    /// Prints the next step of the test, to show where a failure happened.
     pub fn step(&self, rule: &str) {
         println!("{:6.1} s  {rule}", self.began.elapsed().as_secs_f64());
     }
 
-    /// Of every replica.
+    /// Returns a client for each replica.
     pub fn clients(&self) -> Vec<ReplicaClient> {
         self.cluster.replicas.iter().map(|replica| replica.client.clone()).collect()
     }
 
-    /// The first payer's channel to a front node.
+    /// Returns the id of the first payer's channel to a front node.
     pub async fn channel_to(&self, front: usize) -> u64 {
         let channels = self.payers[0].channels().await;
         let mut channels = channels.iter();
         channels.find(|channel| channel.remote_pubkey == self.fronts[front].pubkey).unwrap().chan_id
     }
 
-    /// How many lines of the replicas' logs say this.
-    pub fn told(&self, text: &str) -> usize {
+    /// Counts the occurrences of `text` in the log output of all replicas.
+    pub fn count_logged(&self, text: &str) -> usize {
         let count = |log: &Path| std::fs::read_to_string(log).unwrap().matches(text).count();
         self.cluster.replicas.iter().map(|replica| count(replica.process.log())).sum()
     }
 
-    /// The first payer pays over this channel alone, and it must succeed.
+    /// Pays from the first payer through this channel only, and asserts that the payment succeeds.
     pub async fn pay_over(&self, chan_id: u64, invoice: &AddInvoiceResponse) -> Payment {
         let ask = SendPayment { outgoing_chan_ids: vec![chan_id], ..SendPayment::to(invoice) };
         let payment = self.payers[0].client.pay(ask).await.unwrap();
-        assert!(payment.well(), "{payment:?}");
+        assert!(payment.succeeded(), "{payment:?}");
         payment
     }
 
-    /// Waits until an invoice is like that.
+    /// Waits until an invoice is in the given state.
     pub async fn wait_state(&self, hash: PaymentHash, state: InvoiceState) -> Invoice {
-        until(&format!("{hash} is {state:?}"), PATIENCE, || async {
+        until(&format!("{hash} is {state:?}"), TIMEOUT, || async {
             let invoice = self.cluster.replicas[0].client.invoice(hash).await.ok()??;
             (invoice.state() == state).then_some(invoice)
         })
@@ -293,19 +295,22 @@ impl Network {
         .unwrap()
     }
 
-    /// Payers and cluster say the same of each payment: what is paid is received, and nothing else.
+    /// Asserts that the cluster received the full amount of each successful payment, and nothing for a failed one.
     pub async fn agree(&self, payments: &[Payment]) {
         for payment in payments {
-            let (state, received) =
-                if payment.well() { (InvoiceState::Settled, AMOUNT_MSAT) } else { (InvoiceState::Open, 0) };
+            let (state, received) = if payment.succeeded() {
+                (InvoiceState::Settled, AMOUNT_MSAT)
+            } else {
+                (InvoiceState::Open, 0)
+            };
             let invoice = self.wait_state(payment.hash(), state).await;
             assert_eq!(invoice.amount_received_msat, received, "{payment:?} {invoice:?}");
         }
     }
 
-    /// Waits until every replica runs and every front node's stream is held.
+    /// Waits until every replica has a quorum and reports every front node as healthy and linked.
     pub async fn wait_ready(&self) {
-        until("the cluster is ready", PATIENCE, || async {
+        until("the cluster is ready", TIMEOUT, || async {
             for replica in &self.cluster.replicas {
                 let status = replica.client.status().await.ok()?;
                 let held = status.front_nodes.iter().filter(|front| front.session_confirmed && front.healthy);
@@ -319,7 +324,7 @@ impl Network {
         .unwrap();
     }
 
-    /// Ends everything, and waits until it is gone.
+    /// Kills all processes and waits for them to exit.
     pub async fn end(mut self) {
         for proxy in &mut self.proxies {
             proxy.kill_all().await.unwrap();
@@ -332,9 +337,9 @@ impl Network {
         }
     }
 
-    /// Waits until every payer can pay over every front node.
+    /// Waits until every payer can pay through every front node.
     pub async fn wait_channels(&self) {
-        until("the channels can be paid over", PATIENCE, || async {
+        until("the channels are usable", TIMEOUT, || async {
             for payer in &self.payers {
                 if payer.usable_channels().await != self.fronts.len() {
                     return None;
@@ -361,19 +366,19 @@ async fn start_all(
     lnds
 }
 
-/// Of everybody; kept for a look if the test fails.
-struct Files(TempDir);
+/// The temporary directory of all nodes. It is kept for inspection if the test fails.
+struct NetworkDir(TempDir);
 
-impl Drop for Files {
+impl Drop for NetworkDir {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.disable_cleanup(true);
-            eprintln!("what the nodes left is in {}", self.0.path().display());
+            eprintln!("the nodes' files are kept in {}", self.0.path().display());
         }
     }
 }
 
-/// Two that were free a moment ago.
+/// Allocates two free ports.
 fn free_ports() -> [SocketAddr; 2] {
     mux_testbed::cluster::ports::free(2).unwrap().try_into().unwrap()
 }

@@ -1,6 +1,6 @@
-//! One LND: its process, and calls to it.
+//! A real LND process and its RPC client.
 
-use super::{PATIENCE, Programs, SendPayment, chain::Chain, free_ports, rpc};
+use super::{Programs, SendPayment, TIMEOUT, chain::Chain, free_ports, rpc};
 use mux_proto::lnrpc::{
     Channel, GetInfoRequest, GetInfoResponse, GetStateRequest, GetStateResponse, ListChannelsRequest,
     ListChannelsResponse, WalletState,
@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What a front node is started with, as docs/getting-started.md says.
+/// LND flags for a front node, as listed in docs/getting-started.md.
 pub const FRONT_NODE: &[&str] = &[
     "--requireinterceptor",
     "--store-final-htlc-resolutions",
@@ -36,7 +36,7 @@ pub struct Lnd {
 }
 
 impl Lnd {
-    /// Starts one with a new wallet; it may wait for blocks before it does more than answer.
+    /// Starts LND with a new wallet. Returns once RPC is active, which may be before LND has synced.
     pub async fn start(
         programs: &Programs,
         dir: &Path,
@@ -85,23 +85,24 @@ impl Lnd {
         lnd
     }
 
-    /// That permits everything.
+    /// Returns the path of the admin macaroon.
     pub fn macaroon_file(&self) -> PathBuf {
         self.dir.join("data/chain/bitcoin/simnet/admin.macaroon")
     }
 
-    /// For a proxy that stands before it.
+    /// Creates a client with this node's credentials for a proxy at `address`.
     pub fn client_at(&self, address: SocketAddr) -> rpc::Client {
         let mut client = rpc::Client::new(address, &self.tls_cert);
         client.macaroon.clone_from(&self.client.macaroon);
         client
     }
 
-    /// Asks for a payment over the channel of this node to that one, which payers may not have heard of yet.
+    /// Creates an invoice with a route hint through `last_hop`, because payers may not have received that channel's
+    /// announcement yet.
     pub async fn invoice_by(&self, last_hop: &Lnd, value_sat: i64) -> SendPayment {
         let channels = self.channels().await;
         let channel = channels.iter().find(|channel| channel.remote_pubkey == last_hop.pubkey).unwrap();
-        // LND's defaults.
+        // LND's default channel policy.
         let hint = rpc::HopHint {
             node_id: last_hop.pubkey.clone(),
             chan_id: channel.chan_id,
@@ -112,18 +113,18 @@ impl Lnd {
         let route_hints = vec![rpc::RouteHint { hop_hints: vec![hint] }];
         let ask = rpc::Invoice { value: value_sat, route_hints };
         let made = self.client.call("/lnrpc.Lightning/AddInvoice", ask).await;
-        let rpc::InvoiceMade { payment_request } = made.unwrap();
+        let rpc::CreatedInvoice { payment_request } = made.unwrap();
         SendPayment::for_request(payment_request)
     }
 
-    /// Kills it until the next [`Self::restart`].
+    /// Kills LND. It stays down until the next [`Self::restart`].
     pub async fn stop(&mut self) {
         if !std::mem::replace(&mut self.is_stopped, true) {
             self.process.kill().await.unwrap();
         }
     }
 
-    /// SIGKILL, and another process in its place.
+    /// Kills LND with SIGKILL and starts it again.
     pub async fn restart(&mut self) {
         self.stop().await;
         self.is_stopped = false;
@@ -131,10 +132,10 @@ impl Lnd {
         self.wait_state(WalletState::ServerActive).await;
     }
 
-    /// Waits until it is as far as that.
+    /// Waits until LND has reached at least the given startup state.
     pub async fn wait_state(&self, least: WalletState) {
         let what = format!("{} is {least:?}", self.name);
-        until(&what, PATIENCE, || async {
+        until(&what, TIMEOUT, || async {
             let said = self.client.call("/lnrpc.State/GetState", GetStateRequest {}).await;
             let GetStateResponse { state } = said.ok()?;
             (state >= least as i32 && state != WalletState::WaitingToStart as i32).then_some(())
@@ -147,7 +148,7 @@ impl Lnd {
         self.client.call("/lnrpc.Lightning/GetInfo", GetInfoRequest {}).await.unwrap()
     }
 
-    /// Of its wallet.
+    /// Returns a new address of this node's wallet.
     pub async fn address(&self) -> String {
         let said = self.client.call("/lnrpc.Lightning/NewAddress", rpc::NewAddress {}).await;
         let rpc::Address { address } = said.unwrap();
@@ -161,8 +162,8 @@ impl Lnd {
         said.channels
     }
 
-    /// How many of its channels payments can go over: they are active, and it looks for ways only over those whose conditions
-    /// it knows, which takes a moment longer.
+    /// Counts the channels that are active and have both policies in the graph. Pathfinding needs the policies, which
+    /// arrive shortly after a channel becomes active.
     pub async fn usable_channels(&self) -> usize {
         let mut usable = 0;
         for channel in self.channels().await.iter().filter(|channel| channel.active) {
@@ -176,10 +177,10 @@ impl Lnd {
         usable
     }
 
-    /// Waits until it knows every block of this chain.
+    /// Waits until LND has synced to the tip of `chain`.
     pub async fn follow(&self, chain: &Chain) {
         let height = chain.height().await.unwrap();
-        until(&format!("{} is at {height}", self.name), PATIENCE, || async {
+        until(&format!("{} is at {height}", self.name), TIMEOUT, || async {
             let info = self.info().await;
             (info.synced_to_chain && u64::from(info.block_height) >= height).then_some(())
         })

@@ -1,6 +1,6 @@
-//! Payments at a steady rate while something happens, and what became of each.
+//! Background payments at a steady rate, with the outcome of each.
 
-use super::{Network, PATIENCE, Payment, SendPayment};
+use super::{Network, Payment, SendPayment, TIMEOUT};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse};
 use mux_testbed::cluster::{ReplicaClient, until};
 use std::{
@@ -12,20 +12,20 @@ use std::{
 };
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Between the beginnings of two payments.
+/// Interval between the starts of two payments.
 const EVERY: Duration = Duration::from_millis(125);
 
-/// Each.
+/// Amount of each payment in msat.
 pub const AMOUNT_MSAT: u64 = 2_000_000;
 
-/// Pays until it is stopped.
-pub struct Payments {
+/// A background task that makes payments until it is stopped.
+pub struct BackgroundPayments {
     stop: Arc<AtomicBool>,
     ended: Arc<AtomicUsize>,
     task: JoinHandle<Vec<Payment>>,
 }
 
-impl Payments {
+impl BackgroundPayments {
     pub fn start(network: &Network) -> Self {
         let (stop, ended) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (until, count) = (Arc::clone(&stop), Arc::clone(&ended));
@@ -55,24 +55,24 @@ impl Payments {
         Self { stop, ended, task }
     }
 
-    /// Waits for the ends of so many more.
-    pub async fn go_on(&self, more: usize) {
+    /// Waits until `more` additional payments have completed.
+    pub async fn wait_for_more(&self, more: usize) {
         let enough = self.ended.load(Ordering::Relaxed) + more;
-        until(&format!("{enough} payments have ended"), PATIENCE, || {
+        until(&format!("{enough} payments have completed"), TIMEOUT, || {
             std::future::ready((self.ended.load(Ordering::Relaxed) >= enough).then_some(()))
         })
         .await
         .unwrap();
     }
 
-    /// Begins no more, and waits for the ends of those that there are.
+    /// Stops starting payments, waits for those in flight, and returns all results.
     pub async fn stop(self) -> Vec<Payment> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap()
     }
 }
 
-/// By whichever replica answers.
+/// Creates an invoice on the first replica that responds.
 pub async fn invoice(replicas: &[ReplicaClient]) -> AddInvoiceResponse {
     loop {
         for replica in replicas {

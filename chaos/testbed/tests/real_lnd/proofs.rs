@@ -1,7 +1,7 @@
 //! SETTLED means that the front node has the money, even where LND's own report does not prove it.
 
 use crate::network::{
-    CSV_DELAY, HELD_MSAT, Held, Network, PATIENCE, PERMISSIONS, Payee, Programs, SendPayment, invoice,
+    CSV_DELAY, HELD_MSAT, HoldInvoice, Network, PERMISSIONS, Payee, Programs, SendPayment, TIMEOUT, invoice,
 };
 use mux_proto::lnrpc::{LookupHtlcResolutionRequest, LookupHtlcResolutionResponse};
 use mux_proto::mux::v1::{HtlcInfo, InvoiceState};
@@ -11,9 +11,9 @@ async fn network() -> Network {
     Network::start(&Programs::find().unwrap(), &["payer"], &["alice"], true).await
 }
 
-/// A payment that is decided while its payer is stopped.
-async fn decided(network: &mut Network) -> (Held, HtlcInfo) {
-    let held = Held::accepted(network, Payee::Cluster, 0, 1).await;
+/// Starts a payment, stops the payer, and then settles the invoice.
+async fn decided(network: &mut Network) -> (HoldInvoice, HtlcInfo) {
+    let held = HoldInvoice::accepted(network, Payee::Cluster, 0, 1).await;
     network.payers[0].stop().await;
     held.settle(network).await;
     let htlc = network.wait_state(held.hash, InvoiceState::Settling).await.htlcs.remove(0);
@@ -25,9 +25,9 @@ async fn lnd_record(network: &Network, htlc: &HtlcInfo) -> Option<LookupHtlcReso
     network.fronts[0].client.call("/lnrpc.Lightning/LookupHtlcResolution", request).await.ok()
 }
 
-/// The cluster's first result for the HTLC.
-async fn result(network: &Network, held: &Held) -> String {
-    until("the HTLC has a result", PATIENCE, || async {
+/// Waits for the first final result that the cluster reports for the HTLC.
+async fn result(network: &Network, held: &HoldInvoice) -> String {
+    until("the HTLC has a result", TIMEOUT, || async {
         let htlc = network.clients()[0].invoice(held.hash).await.ok()??.htlcs.pop()?;
         Some(htlc.r#final).filter(|result| result != "open")
     })
@@ -43,8 +43,8 @@ async fn restart_replicas(network: &mut Network) {
     }
 }
 
-/// Ends when the first stage of LND's claim has one confirmation.
-async fn protective_force_close(network: &mut Network) -> (Held, HtlcInfo) {
+/// Triggers a protective force-close. Returns when the first stage of LND's claim has one confirmation.
+async fn protective_force_close(network: &mut Network) -> (HoldInvoice, HtlcInfo) {
     let (held, htlc) = decided(network).await;
     assert!(network.mine_to_force_close(held.hash, htlc.incoming_expiry).await);
     network.mine(2).await;
@@ -66,13 +66,14 @@ async fn the_payers_timeout_spend_is_not_a_payment() {
     network.payers[0].force_close().await;
     network.mine(1).await;
     network.fronts[0].restart().await;
-    // LND would publish its claim at the block after it learns the preimage, so it must learn it after the last one.
+    // LND publishes its claim at the first block after it learns the preimage. Pause the replicas, so that LND learns
+    // it only after the last of these blocks.
     network.cluster.replicas.iter_mut().for_each(|replica| replica.process.pause().unwrap());
     network.mine(6).await;
     network.cluster.replicas.iter_mut().for_each(|replica| replica.process.resume().unwrap());
 
     network.step("the front node learns the preimage, and is down until the payer has its refund");
-    until("LND begins its claim", PATIENCE, || async {
+    until("LND begins its claim", TIMEOUT, || async {
         let log = std::fs::read_to_string(network.fronts[0].process.log()).ok()?;
         log.contains("waiting for direct-preimage spend").then_some(())
     })
@@ -82,7 +83,7 @@ async fn the_payers_timeout_spend_is_not_a_payment() {
     network.mine_to(htlc.incoming_expiry).await;
     assert!(!network.mine_until_resolved(0, held.hash).await);
     network.fronts[0].restart().await;
-    let record = until("LND has a record", PATIENCE, || lnd_record(&network, &htlc)).await.unwrap();
+    let record = until("LND has a record", TIMEOUT, || lnd_record(&network, &htlc)).await.unwrap();
     network.step(&format!("LND reports {record:?}"));
     assert_ne!(result(&network, &held).await, "settled");
 
@@ -108,7 +109,7 @@ async fn restarted_replicas_prove_a_claim_before_its_csv_delay_ends() {
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn a_claim_is_unconfirmed_until_the_macaroon_permits_reading_blocks() {
     let mut network = network().await;
-    // The permissions that version 0.6.0 asked for.
+    // The permissions that version 0.6.0 required.
     let without_blocks: Vec<_> = PERMISSIONS
         .iter()
         .copied()
@@ -118,10 +119,10 @@ async fn a_claim_is_unconfirmed_until_the_macaroon_permits_reading_blocks() {
     restart_replicas(&mut network).await;
     network.wait_ready().await;
     let (held, htlc) = protective_force_close(&mut network).await;
-    assert!(network.told("does not permit reading blocks") > 0);
+    assert!(network.count_logged("does not permit reading blocks") > 0);
 
     network.mine(CSV_DELAY).await;
-    let swept = until("LND has swept the second stage", PATIENCE, || async {
+    let swept = until("LND has swept the second stage", TIMEOUT, || async {
         network.mine(1).await;
         lnd_record(&network, &htlc).await
     });
@@ -147,7 +148,7 @@ async fn a_no_op_htlc_is_not_a_payment() {
             ..SendPayment::to(&invoice)
         };
         let payment = network.payers[0].client.pay(request).await.unwrap();
-        assert_eq!(payment.well(), is_payment, "record {record}");
+        assert_eq!(payment.succeeded(), is_payment, "record {record}");
         network.agree(&[payment]).await;
     }
     network.end().await;

@@ -1,5 +1,5 @@
-//! Calls of LND, those included that the product never makes: their messages are described here as far as the
-//! test needs them.
+//! An LND client for the tests, including calls that the product never makes. The messages declare only the fields that
+//! the tests need.
 
 use mux_proto::mux::v1::AddInvoiceResponse;
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
@@ -26,7 +26,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-/// How long a call that answers once may take.
+/// Timeout for a unary call.
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, PartialEq, Message)]
@@ -79,9 +79,9 @@ pub struct GetChannel {
 #[derive(Clone, PartialEq, Message)]
 pub struct ChannelEdge {
     #[prost(message, optional, tag = "7")]
-    pub node1_policy: Option<Nothing>,
+    pub node1_policy: Option<EmptyMessage>,
     #[prost(message, optional, tag = "8")]
-    pub node2_policy: Option<Nothing>,
+    pub node2_policy: Option<EmptyMessage>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -127,12 +127,12 @@ pub struct SendPayment {
 }
 
 impl SendPayment {
-    /// As `lncli payinvoice` pays.
+    /// Builds a request to pay one of the cluster's invoices, as `lncli payinvoice` would.
     pub fn to(invoice: &AddInvoiceResponse) -> Self {
         Self::for_request(invoice.payment_request.clone())
     }
 
-    /// The same for an invoice of anybody.
+    /// Builds a request to pay any BOLT 11 invoice, as `lncli payinvoice` would.
     pub fn for_request(payment_request: String) -> Self {
         Self {
             payment_request,
@@ -174,12 +174,12 @@ pub struct HopHint {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct InvoiceMade {
+pub struct CreatedInvoice {
     #[prost(string, tag = "2")]
     pub payment_request: String,
 }
 
-/// Where a payment stands, as its payer's LND says.
+/// The state of a payment, as reported by the payer's LND.
 #[derive(Clone, PartialEq, Message)]
 pub struct Payment {
     #[prost(string, tag = "1")]
@@ -188,10 +188,10 @@ pub struct Payment {
     pub status: i32,
     #[prost(int64, tag = "13")]
     pub creation_time_ns: i64,
-    /// Each HTLC that was sent for it, those that failed included.
+    /// Every HTLC sent for the payment, including failed ones.
     #[prost(message, repeated, tag = "14")]
     pub attempts: Vec<Attempt>,
-    /// `PaymentFailureReason`: 1 no time left, 2 no route, 3 an error, 4 refused by the payee, 5 not enough money.
+    /// `PaymentFailureReason`: 1 timeout, 2 no route, 3 error, 4 incorrect payment details, 5 insufficient balance.
     #[prost(int32, tag = "16")]
     pub failure_reason: i32,
 }
@@ -201,11 +201,11 @@ impl Payment {
         PaymentHash::try_from(hex::decode(&self.payment_hash).unwrap().as_slice()).unwrap()
     }
 
-    pub fn well(&self) -> bool {
+    pub fn succeeded(&self) -> bool {
         self.status() == PaymentStatus::Succeeded
     }
 
-    /// From the payer's command to the answer to the last HTLC.
+    /// Returns the time from the creation of the payment to the resolution of its last HTLC.
     pub fn took(&self) -> Duration {
         let last = self.attempts.iter().map(|attempt| attempt.resolve_time_ns).max();
         let ns = last.unwrap_or(self.creation_time_ns) - self.creation_time_ns;
@@ -239,10 +239,11 @@ pub struct Hop {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Failure {
-    /// `FailureCode`: 1 unknown details, 15 temporary channel failure, 19 temporary node failure, 23 MPP timeout.
+    /// `FailureCode`: 1 incorrect or unknown payment details, 15 temporary channel failure, 19 temporary node failure,
+    /// 23 MPP timeout.
     #[prost(int32, tag = "1")]
     pub code: i32,
-    /// Who says so: 1 is the front node, 2 the virtual one.
+    /// The hop that returned the failure: 1 is the front node, 2 the virtual node.
     #[prost(uint32, tag = "8")]
     pub failure_source_index: u32,
 }
@@ -257,47 +258,47 @@ pub enum PaymentStatus {
     Initiated = 4,
 }
 
-/// What is only acknowledged, or of which it matters only that it is there.
+/// A message whose fields the tests ignore.
 #[derive(Clone, PartialEq, Message)]
-pub struct Nothing {}
+pub struct EmptyMessage {}
 
-/// Calls one LND. Cheap to clone; connects by itself, again and again.
+/// A client for one LND. Cheap to clone, and reconnects automatically.
 #[derive(Clone)]
 pub struct Client {
     channel: Channel,
-    /// `None`: before there is one, for the calls that need none.
+    /// `None` until LND has created its macaroons. Some calls work without one.
     pub macaroon: Option<MetadataValue<Ascii>>,
 }
 
 impl Client {
-    /// For an LND whose certificate will be there when it is first called.
+    /// Creates a client that connects lazily. `tls_cert` must exist by the first call.
     pub fn new(address: SocketAddr, tls_cert: &Path) -> Self {
         let tls_cert = tls_cert.to_owned();
         let connect = tower::service_fn(move |_| {
             let tls_cert = tls_cert.clone();
             async move { tls(address, &tls_cert, true).await.map(hyper_util::rt::TokioIo::new) }
         });
-        // Within the connection made above: plain HTTP/2.
+        // The connector above already provides TLS, so tonic uses plain HTTP/2.
         let channel = Endpoint::from_static("http://lnd").connect_with_connector_lazy(connect);
         Self { channel, macaroon: None }
     }
 
-    /// A call with one answer, as `/lnrpc.Lightning/GetInfo`.
-    pub async fn call<Ask, Answer>(&self, method: &'static str, ask: Ask) -> Result<Answer, Status>
+    /// Makes a unary call, such as `/lnrpc.Lightning/GetInfo`.
+    pub async fn call<Req, Resp>(&self, method: &'static str, ask: Req) -> Result<Resp, Status>
     where
-        Ask: Message + Default + 'static,
-        Answer: Message + Default + 'static,
+        Req: Message + Default + 'static,
+        Resp: Message + Default + 'static,
     {
         let call = async {
             let mut grpc = self.ready().await?;
             let path = PathAndQuery::from_static(method);
             grpc.unary(self.with_macaroon(ask), path, ProstCodec::default()).await
         };
-        let late = |_| Status::deadline_exceeded(format!("{method}: nothing within {CALL_DEADLINE:?}"));
+        let late = |_| Status::deadline_exceeded(format!("{method}: no response within {CALL_DEADLINE:?}"));
         Ok(tokio::time::timeout(CALL_DEADLINE, call).await.map_err(late)??.into_inner())
     }
 
-    /// Pays, and waits for the end, however long that takes.
+    /// Sends a payment and waits for its outcome, without a timeout.
     pub async fn pay(&self, ask: SendPayment) -> Result<Payment, Status> {
         let mut grpc = self.ready().await?;
         let path = PathAndQuery::from_static("/routerrpc.Router/SendPaymentV2");
@@ -307,7 +308,7 @@ impl Client {
         while let Some(update) = answers.message().await? {
             last = Some(update);
         }
-        last.ok_or_else(|| Status::unknown("a payment without an end"))
+        last.ok_or_else(|| Status::unknown("the payment stream closed without an update"))
     }
 
     /// Starts a streaming call and waits for its first message.
@@ -318,11 +319,11 @@ impl Client {
     ) -> Result<(), Status> {
         let (request, path) = (self.with_macaroon(request), PathAndQuery::from_static(method));
         let updates = self.ready().await?.server_streaming(request, path, ProstCodec::default()).await?;
-        let mut updates: Streaming<Nothing> = updates.into_inner();
+        let mut updates: Streaming<EmptyMessage> = updates.into_inner();
         updates.message().await.map(drop)
     }
 
-    /// Intercepts HTLCs. Answered with the first of them, or at once by a proxy.
+    /// Opens an interceptor stream. LND responds when it delivers the first HTLC; a proxy responds immediately.
     pub async fn intercept(
         &self,
         answers: impl tokio_stream::Stream<Item = ForwardHtlcInterceptResponse> + Send + 'static,
@@ -348,7 +349,7 @@ impl Client {
     }
 }
 
-/// A connection to the holder of this certificate.
+/// Opens a TLS connection that trusts only the certificate in `cert`.
 pub async fn tls(address: SocketAddr, cert: &Path, http2: bool) -> io::Result<TlsStream<TcpStream>> {
     let pem = tokio::fs::read(cert).await?;
     let config = PinnedCertificates::from_pem(&pem).and_then(PinnedCertificates::client_config);

@@ -3,13 +3,14 @@
 use std::{net::SocketAddr, time::Duration};
 
 use crate::support::{
-    Authed, SOON, WithMacaroon, channel_to, connect, control, htlc, intercept, macaroon, preimage, wait,
+    AuthenticatedChannel, InterceptorStream, SOON, WithMacaroon, channel_to, connect, control, htlc,
+    intercept, macaroon, preimage, wait,
 };
 use mux_proto::{
     lndsim::v1 as ctl,
     lnrpc::{self, lightning_client::LightningClient},
 };
-use mux_testbed::lndsim::{Config, Running, Server, core::Command};
+use mux_testbed::lndsim::{Config, RunningNode, Server, core::Command};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{
@@ -21,14 +22,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-/// A wire that can go dead without either end being told.
-struct Wire {
+/// A TCP relay that can stop forwarding without closing either connection.
+struct TcpRelay {
     addr: SocketAddr,
     dead: CancellationToken,
 }
 
-impl Wire {
-    async fn to(node: &Running) -> Self {
+impl TcpRelay {
+    async fn to(node: &RunningNode) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let dead = CancellationToken::new();
@@ -66,25 +67,38 @@ impl Wire {
     }
 }
 
+/// A delay that never expires during a test, however slowly the test runs.
+const HOUR_MS: u64 = 3_600_000;
+
+fn no_pings() -> Config {
+    Config { ping_interval: Duration::from_millis(HOUR_MS), ..Config::new("alice") }
+}
+
 fn quick_pings() -> Config {
     let (ping_interval, ping_timeout) = (Duration::from_secs(1), Duration::from_secs(1));
     Config { ping_interval, ping_timeout, ..Config::new("alice") }
 }
 
-#[tokio::test]
-async fn a_half_open_death_holds_the_slot_until_keepalive_frees_it() {
-    let node = Server::start(quick_pings()).await.unwrap();
-    let wire = Wire::to(&node).await;
+/// Starts a node with an interceptor whose connection then dies without being closed.
+async fn half_open(config: Config) -> (RunningNode, InterceptorStream) {
+    let node = Server::start(config).await.unwrap();
+    let wire = TcpRelay::to(&node).await;
     let channel = channel_to(wire.addr, &node.tls_cert_pem()).await;
-    let stream = intercept(&Authed::new(channel, WithMacaroon(Some(macaroon(&node)))));
+    let stream = intercept(&AuthenticatedChannel::new(channel, WithMacaroon(Some(macaroon(&node)))));
     wait(&node, |state| state.interceptor_connected).await;
     wire.dead.cancel();
-    let died = Instant::now();
+    (node, stream)
+}
+
+#[tokio::test]
+async fn a_half_open_death_holds_the_slot_until_keepalive_frees_it() {
+    let (node, _stream) = half_open(no_pings()).await;
     let refused = intercept(&connect(&node).await).next().await.unwrap_err();
     assert_eq!(refused.message(), "interceptor already exists");
+
+    let (node, stream) = half_open(quick_pings()).await;
     wait(&node, |state| !state.interceptor_connected).await;
-    assert!(died.elapsed() >= Duration::from_millis(900), "freed by keepalive, not by the death");
-    assert!(!stream.opening.is_finished(), "the client was told nothing");
+    assert!(!stream.opening.is_finished(), "the client has not noticed the dead connection");
     let _next = intercept(&connect(&node).await);
     wait(&node, |state| state.interceptor_connected).await;
 }
@@ -94,39 +108,46 @@ async fn a_living_client_that_says_nothing_keeps_the_slot() {
     let node = Server::start(quick_pings()).await.unwrap();
     let mut stream = intercept(&connect(&node).await);
     wait(&node, |state| state.interceptor_connected).await;
-    // Longer than what kills a dead one; pings are answered by the HTTP/2 layer.
+    // Wait longer than the keepalive takes to drop a dead client. The HTTP/2 layer answers the pings.
     tokio::time::sleep(Duration::from_millis(3_500)).await;
     assert!(node.state().interceptor_connected);
     control(&node).await.add_htlc(htlc(1, 800)).await.unwrap();
     stream.next().await.unwrap();
 }
 
+/// Starts a node with an interceptor, cuts the stream, and delivers one HTLC to the dead stream.
+async fn cut_with_htlc(config: Config, cut: ctl::CutStreamsRequest) -> (RunningNode, InterceptorStream) {
+    let node = Server::start(config).await.unwrap();
+    let stream = intercept(&connect(&node).await);
+    wait(&node, |state| state.interceptor_connected).await;
+    // Without an `await` in between, the node cannot notice the cut before it has the HTLC.
+    node.command(Command::CutStreams(cut)).unwrap();
+    node.command(Command::AddHtlc(htlc(1, 800))).unwrap();
+    (node, stream)
+}
+
 #[tokio::test]
 async fn a_cut_with_a_held_slot_refuses_the_client_until_the_node_notices() {
-    let node = Server::start(Config::new("alice")).await.unwrap();
-    let mut control = control(&node).await;
-    let mut stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
-    let cut = ctl::CutStreamsRequest { hold_slot_ms: 2_000, ..Default::default() };
-    control.cut_streams(cut).await.unwrap();
+    let cut = |hold_slot_ms| ctl::CutStreamsRequest { hold_slot_ms, ..Default::default() };
+    let (node, mut stream) = cut_with_htlc(Config::new("alice"), cut(HOUR_MS)).await;
     stream.next().await.expect_err("cut");
-    let channel = connect(&node).await;
-    assert_eq!(intercept(&channel).next().await.unwrap_err().message(), "interceptor already exists");
-    control.add_htlc(htlc(1, 800)).await.unwrap();
-    assert_eq!(node.state().held_htlcs, 1, "offered into the void, and held");
+    let refused = intercept(&connect(&node).await).next().await.unwrap_err();
+    assert_eq!(refused.message(), "interceptor already exists");
+    assert_eq!(node.state().held_htlcs, 1, "the HTLC was sent to the dead stream and is held");
+
+    let (node, _stream) = cut_with_htlc(Config::new("alice"), cut(2_000)).await;
     wait(&node, |state| !state.interceptor_connected).await;
-    intercept(&channel).next().await.expect("offered to the next client");
+    intercept(&connect(&node).await).next().await.expect("offered to the next client");
 }
 
 #[tokio::test]
 async fn a_stalled_connection_looks_alive_until_the_nodes_keepalive() {
-    let node = Server::start(quick_pings()).await.unwrap();
-    let stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
     let stall = ctl::CutStreamsRequest { mode: 2, ..Default::default() };
-    control(&node).await.cut_streams(stall).await.unwrap();
-    control(&node).await.add_htlc(htlc(1, 800)).await.unwrap();
-    assert!(!stream.opening.is_finished() && node.state().interceptor_connected);
+    let (node, stream) = cut_with_htlc(no_pings(), stall).await;
+    let state = control(&node).await.get_state(ctl::GetStateRequest {}).await.unwrap().into_inner();
+    assert!(!stream.opening.is_finished() && state.interceptor_connected);
+
+    let (node, _stream) = cut_with_htlc(quick_pings(), stall).await;
     wait(&node, |state| !state.interceptor_connected).await;
     intercept(&connect(&node).await).next().await.expect("the HTLC was held");
 }
@@ -145,7 +166,7 @@ async fn a_settle_lost_between_mailbox_and_signature_is_offered_again_after_the_
     wait(&node, |state| state.mailbox_packets == 1).await;
     let phases = vec![
         ctl::restart_request::Phase { power: ctl::Power::Down.into(), duration_ms: 100 },
-        ctl::restart_request::Phase { power: ctl::Power::WaitingToStart.into(), duration_ms: 3_000 },
+        ctl::restart_request::Phase { power: ctl::Power::WaitingToStart.into(), duration_ms: HOUR_MS },
     ];
     control.restart(ctl::RestartRequest { phases, ..Default::default() }).await.unwrap();
     stream.next().await.expect_err("the node crashed");
@@ -153,10 +174,12 @@ async fn a_settle_lost_between_mailbox_and_signature_is_offered_again_after_the_
     let channel = connect(&node).await;
     let waiting = intercept(&channel).next().await.unwrap_err();
     assert_eq!(waiting.message(), "waiting to start, RPC services not available");
+    let active = ctl::SetWalletStateRequest { power: ctl::Power::ServerActive.into() };
+    node.command(Command::SetWalletState(active)).unwrap();
     wait(&node, |state| state.power() == ctl::Power::ServerActive).await;
     control.set_stage_limit(limit(ctl::Stage::Final)).await.unwrap();
     let mut stream = intercept(&channel);
-    assert_eq!(stream.next().await.unwrap(), first, "the same offer, word for word");
+    assert_eq!(stream.next().await.unwrap(), first, "the replay is identical");
     stream.settle(&first, preimage(1)).await;
     wait(&node, |state| state.last_outcome_seq == 1).await;
     assert!(node.ledger().htlcs[0].node_paid);
@@ -193,7 +216,7 @@ async fn a_client_that_does_not_drain_its_stream_stops_the_whole_node() {
     let channel = connect(&node).await;
     let mut stream = intercept(&channel);
     wait(&node, |state| state.interceptor_connected).await;
-    // More than HTTP/2's window and the server's buffer take.
+    // More HTLCs than fit into the HTTP/2 window and the server's buffer.
     const FLOOD: usize = 3_000;
     for _ in 0..FLOOD {
         node.command(Command::AddHtlc(htlc(1, 800))).unwrap();
@@ -206,7 +229,7 @@ async fn a_client_that_does_not_drain_its_stream_stops_the_whole_node() {
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     assert!((offers as usize) < FLOOD, "{offers} sent");
-    // An answer is read, and waits behind the offer that nobody reads.
+    // The node reads the settle, but cannot process it while it is blocked on sending an HTLC.
     stream.settle(&first, preimage(1)).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(node.state().last_outcome_seq, 0);
@@ -243,7 +266,7 @@ async fn subscribers_of_a_crashed_node_are_cut_off() {
     events.message().await.unwrap();
     node.command(Command::Restart(ctl::RestartRequest::default())).unwrap();
     assert!(tokio::time::timeout(SOON, events.message()).await.unwrap().is_err());
-    // A lazy tonic channel dials again by itself only with a connector that can; take a new one.
+    // This channel's connector cannot reconnect, so open a new channel.
     let mut lightning = LightningClient::new(connect(&node).await);
     lightning.get_info(lnrpc::GetInfoRequest {}).await.unwrap();
 }

@@ -1,10 +1,10 @@
-//! The simulated LND over real gRPC: what only the transport can show.
+//! Transport-level behaviour of the simulated LND, tested over real gRPC.
 
 use std::time::Duration;
 
 use crate::support::{
-    Authed, SOON, WithMacaroon, channel_to, connect, control, htlc, intercept, macaroon, preimage,
-    try_channel_to, wait,
+    AuthenticatedChannel, SOON, WithMacaroon, channel_to, connect, control, htlc, intercept, macaroon,
+    preimage, try_channel_to, wait,
 };
 use mux_proto::{
     chainrpc::{BlockEpoch, chain_notifier_client::ChainNotifierClient},
@@ -74,7 +74,7 @@ async fn nothing_is_sent_on_a_fresh_stream_not_even_headers_until_the_first_htlc
     let channel = connect(&node).await;
     let mut stream = intercept(&channel);
     wait(&node, |state| state.interceptor_connected).await;
-    // Calls on the same connection come back; the stream's headers would have come before them.
+    // If the node had sent the stream's headers, they would arrive before these responses on the same connection.
     let mut lightning = LightningClient::new(channel.clone());
     for _ in 0..3 {
         lightning.get_info(lnrpc::GetInfoRequest {}).await.unwrap();
@@ -146,7 +146,7 @@ async fn an_unknown_key_kills_the_stream_for_every_htlc_and_a_reconnect_brings_t
 async fn macaroon_errors_are_plain_errors_with_lnds_text() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let channel = channel_to(node.grpc_addr(), &node.tls_cert_pem()).await;
-    let with = |macaroon: Option<String>| Authed::new(channel.clone(), WithMacaroon(macaroon));
+    let with = |macaroon: Option<String>| AuthenticatedChannel::new(channel.clone(), WithMacaroon(macaroon));
     let limited = hex::encode(std::fs::read(node.dir().join("multiplexer.macaroon")).unwrap());
     let cases = [
         (None, "expected 1 macaroon, got 0"),
@@ -245,7 +245,7 @@ async fn the_multiplexers_own_copy_of_lnds_messages_reads_what_a_node_sends() {
     });
     let mut stream = intercept(&channel);
     wait(&node, |state| state.interceptor_connected).await;
-    // The subscription answers with its first event: a commitment.
+    // The subscription call returns only with its first event, so add HTLCs until a commitment update triggers one.
     let mut next = 1;
     while !updates.is_finished() {
         control.add_htlc(htlc(next, 800)).await.unwrap();
@@ -265,7 +265,7 @@ async fn the_multiplexers_own_copy_of_lnds_messages_reads_what_a_node_sends() {
     };
     stream.answers.send(resume).await.unwrap();
     let Some(Event::LinkFailEvent(failed)) = events.message().await.unwrap().unwrap().event else {
-        panic!("no failure at the link")
+        panic!("expected a link failure event")
     };
     assert_eq!(failed.failure_string, "UnknownNextPeer");
     assert_eq!(failed.info.unwrap().incoming_amt_msat, 1_001_000);
@@ -292,7 +292,7 @@ async fn close_channel_announces_the_transaction_and_its_confirmation() {
 async fn outcomes_can_be_followed_from_any_number() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let mut control = control(&node).await;
-    // Nobody is connected: each fails at once.
+    // No interceptor is connected, so each HTLC fails immediately.
     for n in 1..=5 {
         control.add_htlc(htlc(n, 800)).await.unwrap();
     }

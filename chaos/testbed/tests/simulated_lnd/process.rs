@@ -1,4 +1,4 @@
-//! The simulated LND as a process: killed, and started again in its directory.
+//! Kills a simulated LND process and restarts it from the same directory.
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -7,9 +7,9 @@ use std::{
 };
 
 use mux_proto::lndsim::v1::{self as ctl, control_client::ControlClient};
-use mux_testbed::lndsim::Ready;
+use mux_testbed::lndsim::ReadyInfo;
 
-struct Process(Child, Ready);
+struct Process(Child, ReadyInfo);
 
 impl Process {
     fn start(dir: &Path) -> Self {
@@ -21,8 +21,9 @@ impl Process {
             .unwrap();
         let mut line = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let ready: Ready = serde_json::from_str(&line).unwrap();
-        let file: Ready = serde_json::from_slice(&std::fs::read(dir.join("ready.json")).unwrap()).unwrap();
+        let ready: ReadyInfo = serde_json::from_str(&line).unwrap();
+        let file: ReadyInfo =
+            serde_json::from_slice(&std::fs::read(dir.join("ready.json")).unwrap()).unwrap();
         assert_eq!((file.grpc, file.pid), (ready.grpc, child.id()));
         Self(child, ready)
     }

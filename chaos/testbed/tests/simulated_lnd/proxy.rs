@@ -5,7 +5,7 @@ mod revoking;
 mod standby;
 
 use crate::support::{
-    Authed, SOON, WithMacaroon, channel_to, connect, control, htlc, macaroon, preimage, wait,
+    AuthenticatedChannel, SOON, WithMacaroon, channel_to, connect, control, htlc, macaroon, preimage, wait,
 };
 use metrics_exporter_prometheus::PrometheusBuilder;
 use mux_proto::chainrpc::{BlockEpoch, chain_notifier_client::ChainNotifierClient};
@@ -19,9 +19,9 @@ use mux_proto::routerrpc::{
 };
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_testbed::cluster::fetch;
-use mux_testbed::lndsim::{Config, Running, Server};
+use mux_testbed::lndsim::{Config, RunningNode, Server};
 use muxd::NodeWiring;
-use muxd::lnd::{Acquaintances, Dialer, EndpointConfig, FrontNodeConfig, LndError, Refusal};
+use muxd::lnd::{Dialer, EndpointConfig, FrontNodeConfig, LndError, Refusal, VerifiedNodes};
 use muxd::proxy::{Proxy, ProxyConfig};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -31,18 +31,18 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status, Streaming};
 
-/// A scid of the virtual node.
+/// A short channel id of the virtual node.
 const VIRTUAL: u64 = 9_000_000 << 40;
 
-/// One that has LND's seat.
-async fn start(node: &Running) -> Proxy {
+/// Starts a proxy and waits until it holds LND's interceptor slot.
+async fn start(node: &RunningNode) -> Proxy {
     let proxy = launch(node).await;
     wait(node, |state| state.interceptor_connected).await;
     proxy
 }
 
-/// With a listener for a cluster, for "opener" and for "firewall".
-async fn launch(node: &Running) -> Proxy {
+/// Starts a proxy with three listeners: for the cluster, for "opener" and for "firewall".
+async fn launch(node: &RunningNode) -> Proxy {
     let dir = tempfile::tempdir().unwrap();
     let ready = node.ready();
     let text = format!(
@@ -75,8 +75,8 @@ async fn launch(node: &Running) -> Proxy {
     Proxy::start(&config, metrics, None).await.unwrap()
 }
 
-/// As a replica finds the node: by the proxy, or by LND's own address.
-fn dialer(node: &Running, proxy: &Proxy, met: &Acquaintances) -> Dialer {
+/// Creates a replica's dialer with two endpoints: the proxy, then LND's own address.
+fn dialer(node: &RunningNode, proxy: &Proxy, met: &VerifiedNodes) -> Dialer {
     let ready = node.ready();
     let endpoint = |address: SocketAddr| EndpointConfig {
         address: address.to_string(),
@@ -93,7 +93,7 @@ fn dialer(node: &Running, proxy: &Proxy, met: &Acquaintances) -> Dialer {
     Dialer::new(front, "regtest", NodeWiring::default().lnd, met.clone())
 }
 
-async fn to(proxy: &Proxy, node: &Running, listener: usize) -> Authed {
+async fn to(proxy: &Proxy, node: &RunningNode, listener: usize) -> AuthenticatedChannel {
     let channel = channel_to(proxy.addresses()[listener], &node.tls_cert_pem()).await;
     InterceptedService::new(channel, WithMacaroon(Some(macaroon(node))))
 }
@@ -104,8 +104,8 @@ struct Client {
 }
 
 impl Client {
-    /// Connects as soon as the proxy has LND's seat.
-    async fn sit(channel: &Authed) -> Result<Self, Status> {
+    /// Opens an interceptor stream, retrying until the proxy holds LND's interceptor slot.
+    async fn sit(channel: &AuthenticatedChannel) -> Result<Self, Status> {
         loop {
             let (answers, queued) = mpsc::channel(64);
             let mut router = RouterClient::new(channel.clone());
@@ -120,7 +120,7 @@ impl Client {
 
     async fn next(&mut self) -> Result<ForwardHtlcInterceptRequest, Status> {
         let offer = timeout(SOON, self.offers.message()).await.expect("nothing from the proxy")?;
-        offer.ok_or_else(|| Status::ok("the end"))
+        offer.ok_or_else(|| Status::ok("end of stream"))
     }
 
     async fn answer(&self, offer: &ForwardHtlcInterceptRequest, action: ResolveHoldForwardAction, n: u8) {
@@ -142,14 +142,14 @@ fn answer_to(
     }
 }
 
-/// One of several that share the seat.
+/// A replica's stream to the proxy. Several replicas can be attached at the same time.
 struct Replica {
     words: mpsc::Sender<SitRequest>,
     told: Streaming<SitResponse>,
 }
 
 impl Replica {
-    async fn sit(channel: Authed) -> Self {
+    async fn sit(channel: AuthenticatedChannel) -> Self {
         let (words, queued) = mpsc::channel(64);
         let call = SeatServiceClient::new(channel).sit(ReceiverStream::new(queued)).await;
         Self { words, told: call.unwrap().into_inner() }
@@ -161,7 +161,7 @@ impl Replica {
 
     async fn hear(&mut self) -> Result<sit_response::Word, Status> {
         let told = timeout(SOON, self.told.message()).await.expect("nothing from the proxy")?;
-        Ok(told.expect("it goes on").word.expect("a word"))
+        Ok(told.expect("the stream stays open").word.expect("a non-empty message"))
     }
 
     async fn offer(&mut self) -> ForwardHtlcInterceptRequest {
@@ -186,7 +186,8 @@ async fn everything_but_the_seat_is_lnds_own() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let proxy = start(&node).await;
     let (direct, through) = (connect(&node).await, to(&proxy, &node, 1).await);
-    let info = async |channel: Authed| LightningClient::new(channel).get_info(GetInfoRequest {}).await;
+    let info =
+        async |channel: AuthenticatedChannel| LightningClient::new(channel).get_info(GetInfoRequest {}).await;
     let height = info(direct.clone()).await.unwrap().into_inner().block_height;
     assert_eq!(info(through.clone()).await.unwrap().into_inner().identity_pubkey, node.identity_pubkey());
     let mut blocks = ChainNotifierClient::new(through.clone());
@@ -226,7 +227,11 @@ async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
     let mut opener = Client::sit(&opener).await.unwrap();
     let mut firewall = Client::sit(&firewall).await.unwrap();
     let mut first = Replica::sit(cluster).await;
-    assert_eq!(first.hear().await.unwrap(), sit_response::Word::IsServed(true), "nobody else is there");
+    assert_eq!(
+        first.hear().await.unwrap(),
+        sit_response::Word::IsServed(true),
+        "no other replica is attached"
+    );
 
     control.add_htlc(htlc(1, 800)).await.unwrap();
     let offer = opener.next().await.unwrap();
@@ -251,12 +256,12 @@ async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
     first.settle(&offer, 3).await;
     wait(&node, |state| state.last_outcome_seq == 3).await;
 
-    // A wrong answer ends one stream, and not LND's.
+    // An invalid answer closes only that client's stream, not the proxy's stream to LND.
     first.settle(&offer, 3).await;
     let ended = first.hear().await.unwrap_err();
     assert!(ended.message().starts_with("forward does not exist"), "{ended}");
     control.add_htlc(htlc(4, 800)).await.unwrap();
-    opener.next().await.expect("nobody else notices");
+    opener.next().await.expect("other clients are unaffected");
     proxy.stop().await;
 }
 
@@ -297,7 +302,7 @@ async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
     let mut seat = SeatServiceClient::new(to(&proxy, &node, 0).await);
     let refused = seat.sit(ReceiverStream::new(queued)).await.unwrap_err();
     assert!(refused.message().contains("--store-final-htlc-resolutions"), "{refused}");
-    let refused = dialer(&node, &proxy, &Acquaintances::default()).attach().await.err();
+    let refused = dialer(&node, &proxy, &VerifiedNodes::default()).attach().await.err();
     assert!(matches!(refused, Some(LndError::Refused(Refusal::ResolutionsNotStored))), "{refused:?}");
     let said = loop {
         let page = fetch(proxy.http(), "/readyz").await.unwrap();
@@ -309,7 +314,7 @@ async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
         sleep(Duration::from_millis(5)).await;
     };
     assert!(said.contains("--store-final-htlc-resolutions"), "{said}");
-    assert_eq!(node.state().streams_accepted, 1, "it never left the seat");
+    assert_eq!(node.state().streams_accepted, 1, "the proxy kept its stream");
     proxy.stop().await;
 }
 
@@ -317,7 +322,7 @@ async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
 async fn where_others_intercept_a_replica_that_has_met_the_proxy_never_passes_it_over() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let proxy = start(&node).await;
-    let met = Acquaintances::default();
+    let met = VerifiedNodes::default();
     let dialer = dialer(&node, &proxy, &met);
     let attached = loop {
         match dialer.attach().await {
@@ -328,7 +333,7 @@ async fn where_others_intercept_a_replica_that_has_met_the_proxy_never_passes_it
     assert!(attached.client.is_shared());
     drop(attached);
     proxy.stop().await;
-    let refused = dialer.attach().await.err().expect("LND itself is there, and not for replicas");
-    assert!(refused.to_string().contains("others intercept through that proxy"), "{refused}");
+    let refused = dialer.attach().await.err().expect("a replica must not bypass the proxy");
+    assert!(refused.to_string().contains("would bypass the proxy's other interceptors"), "{refused}");
     wait(&node, |state| !state.interceptor_connected).await;
 }

@@ -1,4 +1,5 @@
-//! Two LDK nodes with a channel between them, driven by hand: no network, no disk, no chain but one block.
+//! Two LDK nodes with a channel between them. The test passes their messages; there is no network or disk, and the
+//! chain has one block.
 
 use bitcoin::absolute::LockTime;
 use bitcoin::block::{Header, Version as BlockVersion};
@@ -32,71 +33,71 @@ use secp256k1::{PublicKey, Secp256k1};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-/// Of the only block, in which the channel is confirmed.
+/// Height of the only block, which confirms the channel.
 pub(crate) const HEIGHT: u32 = 1;
 
 type Monitors = ChainMonitor<
     InMemorySigner,
-    Arc<Outside>,
-    Arc<Outside>,
-    Arc<Outside>,
-    Arc<Outside>,
-    Arc<Outside>,
+    Arc<LdkStubs>,
+    Arc<LdkStubs>,
+    Arc<LdkStubs>,
+    Arc<LdkStubs>,
+    Arc<LdkStubs>,
     Arc<KeysManager>,
 >;
 
 type Manager = ChannelManager<
     Arc<Monitors>,
-    Arc<Outside>,
+    Arc<LdkStubs>,
     Arc<KeysManager>,
     Arc<KeysManager>,
     Arc<KeysManager>,
-    Arc<Outside>,
-    Arc<Outside>,
-    Arc<Outside>,
-    Arc<Outside>,
+    Arc<LdkStubs>,
+    Arc<LdkStubs>,
+    Arc<LdkStubs>,
+    Arc<LdkStubs>,
 >;
 
-/// Everything that an LDK node wants of the world; remembers what it is told.
+/// Stub implementations of the interfaces that an LDK node depends on. Records LDK's log output.
 #[derive(Default)]
-pub(crate) struct Outside {
+pub(crate) struct LdkStubs {
     log: Mutex<Vec<String>>,
 }
 
-impl Outside {
+impl LdkStubs {
     pub(crate) fn clear_log(&self) {
         self.log.lock().unwrap().clear();
     }
 
-    /// What LDK found out about the last failure.
+    /// Returns LDK's log lines about the last onion failure.
     pub(crate) fn onion_error(&self) -> String {
         let log = self.log.lock().unwrap();
         log.iter().filter(|line| line.contains("Onion Error")).cloned().collect::<Vec<_>>().join("\n")
     }
 }
 
-impl Logger for Outside {
+impl Logger for LdkStubs {
     fn log(&self, record: Record<'_>) {
         self.log.lock().unwrap().push(record.args.to_string());
     }
 }
 
-impl FeeEstimator for Outside {
+impl FeeEstimator for LdkStubs {
     fn get_est_sat_per_1000_weight(&self, _target: ConfirmationTarget) -> u32 {
         253
     }
 }
 
-impl BroadcasterInterface for Outside {
+impl BroadcasterInterface for LdkStubs {
     fn broadcast_transactions(&self, _transactions: &[&Transaction]) {}
 }
 
-impl Filter for Outside {
+impl Filter for LdkStubs {
     fn register_tx(&self, _txid: &Txid, _script: &Script) {}
     fn register_output(&self, _output: WatchedOutput) {}
 }
 
-impl Persist<InMemorySigner> for Outside {
+impl Persist<InMemorySigner> for LdkStubs {
     fn persist_new_channel(
         &self,
         _name: MonitorName,
@@ -117,7 +118,7 @@ impl Persist<InMemorySigner> for Outside {
     fn archive_persisted_channel(&self, _name: MonitorName) {}
 }
 
-impl Router for Outside {
+impl Router for LdkStubs {
     fn find_route(
         &self,
         _payer: &PublicKey,
@@ -140,7 +141,7 @@ impl Router for Outside {
     }
 }
 
-impl MessageRouter for Outside {
+impl MessageRouter for LdkStubs {
     fn find_path(
         &self,
         _sender: PublicKey,
@@ -165,20 +166,20 @@ impl MessageRouter for Outside {
 pub(crate) struct Node {
     pub(crate) manager: Manager,
     pub(crate) keys: Arc<KeysManager>,
-    pub(crate) outside: Arc<Outside>,
+    pub(crate) stubs: Arc<LdkStubs>,
     monitors: Arc<Monitors>,
 }
 
 impl Node {
     fn new(seed: u8) -> Self {
-        let outside = Arc::new(Outside::default());
+        let stubs = Arc::new(LdkStubs::default());
         let keys = Arc::new(KeysManager::new(&[seed; 32], 1_760_000_000, 0, true));
         let monitors = Arc::new(ChainMonitor::new(
             None,
-            outside.clone(),
-            outside.clone(),
-            outside.clone(),
-            outside.clone(),
+            stubs.clone(),
+            stubs.clone(),
+            stubs.clone(),
+            stubs.clone(),
             keys.clone(),
             keys.get_peer_storage_key(),
         ));
@@ -190,12 +191,12 @@ impl Node {
             best_block: BestBlock::from_network(Network::Regtest),
         };
         let manager = ChannelManager::new(
-            outside.clone(),
+            stubs.clone(),
             monitors.clone(),
-            outside.clone(),
-            outside.clone(),
-            outside.clone(),
-            outside.clone(),
+            stubs.clone(),
+            stubs.clone(),
+            stubs.clone(),
+            stubs.clone(),
             keys.clone(),
             keys.clone(),
             keys.clone(),
@@ -203,7 +204,7 @@ impl Node {
             parameters,
             1_760_000_000,
         );
-        Self { manager, keys, outside, monitors }
+        Self { manager, keys, stubs, monitors }
     }
 
     fn id(&self) -> PublicKey {
@@ -229,16 +230,16 @@ impl Node {
 }
 
 /// A payer and a front node with a channel.
-pub(crate) struct Pair {
+pub(crate) struct NodePair {
     pub(crate) payer: Node,
     pub(crate) front: Node,
-    /// Set while a test wants to see what the front node is offered, and to say how it fails.
+    /// The last HTLC that was sent to the front node.
     seen: Option<UpdateAddHTLC>,
     failure: Option<Vec<u8>>,
 }
 
-impl Pair {
-    /// With a channel of a million satoshi on the payer's side.
+impl NodePair {
+    /// Creates both nodes and a channel of one million satoshis, funded by the payer.
     pub(crate) fn connected() -> Self {
         let mut pair = Self { payer: Node::new(11), front: Node::new(12), seen: None, failure: None };
         for (one, other, inbound) in [(&pair.payer, &pair.front, false), (&pair.front, &pair.payer, true)] {
@@ -288,28 +289,28 @@ impl Pair {
                 return transaction;
             }
         }
-        panic!("LDK did not ask for a funding transaction: {:?}", self.payer.outside.log)
+        panic!("LDK did not ask for a funding transaction: {:?}", self.payer.stubs.log)
     }
 
     pub(crate) fn front_id(&self) -> PublicKey {
         self.front.id()
     }
 
-    /// Of the channel between the two.
+    /// Returns the short channel id of the channel between the nodes.
     pub(crate) fn scid(&self) -> u64 {
         self.payer.manager.list_channels()[0].short_channel_id.unwrap()
     }
 
-    /// Commits the HTLC that the payer has sent, and shows it.
+    /// Commits the HTLC that the payer has sent, and returns it.
     pub(crate) fn deliver_htlc(&mut self) -> UpdateAddHTLC {
         self.exchange();
         self.seen.take().expect("the payer sent an HTLC")
     }
 
-    /// Lets the front node fail the HTLC, with this packet instead of its own.
+    /// Makes the front node fail the HTLC with `packet` instead of its own failure.
     pub(crate) fn fail_htlc(&mut self, packet: &[u8]) {
         self.failure = Some(packet.to_vec());
-        // Once to find out that it cannot be forwarded, once to fail it.
+        // The first round finds that the HTLC cannot be forwarded, and the second fails it.
         for _ in 0..2 {
             self.front.manager.process_pending_htlc_forwards();
             self.exchange();
@@ -317,7 +318,7 @@ impl Pair {
         assert!(self.failure.is_none(), "the front node did not fail the HTLC");
     }
 
-    /// Passes messages until both are silent.
+    /// Delivers messages until neither node has any pending.
     fn exchange(&mut self) {
         loop {
             let mut queue: VecDeque<(bool, MessageSendEvent)> = VecDeque::new();
@@ -351,7 +352,7 @@ impl Pair {
                     to.handle_update_add_htlc(id, add);
                 }
                 for fail in &updates.update_fail_htlcs {
-                    let packet = self.failure.take().expect("nothing fails unasked");
+                    let packet = self.failure.take().expect("an HTLC fails only when the test fails it");
                     to.handle_update_fail_htlc(id, &with_reason(fail, &packet));
                 }
                 to.handle_commitment_signed(id, &updates.commitment_signed[0]);
@@ -364,7 +365,8 @@ impl Pair {
     }
 }
 
-/// LDK does not let a message's reason be set; its wire form can be.
+/// Replaces the reason of a failure message. The field is private in LDK, so this rebuilds the message from its wire
+/// encoding.
 fn with_reason(fail: &UpdateFailHTLC, packet: &[u8]) -> UpdateFailHTLC {
     let mut wire = fail.channel_id.encode();
     wire.extend_from_slice(&fail.htlc_id.to_be_bytes());
@@ -373,7 +375,7 @@ fn with_reason(fail: &UpdateFailHTLC, packet: &[u8]) -> UpdateFailHTLC {
     UpdateFailHTLC::read_from_fixed_length_buffer(&mut wire.as_slice()).unwrap()
 }
 
-/// Pays a channel out of nowhere.
+/// Builds a funding transaction that spends a made-up input.
 fn funding(value_sat: u64, script_pubkey: ScriptBuf) -> Transaction {
     Transaction {
         version: Version::TWO,

@@ -1,50 +1,50 @@
-//! The blocks of a page of the manual that an operator carries out, in order.
+//! Parses a page of the manual into the code blocks that an operator runs, in order.
 //!
-//! What a block does not say by itself stands in a comment before it, which readers do not see:
+//! An HTML comment before a block, invisible to readers, specifies where to run it:
 //! `<!-- test: in DIR -->`, `on each host`, `on each LND`, `into FILE`, `into each muxd.toml, for each LND`.
 
 use std::path::PathBuf;
 
-/// Blocks to read: what a program prints, a file of another program.
+/// Languages of blocks that are not run: sample output, and configuration files of other programs.
 const SAMPLES: [&str; 2] = ["text", "ini"];
 
-/// Something to do.
+/// A code block that the operator runs or applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Block {
-    /// The nearest heading above.
+pub struct CodeBlock {
+    /// The nearest heading above the block.
     pub section: String,
-    /// Of the page, from 1.
+    /// Line number in the page, starting at 1.
     pub line: usize,
-    pub place: Place,
-    pub what: What,
+    pub place: BlockLocation,
+    pub what: BlockContent,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
-    /// Command lines, continued lines joined.
+pub enum BlockContent {
+    /// Command lines, with continuation lines joined.
     Console(Vec<String>),
-    /// To put into a configuration.
+    /// TOML to add to a configuration file.
     Toml(String),
-    /// Flags for LND, which the simulated one has by nature.
+    /// Flags for LND. The simulated LND always behaves as if they were set.
     Flags,
 }
 
-/// Where a block is carried out.
+/// Where a block is run or applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// In this directory, beside the cluster's.
+pub enum BlockLocation {
+    /// Run in this directory, relative to the parent of the cluster's directory.
     In(PathBuf),
-    /// Into this file.
+    /// Merge into this file.
     Into(PathBuf),
-    /// On every replica's machine, in its directory.
+    /// Run on every replica's machine, in the replica's directory.
     EachHost,
-    /// Into every replica's configuration, once for each LND.
+    /// Append to every replica's configuration, once for each LND.
     EachConfiguration,
-    /// On every LND's machine.
+    /// Run or apply on every LND's machine.
     EachLnd,
 }
 
-impl Place {
+impl BlockLocation {
     fn of(comment: &str) -> Result<Self, String> {
         match (comment, comment.strip_prefix("in "), comment.strip_prefix("into ")) {
             ("on each host", ..) => Ok(Self::EachHost),
@@ -52,16 +52,16 @@ impl Place {
             ("into each muxd.toml, for each LND", ..) => Ok(Self::EachConfiguration),
             (_, Some(dir), _) => Ok(Self::In(dir.into())),
             (_, _, Some(file)) => Ok(Self::Into(file.into())),
-            _ => Err(format!("nobody knows where {comment:?} is")),
+            _ => Err(format!("unknown location {comment:?} in a test comment")),
         }
     }
 }
 
-/// All of them.
+/// Returns all runnable blocks of a page.
 ///
 /// # Errors
-/// A line that cannot be understood, with its number.
-pub fn blocks(page: &str) -> Result<Vec<Block>, String> {
+/// A line cannot be parsed. The error includes the line number.
+pub fn blocks(page: &str) -> Result<Vec<CodeBlock>, String> {
     let mut blocks = Vec::new();
     let mut section = String::new();
     let mut place = None;
@@ -72,7 +72,7 @@ pub fn blocks(page: &str) -> Result<Vec<Block>, String> {
         } else if let Some(comment) =
             line.strip_prefix("<!-- test: ").and_then(|rest| rest.strip_suffix(" -->"))
         {
-            place = Some(Place::of(comment).map_err(|why| format!("line {number}: {why}"))?);
+            place = Some(BlockLocation::of(comment).map_err(|why| format!("line {number}: {why}"))?);
         } else if let Some(kind) = line.strip_prefix("```") {
             let text: Vec<&str> =
                 lines.by_ref().map(|(_, line)| line).take_while(|line| !line.starts_with("```")).collect();
@@ -80,21 +80,21 @@ pub fn blocks(page: &str) -> Result<Vec<Block>, String> {
                 continue;
             }
             let what = match kind {
-                "console" => What::Console(commands(&text)),
-                "toml" => What::Toml(text.join("\n")),
-                "" => What::Flags,
-                other => return Err(format!("line {number}: nobody knows how to do {other}")),
+                "console" => BlockContent::Console(commands(&text)),
+                "toml" => BlockContent::Toml(text.join("\n")),
+                "" => BlockContent::Flags,
+                other => return Err(format!("line {number}: unsupported code block language {other}")),
             };
-            let place = place.take().unwrap_or_else(|| Place::In(PathBuf::new()));
-            blocks.push(Block { section: section.clone(), line: number, place, what });
+            let place = place.take().unwrap_or_else(|| BlockLocation::In(PathBuf::new()));
+            blocks.push(CodeBlock { section: section.clone(), line: number, place, what });
         } else if !line.is_empty() && place.is_some() {
-            return Err(format!("line {number}: a place, but no block"));
+            return Err(format!("line {number}: expected a code block after the test comment"));
         }
     }
     Ok(blocks)
 }
 
-/// What follows a prompt; anything else is output.
+/// Returns the commands that follow a `$` prompt. Other lines are sample output.
 fn commands(lines: &[&str]) -> Vec<String> {
     let mut commands: Vec<String> = Vec::new();
     let mut goes_on = false;

@@ -1,6 +1,6 @@
-//! A simulated LND, as the manual finds it on its machine.
+//! A simulated LND node with the files that the manual expects on its machine.
 
-use super::{machine::lines_up, proxy::Proxy};
+use super::{machine::poll_until, proxy::Proxy};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -10,29 +10,30 @@ use std::{
 };
 use tokio::process::{Child, Command};
 
-/// Everything that a replica ever calls at an LND: its clients are private to these files.
+/// Source code of the LND client. Its gRPC clients are private, so these files contain every call that a replica makes
+/// to LND.
 const CLIENT: &str = concat!(
     include_str!("../../../../../node/front-node/src/client.rs"),
     include_str!("../../../../../node/front-node/src/client/blocks.rs"),
     include_str!("../../../../../node/front-node/src/client/preimages.rs")
 );
 
-/// Its calls need no macaroon.
+/// The service whose calls need no macaroon.
 const FREE: &str = "lnrpc.State";
 
-/// A proxy's, not LND's: it wants the macaroon that LND wants for intercepting.
+/// A service of the proxy, not of LND. It requires the same permission as LND's HTLC interceptor.
 const SHARED: &str = "mux.proxy.v1.SeatService";
 
 const START_MAX: Duration = Duration::from_secs(60);
 
 pub struct Lnd {
     pub alias: String,
-    /// Its files; `lncli` is at home here.
+    /// LND's data directory, in which `lncli` runs.
     pub dir: PathBuf,
     pub pubkey: String,
-    /// `host:port` of LND's services.
+    /// `host:port` of LND's gRPC services.
     pub grpc: String,
-    /// Where a payer reaches it.
+    /// Address of the control API that payers use.
     pub control: String,
     pub proxy: Option<Proxy>,
     _process: Child,
@@ -45,14 +46,14 @@ impl Lnd {
             .args(["__lndsim", "--network", "mainnet", "--channels", "2", "--alias", alias])
             .args(["--seed", &seed.to_string(), "--dir"])
             .arg(&dir)
-            // Must stay open: a child ends with its parent.
+            // Keep stdin open: the child exits when stdin closes, so it cannot outlive the test.
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .kill_on_drop(true)
             .spawn()
             .unwrap();
         let read = || serde_json::from_slice::<Value>(&std::fs::read(dir.join("ready.json")).ok()?).ok();
-        let ready = lines_up("a simulated LND", START_MAX, async || read()).await.unwrap();
+        let ready = poll_until("a simulated LND", START_MAX, async || read()).await.unwrap();
         let text = |key: &str| ready[key].as_str().unwrap().to_owned();
         Self {
             alias: alias.to_owned(),
@@ -66,7 +67,7 @@ impl Lnd {
     }
 }
 
-/// What a macaroon must allow, as `lncli bakemacaroon` wants it said: every call in [`CLIENT`].
+/// Returns the permission for every call in [`CLIENT`], in the syntax of `lncli bakemacaroon`.
 pub fn calls() -> BTreeSet<String> {
     let services = [
         ("self.lightning.clone()", "lnrpc.Lightning"),
@@ -83,7 +84,7 @@ pub fn calls() -> BTreeSet<String> {
             at = service;
         }
         if let Some((method, _)) = line.split_once("client.").and_then(|(_, call)| call.split_once('(')) {
-            assert!(!at.is_empty(), "{line}: of which service?");
+            assert!(!at.is_empty(), "{line}: cannot determine the service of this call");
             if ![FREE, SHARED].contains(&at) {
                 calls.insert(format!("uri:/{at}/{}", camel(method)));
             }
@@ -92,7 +93,7 @@ pub fn calls() -> BTreeSet<String> {
     calls
 }
 
-/// `get_info`: `GetInfo`.
+/// Converts `get_info` to `GetInfo`.
 fn camel(method: &str) -> String {
     let upper =
         |word: &str| word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect();

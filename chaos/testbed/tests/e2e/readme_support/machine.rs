@@ -1,11 +1,13 @@
-//! One machine that plays all of the manual's: every replica's host, every LND's, and the one with the cluster's files.
+//! Emulates all machines of the manual on one: the replica hosts, the LND hosts, and the machine with the cluster's
+//! files.
 //!
-//! Commands are run by a shell as they stand. What differs from the manual is what differs on every machine: addresses
-//! (`zone-a.example:7401` is a free port here), keys of LND nodes, names of backups. Where a replica listens is said by
-//! the environment, which wins over files. `muxd run` is left running, as by a service manager.
+//! A shell runs the commands as written. Only installation-specific values are replaced: addresses
+//! (`zone-a.example:7401` becomes a free local port), LND public keys and backup names. Environment variables, which
+//! override the configuration files, set the listen addresses. `muxd run` keeps running in the background, as under a
+//! service manager.
 
 use super::{
-    document::{Block, Place, What},
+    document::{BlockContent, BlockLocation, CodeBlock},
     lnd::{self, Lnd},
     proxy::{self, Proxy},
 };
@@ -25,29 +27,29 @@ use tokio::{
     process::{Child, Command},
 };
 
-/// No single command takes longer.
+/// Timeout for a single command.
 const COMMAND_MAX: Duration = Duration::from_secs(120);
-/// Until a replica listens, ends, or a cluster has come to rest.
+/// Timeout for a replica to listen or exit, or for the cluster to become healthy.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
-/// A command that follows something for ever must last this long.
+/// How long a streaming command such as `invoice watch` must keep running.
 const FOLLOW: Duration = Duration::from_secs(2);
-/// Most replicas that the manual ever names.
+/// Highest replica id that the manual uses.
 const REPLICAS: u64 = 6;
-/// Small enough for the next step.
+/// Maximum lag, in log entries, of a replica that counts as caught up.
 const LAG_MAX: u64 = 200;
 
-pub struct Machine {
+pub struct ManualRunner {
     dir: TempDir,
     demo: PathBuf,
-    /// Whoever reads from it ends when this is closed: with the test.
+    /// A FIFO that is the stdin of `muxd` and `muxcli`. They exit when the test closes it.
     _life: File,
-    /// Ports for the other replicas.
+    /// Raft port of each replica, by id.
     raft_ports: BTreeMap<u64, u16>,
     pub lnds: Vec<Lnd>,
     services: BTreeMap<u64, Child>,
 }
 
-impl Machine {
+impl ManualRunner {
     pub async fn new(demo: &Path, aliases: &[&str]) -> Self {
         let dir = tempfile::Builder::new().prefix("mux-readme-").tempdir().unwrap();
         let base = dir.path();
@@ -66,7 +68,7 @@ impl Machine {
         Self { demo: demo.to_owned(), _life: life, raft_ports, lnds, services: BTreeMap::new(), dir }
     }
 
-    /// Where the cluster's directory is.
+    /// Returns the parent of the cluster's directory.
     pub fn base(&self) -> &Path {
         self.dir.path()
     }
@@ -75,7 +77,7 @@ impl Machine {
         self.base().join(format!("mux-cluster/replica-{id}"))
     }
 
-    /// Replicas that were started and not ended since.
+    /// Returns the ids of the replicas that were started and not stopped since.
     pub fn running(&self) -> Vec<u64> {
         self.services.keys().copied().collect()
     }
@@ -84,27 +86,29 @@ impl Machine {
         fs::read_to_string(self.base().join(format!("logs/replica-{id}.log"))).unwrap_or_default()
     }
 
-    /// Carries out a block.
+    /// Runs or applies a code block.
     ///
     /// # Errors
-    /// The command that failed, and what it said.
-    pub async fn carry_out(&mut self, block: &Block) -> Result<(), String> {
+    /// A command failed. The error includes the command and its output.
+    pub async fn carry_out(&mut self, block: &CodeBlock) -> Result<(), String> {
         match (&block.what, &block.place) {
-            (What::Flags, _) => Ok(()),
-            (What::Console(commands), Place::In(dir)) => self.run_all(commands, &self.base().join(dir)).await,
-            (What::Console(commands), Place::EachLnd) => {
+            (BlockContent::Flags, _) => Ok(()),
+            (BlockContent::Console(commands), BlockLocation::In(dir)) => {
+                self.run_all(commands, &self.base().join(dir)).await
+            }
+            (BlockContent::Console(commands), BlockLocation::EachLnd) => {
                 for at in 0..self.lnds.len() {
                     self.run_all(commands, &self.lnds[at].dir.clone()).await?;
                 }
                 Ok(())
             }
-            (What::Console(commands), Place::EachHost) => {
+            (BlockContent::Console(commands), BlockLocation::EachHost) => {
                 let hosts = match self.running() {
                     none if none.is_empty() => (1..=3).collect(),
                     running => running,
                 };
                 for id in hosts {
-                    // Whoever rolls through a cluster waits between its replicas.
+                    // In a rolling restart, wait for all members to be healthy before each replica.
                     if self.services.len() > 2 {
                         self.wait_members().await?;
                     }
@@ -112,22 +116,24 @@ impl Machine {
                 }
                 Ok(())
             }
-            (What::Toml(text), Place::EachConfiguration) => {
+            (BlockContent::Toml(text), BlockLocation::EachConfiguration) => {
                 self.name_lnds(text);
                 Ok(())
             }
-            (What::Toml(text), Place::EachLnd) => {
+            (BlockContent::Toml(text), BlockLocation::EachLnd) => {
                 self.lnds.iter().for_each(|lnd| proxy::configure(lnd, text));
                 Ok(())
             }
-            (What::Toml(text), Place::Into(file)) => merge(&self.base().join(file), &self.localized(text)),
-            (what, place) => Err(format!("nobody knows how to do {what:?} at {place:?}")),
+            (BlockContent::Toml(text), BlockLocation::Into(file)) => {
+                merge(&self.base().join(file), &self.localized(text))
+            }
+            (what, place) => Err(format!("unsupported block {what:?} at location {place:?}")),
         }
     }
 
     async fn run_all(&mut self, commands: &[String], dir: &Path) -> Result<(), String> {
         if commands.is_empty() {
-            return Err("there is no command in it".into());
+            return Err("the block contains no command".into());
         }
         for command in commands {
             let local = self.localized(command);
@@ -136,7 +142,11 @@ impl Machine {
                 Some(config) => self.serve(&dir.join(config)).await?,
                 None if local.starts_with("muxd proxy ") && !local.ends_with("--check") => {
                     let path = self.path();
-                    let lnd = self.lnds.iter_mut().find(|lnd| lnd.dir == dir).ok_or("no LND is here")?;
+                    let lnd = self
+                        .lnds
+                        .iter_mut()
+                        .find(|lnd| lnd.dir == dir)
+                        .ok_or("the proxy must be started in an LND's directory")?;
                     lnd.proxy = Some(Proxy::start(lnd, &local, &path).await?);
                 }
                 None => self.run(&local, dir).await.map(drop)?,
@@ -145,10 +155,10 @@ impl Machine {
         Ok(())
     }
 
-    /// Runs a command line as it stands; its output.
+    /// Runs a command line unchanged and returns its standard output.
     ///
     /// # Errors
-    /// It failed, or took too long.
+    /// The command failed or timed out.
     pub async fn run(&self, line: &str, dir: &Path) -> Result<String, String> {
         let follows = line.ends_with("invoice watch");
         let mut shell = Command::new("bash");
@@ -159,7 +169,7 @@ impl Machine {
         let limit = if follows { FOLLOW } else { COMMAND_MAX };
         match tokio::time::timeout(limit, child.wait_with_output()).await {
             Err(_) if follows => Ok(String::new()),
-            Err(_) => Err(format!("{line}: does not end")),
+            Err(_) => Err(format!("{line}: timed out")),
             Ok(Err(error)) => Err(format!("{line}: {error}")),
             Ok(Ok(output)) if output.status.success() && !follows => {
                 Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -177,7 +187,7 @@ impl Machine {
         format!("{}:{}", self.base().join("bin").display(), std::env::var("PATH").unwrap_or_default())
     }
 
-    /// As a service manager does: starts it, and again when it has ended.
+    /// Starts a replica in the background, as a service manager does. Waits for its previous process to exit first.
     async fn serve(&mut self, config: &Path) -> Result<(), String> {
         let text = fs::read_to_string(config).map_err(|error| format!("{}: {error}", config.display()))?;
         let table: toml::Table = text.parse().map_err(|error| format!("{error}"))?;
@@ -192,7 +202,7 @@ impl Machine {
         process.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let mut process = process.spawn().map_err(|error| error.to_string())?;
         let address = (Ipv4Addr::LOCALHOST, self.raft_ports[&id]);
-        let listens = lines_up("the replica", SETTLE_MAX, async || {
+        let listens = poll_until("the replica", SETTLE_MAX, async || {
             let ended = process.try_wait().unwrap();
             let listens = TcpStream::connect(address).await.is_ok();
             (ended.is_some() || listens).then_some(ended)
@@ -202,31 +212,31 @@ impl Machine {
                 self.services.insert(id, process);
                 Ok(())
             }
-            Some(status) => Err(format!("replica {id} ended with {status}:\n{}", self.log(id))),
+            Some(status) => Err(format!("replica {id} exited with {status}:\n{}", self.log(id))),
         }
     }
 
-    /// Waits for the end of a replica, which must be one in order.
+    /// Waits for a replica to shut down gracefully.
     ///
     /// # Errors
-    /// It was not, or does not come.
+    /// The replica exited with an error, or did not exit before the timeout.
     pub async fn ended_well(&mut self, id: u64) -> Result<(), String> {
         let mut process = self.services.remove(&id).unwrap();
         match tokio::time::timeout(SETTLE_MAX, process.wait()).await {
-            Err(_) => Err(format!("replica {id} does not end")),
+            Err(_) => Err(format!("replica {id} did not exit before the timeout")),
             Ok(ended) if ended.as_ref().is_ok_and(ExitStatus::success) => Ok(()),
-            Ok(ended) => Err(format!("replica {id} ended with {ended:?}:\n{}", self.log(id))),
+            Ok(ended) => Err(format!("replica {id} exited with {ended:?}:\n{}", self.log(id))),
         }
     }
 
-    /// A machine is gone.
+    /// Kills a replica to simulate the loss of its machine.
     pub async fn lose(&mut self, id: u64) {
         if let Some(mut process) = self.services.remove(&id) {
             process.kill().await.unwrap();
         }
     }
 
-    /// The manual's words with this machine's addresses and names.
+    /// Replaces the manual's example addresses and names with local ones.
     fn localized(&self, text: &str) -> String {
         let mut text = text.replace("mux-2026-11-21-1200.backup", "mux-*.backup");
         let raft = |id: u64| format!("127.0.0.1:{}", self.raft_ports[&id]);
@@ -245,7 +255,8 @@ impl Machine {
         text
     }
 
-    /// The manual's block for one LND, for the first two; with their files beside it.
+    /// Appends the manual's front node block to each replica's configuration, once for each of the first two LND nodes,
+    /// and copies their credentials.
     fn name_lnds(&self, text: &str) {
         for lnd in self.lnds.iter().take(2) {
             let block = self.localized(&text.replace("alice", &lnd.alias));
@@ -258,7 +269,7 @@ impl Machine {
         }
     }
 
-    /// Certificate and macaroon of an LND, brought to a replica.
+    /// Copies an LND's certificate and macaroon to a replica's directory.
     pub fn carry_files(&self, lnd: &Lnd, id: u64) {
         let to = |kind: &str| self.replica_dir(id).join(format!("{}.{kind}", lnd.alias));
         fs::copy(lnd.dir.join("tls.cert"), to("cert")).unwrap();
@@ -266,20 +277,20 @@ impl Machine {
         fs::set_permissions(to("macaroon"), fs::Permissions::from_mode(0o600)).unwrap();
     }
 
-    /// What `muxcli` says at a replica, as a program reads it.
+    /// Runs `muxcli` with `--json` against a replica and parses the output.
     async fn ask(&self, id: u64, arguments: &str) -> Result<Value, String> {
         let out =
             self.run(&format!("muxcli --config muxd.toml {arguments} --json"), &self.replica_dir(id)).await?;
         serde_json::from_str(&out).map_err(|error| format!("{error}: {out}"))
     }
 
-    /// As the manual tells to wait: until `member list` shows all up, with small lags.
+    /// Waits, as the manual instructs, until `member list` shows all members reachable and caught up.
     ///
     /// # Errors
-    /// It does not come about.
+    /// The wait timed out.
     pub async fn wait_members(&self) -> Result<(), String> {
         let asked = self.running()[0];
-        lines_up("all members up", SETTLE_MAX, async || {
+        poll_until("all members up", SETTLE_MAX, async || {
             let list = self.ask(asked, "member list").await.ok()?;
             let well = |member: &Value| {
                 member["reachable"] == true
@@ -291,13 +302,13 @@ impl Machine {
         .await
     }
 
-    /// The cluster is paid over the first two LNDs, by an invoice of whichever replica.
+    /// Creates an invoice on a running replica and pays it through the first two LND nodes.
     ///
     /// # Errors
-    /// It is not.
+    /// The front nodes did not become healthy, or the payment failed.
     pub async fn is_paid(&self) -> Result<(), String> {
         let asked = self.running()[0];
-        lines_up("healthy front nodes", SETTLE_MAX, async || {
+        poll_until("healthy front nodes", SETTLE_MAX, async || {
             let status = self.ask(asked, "status").await.ok()?;
             let healthy = |front: &Value| front["healthy"] == true || front["disabled"] == true;
             let front_nodes = status["front_nodes"].as_array()?;
@@ -312,11 +323,11 @@ impl Machine {
     }
 }
 
-/// Waits for something.
+/// Polls `ready` until it returns a value.
 ///
 /// # Errors
-/// It does not come about in time.
-pub async fn lines_up<T>(
+/// `ready` returned no value before the timeout `within`.
+pub async fn poll_until<T>(
     what: &str,
     within: Duration,
     mut ready: impl AsyncFnMut() -> Option<T>,
@@ -327,13 +338,14 @@ pub async fn lines_up<T>(
             return Ok(ready);
         }
         if began.elapsed() > within {
-            return Err(format!("{what}: not within {within:?}"));
+            return Err(format!("timed out after {within:?} waiting for {what}"));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Free ports for every replica that the manual names, and a file of each one's environment.
+/// Allocates ports for every replica in the manual and writes them to one environment file per replica. Returns the
+/// Raft ports.
 fn ports(base: &Path) -> BTreeMap<u64, u16> {
     let free = || mux_testbed::cluster::ports::free(1).unwrap()[0].port();
     let mut raft_ports = BTreeMap::new();
@@ -349,7 +361,7 @@ fn ports(base: &Path) -> BTreeMap<u64, u16> {
     raft_ports
 }
 
-/// What is on an operator's path.
+/// Writes the `muxd`, `muxcli`, `cargo` and `lncli` stand-ins that are on the operator's `PATH`.
 fn scripts(base: &Path, demo: &Path) {
     let (life, ports, demo) = (base.join("life"), base.join("ports"), demo.display());
     for program in ["muxd", "muxcli"] {
@@ -369,10 +381,10 @@ fn scripts(base: &Path, demo: &Path) {
         );
         script(&base.join("bin").join(program), &text);
     }
-    // It is built already.
+    // The binary is already built, so `cargo` only checks its arguments.
     script(&base.join("bin/cargo"), "#!/bin/sh\n[ \"$*\" = 'build --release -p muxd' ]\n");
     symlink(base.join("bin/muxd"), base.join("target/release/muxd")).unwrap();
-    // Exactly the calls that are made: no macaroon otherwise.
+    // `lncli` creates the macaroon only if the permissions match the calls in the code exactly.
     let calls: Vec<_> = lnd::calls().into_iter().collect();
     let lncli = format!(
         "#!/bin/sh\n\
@@ -393,14 +405,15 @@ fn script(path: &Path, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Edits a configuration as the manual tells: keys get new values, a table that is given is all there is.
+/// Merges `change` into a configuration file. Each key in a section, including a nested table, replaces the old value
+/// entirely.
 fn merge(file: &Path, change: &str) -> Result<(), String> {
     let text = fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
     let mut whole: toml::Table = text.parse().map_err(|error| format!("{error}"))?;
     let change: toml::Table = change.parse().map_err(|error| format!("{error}"))?;
     for (section, values) in change {
-        let values = values.as_table().cloned().ok_or_else(|| format!("{section} is no section"))?;
-        let section = whole.get_mut(&section).and_then(toml::Value::as_table_mut).ok_or("a new section")?;
+        let values = values.as_table().cloned().ok_or_else(|| format!("{section} is not a TOML table"))?;
+        let section = whole.get_mut(&section).and_then(toml::Value::as_table_mut).ok_or("unknown section")?;
         section.extend(values);
     }
     fs::write(file, toml::to_string(&whole).unwrap()).map_err(|error| error.to_string())

@@ -1,4 +1,4 @@
-//! The manual as a program: the blocks of its pages, and a machine that carries them out.
+//! Parses the code blocks of the manual and runs them on the local machine.
 
 #![allow(unreachable_pub)] // shared test code
 

@@ -1,6 +1,6 @@
 //! The proxy that the manual starts next to each LND.
 
-use super::{lnd::Lnd, machine::lines_up};
+use super::{lnd::Lnd, machine::poll_until};
 use std::{fs, process::Stdio, time::Duration};
 use tokio::process::{Child, Command};
 
@@ -12,7 +12,7 @@ pub fn configure(lnd: &Lnd, text: &str) {
     fs::write(lnd.dir.join("proxy.toml"), text).unwrap();
 }
 
-/// The permissions that docs/proxy.md lists for the proxy's macaroon, sorted.
+/// Returns the permissions that docs/proxy.md lists for the proxy's macaroon, sorted.
 pub fn calls() -> Vec<&'static str> {
     let page = include_str!("../../../../../docs/proxy.md");
     let mut calls: Vec<_> = page.split_whitespace().filter(|word| word.starts_with("uri:/")).collect();
@@ -22,7 +22,7 @@ pub fn calls() -> Vec<&'static str> {
 
 /// A running proxy.
 pub struct Proxy {
-    /// Where replicas connect.
+    /// The address that replicas connect to.
     pub address: String,
     _process: Child,
 }
@@ -36,7 +36,7 @@ impl Proxy {
         shell.env("PATH", path).env("MUX__METRICS__LISTEN", "127.0.0.1:0").env_remove("RUST_LOG");
         let process = shell.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
         let output = || fs::read_to_string(&log).unwrap();
-        let address = lines_up("the proxy and its standby", START_MAX, async || {
+        let address = poll_until("the proxy and its standby", START_MAX, async || {
             let output = output();
             let (address, rest) = output.split_once("listeners=[")?.1.split_once(']')?;
             rest.contains("waiting as the standby").then(|| address.to_owned())

@@ -1,6 +1,6 @@
 //! A running cluster with a payer and a ledger, for the end-to-end tests.
 
-#![allow(dead_code, unreachable_pub)] // each test binary uses a part of it
+#![allow(dead_code, unreachable_pub)] // shared test code
 
 pub mod payments;
 
@@ -10,66 +10,66 @@ use mux_proto::{
 };
 use mux_raft::types::PaymentHash;
 use mux_testbed::{
-    cluster::{Cluster, ClusterOptions, Executable, Said, until},
+    cluster::{Cluster, ClusterOptions, CommandOutput, Executable, until},
     demo::Load,
     ledger::{
-        Expectation, Ledger, LndView, PaymentEnd, PaymentRecord,
+        Expectation, Ledger, LndView, PaymentOutcome, PaymentRecord,
         check::{Violation, check},
     },
-    payer::{Patience, PaymentPlan},
+    payer::{PaymentPlan, RetryPolicy},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinHandle;
 
-/// What must happen soon.
+/// Default timeout when waiting for a condition.
 pub const SOON: Duration = Duration::from_secs(20);
 
-/// `muxcli`: unavailable, nothing happened.
+/// Exit code of `muxcli` when the cluster was unavailable and nothing was changed.
 pub const UNAVAILABLE: Option<i32> = Some(4);
 
-/// What counts as a small lag of a replica, entries.
+/// Maximum lag, in log entries, of a replica that counts as caught up.
 const LAG_MAX: u64 = 200;
 
-/// The first and the second LND node.
+/// Index of the first LND node.
 pub const ALICE: usize = 0;
-/// See [`ALICE`].
+/// Index of the second LND node.
 pub const BOB: usize = 1;
 
-/// See the [module](self).
-pub struct World {
+/// A running cluster, with a payer and the ledger of its payments.
+pub struct TestCluster {
     pub cluster: Cluster,
     pub load: Load,
     pub ledger: Arc<Ledger>,
     began: std::time::Instant,
 }
 
-impl World {
+impl TestCluster {
     pub async fn start(change: impl FnOnce(&mut ClusterOptions)) -> Self {
         let began = std::time::Instant::now();
         let mut options = ClusterOptions::new(Executable::at(env!("CARGO_BIN_EXE_demo")));
         change(&mut options);
         let cluster = Cluster::start(options).await.unwrap();
         let ledger = Arc::new(Ledger::default());
-        let load = Load::new(&cluster, ledger.clone(), Patience::default(), 1).await.unwrap();
+        let load = Load::new(&cluster, ledger.clone(), RetryPolicy::default(), 1).await.unwrap();
         Self { cluster, load, ledger, began }
     }
 
-    /// From now on applications know the replicas that there are now.
+    /// Reconnects the load generator to the current set of replicas.
     pub async fn reload(&mut self) {
-        self.load = Load::new(&self.cluster, self.ledger.clone(), Patience::default(), 2).await.unwrap();
+        self.load = Load::new(&self.cluster, self.ledger.clone(), RetryPolicy::default(), 2).await.unwrap();
     }
 
-    /// Tells where the test is, so that a failure has a name.
+    /// Prints the next step of the test, to show where a failure happened.
     pub fn step(&self, rule: &str) {
         println!("{:6.1} s  {rule}", self.began.elapsed().as_secs_f64());
     }
 
-    /// The log output of a replica.
+    /// Returns the log output of a replica.
     pub fn log(&self, at: usize) -> String {
         String::from_utf8_lossy(&std::fs::read(self.cluster.replicas[at].process.log()).unwrap()).into_owned()
     }
 
-    /// A stored invoice: its text and its hash.
+    /// Creates a stored invoice and returns its payment request and hash.
     pub async fn invoice(&self, amount_msat: u64) -> (String, PaymentHash) {
         let invoice = self.load.invoice(amount_msat, true, 0).await.unwrap();
         (invoice.payment_request, PaymentHash::try_from(invoice.hash.as_ref()).unwrap())
@@ -80,12 +80,12 @@ impl World {
         self.ledger.payment(id)
     }
 
-    /// What an operator types at a replica's machine: `muxcli --config <its muxd.toml> <arguments>`. It must be done,
-    /// if not at once then when there is a leader; returns the result.
+    /// Runs `muxcli --config <the replica's muxd.toml> <arguments>` and returns its standard output. Retries while the
+    /// cluster is unavailable, and panics on any other failure.
     pub async fn cli(&self, at: usize, arguments: &[&str]) -> String {
         let began = std::time::Instant::now();
         loop {
-            let said = self.said(at, arguments).await;
+            let said = self.try_cli(at, arguments).await;
             if said.code == UNAVAILABLE && began.elapsed() < SOON {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
@@ -95,11 +95,11 @@ impl World {
         }
     }
 
-    /// Drains a replica, as soon as the others can do without it.
+    /// Drains a replica, retrying until the other replicas have a quorum without it.
     pub async fn drain(&self, at: usize) {
-        until("it is drained", SOON, || async {
-            let said = self.said(at, &["drain"]).await;
-            // On a busy machine one that has just answered may not be heard for a moment.
+        until("the replica is drained", SOON, || async {
+            let said = self.try_cli(at, &["drain"]).await;
+            // On a busy machine, a healthy replica can briefly appear unreachable.
             let not_yet = said.code == UNAVAILABLE || said.err.contains("has no quorum");
             assert!(said.done() || not_yet, "{said:?}");
             said.done().then_some(())
@@ -108,23 +108,24 @@ impl World {
         .unwrap();
     }
 
-    /// The same, however it ends.
-    pub async fn said(&self, at: usize, arguments: &[&str]) -> Said {
+    /// Runs `muxcli` once against a replica, and returns its output and exit code even if it fails.
+    pub async fn try_cli(&self, at: usize, arguments: &[&str]) -> CommandOutput {
         self.cluster.muxcli(at, arguments).await.unwrap()
     }
 
-    /// The result as a program reads it.
+    /// Runs [`Self::cli`] with `--json` and parses the output.
     pub async fn json(&self, at: usize, arguments: &[&str]) -> serde_json::Value {
         let out = self.cli(at, &[arguments, &["--json"]].concat()).await;
         serde_json::from_str(&out).unwrap_or_else(|error| panic!("{error}: {out}"))
     }
 
-    /// Waits as the manual tells to: until `muxcli member list` shows so many, all up with small lags.
+    /// Waits, as the manual instructs, until `muxcli member list` shows `count` voters that are reachable and caught
+    /// up.
     pub async fn wait_members(&self, at: usize, count: usize) {
         let mut seen = serde_json::Value::Null;
         let began = std::time::Instant::now();
         while began.elapsed() < SOON {
-            let said = self.said(at, &["member", "list", "--json"]).await;
+            let said = self.try_cli(at, &["member", "list", "--json"]).await;
             if said.done() {
                 seen = serde_json::from_str(&said.out).unwrap();
                 let members = seen["members"].as_array().unwrap();
@@ -139,22 +140,22 @@ impl World {
                 }
             }
         }
-        panic!("not {count} members that are up: {seen:#}");
+        panic!("expected {count} healthy members: {seen:#}");
     }
 
-    /// The place of a replica that is up.
+    /// Returns the index of a running replica.
     pub fn any(&mut self) -> usize {
         self.cluster.replicas.iter_mut().position(mux_testbed::cluster::Replica::is_up).unwrap()
     }
 
-    /// Pays, and it must settle.
-    pub async fn pay_well(&self, plan: PaymentPlan) -> PaymentRecord {
+    /// Makes a payment and asserts that it settles.
+    pub async fn pay_settled(&self, plan: PaymentPlan) -> PaymentRecord {
         let record = self.pay(plan).await;
-        assert_eq!(record.ends, [PaymentEnd::Settled], "{record:?}");
+        assert_eq!(record.ends, [PaymentOutcome::Settled], "{record:?}");
         record
     }
 
-    /// Pays in the background.
+    /// Starts a payment in the background.
     pub fn begin(&self, plan: PaymentPlan) -> JoinHandle<PaymentRecord> {
         let (payer, ledger) = (self.load.payer().clone(), self.ledger.clone());
         tokio::spawn(async move {
@@ -163,7 +164,7 @@ impl World {
         })
     }
 
-    /// Waits until a replica that is up says so.
+    /// Waits until a running replica reports the invoice in the given state.
     pub async fn wait_state(&mut self, hash: PaymentHash, state: InvoiceState) -> Invoice {
         let up = self
             .cluster
@@ -185,46 +186,46 @@ impl World {
         .unwrap()
     }
 
-    /// The HTLCs of a hash in one LND's books.
+    /// Returns the HTLCs with this payment hash that an LND node has recorded.
     pub async fn htlcs(&self, lnd: usize, hash: PaymentHash) -> Vec<HtlcEntry> {
         let LndView { htlcs, .. } = self.cluster.lnds[lnd].books().await.unwrap();
         htlcs.into_iter().filter(|htlc| htlc.payment_hash.as_ref() == hash.0).collect()
     }
 
-    /// Waits until an LND has an HTLC of this hash that fits.
+    /// Waits until an LND node has an HTLC with this payment hash that satisfies `fits`.
     pub async fn wait_htlc(
         &self,
         lnd: usize,
         hash: PaymentHash,
         fits: impl Fn(&HtlcEntry) -> bool,
     ) -> HtlcEntry {
-        until("the HTLC is as it should be", SOON, || async {
+        until("the HTLC reaches the expected state", SOON, || async {
             self.htlcs(lnd, hash).await.into_iter().find(|htlc| fits(htlc))
         })
         .await
         .unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Answers at this LND get no further than this.
+    /// Stops an LND node from processing HTLC resolutions beyond the stage `limit`.
     pub async fn limit(&self, lnd: usize, limit: Stage) {
         let request = SetStageLimitRequest { chan_id: 0, limit: limit.into(), release_after_ms: 0 };
         self.cluster.lnds[lnd].control().set_stage_limit(request).await.unwrap();
     }
 
-    /// Blocks are found: every node sees them.
+    /// Mines blocks on every LND node.
     pub async fn mine(&self, blocks: u32) {
         for lnd in &self.cluster.lnds {
             lnd.control().mine_blocks(MineBlocksRequest { blocks }).await.unwrap();
         }
     }
 
-    /// Everything comes to rest, and everybody's books agree.
-    pub async fn reckon(self) {
-        self.reckon_but(|_| false).await;
+    /// Waits for all payments to resolve, then checks that the payer, the LND nodes and the replicas agree on each one.
+    pub async fn check_ledger(self) {
+        self.check_ledger_except(|_| false).await;
     }
 
-    /// The same, but for what is excused.
-    pub async fn reckon_but(mut self, excused: impl Fn(&Violation) -> bool) {
+    /// Runs [`Self::check_ledger`], ignoring the violations for which `excused` returns true.
+    pub async fn check_ledger_except(mut self, excused: impl Fn(&Violation) -> bool) {
         let payments = self.ledger.snapshot();
         let books = self.cluster.take_books(&payments, Duration::from_secs(60)).await.unwrap();
         let mut violations = check(&payments, &books);
@@ -234,7 +235,7 @@ impl World {
             panic!("files in {}: {violations:#?}", self.cluster.dir().display());
         }
         for payment in &payments {
-            let settled = payment.ends == [PaymentEnd::Settled];
+            let settled = payment.ends == [PaymentOutcome::Settled];
             assert!(payment.order.expect != Expectation::Settle || settled, "{payment:?}");
         }
     }

@@ -1,6 +1,6 @@
-//! Payments that go on while something else happens.
+//! Background payments that run during a test.
 
-use super::{SOON, World};
+use super::{SOON, TestCluster};
 use mux_testbed::demo::Job;
 use std::{
     sync::{
@@ -11,15 +11,15 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-/// Payments one after the other until it is stopped; the ledger tells at the end whether one was lost.
-pub struct Payments {
+/// Makes one payment after another until stopped. The final ledger check detects lost payments.
+pub struct BackgroundPayments {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicUsize>,
     task: JoinHandle<()>,
 }
 
-impl Payments {
-    pub fn start(world: &World) -> Self {
+impl BackgroundPayments {
+    pub fn start(world: &TestCluster) -> Self {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (load, until, count) = (world.load.clone(), Arc::clone(&stop), Arc::clone(&done));
         let task = tokio::spawn(async move {
@@ -31,8 +31,8 @@ impl Payments {
         Self { stop, done, task }
     }
 
-    /// Waits for so many more.
-    pub async fn go_on(&self, more: usize) {
+    /// Waits until `more` additional payments have completed.
+    pub async fn wait_for_more(&self, more: usize) {
         let enough = self.done.load(Ordering::Relaxed) + more;
         let began = Instant::now();
         while self.done.load(Ordering::Relaxed) < enough {

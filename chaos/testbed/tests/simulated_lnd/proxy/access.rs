@@ -1,20 +1,20 @@
 //! The proxy gives a client no more access than LND would.
 
 use super::{Client, launch, start, to};
-use crate::support::{Authed, SOON, WithMacaroon, channel_to, macaroon};
+use crate::support::{AuthenticatedChannel, SOON, WithMacaroon, channel_to, macaroon};
 use mux_proto::lnrpc::{GetInfoRequest, lightning_client::LightningClient};
 use mux_testbed::cluster::until;
 use mux_testbed::lndsim::{Config, Server};
 use muxd::NodeWiring;
 use muxd::lnd::EndpointConfig;
-use muxd::proxy::{Service, Side};
+use muxd::proxy::{ListenerKind, Service};
 use tokio_util::sync::CancellationToken;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-/// The first result of `GetInfo` that is not a connection error.
-async fn get_info(channel: &Authed) -> Result<(), Status> {
+/// Returns the first result of `GetInfo` that is not a connection error.
+async fn get_info(channel: &AuthenticatedChannel) -> Result<(), Status> {
     let answer = until("GetInfo is answered", SOON, || async {
         match LightningClient::new(channel.clone()).get_info(GetInfoRequest {}).await {
             Err(status) if status.code() == Code::Unavailable => None,
@@ -77,7 +77,7 @@ async fn wallet_calls_reach_lnd_only_from_loopback() {
     for method in ["GenSeed", "InitWallet", "UnlockWallet", "ChangePassword"] {
         let path = format!("/lnrpc.WalletUnlocker/{method}");
         let call = || http::Request::post(&path).body(tonic::body::Body::empty()).unwrap();
-        let answer = remote.routes(Side::Cluster).oneshot(call()).await.unwrap();
+        let answer = remote.routes(ListenerKind::Cluster).oneshot(call()).await.unwrap();
         assert_eq!(code(answer.headers()), Code::PermissionDenied, "{method}");
         let answer = local.clone().oneshot(call()).await.unwrap();
         assert_eq!(code(answer.headers()), Code::Unimplemented, "the simulated LND has no {method}");

@@ -3,8 +3,8 @@
 use crate::support::{SOON, channel_to};
 use axum::extract::Request;
 use axum::response::IntoResponse as _;
-use mux_raft::network::{Guests, ServerTls, tls_incoming_until};
-use mux_testbed::lndsim::Running;
+use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
+use mux_testbed::lndsim::RunningNode;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,14 +16,14 @@ use tower::ServiceExt as _;
 
 const REVOKED: &str = "cannot retrieve macaroon: cannot get macaroon: root key with id 7 doesn't exist";
 
-/// Serves until the test's runtime shuts down.
+/// A relay in front of the simulated LND. It serves until the test's runtime shuts down.
 pub(super) struct RevokingLnd {
     pub(super) address: SocketAddr,
     revoked: Arc<OnceLock<String>>,
 }
 
 impl RevokingLnd {
-    pub(super) async fn start(node: &Running) -> Self {
+    pub(super) async fn start(node: &RunningNode) -> Self {
         let lnd = channel_to(node.grpc_addr(), &node.tls_cert_pem()).await;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let this = Self { address: listener.local_addr().unwrap(), revoked: Arc::default() };
@@ -37,7 +37,7 @@ impl RevokingLnd {
         });
         let key = std::fs::read_to_string(node.ready().tls_cert.with_file_name("tls.key")).unwrap();
         let tls = ServerTls::new(node.tls_cert_pem().as_ref(), key.as_ref(), None).unwrap();
-        let connections = Guests::new("api", 100, Duration::from_secs(600));
+        let connections = ConnectionLimiter::new("api", 100, Duration::from_secs(600));
         let incoming = tls_incoming_until(listener, tls, connections, SOON, std::future::pending(), SOON);
         tokio::spawn(Server::builder().add_routes(relay.into()).serve_with_incoming(incoming));
         this

@@ -4,8 +4,8 @@ use super::Client;
 use super::revoking::RevokingLnd;
 use crate::support::{WithMacaroon, channel_to, control, htlc, macaroon, wait};
 use mux_proto::routerrpc::ResolveHoldForwardAction;
-use mux_testbed::cluster::{Beside, Executable, Neighbour, Process, Spot, fetch, until};
-use mux_testbed::lndsim::{Config, Running, Server};
+use mux_testbed::cluster::{Executable, LndEndpoint, Placement, Process, ProxyProcess, fetch, until};
+use mux_testbed::lndsim::{Config, RunningNode, Server};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt as _;
@@ -17,34 +17,34 @@ use tonic::service::interceptor::InterceptedService;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn start() -> (Running, Beside) {
+async fn start() -> (RunningNode, ProxyProcess) {
     let node = Server::start(Config::new("alice")).await.unwrap();
-    let proxy = start_at(&node, node.ready().grpc, &Spot::here()).await;
+    let proxy = start_at(&node, node.ready().grpc, &Placement::here()).await;
     (node, proxy)
 }
 
-/// The proxy gets a macaroon that its clients do not use, in a file that tests can replace.
-async fn start_at(node: &Running, grpc: SocketAddr, spot: &Spot) -> Beside {
+/// Starts a proxy with a macaroon that its clients do not use, in a file that tests can replace.
+async fn start_at(node: &RunningNode, grpc: SocketAddr, spot: &Placement) -> ProxyProcess {
     let macaroon = macaroon_file(node);
     std::fs::copy(node.dir().join("multiplexer.macaroon"), &macaroon).unwrap();
-    let lnd = Neighbour { alias: "alice", grpc, tls_cert: &node.ready().tls_cert, macaroon: &macaroon };
+    let lnd = LndEndpoint { alias: "alice", grpc, tls_cert: &node.ready().tls_cert, macaroon: &macaroon };
     let executable = Executable::at(env!("CARGO_BIN_EXE_demo"));
-    let proxy = Beside::start(&executable, (spot, node.dir()), &lnd, 1).unwrap();
+    let proxy = ProxyProcess::start(&executable, (spot, node.dir()), &lnd, 1).unwrap();
     proxy.wait_for_standby(TIMEOUT).await.unwrap();
     proxy
 }
 
-fn macaroon_file(node: &Running) -> PathBuf {
+fn macaroon_file(node: &RunningNode) -> PathBuf {
     node.dir().join("proxy.macaroon")
 }
 
-fn corrupt_macaroon(node: &Running) {
+fn corrupt_macaroon(node: &RunningNode) {
     let mut macaroon = std::fs::read(macaroon_file(node)).unwrap();
     *macaroon.last_mut().unwrap() ^= 1;
     std::fs::write(macaroon_file(node), macaroon).unwrap();
 }
 
-async fn is_ready(proxy: &Beside) -> bool {
+async fn is_ready(proxy: &ProxyProcess) -> bool {
     fetch(proxy.metrics, "/readyz").await.unwrap().starts_with(b"HTTP/1.1 200")
 }
 
@@ -54,7 +54,7 @@ async fn wait_for_log(process: &Process, text: &str, times: usize) {
 }
 
 /// Waits until exactly this many processes use the proxy's configuration file.
-async fn wait_for_processes(proxy: &Beside, expected: usize) {
+async fn wait_for_processes(proxy: &ProxyProcess, expected: usize) {
     let count = || {
         let entries = std::fs::read_dir("/proc").unwrap().flatten();
         let lines = entries.filter_map(|entry| std::fs::read_to_string(entry.path().join("cmdline")).ok());
@@ -105,7 +105,7 @@ async fn a_new_proxy_replaces_an_orphan_but_not_a_managed_process() {
     proxy.kill_active(TIMEOUT).await.unwrap();
     proxy.wait_for_standby(TIMEOUT).await.unwrap();
     let mut restarted = proxy.launch_another("restarted", &[]).unwrap();
-    wait_for_log(&restarted, "proxy runs", 1).await;
+    wait_for_log(&restarted, "proxy started", 1).await;
     proxy.wait_for_standby(TIMEOUT).await.unwrap();
     assert!(restarted.terminate(TIMEOUT).await.unwrap().success());
     wait_for_processes(&proxy, 0).await;
@@ -138,7 +138,7 @@ async fn a_new_proxy_with_a_rejected_macaroon_leaves_the_orphan_active() {
     assert!(is_ready(&proxy).await);
 
     std::fs::copy(&node.ready().macaroon, macaroon_file(&node)).unwrap();
-    wait_for_log(&restarted, "proxy runs", 1).await;
+    wait_for_log(&restarted, "proxy started", 1).await;
     proxy.wait_for_standby(TIMEOUT).await.unwrap();
 }
 
@@ -147,7 +147,7 @@ async fn a_reload_with_a_rejected_macaroon_keeps_the_running_proxy() {
     let (node, mut proxy) = start().await;
     corrupt_macaroon(&node);
     proxy.process.hang_up().unwrap();
-    wait_for_log(&proxy.process, "no other proxy takes over", 1).await;
+    wait_for_log(&proxy.process, "hot restart failed", 1).await;
     wait_for_log(&proxy.process, "verification failed", 1).await;
     assert!(proxy.process.is_running());
     assert!(is_ready(&proxy).await);
@@ -158,7 +158,7 @@ async fn a_reload_with_a_rejected_macaroon_keeps_the_running_proxy() {
 async fn both_processes_switch_to_a_rotated_macaroon_without_a_reload() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let lnd = RevokingLnd::start(&node).await;
-    let mut proxy = start_at(&node, lnd.address, &Spot::here()).await;
+    let mut proxy = start_at(&node, lnd.address, &Placement::here()).await;
     let channel = channel_to(proxy.interceptors[0], &node.tls_cert_pem()).await;
     let channel = InterceptedService::new(channel, WithMacaroon(Some(macaroon(&node))));
 
@@ -194,7 +194,7 @@ async fn a_standby_that_takes_over_reports_itself_to_systemd() {
     let path = node.dir().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
     let enter = vec!["env".into(), format!("NOTIFY_SOCKET={}", path.display()).into()];
-    let mut proxy = start_at(&node, node.ready().grpc, &Spot { enter, ..Spot::here() }).await;
+    let mut proxy = start_at(&node, node.ready().grpc, &Placement { enter, ..Placement::here() }).await;
     proxy.kill_active(TIMEOUT).await.unwrap();
     let mut message = [0; 64];
     let length = timeout(TIMEOUT, systemd.recv(&mut message)).await.unwrap().unwrap();
@@ -220,7 +220,7 @@ async fn peers_take_over_from_each_other() {
     let (_node, mut proxy) = start().await;
     proxy.kill_all().await.unwrap();
     let mut active = proxy.launch_another("first", &["--standby", "peer"]).unwrap();
-    wait_for_log(&active, "proxy runs", 1).await;
+    wait_for_log(&active, "proxy started", 1).await;
     for (host, is_graceful) in [(2, false), (3, true)] {
         let livez = format!("127.0.0.{host}:{}", proxy.metrics.port());
         let flags = ["--standby", "peer", "--livez-listen", &livez];

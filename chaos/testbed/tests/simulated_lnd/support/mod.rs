@@ -1,6 +1,6 @@
-//! A client of the simulated LND: pins its certificate, sends its macaroon.
+//! A client for the simulated LND that pins the node's certificate and sends its macaroon.
 
-#![allow(dead_code, unreachable_pub, missing_docs)] // each test binary uses a part of it
+#![allow(dead_code, unreachable_pub, missing_docs)] // shared test code
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use mux_proto::{
     lndsim::v1::{self as ctl, control_client::ControlClient},
     routerrpc::{self, ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse},
 };
-use mux_testbed::lndsim::Running;
+use mux_testbed::lndsim::RunningNode;
 use rustls::{
     DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -26,16 +26,16 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// A deadline for everything that must happen soon.
+/// Default timeout when waiting for a condition.
 pub const SOON: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-struct Pinned {
+struct PinnedCertVerifier {
     cert: CertificateDer<'static>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCertVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -74,7 +74,7 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
-/// A connection whose TCP half can be held by the test.
+/// Opens a TLS channel to `addr` that trusts only the given certificate.
 pub async fn channel_to(addr: SocketAddr, cert_pem: &str) -> Channel {
     try_channel_to(addr, cert_pem).await.unwrap()
 }
@@ -82,7 +82,7 @@ pub async fn channel_to(addr: SocketAddr, cert_pem: &str) -> Channel {
 pub async fn try_channel_to(addr: SocketAddr, cert_pem: &str) -> Result<Channel, tonic::transport::Error> {
     let provider = Arc::new(ring::default_provider());
     let cert = CertificateDer::from_pem_slice(cert_pem.as_bytes()).unwrap();
-    let verifier = Arc::new(Pinned { cert, provider: Arc::clone(&provider) });
+    let verifier = Arc::new(PinnedCertVerifier { cert, provider: Arc::clone(&provider) });
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -102,7 +102,7 @@ pub async fn try_channel_to(addr: SocketAddr, cert_pem: &str) -> Result<Channel,
     Endpoint::from_static("http://localhost").connect_with_connector(dial).await
 }
 
-/// Adds the macaroon.
+/// A gRPC interceptor that adds the macaroon, if any, to each request.
 #[derive(Clone)]
 pub struct WithMacaroon(pub Option<String>);
 
@@ -115,45 +115,45 @@ impl Interceptor for WithMacaroon {
     }
 }
 
-pub type Authed = InterceptedService<Channel, WithMacaroon>;
+pub type AuthenticatedChannel = InterceptedService<Channel, WithMacaroon>;
 
-pub fn macaroon(running: &Running) -> String {
+pub fn macaroon(running: &RunningNode) -> String {
     hex::encode(std::fs::read(&running.ready().macaroon).unwrap())
 }
 
-/// A new connection with the admin macaroon.
-pub async fn connect(running: &Running) -> Authed {
+/// Opens a new connection with the admin macaroon.
+pub async fn connect(running: &RunningNode) -> AuthenticatedChannel {
     let channel = channel_to(running.grpc_addr(), &running.tls_cert_pem()).await;
     InterceptedService::new(channel, WithMacaroon(Some(macaroon(running))))
 }
 
-pub async fn control(running: &Running) -> ControlClient<Channel> {
+pub async fn control(running: &RunningNode) -> ControlClient<Channel> {
     ControlClient::connect(running.control_url()).await.unwrap()
 }
 
 /// An interceptor's stream, opened without waiting for response headers.
-pub struct Interception {
+pub struct InterceptorStream {
     pub answers: mpsc::Sender<ForwardHtlcInterceptResponse>,
     pub opening: tokio::task::JoinHandle<Result<Streaming<ForwardHtlcInterceptRequest>, Status>>,
     stream: Option<Streaming<ForwardHtlcInterceptRequest>>,
 }
 
-pub fn intercept(channel: &Authed) -> Interception {
+pub fn intercept(channel: &AuthenticatedChannel) -> InterceptorStream {
     let mut router = routerrpc::router_client::RouterClient::new(channel.clone());
     let (answers, receiver) = mpsc::channel(64);
     let opening = tokio::spawn(async move {
         router.htlc_interceptor(ReceiverStream::new(receiver)).await.map(tonic::Response::into_inner)
     });
-    Interception { answers, opening, stream: None }
+    InterceptorStream { answers, opening, stream: None }
 }
 
-impl Interception {
-    /// The next offer, or how the stream ended.
+impl InterceptorStream {
+    /// Returns the next intercepted HTLC, or the status with which the stream closed.
     pub async fn next(&mut self) -> Result<ForwardHtlcInterceptRequest, Status> {
         tokio::time::timeout(SOON, self.next_late()).await.expect("nothing from the stream")
     }
 
-    /// The same without a deadline.
+    /// Returns the next intercepted HTLC like [`Self::next`], but without a timeout.
     pub async fn next_late(&mut self) -> Result<ForwardHtlcInterceptRequest, Status> {
         if self.stream.is_none() {
             self.stream = Some((&mut self.opening).await.unwrap()?);
@@ -172,17 +172,17 @@ impl Interception {
     }
 }
 
-/// Waits until the node is in such a state.
-pub async fn wait(running: &Running, mut condition: impl FnMut(&ctl::GetStateResponse) -> bool) {
+/// Waits until the node's state satisfies `condition`.
+pub async fn wait(running: &RunningNode, mut condition: impl FnMut(&ctl::GetStateResponse) -> bool) {
     let reached = running.wait_for(|core| condition(&core.state()));
-    tokio::time::timeout(SOON, reached).await.expect("the node does not get there");
+    tokio::time::timeout(SOON, reached).await.expect("the node did not reach the expected state");
 }
 
 pub fn preimage(n: u8) -> [u8; 32] {
     [n; 32]
 }
 
-/// An HTLC for a virtual channel, payable with [`preimage`] of `n`.
+/// Builds an HTLC for a virtual channel that [`preimage`] of `n` settles.
 pub fn htlc(n: u8, height: u32) -> ctl::AddHtlcRequest {
     ctl::AddHtlcRequest {
         chan_id: 0,

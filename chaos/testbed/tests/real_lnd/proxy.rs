@@ -1,8 +1,8 @@
-//! Proxies beside real LND nodes, and who else intercepts there.
+//! Proxies next to real LND nodes, and a second interceptor that shares a proxy with the cluster.
 
-use super::{Lnd, PATIENCE};
+use super::{Lnd, TIMEOUT};
 use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
-use mux_testbed::cluster::{Beside, Executable, Neighbour, Spot, fetch, until};
+use mux_testbed::cluster::{Executable, LndEndpoint, Placement, ProxyProcess, fetch, until};
 use std::{
     path::Path,
     sync::{
@@ -13,24 +13,24 @@ use std::{
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Ready: it sits in LND's seat.
-pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> Beside {
+/// Starts a proxy and waits until it holds LND's interceptor slot.
+pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProcess {
     let macaroon = lnd.macaroon_file();
-    let own = Neighbour { alias: lnd.name, grpc: lnd.grpc, tls_cert: &lnd.tls_cert, macaroon: &macaroon };
-    let proxy = Beside::start(executable, (&Spot::here(), dir), &own, 1).unwrap();
+    let own = LndEndpoint { alias: lnd.name, grpc: lnd.grpc, tls_cert: &lnd.tls_cert, macaroon: &macaroon };
+    let proxy = ProxyProcess::start(executable, (&Placement::here(), dir), &own, 1).unwrap();
     wait_attached(&proxy).await;
     proxy
 }
 
-pub async fn wait_attached(proxy: &Beside) {
-    until("the proxy sits beside LND", PATIENCE, || async {
+pub async fn wait_attached(proxy: &ProxyProcess) {
+    until("the proxy is attached to LND", TIMEOUT, || async {
         fetch(proxy.metrics, "/readyz").await.ok()?.starts_with(b"HTTP/1.1 200").then_some(())
     })
     .await
     .unwrap();
 }
 
-/// Fails HTLCs for others above an amount.
+/// An interceptor that fails forwarded HTLCs above an amount limit.
 pub struct Firewall {
     passed: Arc<AtomicUsize>,
     refused: Arc<AtomicUsize>,
@@ -38,8 +38,8 @@ pub struct Firewall {
 }
 
 impl Firewall {
-    /// Connects to the proxy as to LND.
-    pub async fn start(proxy: &Beside, lnd: &Lnd, most_msat: u64) -> Self {
+    /// Connects to the proxy as if it were LND.
+    pub async fn start(proxy: &ProxyProcess, lnd: &Lnd, most_msat: u64) -> Self {
         let client = lnd.client_at(proxy.interceptors[0]);
         let (answers, queued) = mpsc::channel(64);
         let mut offers = client.intercept(ReceiverStream::new(queued)).await.unwrap();
@@ -64,7 +64,7 @@ impl Firewall {
         Self { passed, refused, task }
     }
 
-    /// How many it has let pass, and how many it has failed.
+    /// Returns the numbers of resumed and of failed HTLCs.
     pub fn counts(&self) -> (usize, usize) {
         (self.passed.load(Ordering::Relaxed), self.refused.load(Ordering::Relaxed))
     }

@@ -1,7 +1,7 @@
 //! Payments to hold invoices, whose payers stop, return and force-close.
 
-use super::rpc::{Nothing, PaymentStatus};
-use super::{Lnd, Network, PATIENCE, Payment, SendPayment};
+use super::rpc::{EmptyMessage, PaymentStatus};
+use super::{Lnd, Network, Payment, SendPayment, TIMEOUT};
 use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
 use mux_proto::lndapi::lnrpc::{self as api, invoice::InvoiceState};
 use mux_proto::lnrpc::{ChannelPoint, CloseChannelRequest, channel_point::FundingTxid};
@@ -19,10 +19,10 @@ const LND_CLTV_DELTA: u64 = 160;
 /// The time that nodes get to publish their transactions after a block.
 const BLOCK_INTERVAL: Duration = Duration::from_millis(1_500);
 
-/// More than a force-close and a claim need together.
+/// More blocks than a force-close and a claim need together.
 const CLAIM_BLOCKS: u32 = 20;
 
-/// The issuer of a hold invoice. Both are called through LND's API.
+/// The issuer of a hold invoice. The tests call both issuers through LND's API.
 #[derive(Clone, Copy, Debug)]
 pub enum Payee {
     Cluster,
@@ -31,14 +31,14 @@ pub enum Payee {
 }
 
 /// A hold invoice.
-pub struct Held {
+pub struct HoldInvoice {
     payee: Payee,
     preimage: Preimage,
     pub hash: PaymentHash,
     pub payment_request: String,
 }
 
-impl Held {
+impl HoldInvoice {
     pub async fn add(network: &Network, payee: Payee) -> Self {
         let preimage = Preimage(rand::random());
         let hash = preimage.payment_hash();
@@ -80,13 +80,15 @@ impl Held {
 
     pub async fn wait(&self, network: &Network, state: InvoiceState) -> api::Invoice {
         let reached = || async { self.look_up(network).await.filter(|invoice| invoice.state() == state) };
-        until(&format!("the invoice of {:?} is {state:?}", self.payee), PATIENCE, reached).await.unwrap()
+        until(&format!("the invoice of {:?} is {state:?}", self.payee), TIMEOUT, reached).await.unwrap()
     }
 
     pub async fn settle(&self, network: &Network) {
         let request = SettleInvoiceMsg { preimage: self.preimage.0.to_vec().into() };
         let settled = match self.payee {
-            Payee::Cluster => network.clients()[0].holds.settle_invoice(request).await.map(|_| Nothing {}),
+            Payee::Cluster => {
+                network.clients()[0].holds.settle_invoice(request).await.map(|_| EmptyMessage {})
+            }
             Payee::Lnd => network.fronts[0].client.call("/invoicesrpc.Invoices/SettleInvoice", request).await,
         };
         settled.unwrap_or_else(|status| panic!("{:?} refused to settle: {status}", self.payee));
@@ -120,10 +122,10 @@ struct PendingSweep {
 }
 
 impl Lnd {
-    /// The largest fee that this node will pay to confirm a transaction below this height.
+    /// Returns the largest fee budget among this node's sweeps whose deadline is below `height`.
     pub async fn fee_budget_sat(&self, height: u32) -> Option<u64> {
         let PendingSweeps { sweeps } =
-            self.client.call("/walletrpc.WalletKit/PendingSweeps", Nothing {}).await.unwrap();
+            self.client.call("/walletrpc.WalletKit/PendingSweeps", EmptyMessage {}).await.unwrap();
         sweeps.iter().filter(|sweep| sweep.deadline_height < height).map(|sweep| sweep.budget_sat).max()
     }
 
@@ -134,27 +136,28 @@ impl Lnd {
         payments
     }
 
-    /// Returns when the first HTLC is on its way. The payment survives a restart of this node.
+    /// Starts a payment and returns once its first HTLC is in flight. The payment survives a restart of this node.
     pub async fn begin_payment(&self, request: SendPayment) {
         let (client, before) = (self.client.clone(), self.all_payments().await.len());
         tokio::spawn(async move { client.pay(request).await });
         let sent = || async { self.all_payments().await.get(before)?.attempts.first().map(|_| ()) };
-        until("the payment has an attempt", PATIENCE, sent).await.unwrap();
+        until("the payment has an attempt", TIMEOUT, sent).await.unwrap();
     }
 
-    /// Whether this node has paid or was refunded. `None`: an HTLC is still in flight.
+    /// Returns whether this node's payment succeeded, or `None` while an HTLC is in flight.
     pub async fn has_paid(&self, hash: PaymentHash) -> Option<bool> {
         let payment = self.all_payments().await.into_iter().find(|payment| payment.hash() == hash).unwrap();
-        matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed).then(|| payment.well())
+        matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed)
+            .then(|| payment.succeeded())
     }
 
-    /// The real expiry of the pending HTLCs with this hash. `None`: no open channel has one.
+    /// Returns the earliest expiry height of the pending HTLCs with this hash, or `None` if no open channel has one.
     pub async fn htlc_expiry(&self, hash: PaymentHash) -> Option<u32> {
         let htlcs = self.channels().await.into_iter().flat_map(|channel| channel.pending_htlcs);
         htlcs.filter(|htlc| htlc.hash_lock == hash.0[..]).map(|htlc| htlc.expiration_height).min()
     }
 
-    /// Publishes the commitment of its first channel.
+    /// Force-closes this node's first channel.
     pub async fn force_close(&self) {
         let channel = self.channels().await.remove(0);
         let (txid, index) = channel.channel_point.split_once(':').unwrap();
@@ -171,10 +174,12 @@ impl Network {
         self.mine(height - tip).await;
     }
 
-    /// Mines block by block until the payment ends. Returns whether the payer has paid.
+    /// Mines block by block until the payment is resolved. Returns whether it succeeded.
     pub async fn mine_until_resolved(&self, payer: usize, hash: PaymentHash) -> bool {
         for _ in 0..CLAIM_BLOCKS {
-            if let Ok(paid) = until("a result", BLOCK_INTERVAL, || self.payers[payer].has_paid(hash)).await {
+            if let Ok(paid) =
+                until("the payment is resolved", BLOCK_INTERVAL, || self.payers[payer].has_paid(hash)).await
+            {
                 return paid;
             }
             self.mine(1).await;
@@ -186,6 +191,6 @@ impl Network {
     pub async fn mine_to_force_close(&self, hash: PaymentHash, expiry: u32) -> bool {
         self.mine_to(expiry - 24).await;
         let is_closing = || async { self.fronts[0].htlc_expiry(hash).await.is_none().then_some(()) };
-        until("the channel is force-closed", PATIENCE / 3, is_closing).await.is_ok()
+        until("the channel is force-closed", TIMEOUT / 3, is_closing).await.is_ok()
     }
 }
