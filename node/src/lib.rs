@@ -44,16 +44,30 @@ pub mod keys {
 
 /// The client for a front node.
 pub mod lnd {
+    /** The former name of [`VerifiedNodes`]. */
+    #[deprecated(since = "0.7.0", note = "renamed to `VerifiedNodes`")]
+    pub type Acquaintances = VerifiedNodes;
+    /** The former name of [`EndpointConnection`]. */
+    #[deprecated(since = "0.7.0", note = "renamed to `EndpointConnection`")]
+    pub type Attached = EndpointConnection;
     pub use muxd_front_node::{
-        Acquaintances, Attached, CertificateSource, Dialer, EndpointConfig, FrontNodeConfig,
-        InterceptorStream, LndClient, LndError, LndListener, LndNet, NodeVersion, PinnedCertificates,
-        Refusal, TlsError, gate,
+        CertificateSource, Dialer, EndpointConfig, EndpointConnection, FrontNodeConfig, InterceptorStream,
+        LndClient, LndError, LndListener, LndNet, NodeVersion, PinnedCertificates, Refusal, TlsError,
+        VerifiedNodes, gate,
     };
 }
 
 /// `muxd proxy`, which holds and shares LND's interceptor slot.
 pub mod proxy {
-    pub use muxd_proxy::{Interceptor, Line, Proxy, ProxyConfig, ProxyError, Service, Side, hand_over};
+    /** The former name of [`HandoverChannel`]. */
+    #[deprecated(since = "0.7.0", note = "renamed to `HandoverChannel`")]
+    pub type Line = HandoverChannel;
+    /** The former name of [`ListenerKind`]. */
+    #[deprecated(since = "0.7.0", note = "renamed to `ListenerKind`")]
+    pub type Side = ListenerKind;
+    pub use muxd_proxy::{
+        HandoverChannel, Interceptor, ListenerKind, Proxy, ProxyConfig, ProxyError, Service, hand_over,
+    };
 }
 
 /// The stateless validation of intercepted HTLCs.

@@ -45,16 +45,16 @@ thread_local! {
 }
 
 /// A guard that attributes a panic on the current thread to a file.
-pub(crate) struct Reading(());
+pub(crate) struct FilePanicContext(());
 
-impl Reading {
+impl FilePanicContext {
     pub(crate) fn begin(file: &Arc<Path>) -> Self {
         READING.set(Some(Arc::clone(file)));
         Self(())
     }
 }
 
-impl Drop for Reading {
+impl Drop for FilePanicContext {
     fn drop(&mut self) {
         READING.set(None);
     }
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn a_panic_while_a_file_is_used_is_blamed_on_that_file_and_a_later_one_is_not() {
         let file: Arc<Path> = Path::new("archive/records.redb").into();
-        let reading = Reading::begin(&file);
+        let reading = FilePanicContext::begin(&file);
         let blamed = blame().unwrap();
         assert!(
             blamed.starts_with("while using archive/records.redb: the file is probably damaged"),

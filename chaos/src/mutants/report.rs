@@ -127,7 +127,7 @@ impl Report {
         table
     }
 
-    /// Renders `chaos/MUTANTS.md`.
+    /// Renders the results as a Markdown page.
     pub(super) fn markdown(&self) -> String {
         let (all, left) = (self.mutants.len(), self.survivors());
         let (caught, seconds, budget) = (all - left, self.seconds, self.budget_seconds);

@@ -28,7 +28,7 @@ use muxd::{
     config::Config,
     keys::{ClusterKeys, ClusterSeed},
     link::LinkPhase,
-    lnd::Acquaintances,
+    lnd::VerifiedNodes,
     server::{Node, NodeConfig, Readiness, replica_config},
 };
 use std::{fmt::Write as _, path::Path, sync::Arc, time::Duration};
@@ -112,7 +112,7 @@ impl World {
         let (lnd, clock_of_node) = (Arc::new(wires.clone()), Arc::new(clock));
         let wiring = NodeWiring {
             lnd,
-            met: Acquaintances::default(),
+            met: VerifiedNodes::default(),
             blocking,
             clock: clock_of_node,
             webhooks: Default::default(),

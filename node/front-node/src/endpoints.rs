@@ -2,7 +2,7 @@ use super::client::{ChannelPoints, LndClient, Macaroon};
 use super::config::FrontNodeConfig;
 use super::error::LndError;
 use super::net::{LndListener, LndNet};
-use super::verified_nodes::{Acquaintances, VerifiedEndpoint};
+use super::verified_nodes::{VerifiedEndpoint, VerifiedNodes};
 use futures::future::join_all;
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::mutant::{Mutant, planted};
@@ -23,7 +23,7 @@ pub struct Dialer {
     net: Arc<dyn LndNet>,
     /// The address and connector of each endpoint.
     listeners: Vec<(String, Arc<dyn LndListener>)>,
-    met: Acquaintances,
+    met: VerifiedNodes,
     points: ChannelPoints,
 }
 
@@ -31,7 +31,7 @@ impl Dialer {
     /// Creates a dialer. `network` is LND's name for the chain that the node must be on, and `met` caches the nodes
     /// that are already verified.
     #[must_use]
-    pub fn new(config: FrontNodeConfig, network: &str, net: Arc<dyn LndNet>, met: Acquaintances) -> Self {
+    pub fn new(config: FrontNodeConfig, network: &str, net: Arc<dyn LndNet>, met: VerifiedNodes) -> Self {
         let endpoints = config.endpoints.iter();
         let listeners =
             endpoints.map(|endpoint| (endpoint.address.clone(), net.listener(endpoint))).collect();
@@ -53,7 +53,7 @@ impl Dialer {
     ///
     /// # Errors
     /// See [`Self::connect`].
-    pub async fn attach(&self) -> Result<Attached, LndError> {
+    pub async fn attach(&self) -> Result<EndpointConnection, LndError> {
         let attempts = self.listeners.iter().map(|(address, listener)| self.try_one(address, &**listener));
         let mut worst = None;
         let mut direct = None;
@@ -76,7 +76,7 @@ impl Dialer {
 
     /// Allows a direct connection to a node whose proxy is down, unless that would bypass the proxy's other
     /// interceptors.
-    fn beside_proxy(&self, attached: Attached) -> Result<Attached, LndError> {
+    fn beside_proxy(&self, attached: EndpointConnection) -> Result<EndpointConnection, LndError> {
         match self.proxy_for_others() {
             None => Ok(attached),
             Some(proxy) => Err(LndError::Unreachable {
@@ -141,7 +141,11 @@ impl Dialer {
     }
 
     /// Connects to one endpoint, checks that it is active, and verifies the node unless it is in the cache.
-    async fn try_one(&self, address: &str, listener: &dyn LndListener) -> Result<Attached, LndError> {
+    async fn try_one(
+        &self,
+        address: &str,
+        listener: &dyn LndListener,
+    ) -> Result<EndpointConnection, LndError> {
         let channel = listener.connect().await?;
         let FrontNodeConfig { macaroon, node, .. } = &self.config;
         let macaroon = Macaroon::read(&*self.net, macaroon).await?;
@@ -156,7 +160,7 @@ impl Dialer {
         }
         let one = VerifiedEndpoint::new(address, node, &listener.trusted());
         if self.met.knows(&one) {
-            return Ok(Attached { client, is_checked: true });
+            return Ok(EndpointConnection { client, is_checked: true });
         }
         let is_checked = match timeout(GET_INFO_TIMEOUT, client.checked_info()).await {
             Ok(info) => info.map(|_| true)?,
@@ -165,12 +169,12 @@ impl Dialer {
         if is_checked {
             self.met.meet(one);
         }
-        Ok(Attached { client, is_checked })
+        Ok(EndpointConnection { client, is_checked })
     }
 }
 
 /// A connection to an active endpoint.
-pub struct Attached {
+pub struct EndpointConnection {
     /// The client for the endpoint.
     pub client: LndClient,
     /// Whether the node at this address has passed the preflight checks, now or earlier. An earlier result is still
@@ -189,7 +193,7 @@ mod tests {
     #[test]
     fn a_node_is_called_directly_only_where_nobody_else_intercepts() {
         let node = NodePubkey([2; 33]);
-        let met = Acquaintances::default();
+        let met = VerifiedNodes::default();
         let dialer = |addresses: &[&str]| {
             let endpoint = |address: &&str| EndpointConfig {
                 address: (*address).to_owned(),

@@ -2,20 +2,21 @@
 //!
 //! * [`FrontNodeConfig`] holds a front node's addresses, identity and credentials.
 //! * [`Dialer`] finds the active endpoint (LND has its own leader election) and runs the preflight checks in [`gate`].
-//! * [`Acquaintances`] caches the results of those checks, so that a reconnect does not wait for `GetInfo`.
+//! * [`VerifiedNodes`] caches the results of those checks, so that a reconnect does not wait for `GetInfo`.
 //! * [`LocalLnd`] is the proxy's dialer. It has one endpoint and accepts any node identity.
 //! * [`LndNet`] abstracts the transport. [`TlsNet`] implements it with TCP, TLS and a pinned certificate.
 //! * [`LndClient`] makes the calls. Each call has a timeout, but open streams have none.
 //! * [`adapter`] converts between LND's interceptor messages and the backend-neutral HTLC types.
 //! * [`stream`] reads and writes one interceptor stream, to LND or to a proxy.
-//! * [`Numbers`] identifies HTLCs that cannot be replays. [`guarded_resume`] resumes the other HTLCs safely.
-//! * [`Told`] suppresses repeated log messages.
+//! * [`NewHtlcTracker`] identifies HTLCs that cannot be replays. [`guarded_resume`] resumes the other HTLCs safely.
+//! * [`LoggedErrors`] suppresses repeated log messages.
 //!
 //! Certificates and the macaroon are read again for every connection, so rotating them needs no restart.
 
 pub mod adapter;
 mod client;
 mod config;
+pub mod deltas;
 mod endpoint_tls;
 mod endpoints;
 mod error;
@@ -35,16 +36,16 @@ pub use client::{ALONE, NO_CLUSTER, OTHERS, PROXY, REFUSED};
 pub use client::{InterceptorStream, LndClient};
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;
-pub use endpoints::{Attached, Dialer};
+pub use endpoints::{Dialer, EndpointConnection};
 pub use error::NO_RECORDS;
 pub use error::{LndError, Refusal};
 pub use gate::NodeVersion;
 pub use listing::{commitment, listing};
 pub use local_lnd::LocalLnd;
-pub use logged_errors::Told;
+pub use logged_errors::LoggedErrors;
 pub use net::{LndListener, LndNet};
-pub use new_htlcs::{Commitment, Listing, Numbers};
+pub use new_htlcs::{ChannelSnapshot, Commitment, NewHtlcTracker};
 pub use replay_guard::guarded_resume;
 pub use tls::{PinnedCertificates, TlsError};
 pub use tls_net::TlsNet;
-pub use verified_nodes::Acquaintances;
+pub use verified_nodes::VerifiedNodes;

@@ -1,17 +1,17 @@
 //! Extracts the pending HTLCs from LND's channel list.
 
-use crate::{Commitment, Listing};
+use crate::{ChannelSnapshot, Commitment};
 use mux_proto::lnrpc::Channel;
 use mux_raft::types::PaymentHash;
 
 /// Extracts the pending HTLCs, commitments and active channel ids from a channel list.
-pub fn listing(channels: &[Channel]) -> Listing {
+pub fn listing(channels: &[Channel]) -> ChannelSnapshot {
     let of = |channel: &Channel| {
         let incoming = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming && htlc.locked_in);
         let hash = |lock: &[u8]| PaymentHash::try_from(lock).ok();
         incoming.filter_map(|htlc| Some((htlc.htlc_index, hash(&htlc.hash_lock)?))).collect()
     };
-    Listing {
+    ChannelSnapshot {
         pending: channels.iter().map(|channel| (channel.chan_id, of(channel))).collect(),
         commitments: channels.iter().map(|channel| (channel.chan_id, commitment(channel))).collect(),
         active: channels.iter().filter(|channel| channel.active).flat_map(ids).collect(),

@@ -7,11 +7,11 @@ const REASONS_MAX: usize = 16;
 /// The errors that have been logged since the last recovery. It lets a retry loop log each error once, even if several
 /// alternate.
 #[derive(Debug, Default)]
-pub struct Told {
+pub struct LoggedErrors {
     reasons: BTreeSet<String>,
 }
 
-impl Told {
+impl LoggedErrors {
     /// Clears the set after a recovery, so that the next error is logged.
     pub fn forget(&mut self) {
         self.reasons.clear();
@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn reasons_that_take_turns_are_told_once_until_all_is_well() {
-        let mut told = Told::default();
+        let mut told = LoggedErrors::default();
         let news = ["reset", "eof", "reset", "eof", "refused"].map(|reason| told.is_news(reason));
         assert_eq!(news, [true, true, false, false, true]);
         told.forget();
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn reasons_without_end_are_not_all_remembered() {
-        let mut told = Told::default();
+        let mut told = LoggedErrors::default();
         assert!((0..1_000).all(|number| told.is_news(&number.to_string())));
         assert!(told.reasons.len() <= REASONS_MAX && !told.is_news("999"));
     }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// The parts of a `ListChannels` response that links and the proxy use.
 #[derive(Clone, Debug, Default)]
-pub struct Listing {
+pub struct ChannelSnapshot {
     /// The payment hashes of the locked-in incoming HTLCs, by channel id and HTLC index.
     pub pending: BTreeMap<u64, BTreeMap<u64, PaymentHash>>,
     /// The current commitments, by channel id.
@@ -36,7 +36,7 @@ pub struct Commitment {
     pub incoming: Vec<u64>,
 }
 
-impl Listing {
+impl ChannelSnapshot {
     /// Returns whether the HTLC is pending.
     pub fn contains(&self, htlc: &HtlcId) -> bool {
         self.pending.get(&htlc.chan_id).is_some_and(|there| there.contains_key(&htlc.htlc_id))
@@ -45,13 +45,13 @@ impl Listing {
 
 /// Tracks which HTLCs were added while the current interceptor stream was open. Each stream needs a new tracker.
 #[derive(Debug, Default)]
-pub struct Numbers {
+pub struct NewHtlcTracker {
     /// The latest channel list.
-    listed: Option<Arc<Listing>>,
+    listed: Option<Arc<ChannelSnapshot>>,
     /// The first list received on this stream.
-    baseline: Option<Arc<Listing>>,
+    baseline: Option<Arc<ChannelSnapshot>>,
     /// The baseline, if it had arrived when the current query started. Concurrent queries can be answered in any order.
-    before: Option<Arc<Listing>>,
+    before: Option<Arc<ChannelSnapshot>>,
     /// The highest HTLC index that LND has delivered, by channel id.
     offered: BTreeMap<u64, u64>,
     /// The lowest HTLC index that is known to have been added during this stream, by channel id.
@@ -60,7 +60,7 @@ pub struct Numbers {
     first: BTreeMap<u64, Commitment>,
 }
 
-impl Numbers {
+impl NewHtlcTracker {
     /// Records a delivery, and returns whether its index is higher than all earlier ones of its channel on this stream.
     /// Such a delivery is not a replay if [`Self::came_meanwhile`] is also true.
     pub fn is_first(&mut self, htlc: HtlcId) -> bool {
@@ -101,7 +101,7 @@ impl Numbers {
     }
 
     /// Records a channel list that was requested on this stream.
-    pub fn list(&mut self, listing: Listing) {
+    pub fn list(&mut self, listing: ChannelSnapshot) {
         for (chan_id, commitment) in &listing.commitments {
             self.first.entry(*chan_id).or_insert_with(|| commitment.clone());
         }
@@ -112,7 +112,7 @@ impl Numbers {
 
     /// Records the response to the query that [`Self::asked`] announced. `alive` are HTLCs that this list shows as
     /// pending; those that are missing from the baseline were added during the stream.
-    pub fn answered(&mut self, listing: Listing, alive: impl IntoIterator<Item = HtlcId>) {
+    pub fn answered(&mut self, listing: ChannelSnapshot, alive: impl IntoIterator<Item = HtlcId>) {
         if let Some(before) = self.before.take() {
             alive.into_iter().filter(|htlc| !before.contains(htlc)).for_each(|htlc| self.mark_new(htlc));
         }
@@ -140,12 +140,12 @@ mod tests {
         HtlcId { chan_id: 7, htlc_id }
     }
 
-    fn pending(indexes: &[u64]) -> Listing {
+    fn pending(indexes: &[u64]) -> ChannelSnapshot {
         let there = indexes.iter().map(|index| (*index, PaymentHash([1; 32]))).collect();
-        Listing { pending: BTreeMap::from([(7, there)]), ..Listing::default() }
+        ChannelSnapshot { pending: BTreeMap::from([(7, there)]), ..ChannelSnapshot::default() }
     }
 
-    impl Numbers {
+    impl NewHtlcTracker {
         fn is_new(&mut self, htlc: HtlcId) -> bool {
             self.is_first(htlc) && self.came_meanwhile(htlc)
         }
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn only_what_is_above_an_htlc_that_came_during_the_stream_is_new() {
-        let mut numbers = Numbers::default();
+        let mut numbers = NewHtlcTracker::default();
         assert!(!numbers.is_new(htlc(5)), "nothing is known");
         numbers.asked();
         numbers.answered(pending(&[5]), [htlc(5)]);
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_list_that_is_overtaken_by_a_later_one_makes_nothing_new() {
-        let mut numbers = Numbers::default();
+        let mut numbers = NewHtlcTracker::default();
         assert!(!numbers.is_new(htlc(6)) && !numbers.is_new(htlc(5)));
         numbers.asked();
         // HTLC 5 was resolved between the two lists.
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn other_queries_in_between_do_not_hide_that_an_htlc_is_new() {
-        let mut numbers = Numbers::default();
+        let mut numbers = NewHtlcTracker::default();
         numbers.list(pending(&[]));
         numbers.unanswered();
         numbers.list(pending(&[5]));
@@ -192,11 +192,11 @@ mod tests {
     #[test]
     fn a_commitment_after_the_first_list_tells_what_is_new() {
         let commitment = |height, incoming: &[u64]| Commitment { height, incoming: incoming.to_vec() };
-        let mut numbers = Numbers::default();
+        let mut numbers = NewHtlcTracker::default();
         numbers.committed(7, &commitment(9, &[5]));
         assert!(!numbers.is_new(htlc(5)), "nothing was listed");
         let commitments = BTreeMap::from([(7, commitment(10, &[6]))]);
-        numbers.list(Listing { commitments, ..Listing::default() });
+        numbers.list(ChannelSnapshot { commitments, ..ChannelSnapshot::default() });
         numbers.committed(7, &commitment(10, &[6, 7]));
         assert!(!numbers.is_new(htlc(7)), "told late: it may have ended before the list");
         numbers.committed(7, &commitment(11, &[6]));
@@ -204,8 +204,10 @@ mod tests {
         numbers.committed(7, &commitment(12, &[6, 9, 10]));
         assert!(numbers.is_new(htlc(9)) && numbers.is_new(htlc(10)) && numbers.is_new(htlc(11)));
         assert!(!numbers.is_new(htlc(9)), "offered again");
-        numbers
-            .list(Listing { commitments: BTreeMap::from([(8, commitment(3, &[]))]), ..Listing::default() });
+        numbers.list(ChannelSnapshot {
+            commitments: BTreeMap::from([(8, commitment(3, &[]))]),
+            ..ChannelSnapshot::default()
+        });
         numbers.committed(8, &commitment(4, &[2]));
         assert!(numbers.is_new(HtlcId { chan_id: 8, htlc_id: 2 }), "a channel that was opened meanwhile");
     }

@@ -6,7 +6,7 @@
 //! too, because it bypasses the circuit and refunds the payer while the outgoing HTLC can still settle.
 //!
 //! RESUME is therefore reserved for the first delivery of an HTLC that was locked in while the current stream was open
-//! ([`Numbers`](super::Numbers)). Every other forward gets a *guarded resume*, which leaves the decision to LND's circuit map:
+//! ([`NewHtlcTracker`](super::NewHtlcTracker)). Every other forward gets a *guarded resume*, which leaves the decision to LND's circuit map:
 //!
 //! | state in LND | effect |
 //! |---|---|

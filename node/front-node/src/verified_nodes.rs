@@ -26,7 +26,7 @@ const PROXIES: [&str; 2] = ["proxy", "proxy-for-others-too"];
 
 /// The nodes and proxies that a replica has verified. Clones share the entries.
 #[derive(Clone, Debug, Default)]
-pub struct Acquaintances {
+pub struct VerifiedNodes {
     state: Arc<CacheState>,
 }
 
@@ -57,7 +57,7 @@ impl VerifiedEndpoint {
     }
 }
 
-impl Acquaintances {
+impl VerifiedNodes {
     /// Loads the cache from a replica's data directory, and saves later changes there. Does blocking I/O.
     ///
     /// An unreadable file results in an empty cache, which only costs a `GetInfo` call for each node.
@@ -134,8 +134,8 @@ mod tests {
     }
 
     /// Waits until the saved cache satisfies `is_so`.
-    async fn noted(dir: &Path, is_so: impl Fn(&Acquaintances) -> bool) {
-        while !is_so(&Acquaintances::kept_in(dir)) {
+    async fn noted(dir: &Path, is_so: impl Fn(&VerifiedNodes) -> bool) {
+        while !is_so(&VerifiedNodes::kept_in(dir)) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
@@ -143,7 +143,7 @@ mod tests {
     #[tokio::test]
     async fn what_was_met_is_known_to_the_next_process_until_it_is_forgotten() {
         let dir = tempfile::tempdir().unwrap();
-        let met = Acquaintances::kept_in(dir.path());
+        let met = VerifiedNodes::kept_in(dir.path());
         let [alice, bob] = [2, 3].map(|byte| VerifiedEndpoint::new("lnd:10009", &node(byte), b"pem"));
         assert!(!met.knows(&alice));
         met.meet(alice.clone());
@@ -156,7 +156,7 @@ mod tests {
 
     #[tokio::test]
     async fn another_address_identity_or_certificate_is_somebody_else() {
-        let met = Acquaintances::default();
+        let met = VerifiedNodes::default();
         met.meet(VerifiedEndpoint::new("lnd:10009", &node(2), b"pem"));
         assert!(met.knows(&VerifiedEndpoint::new("lnd:10009", &node(2), b"pem")));
         for (address, byte, certificate) in
@@ -173,6 +173,6 @@ mod tests {
     fn a_file_that_cannot_be_read_knows_nobody() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), [0xff, b'\n', 0]).unwrap();
-        assert!(Acquaintances::kept_in(dir.path()).state.met.lock().is_empty());
+        assert!(VerifiedNodes::kept_in(dir.path()).state.met.lock().is_empty());
     }
 }

@@ -20,7 +20,9 @@ pub use create::{
 pub use fallback::{FallbackAddress, FallbackError, fallback_text};
 pub use parse::offers_alike;
 pub use parse::{OwnInvoice, ParseError, parse};
-pub use payable::{FEE_REMEDY, LND_HOLD_EXPIRY_DELTA, blocks_needed, dear_hop, keep_hold_time, make_payable};
+pub use payable::{
+    FEE_REMEDY, LND_HOLD_EXPIRY_DELTA, blocks_needed, excessive_fee_warning, keep_hold_time, make_payable,
+};
 
 use crate::keys::Network;
 use lightning_invoice::Currency;

@@ -1,6 +1,6 @@
 //! The proxy's configuration file, `proxy.toml`.
 
-use super::service::Side;
+use super::service::ListenerKind;
 use muxd_common::config::{
     ConfigError, FileChecker, Layers, Problem, Reader, example_of, is_below, placed, wrong_alias,
 };
@@ -129,10 +129,11 @@ impl ProxyConfig {
     }
 
     /// Returns the gRPC listeners: first the cluster's, then the interceptors'.
-    pub(super) fn listeners(&self) -> impl Iterator<Item = (Side, SocketAddr)> {
-        let cluster = self.cluster.iter().map(|cluster| (Side::Cluster, cluster.listen));
+    pub(super) fn listeners(&self) -> impl Iterator<Item = (ListenerKind, SocketAddr)> {
+        let cluster = self.cluster.iter().map(|cluster| (ListenerKind::Cluster, cluster.listen));
         let others = self.interceptors.iter().enumerate();
-        cluster.chain(others.map(|(place, interceptor)| (Side::Interceptor(place), interceptor.listen)))
+        cluster
+            .chain(others.map(|(place, interceptor)| (ListenerKind::Interceptor(place), interceptor.listen)))
     }
 
     fn resolve(&mut self, base: &Path) {

@@ -35,11 +35,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The socket between the old and the new process during a hot restart.
 #[derive(Debug)]
-pub struct Line {
+pub struct HandoverChannel {
     stream: UnixStream,
 }
 
-impl Line {
+impl HandoverChannel {
     /// Connects to the process that this one must take over from. Returns `None` if this is not a hot restart.
     ///
     /// # Errors
@@ -101,7 +101,7 @@ pub async fn hand_over(proxy: &Proxy) -> io::Result<u32> {
     Ok(pid)
 }
 
-async fn start() -> io::Result<(Child, Line)> {
+async fn start() -> io::Result<(Child, HandoverChannel)> {
     let name: OsString = format!("mux-proxy-{}", hex::encode(rand::rng().random::<[u8; 16]>())).into();
     let listener = StdListener::bind_addr(&address(&name)?)?;
     listener.set_nonblocking(true)?;
@@ -114,7 +114,7 @@ async fn start() -> io::Result<(Child, Line)> {
             return Err(io::Error::other(why));
         }
     };
-    Ok((successor, Line { stream: line }))
+    Ok((successor, HandoverChannel { stream: line }))
 }
 
 /// Returns this process's command line, without the environment variables that gave it its role.

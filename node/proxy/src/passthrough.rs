@@ -3,7 +3,7 @@
 use super::access;
 use super::clients::{InterceptorHandler, SitHandler};
 use super::routing::ClientRole;
-use super::service::Side;
+use super::service::ListenerKind;
 use super::slot::{SlotHandle, SlotStatus};
 use super::upstream::Upstream;
 use axum::Router;
@@ -114,12 +114,12 @@ fn broken(error: ChannelError) -> Status {
 /// Builds the routes for one listener. `serves_others` is true if there are interceptors other than the cluster.
 pub(super) fn router(
     slot: SlotHandle,
-    (side, serves_others): (Side, bool),
+    (side, serves_others): (ListenerKind, bool),
     passthrough: Passthrough,
 ) -> Router {
     let role = match side {
-        Side::Cluster => ClientRole::Exclusive,
-        Side::Interceptor(place) => ClientRole::Interceptor(place),
+        ListenerKind::Cluster => ClientRole::Exclusive,
+        ListenerKind::Interceptor(place) => ClientRole::Interceptor(place),
     };
     let intercept = InterceptorHandler { slot: slot.clone(), role };
     let intercepted = move |request: Request<Body>| async move {
@@ -136,18 +136,19 @@ pub(super) fn router(
         answer.map(Body::new)
     };
     let kind = HeaderValue::from_static(match side {
-        Side::Interceptor(_) => NO_CLUSTER,
-        Side::Cluster if serves_others => OTHERS,
-        Side::Cluster => ALONE,
+        ListenerKind::Interceptor(_) => NO_CLUSTER,
+        ListenerKind::Cluster if serves_others => OTHERS,
+        ListenerKind::Cluster => ALONE,
     });
     // This response header lets replicas detect the proxy and use `SitHandler`.
     let introduce = move |mut answer: Response<Body>| {
-        let is_refused = side == Side::Cluster && matches!(*slot_status.borrow(), SlotStatus::Refused(_));
+        let is_refused =
+            side == ListenerKind::Cluster && matches!(*slot_status.borrow(), SlotStatus::Refused(_));
         let kind = if is_refused { HeaderValue::from_static(REFUSED) } else { kind.clone() };
         answer.headers_mut().insert(PROXY, kind);
         std::future::ready(answer)
     };
-    let router = if side == Side::Cluster { router.route(SIT, post(seated)) } else { router };
+    let router = if side == ListenerKind::Cluster { router.route(SIT, post(seated)) } else { router };
     router.layer(map_response(introduce))
 }
 

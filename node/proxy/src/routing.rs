@@ -19,7 +19,7 @@ mod validation;
 
 use failure_guard::FailureGuard;
 use mux_raft::mutant::{Mutant, planted};
-use muxd_front_node::{Numbers, guarded_resume};
+use muxd_front_node::{NewHtlcTracker, guarded_resume};
 use muxd_lightning::htlc::{Changes, Failure, HtlcAction, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
 use muxd_lightning::screen::is_on_chain;
@@ -89,7 +89,7 @@ pub(super) enum Output {
 struct HeldHtlc {
     offer: SharedRequest,
     is_on_chain: bool,
-    /// See [`Numbers::is_first`].
+    /// See [`NewHtlcTracker::is_first`].
     is_first: bool,
     since: Duration,
     stage: HtlcStage,
@@ -126,7 +126,7 @@ pub(super) struct HtlcRouter {
     has_cluster: bool,
     clients: BTreeMap<ClientId, ClientRole>,
     htlcs: BTreeMap<HtlcId, HeldHtlc>,
-    numbers: Numbers,
+    numbers: NewHtlcTracker,
     list_query: ListQuery,
     failure_guard: FailureGuard,
     /// The HTLCs that were withdrawn from a client before it answered. A late response to one is not an error.
@@ -142,7 +142,7 @@ impl HtlcRouter {
             has_cluster,
             clients: BTreeMap::new(),
             htlcs: BTreeMap::new(),
-            numbers: Numbers::default(),
+            numbers: NewHtlcTracker::default(),
             list_query: ListQuery::default(),
             failure_guard: FailureGuard::default(),
             revoked: BTreeSet::new(),
@@ -171,7 +171,7 @@ impl HtlcRouter {
         }
         self.htlcs.clear();
         self.revoked.clear();
-        (self.numbers, self.list_query) = (Numbers::default(), ListQuery::default());
+        (self.numbers, self.list_query) = (NewHtlcTracker::default(), ListQuery::default());
     }
 
     /// Handles a new block height from LND.

@@ -1,9 +1,9 @@
 //! A running proxy: its listeners and the service behind them.
 
 use super::config::{Lnd, ProxyConfig};
-use super::hot_restart::Line;
+use super::hot_restart::HandoverChannel;
 use super::http_server;
-use super::service::{Service, Side};
+use super::service::{ListenerKind, Service};
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_common::tls::ApiTls;
@@ -82,7 +82,7 @@ impl Proxy {
     pub async fn start(
         config: &ProxyConfig,
         metrics: PrometheusHandle,
-        mut predecessor: Option<Line>,
+        mut predecessor: Option<HandoverChannel>,
     ) -> Result<Self, ProxyError> {
         let lnd = local_lnd(config);
         let client = match &mut predecessor {
@@ -184,7 +184,7 @@ impl Drop for Proxy {
 
 /// A proxy's bound ports and its certificate.
 pub(super) struct Listeners {
-    grpc: Vec<(Side, TcpListener)>,
+    grpc: Vec<(ListenerKind, TcpListener)>,
     http: TcpListener,
     /// Duplicate file descriptors of all listeners.
     ports: Arc<Vec<OwnedFd>>,
@@ -236,7 +236,7 @@ fn share(ports: &[OwnedFd], is_shared: bool) -> io::Result<()> {
 }
 
 /// Connects to LND, and then asks the running proxy to share its ports.
-async fn approach(local_lnd: &LocalLnd, line: &mut Line) -> Result<LndClient, ProxyError> {
+async fn approach(local_lnd: &LocalLnd, line: &mut HandoverChannel) -> Result<LndClient, ProxyError> {
     let client = local_lnd.connect_authorized().await?;
     let asked = async {
         line.send_step().await?;
@@ -248,7 +248,7 @@ async fn approach(local_lnd: &LocalLnd, line: &mut Line) -> Result<LndClient, Pr
 
 /// Takes over from the running proxy. Once that process has exited, the ports stop being shared, so a third proxy
 /// cannot bind them.
-async fn succeed(mut line: Line, ports: &Arc<Vec<OwnedFd>>) -> io::Result<()> {
+async fn succeed(mut line: HandoverChannel, ports: &Arc<Vec<OwnedFd>>) -> io::Result<()> {
     line.send_step().await?;
     line.await_step().await?;
     let ports = Arc::downgrade(ports);

@@ -14,7 +14,7 @@ use tonic::service::Routes;
 
 /// The clients that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum ListenerKind {
     /// The cluster's replicas.
     Cluster,
     /// The interceptor at this index in the configuration.
@@ -68,7 +68,7 @@ impl Service {
 
     /// Returns the gRPC routes for one listener.
     #[must_use]
-    pub fn routes(&self, side: Side) -> Routes {
+    pub fn routes(&self, side: ListenerKind) -> Routes {
         passthrough::router(self.slot.clone(), (side, self.serves_others), self.passthrough.clone()).into()
     }
 

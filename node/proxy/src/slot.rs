@@ -11,7 +11,7 @@ mod task;
 use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
 use super::telemetry::ProxyMetrics;
 use mux_raft::types::LogIndex;
-use muxd_front_node::Told;
+use muxd_front_node::LoggedErrors;
 use muxd_front_node::{LndClient, LocalLnd};
 use muxd_lightning::htlc::Resolution;
 use parking_lot::RwLock;
@@ -112,7 +112,7 @@ impl SlotHandle {
             began: Instant::now(),
             lnd: Arc::clone(&connection),
             status_sender,
-            logged_errors: Told::default(),
+            logged_errors: LoggedErrors::default(),
             settles_since: None,
             measure: ProxyMetrics::new(names),
         };

@@ -12,6 +12,7 @@ mod external;
 mod host;
 mod load;
 mod names;
+pub(crate) mod payees;
 mod print;
 mod read;
 mod sections;

@@ -27,7 +27,6 @@ mod status;
 mod supervisor;
 mod targets;
 
-pub(crate) use self::core::RESCUE_MARGIN_MIN;
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub use links::Links;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};

@@ -15,13 +15,12 @@
 mod addresses;
 mod code;
 mod endpoints;
-mod payees;
 mod rate;
 
+pub use crate::config::payees::{COMMENT_MAX, Payee, PayeeConfigError, Payees, SUCCESS_CHARS_MAX};
 pub use addresses::Addresses;
 pub use code::{code_of_address, lnurl_of, url_of_address};
 pub use endpoints::{InvoiceRequest, IssueError, Issuer, router};
-pub use payees::{COMMENT_MAX, Payee, PayeeConfigError, Payees, SUCCESS_CHARS_MAX};
 
 /// The former name of [`InvoiceRequest`].
 #[deprecated(since = "0.7.0", note = "renamed to `InvoiceRequest`")]

@@ -21,7 +21,7 @@ mod target;
 pub use crate::ip_network::{Network, NoNetwork};
 pub use allowed::Allowed;
 pub use deliveries::{DeadLetteredEvent, Deliveries, DeliveryPolicy, Failure, Progress};
-pub(crate) use dispatcher::{Courier, run};
+pub(crate) use dispatcher::{Dispatcher, run};
 pub use key::SigningKey;
 pub use message::{Change, Message};
 pub use sender::{ByteStream, Idle, Outside, ResolveError, Sender, SystemNetwork};

@@ -1,7 +1,7 @@
 use crate::webhook;
 use mux_raft::blocking::Blocking;
 use mux_raft::clock::{Clock, SystemClock};
-use muxd_front_node::{Acquaintances, LndNet, TlsNet};
+use muxd_front_node::{LndNet, TlsNet, VerifiedNodes};
 use std::sync::Arc;
 
 /// A replica's external dependencies other than consensus: front nodes, time and threads. Simulations supply their own.
@@ -10,7 +10,7 @@ pub struct NodeWiring {
     /// The transport to the front nodes.
     pub lnd: Arc<dyn LndNet>,
     /// The front nodes that have already been verified.
-    pub met: Acquaintances,
+    pub met: VerifiedNodes,
     /// The executor for blocking work, which must never wait for the network.
     pub blocking: Blocking,
     /// The wall clock for invoice timestamps.
@@ -23,7 +23,7 @@ impl Default for NodeWiring {
     fn default() -> Self {
         Self {
             lnd: Arc::new(TlsNet),
-            met: Acquaintances::default(),
+            met: VerifiedNodes::default(),
             blocking: Blocking::on_threads(),
             clock: Arc::new(SystemClock::new()),
             webhooks: webhook::Setup::default(),

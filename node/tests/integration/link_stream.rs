@@ -10,7 +10,7 @@ use mux_raft::machine::Command;
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy, InvoiceState};
 use muxd::NodeWiring;
 use muxd::link::{LinkPhase, LinkTiming, Links, LinksConfig};
-use muxd::lnd::{Acquaintances, EndpointConfig, FrontNodeConfig};
+use muxd::lnd::{EndpointConfig, FrontNodeConfig, VerifiedNodes};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ fn start(
     };
     let log = Arc::new(LocalConsensus::new(1, TIME));
     let screener = Arc::new(TestScreener::default());
-    let wiring = NodeWiring { met: Acquaintances::kept_in(dir.path()), ..NodeWiring::default() };
+    let wiring = NodeWiring { met: VerifiedNodes::kept_in(dir.path()), ..NodeWiring::default() };
     let links = Links::start_with(config, Arc::clone(&log) as _, Arc::clone(&screener) as _, wiring);
     Rig { lnd, listener, log, screener, links, dir }
 }

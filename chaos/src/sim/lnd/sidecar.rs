@@ -7,7 +7,7 @@ use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardActio
 use mux_raft::network::PeerChannel;
 use muxd::keys::is_virtual_scid;
 use muxd::lnd::{EndpointConfig, LndNet as _};
-use muxd::proxy::{Interceptor, Service, Side};
+use muxd::proxy::{Interceptor, ListenerKind, Service};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -46,8 +46,8 @@ pub(super) fn start(
     let nowhere = SocketAddr::from(([192, 0, 2, 1], 1));
     let other = Interceptor { name: "other".into(), listen: nowhere, answer_within_ms: None };
     let proxy = Service::beside(Arc::new(net.clone()), &at(lnd), file, &[other], CancellationToken::new());
-    port.listen(&listeners.cluster, proxy.routes(Side::Cluster), Arc::new(|_, _| ()));
-    port.listen(&listeners.other, proxy.routes(Side::Interceptor(0)), Arc::new(|_, _| ()));
+    port.listen(&listeners.cluster, proxy.routes(ListenerKind::Cluster), Arc::new(|_, _| ()));
+    port.listen(&listeners.other, proxy.routes(ListenerKind::Interceptor(0)), Arc::new(|_, _| ()));
     let listener = net.listener(&at(&listeners.other));
     tokio::spawn(async move {
         loop {

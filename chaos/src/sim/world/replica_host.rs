@@ -18,7 +18,7 @@ use mux_raft::replica::{
 use mux_raft::types::{LogIndex, ReplicaId, StoreId};
 use muxd::NodeWiring;
 use muxd::link::Links;
-use muxd::lnd::Acquaintances;
+use muxd::lnd::VerifiedNodes;
 use muxd::server::{Node, Readiness};
 use muxd::webhook::{self, Allowed, DeliveryPolicy, NoNetwork, Sender};
 use parking_lot::Mutex;
@@ -143,7 +143,7 @@ pub(super) struct ReplicaHost {
     network: Network,
     disk: SimDisk,
     /// The verified front nodes, which are stored on the disk.
-    met: Acquaintances,
+    met: VerifiedNodes,
     /// The stores that the replica has lost.
     lost: Vec<StoreId>,
     cluster: ClusterSetup,
@@ -198,7 +198,7 @@ impl ReplicaHost {
             host: Host::new(host, network.clone()),
             network: network.clone(),
             disk: SimDisk::new(rng, swarm.disk.clone(), swarm.torn_writes),
-            met: Acquaintances::default(),
+            met: VerifiedNodes::default(),
             lost: Vec::new(),
             cluster: cluster.clone(),
             initial_members: cluster.members.clone(),
@@ -263,7 +263,7 @@ impl ReplicaHost {
     /// Erases all of the replica's data. The process must be down.
     pub(super) fn wipe(&mut self) {
         self.lost.extend(self.disk.wipe());
-        self.met = Acquaintances::default();
+        self.met = VerifiedNodes::default();
         // The directory may not exist yet.
         let _ = std::fs::remove_dir_all(self.cluster.data_dir(self.seat));
     }
@@ -429,7 +429,7 @@ struct ReplicaProcess {
     fronts: Arc<FrontNodeSetup>,
     api: String,
     disk: SimDisk,
-    met: Acquaintances,
+    met: VerifiedNodes,
     book: ProposalRecord,
     coverage: Coverage,
 }

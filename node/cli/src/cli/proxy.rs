@@ -4,8 +4,8 @@ use super::{give_up, refuse};
 use clap::Args;
 use metrics_exporter_prometheus::PrometheusHandle;
 use muxd_proxy::{
-    FILES_OF_LND, Line, Parent, Proxy, ProxyConfig, StandbyMode, become_active, hand_over, own_command,
-    serve_liveness, supervise,
+    FILES_OF_LND, HandoverChannel, Parent, Proxy, ProxyConfig, StandbyMode, become_active, hand_over,
+    own_command, serve_liveness, supervise,
 };
 use muxd_replica::config::{ConfigError, Problem};
 use muxd_replica::shutdown;
@@ -107,7 +107,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), StartError> {
     let mut hangup = shutdown::on_hangup()?;
     let _liveness = args.livez_listen.map(serve_liveness).transpose()?;
     let parent = Parent::from_environment();
-    let proxy = match Line::to_predecessor()? {
+    let proxy = match HandoverChannel::to_predecessor()? {
         Some(line) => Some(Proxy::start(&config, metrics.clone(), Some(line)).await?),
         None => tokio::select! {
             biased;

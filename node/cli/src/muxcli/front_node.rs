@@ -14,7 +14,7 @@ use mux_raft::text_file;
 use mux_raft::types::Msat;
 use muxd_common::input::mask;
 use muxd_common::input::shown::line;
-use muxd_lightning::invoice::{FEE_REMEDY, dear_hop};
+use muxd_lightning::invoice::{FEE_REMEDY, excessive_fee_warning};
 use serde_json::{Value, json as value};
 use std::path::Path;
 
@@ -91,7 +91,7 @@ async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Resu
     });
     let answer = client.cluster().add_front_node(request).await.map_err(Failure::of_write)?.into_inner();
     let node = answer.front_node.unwrap_or_default();
-    if let Some(wrong) = dear_hop(node.fee_base_msat, node.fee_ppm, Msat(0)) {
+    if let Some(wrong) = excessive_fee_warning(node.fee_base_msat, node.fee_ppm, Msat(0)) {
         note(&format!("warning: {wrong}: {FEE_REMEDY}"));
     }
     let alias = line(&node.alias);

@@ -2,10 +2,34 @@
 
 /// Each moved module that logs: its former path and its current path.
 const MOVED: &[(&str, &str)] = &[
+    ("mux_raft::network::guests", "mux_raft::network::inbound"),
+    ("mux_raft::replica::admission::founding", "mux_raft::replica::admission::new_cluster"),
+    ("mux_raft::replica::awaited", "mux_raft::replica::stream_takeover"),
+    ("mux_raft::replica::leadership::duties", "mux_raft::replica::leadership::periodic"),
+    ("mux_raft::replica::members::seats", "mux_raft::replica::members::slots"),
+    ("mux_raft::replica::members::wanted", "mux_raft::replica::members::desired"),
     ("muxd::api", "muxd_replica::api"),
+    ("muxd::assign", "muxd_replica::link::assign"),
+    ("muxd::cli", "muxd_cli::cli"),
     ("muxd::link", "muxd_replica::link"),
+    ("muxd::link::core::standstill", "muxd_replica::link::core::stall"),
+    ("muxd::link::core::vetting", "muxd_replica::link::core::verification"),
+    ("muxd::link::supervisor::held", "muxd_replica::link::supervisor::stream_events"),
+    ("muxd::link::supervisor::sharing", "muxd_replica::link::supervisor::proxy_stream"),
+    ("muxd::link::supervisor::steer", "muxd_replica::link::supervisor::stream_control"),
     ("muxd::lnd", "muxd_front_node"),
+    ("muxd::lnd::acquaintances", "muxd_front_node::verified_nodes"),
     ("muxd::proxy", "muxd_proxy"),
+    ("muxd::proxy::desk::news", "muxd_proxy::slot::notifications"),
+    ("muxd::proxy::desk::task", "muxd_proxy::slot::task"),
+    ("muxd::proxy::seat::doubts", "muxd_proxy::routing::replays"),
+    ("muxd::rest", "muxd_replica::rest"),
+    ("muxd::server", "muxd_replica::server"),
+    ("muxd::shutdown", "muxd_replica::shutdown"),
+    ("muxd::telemetry", "muxd_replica::telemetry"),
+    ("muxd::telemetry::logs", "muxd_replica::telemetry::subscriber"),
+    ("muxd::webhook", "muxd_replica::webhook"),
+    ("muxd::webhook::courier", "muxd_replica::webhook::dispatcher"),
 ];
 
 /// The current targets that select what `target` selected before the modules moved. Targets match by prefix.

@@ -49,4 +49,3 @@ impl From<PeelError> for FrontNodeCode {
         }
     }
 }
-

@@ -27,7 +27,7 @@ const USUAL_MSAT: u64 = 100_000_000;
 /// default up to LND 0.20; an application that assumes the 18 blocks of later versions acts earlier.
 pub const LND_HOLD_EXPIRY_DELTA: u32 = 12;
 
-/// The suggested fix for a [`dear_hop`] warning.
+/// The suggested fix for a [`excessive_fee_warning`] warning.
 pub const FEE_REMEDY: &str = "use a smaller fee: fee_base_msat is in thousandths of a satoshi and fee_ppm in millionths of the \
                                      amount; both default to 0";
 
@@ -40,7 +40,7 @@ pub fn blocks_needed(margin_blocks: u32) -> u32 {
 
 /// Returns a warning if a hop's fee exceeds the default fee limit of payers' wallets. An amount of 0 means that the
 /// payer chooses the amount.
-pub fn dear_hop(fee_base_msat: u32, fee_ppm: u32, amount_msat: Msat) -> Option<String> {
+pub fn excessive_fee_warning(fee_base_msat: u32, fee_ppm: u32, amount_msat: Msat) -> Option<String> {
     let amount = if amount_msat.0 == 0 { USUAL_MSAT } else { amount_msat.0 };
     let share = u128::from(amount) * u128::from(fee_ppm) / 1_000_000;
     let fee = u64::try_from(share).unwrap_or(u64::MAX).saturating_add(fee_base_msat.into());
@@ -97,7 +97,8 @@ pub fn make_payable(spec: &mut InvoiceSpec, margin_blocks: u32) -> Vec<String> {
         ));
     }
     // Warn only if every hint is too expensive, because payers use the cheapest route that works.
-    let dear = |hint: &Hint| dear_hop(hint.policy.fee_base_msat, hint.policy.fee_ppm, spec.amount_msat);
+    let dear =
+        |hint: &Hint| excessive_fee_warning(hint.policy.fee_base_msat, hint.policy.fee_ppm, spec.amount_msat);
     let dear: Option<Vec<String>> = spec.hints.iter().map(dear).collect();
     if let Some(wrong) = dear.and_then(|all| all.into_iter().next()) {
         warnings.push(format!(
@@ -191,7 +192,7 @@ mod tests {
             (1_000, 50, 0, false),
             (u32::MAX, u32::MAX, u64::MAX, true),
         ] {
-            let dear = dear_hop(base, ppm, Msat(amount_msat));
+            let dear = excessive_fee_warning(base, ppm, Msat(amount_msat));
             assert_eq!(dear.is_some(), told, "{base} msat, {ppm} ppm, {amount_msat} msat: {dear:?}");
         }
         let mut made = spec(5_000, 3_600, 80, &[80, 80]);

@@ -1,7 +1,7 @@
 //! Determines whether a forward is still pending, and whether LND may have forwarded it already.
 //!
 //! LND replays HTLCs when it starts and when a channel reconnects. A replayed HTLC may be held, already forwarded, or
-//! resolved long ago. Only a new HTLC ([`Numbers`](muxd_front_node::Numbers)) may be resumed or failed as the
+//! resolved long ago. Only a new HTLC ([`NewHtlcTracker`](muxd_front_node::NewHtlcTracker)) may be resumed or failed as the
 //! interceptors say. Any other is either settled by an interceptor or gets a
 //! [`guarded_resume`](muxd_front_node::guarded_resume). A list of pending HTLCs that was requested after the delivery
 //! shows which are new, already forwarded, or resolved.
@@ -11,7 +11,7 @@ use super::{
     auto_fail_height,
 };
 use mux_raft::mutant::{Mutant, planted};
-use muxd_front_node::{Commitment, Listing};
+use muxd_front_node::{ChannelSnapshot, Commitment};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// just before or after it delivers the HTLC.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// The pause after a list, as a multiple of the call's duration. Listing channels is expensive for LND.
+/// The pause after a list, as a multiple of the call's duration. ChannelSnapshot channels is expensive for LND.
 const PAUSE: u32 = 5;
 
 /// The state of the channel list queries: the one in flight, and the earliest time for the next.
@@ -70,7 +70,7 @@ impl HtlcRouter {
         &mut self,
         now: Duration,
         took: Duration,
-        (listing, forwarded): (&Listing, &BTreeSet<HtlcId>),
+        (listing, forwarded): (&ChannelSnapshot, &BTreeSet<HtlcId>),
     ) {
         let Some(asked) = self.list_query.since.take() else { return };
         // Cap the pause, so that an HTLC delivered just after this query started gets the next list before it times

@@ -2,7 +2,7 @@ mod counterparties;
 
 use super::*;
 use mux_raft::types::{PaymentHash, Preimage};
-use muxd_front_node::{Commitment, Listing};
+use muxd_front_node::{ChannelSnapshot, Commitment};
 use sha2::{Digest as _, Sha256};
 
 const OPENER: ClientRole = ClientRole::Interceptor(0);
@@ -41,10 +41,10 @@ impl Rig {
         let is_asked = self.router.asks_for_list(self.now);
         let hash = |id: u64| PaymentHash(Sha256::digest(preimage(id)).into());
         let pending = pending.iter().map(|id| (*id, hash(*id))).collect();
-        let listing = Listing {
+        let listing = ChannelSnapshot {
             pending: [(CHANNEL, pending)].into(),
             commitments: [(CHANNEL, Commitment::default())].into(),
-            ..Listing::default()
+            ..ChannelSnapshot::default()
         };
         let forwarded = forwarded.iter().copied().map(key).collect();
         self.router.listed(self.now, Duration::ZERO, (&listing, &forwarded));

@@ -1,7 +1,7 @@
 use super::retries::RETRY;
 use mux_proto::lnrpc::Channel;
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
-use muxd_front_node::{Commitment, Listing, Told, commitment, listing};
+use muxd_front_node::{ChannelSnapshot, Commitment, LoggedErrors, commitment, listing};
 use muxd_front_node::{LndClient, LocalLnd};
 use muxd_lightning::htlc::HtlcId;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ const MACAROON_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum LndNotification {
     Block(u32),
     /// A channel list: the duration of the call, the list, and the incoming HTLCs that LND has already forwarded.
-    Listed(Duration, Listing, BTreeSet<HtlcId>),
+    Listed(Duration, ChannelSnapshot, BTreeSet<HtlcId>),
     Committed(u64, Commitment),
     /// LND runs without `--requireinterceptor`.
     NotRequired,
@@ -34,7 +34,7 @@ pub(super) async fn follow(
     ask: Arc<Notify>,
 ) {
     let blocks = async {
-        let mut troubles = Told::default();
+        let mut troubles = LoggedErrors::default();
         loop {
             match client.block_epochs().await {
                 Ok(mut epochs) => {
@@ -59,7 +59,7 @@ pub(super) async fn follow(
         }
     };
     let lists = async {
-        let mut troubles = Told::default();
+        let mut troubles = LoggedErrors::default();
         loop {
             ask.notified().await;
             let (channels, took) = loop {

@@ -13,7 +13,7 @@ use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
 use muxd_front_node::{LndClient, LndError, LocalLnd, Refusal};
 use muxd_front_node::{
-    Told, stream::Answers as LndAnswers, stream::Stream as Interception, stream::StreamItem,
+    LoggedErrors, stream::Answers as LndAnswers, stream::Stream as Interception, stream::StreamItem,
 };
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ pub(super) struct SlotTask {
     pub(super) lnd: Arc<RwLock<Option<LndClient>>>,
     pub(super) status_sender: watch::Sender<SlotStatus>,
     /// The errors that have been logged since the slot was last reliably held.
-    pub(super) logged_errors: Told,
+    pub(super) logged_errors: LoggedErrors,
     /// The time at which the slot was acquired. It is cleared after [`SETTLED_AFTER`].
     pub(super) settles_since: Option<Instant>,
     pub(super) measure: ProxyMetrics,
@@ -362,7 +362,7 @@ mod tests {
             began: Instant::now(),
             lnd: Arc::default(),
             status_sender: watch::channel(SlotStatus::Held).0,
-            logged_errors: Told::default(),
+            logged_errors: LoggedErrors::default(),
             settles_since: None,
             measure: ProxyMetrics::new(Vec::new()),
         }

@@ -3,7 +3,6 @@
 use super::names::cluster_name;
 use super::sections::{Config, FrontNode};
 use crate::founding_order::founding;
-use crate::link::RESCUE_MARGIN_MIN;
 use mux_raft::machine::model::Settings;
 use mux_raft::types::Msat;
 use muxd_common::config::Problem;
@@ -12,9 +11,10 @@ use muxd_common::config::{FileChecker, TILDE_REMEDY, is_in_tilde, wrong_issuer};
 use muxd_common::input::address::{Address, AddressError};
 use muxd_common::input::mask;
 use muxd_common::logs;
+use muxd_front_node::deltas::RESCUE_MARGIN_MIN;
 use muxd_lightning::invoice::{
     DEFAULT_MIN_FINAL_CLTV, EXPIRY_S_MAX, FEE_REMEDY, MIN_FINAL_CLTV_RANGE, PAYABLE_BLOCKS_MAX,
-    blocks_needed, dear_hop,
+    blocks_needed, excessive_fee_warning,
 };
 use muxd_lightning::keys::{ClusterSeed, SeedError};
 use std::collections::BTreeMap;
@@ -139,7 +139,7 @@ impl Config {
             }
         }
         for (name, base, ppm) in [("fee_base_msat", node.fee_base_msat, 0), ("fee_ppm", 0, node.fee_ppm)] {
-            if let Some(wrong) = dear_hop(base, ppm, Msat(0)) {
+            if let Some(wrong) = excessive_fee_warning(base, ppm, Msat(0)) {
                 warnings.push(Problem::new(format!("{key}.{name}"), wrong, FEE_REMEDY));
             }
         }

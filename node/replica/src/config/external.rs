@@ -1,7 +1,7 @@
 //! Validation of the sections for external services: Lightning addresses and webhooks.
 
+use super::payees::Payees;
 use super::sections::Config;
-use crate::lnurl::Payees;
 use muxd_common::config::FileChecker;
 use muxd_common::config::Problem;
 use std::ops::RangeInclusive;

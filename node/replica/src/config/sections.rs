@@ -381,7 +381,7 @@ impl Default for Links {
             quorum_lost_after_ms: 3_000,
             degraded_after_ms: 10_000,
             rescue: true,
-            rescue_margin_blocks: crate::link::RESCUE_MARGIN_MIN,
+            rescue_margin_blocks: muxd_front_node::deltas::RESCUE_MARGIN_MIN,
         }
     }
 }

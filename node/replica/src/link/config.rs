@@ -88,7 +88,7 @@ pub struct RescueConfig {
 
 impl Default for RescueConfig {
     fn default() -> Self {
-        Self { margin_blocks: super::RESCUE_MARGIN_MIN, force_close: true }
+        Self { margin_blocks: muxd_front_node::deltas::RESCUE_MARGIN_MIN, force_close: true }
     }
 }
 

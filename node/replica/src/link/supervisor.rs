@@ -36,7 +36,7 @@ use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::ChainTip;
 use mux_raft::types::ReplicaId;
-use muxd_front_node::Told;
+use muxd_front_node::LoggedErrors;
 use muxd_front_node::stream::{Stream, StreamItem, next_items};
 use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError};
 use muxd_lightning::htlc::HtlcRequest;
@@ -136,7 +136,7 @@ pub(super) struct Supervisor {
     /// Time of the next scheduled attempt to open, close or claim the stream.
     wake_at: Option<Instant>,
     backoff: Backoff,
-    told: Told,
+    told: LoggedErrors,
     tip_at: Option<Instant>,
     /// Time of the last channel list, or of the connection if that is later.
     listed_at: Instant,
@@ -172,7 +172,7 @@ impl Supervisor {
         let mut supervisor = Self {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
             ownership: Ownership::new(&timing),
-            told: Told::default(),
+            told: LoggedErrors::default(),
             measure: LinkMetrics::new(&parts.front.alias),
             parts,
             lock,

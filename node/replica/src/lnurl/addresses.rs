@@ -5,7 +5,7 @@
 //! by its label. A tag is arbitrary, so a tagged address is stored in the memo and trusted only if it matches the
 //! label.
 
-use super::payees::Payees;
+use crate::config::payees::Payees;
 use mux_raft::blocking::{Blocking, Work};
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::model::{Event, Invoice, InvoiceKind};
@@ -136,8 +136,8 @@ impl Addresses {
 
 #[cfg(test)]
 mod tests {
-    use super::super::payees::tests::shop;
     use super::*;
+    use crate::config::payees::tests::shop;
     use crate::config::{Lnurl, LnurlName};
     use mux_raft::local::LocalConsensus;
     use mux_raft::machine::Command;

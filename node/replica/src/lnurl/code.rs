@@ -1,6 +1,6 @@
 //! Encodes URLs as the bech32 LNURL strings that wallets scan (LUD-01).
 
-use super::payees::PATH;
+use crate::config::payees::PATH;
 use bitcoin::bech32::{self, Bech32, Hrp};
 
 /// Encodes a URL as an LNURL, in upper case for a smaller QR code. Returns `None` if the URL is too long.

@@ -2,8 +2,8 @@
 //! (LUD-01).
 
 use super::addresses::memo;
-use super::payees::{PATH, Payees};
 use super::rate::RateLimiter;
+use crate::config::payees::{PATH, Payees};
 use axum::extract::{Path, Query, State};
 use axum::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CACHE_CONTROL};
 use axum::http::{StatusCode, Uri};
@@ -144,9 +144,9 @@ fn answer(result: &'static str, status: StatusCode, body: Value) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use super::super::payees::tests::shop;
     use super::*;
     use crate::config::Lnurl;
+    use crate::config::payees::tests::shop;
     use axum::body::Body;
     use axum::http::Request;
     use http_body_util::BodyExt as _;

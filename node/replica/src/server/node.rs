@@ -10,7 +10,7 @@ use crate::link::{Links, LinksConfig};
 use crate::lnurl::{Addresses, Issuer};
 use crate::macaroon::{Admission, Bakery};
 use crate::telemetry::Sampler;
-use crate::webhook::{self, Courier};
+use crate::webhook::{self, Dispatcher};
 use futures::future::BoxFuture;
 use mux_raft::clock::Clock;
 use mux_raft::consensus::{Consensus, RaftStatus};
@@ -130,7 +130,7 @@ impl Node {
             }
             ApiAuth::None => Admission::of_everybody(),
         };
-        let courier = Courier {
+        let dispatcher = Dispatcher {
             setup: wiring.webhooks.clone(),
             keys: Arc::clone(&keys),
             addresses: Arc::new(Addresses::new(&config.api.payees, Arc::clone(&keys))),
@@ -141,7 +141,7 @@ impl Node {
         let context = Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
         let drains = context.drain_orders();
         let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
-        let _webhooks = AbortOnDropHandle::new(tokio::spawn(webhook::run(courier, streams.clone())));
+        let _webhooks = AbortOnDropHandle::new(tokio::spawn(webhook::run(dispatcher, streams.clone())));
         readiness.set_serving();
         let housekeeping = keep_house(Arc::clone(&consensus), clock, api.clone(), Arc::clone(&readiness));
         let _housekeeping = AbortOnDropHandle::new(tokio::spawn(housekeeping));

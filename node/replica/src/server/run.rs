@@ -20,7 +20,7 @@ use crate::telemetry::{self, EXIT_FATAL};
 use mux_raft::clock::{Clock, OffsetClock, SystemClock};
 use mux_raft::consensus::Consensus;
 use mux_raft::replica::{Replica, StartError, Wiring};
-use muxd_front_node::Acquaintances;
+use muxd_front_node::VerifiedNodes;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -112,7 +112,7 @@ async fn start(config: Config, disguise: Disguise) -> Result<RunningReplica, Run
         Replica::start_with(settings::replica(&config, &keys), wiring).await.map_err(start_error)?;
     note_owner(&config).await;
     let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
-    let met = Acquaintances::kept_in(&config.raft.data_dir);
+    let met = VerifiedNodes::kept_in(&config.raft.data_dir);
     let of_node = NodeConfig::of(&config, &keys);
     let pages_clock = Arc::clone(&clock);
     let wiring = NodeWiring { clock, met, webhooks, ..NodeWiring::default() };

@@ -40,7 +40,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The dispatcher's configuration and dependencies.
-pub(crate) struct Courier {
+pub(crate) struct Dispatcher {
     pub(crate) setup: Setup,
     pub(crate) keys: Arc<ClusterKeys>,
     pub(crate) addresses: Arc<Addresses>,
@@ -50,8 +50,8 @@ pub(crate) struct Courier {
 }
 
 /// Runs the dispatcher until `stop` is cancelled. It is idle unless this replica is the leader.
-pub(crate) async fn run(courier: Courier, stop: CancellationToken) {
-    let mut status = courier.consensus.status();
+pub(crate) async fn run(dispatcher: Dispatcher, stop: CancellationToken) {
+    let mut status = dispatcher.consensus.status();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -61,7 +61,7 @@ pub(crate) async fn run(courier: Courier, stop: CancellationToken) {
             () = stop.cancelled() => return,
             // Losing leadership aborts the deliveries in flight. The next leader sends them again.
             _ = status.wait_for(|status| !status.leads) => {}
-            () = courier.lead() => {}
+            () = dispatcher.lead() => {}
         }
         show(Duration::ZERO, 0);
     }
@@ -86,7 +86,7 @@ struct AttemptResult {
     outcome: Result<(), Failure>,
 }
 
-impl Courier {
+impl Dispatcher {
     async fn lead(&self) {
         // Wait until the previous leader's checkpoints are applied. If the barrier fails, some events are delivered
         // twice.

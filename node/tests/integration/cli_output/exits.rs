@@ -119,11 +119,11 @@ async fn a_refused_change_of_members_says_what_to_do() {
         (vec!["member", "add", "4", "nowhere"], 1, "the host:port of its Raft listener"),
         (vec!["member", "add", "four", "h:1"], 2, "four"),
         (vec!["member", "want", "mux-0"], 1, "nothing was changed, because replica 3 cannot be removed"),
-        (vec!["member", "want", "mux-0", "2", "1"], 1, "mux-0 and 1 are one replica"),
+        (vec!["member", "want", "mux-0", "2", "1"], 1, "mux-0 and 1 are the same replica"),
         (vec!["member", "want", "mux"], 2, "as in mux-0"),
-        (vec!["drain", "--timeout", "1"], 1, "a drain takes 5 to 3600 seconds"),
+        (vec!["drain", "--timeout", "1"], 1, "the drain timeout must be 5 to 3600 seconds"),
         // The test server never acts on a shutdown request.
-        (vec!["drain"], 4, "about to stop already"),
+        (vec!["drain"], 4, "already shutting down"),
     ] {
         let (seen, said) = fails(&server, &arguments).await;
         assert!(seen == code && said.contains(expected), "{arguments:?}: {seen}: {said}");

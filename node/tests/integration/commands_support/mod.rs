@@ -22,7 +22,7 @@ const PLACEHOLDERS: [(&str, &str); 7] = [
 
 /// A command or flag that appears in documentation or in a program's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum DocumentedCommand {
     /// A complete command line, starting with the program name, that must be valid as written.
     Line(Vec<String>),
     /// A command mentioned in a sentence. It may omit the program name and required arguments.
@@ -44,18 +44,18 @@ impl Definitions {
     }
 
     /// Checks that the command or flag exists, and returns the parse error otherwise.
-    pub fn check(&self, told: &Told) -> Result<(), String> {
+    pub fn check(&self, told: &DocumentedCommand) -> Result<(), String> {
         match told {
-            Told::Line(words) => self.parse(words).map_err(|error| error.to_string()),
-            Told::Mention(words) if self.of(&words[0]).is_some() => self.mentioned(words),
-            Told::Mention(words) => {
+            DocumentedCommand::Line(words) => self.parse(words).map_err(|error| error.to_string()),
+            DocumentedCommand::Mention(words) if self.of(&words[0]).is_some() => self.mentioned(words),
+            DocumentedCommand::Mention(words) => {
                 let tried = PROGRAMS.map(|program| {
                     let words: Vec<_> = std::iter::once(program.to_owned()).chain(words.clone()).collect();
                     self.mentioned(&words)
                 });
                 tried.into_iter().reduce(Result::or).unwrap()
             }
-            Told::Flag(words) => {
+            DocumentedCommand::Flag(words) => {
                 let flags = words.iter().filter_map(|word| word.strip_prefix("--"));
                 let unknown: Vec<_> =
                     flags.filter(|flag| !self.0.iter().any(|program| has(program, flag))).collect();
@@ -103,7 +103,7 @@ fn has(command: &Command, flag: &str) -> bool {
 }
 
 /// Extracts the commands from the code blocks and the inline code of a Markdown document.
-pub fn lines_in(document: &str) -> Vec<Told> {
+pub fn lines_in(document: &str) -> Vec<DocumentedCommand> {
     let definitions = Definitions::new();
     let (mut told, mut text, mut block) = (Vec::new(), String::new(), String::new());
     let mut in_block = false;
@@ -130,25 +130,25 @@ pub fn lines_in(document: &str) -> Vec<Told> {
 }
 
 /// Extracts the commands from a program's output. Each runs from the program name to the end of the line.
-pub fn printed(text: &str) -> Vec<Told> {
+pub fn printed(text: &str) -> Vec<DocumentedCommand> {
     text.lines().map(str::trim).flat_map(commands).collect()
 }
 
 /// Extracts the commands from the inline code of a paragraph.
-fn inline(definitions: &Definitions, paragraph: &str) -> Vec<Told> {
+fn inline(definitions: &Definitions, paragraph: &str) -> Vec<DocumentedCommand> {
     let mut told = Vec::new();
     for code in paragraph.split('`').skip(1).step_by(2) {
         for words in variants(code) {
             let Some(first) = words.first() else { continue };
             if first.starts_with("--") {
-                told.push(Told::Flag(words));
+                told.push(DocumentedCommand::Flag(words));
             } else if words.len() > 1
                 && PROGRAMS.contains(&first.as_str())
                 && words.contains(&"--config".into())
             {
-                told.push(Told::Line(words));
+                told.push(DocumentedCommand::Line(words));
             } else if words.len() > 1 && definitions.begins(first) {
-                told.push(Told::Mention(words));
+                told.push(DocumentedCommand::Mention(words));
             }
         }
     }
@@ -156,7 +156,7 @@ fn inline(definitions: &Definitions, paragraph: &str) -> Vec<Told> {
 }
 
 /// Extracts the commands from one line of shell code.
-fn commands(line: &str) -> Vec<Told> {
+fn commands(line: &str) -> Vec<DocumentedCommand> {
     let words = variants(line).into_iter().flat_map(|words| {
         let parts = words.split(|word| ["&&", "|", ";"].contains(&word.as_str()));
         // Drop output redirections.
@@ -168,7 +168,7 @@ fn commands(line: &str) -> Vec<Told> {
         .filter_map(|mut words| {
             let first = words.first_mut()?;
             *first = first.rsplit('/').next()?.to_owned();
-            PROGRAMS.contains(&first.as_str()).then_some(Told::Line(words))
+            PROGRAMS.contains(&first.as_str()).then_some(DocumentedCommand::Line(words))
         })
         .collect()
 }

@@ -3,7 +3,7 @@ use super::error::{StoreError, uncertain};
 use super::filter::HashRuns;
 use super::queue::Queue;
 use super::store::{Changes, Store};
-use crate::damage::Reading;
+use crate::damage::FilePanicContext;
 use crate::fault;
 use crate::latch::Latch;
 use crate::machine::archive::ArchiveUnreadable;
@@ -82,7 +82,7 @@ impl Shared {
         let store = self.store.read();
         let store = store.as_ref().ok_or(StoreError::Closed)?;
         // redb panics on some kinds of corruption.
-        let _reading = Reading::begin(store.path());
+        let _reading = FilePanicContext::begin(store.path());
         work(store)
     }
 

@@ -10,16 +10,8 @@ use mux_raft::machine::model::{FinalState, Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::{Command, State};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
+use muxd_front_node::deltas::{LND_BROADCAST_DELTA, RESCUE_MARGIN_MIN};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// How many blocks before an HTLC's expiry LND 0.21 force-closes for its own invoices
-/// (`lncfg.DefaultIncomingBroadcastDelta`). The configured margin is added to this.
-const LND_BROADCAST_DELTA: BlockHeight = 16;
-
-/// The minimum margin in blocks; a smaller setting is raised to it. With fewer than [`LND_INTERCEPT_DELTA`] blocks
-/// left, a peer only has to reconnect to make LND fail the HTLC, so the channel must be closed by then. Two more blocks
-/// allow for a burst.
-pub(crate) const RESCUE_MARGIN_MIN: BlockHeight = LND_INTERCEPT_DELTA + 2 - LND_BROADCAST_DELTA;
 
 /// Time that a connected peer gets to settle off chain if a set is decided after the force-close height.
 const OFF_CHAIN_GRACE_MS: LogTimeMs = 10_000;

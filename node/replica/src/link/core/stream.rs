@@ -4,7 +4,7 @@ use mux_raft::machine::RequestId;
 use mux_raft::machine::command::HtlcOffer;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogIndex, PaymentHash, SessionId};
-use muxd_front_node::Numbers;
+use muxd_front_node::NewHtlcTracker;
 use muxd_lightning::htlc::{Failure, HtlcRequest};
 use muxd_lightning::screen::RejectCause;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,7 +40,7 @@ pub(super) struct StreamState {
     pub(super) unverified: UnverifiedHtlcs,
     /// Stale forwards that have no response yet.
     pub(super) stale_forwards: StaleForwards,
-    pub(super) numbers: Numbers,
+    pub(super) numbers: NewHtlcTracker,
     /// The number of the lookup that has not returned any result yet.
     pub(super) lookup: Option<u64>,
     /// The number of the lookup whose `ListChannels` call is in flight. That call can take minutes.
@@ -74,7 +74,7 @@ pub(super) struct OutstandingHtlc {
     pub(super) request: Arc<HtlcRequest>,
     pub(super) hash: PaymentHash,
     pub(super) on_chain: bool,
-    /// See [`Numbers::is_first`].
+    /// See [`NewHtlcTracker::is_first`].
     pub(super) is_first: bool,
     /// Whether the HTLC is stale (already resolved in LND). A stale HTLC gets a response but is never offered.
     pub(super) is_gone: bool,
@@ -124,7 +124,7 @@ impl StreamState {
             offers: BTreeMap::new(),
             unverified: UnverifiedHtlcs::new(),
             stale_forwards: StaleForwards::new(),
-            numbers: Numbers::default(),
+            numbers: NewHtlcTracker::default(),
             lookup: None,
             listing: None,
             list_due: true,

@@ -18,7 +18,7 @@ use mux_raft::machine::command::{ChainTip, HtlcOffer};
 use mux_raft::machine::model::{FailReason, FrontNodePolicy, InvoiceKind, InvoiceTerms, Settings, Verdict};
 use mux_raft::machine::{Command, RequestId, State};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, ReplicaId};
-use muxd_front_node::Listing;
+use muxd_front_node::ChannelSnapshot;
 use muxd_lightning::htlc::{Failure, FrontNodeCode, HtlcRequest};
 use muxd_lightning::screen::{HtlcScreener, RejectCause, ScreenContext, Screened};
 use std::collections::{BTreeMap, BTreeSet};
@@ -330,11 +330,11 @@ impl Rig {
         }
     }
 
-    fn pending(&self, alive: BTreeSet<u64>) -> Listing {
+    fn pending(&self, alive: BTreeSet<u64>) -> ChannelSnapshot {
         let there = alive.iter().chain(&self.others_pending).map(|index| (*index, hash(1)));
         let pending = BTreeMap::from([(CHANNEL, there.collect())]);
         let active = BTreeSet::from([CHANNEL]);
-        Listing { pending, active, ..Listing::default() }
+        ChannelSnapshot { pending, active, ..ChannelSnapshot::default() }
     }
 
     fn hear(&mut self) {
@@ -372,7 +372,7 @@ impl Rig {
 }
 
 /// Builds a complete (not partial) lookup result.
-fn vetted(pending: Option<Listing>, found: Vec<(HtlcId, HtlcStatus)>) -> LookupResult {
+fn vetted(pending: Option<ChannelSnapshot>, found: Vec<(HtlcId, HtlcStatus)>) -> LookupResult {
     LookupResult { pending, is_partial: false, found }
 }
 

@@ -1,6 +1,6 @@
 //! Detects our HTLCs that are pending in LND but that LND does not deliver.
 //!
-//! The LND bug that replays stale HTLCs (see [`Numbers`](muxd_front_node::Numbers)) also omits others. They stay
+//! The LND bug that replays stale HTLCs (see [`NewHtlcTracker`](muxd_front_node::NewHtlcTracker)) also omits others. They stay
 //! pending, and neither a restart nor a reconnect makes LND deliver them. No replica can respond to them, so the link
 //! raises an alarm.
 
@@ -8,7 +8,7 @@ use super::{HtlcId, LinkCore, MonoMs, Output};
 use mux_raft::machine::State;
 use mux_raft::machine::model::Verdict;
 use mux_raft::types::CircuitKey;
-use muxd_front_node::Listing;
+use muxd_front_node::ChannelSnapshot;
 
 /// Time after opening a stream by which LND has delivered all HTLCs from its connected peers.
 const OFFERED_BY_MS: MonoMs = 10_000;
@@ -18,7 +18,7 @@ const LISTS_MIN: u32 = 2;
 
 impl LinkCore {
     /// Handles a list of pending HTLCs that was requested after the current stream was opened.
-    pub(crate) fn listed(&mut self, listing: &Listing, state: &State, now: MonoMs) {
+    pub(crate) fn listed(&mut self, listing: &ChannelSnapshot, state: &State, now: MonoMs) {
         let node = self.config.node;
         if let Some(stream) = &mut self.stream {
             // An HTLC that predates this stream and is missing from this list is no longer pending.

@@ -1,7 +1,7 @@
 //! Verifies that the HTLCs that LND delivers are still pending.
 //!
 //! A delivery is no proof of that. LND replays HTLCs that were resolved long ago (see
-//! [`Numbers`](muxd_front_node::Numbers)), and keeps an HTLC of a closed channel until it gets a response
+//! [`NewHtlcTracker`](muxd_front_node::NewHtlcTracker)), and keeps an HTLC of a closed channel until it gets a response
 //! (`htlcswitch/interceptable_switch.go`). Counting such an HTLC would settle an invoice that is not being paid. An
 //! HTLC that may be old is therefore *unverified* until LND lists it as pending, with the same index and hash. Recorded
 //! decisions need no verification, because repeating them is harmless.
@@ -20,7 +20,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::PaymentHash;
-use muxd_front_node::{Commitment, Listing};
+use muxd_front_node::{ChannelSnapshot, Commitment};
 use muxd_lightning::htlc::HtlcRequest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ pub(super) enum StaleHtlcAction {
 pub(crate) struct LookupResult {
     /// LND's channel list, requested after all HTLCs in the batch were delivered. `None` if it was not requested or not
     /// received.
-    pub(crate) pending: Option<Listing>,
+    pub(crate) pending: Option<ChannelSnapshot>,
     /// Whether the `ListChannels` call is still in flight, in which case a second result follows for the same lookup.
     pub(crate) is_partial: bool,
     /// The status of each HTLC, in request order.

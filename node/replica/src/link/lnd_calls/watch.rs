@@ -13,8 +13,8 @@ use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
 use mux_raft::clock::Clock;
 use mux_raft::machine::command::ChainTip;
 use mux_raft::mutant::{Mutant, planted};
-use muxd_front_node::{Attached, Dialer, LndClient, LndError};
-use muxd_front_node::{Commitment, Listing, commitment, listing};
+use muxd_front_node::{ChannelSnapshot, Commitment, commitment, listing};
+use muxd_front_node::{Dialer, EndpointConnection, LndClient, LndError};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub(crate) enum NodeUpdate {
         /// Whether the node has an announced channel, or no channels at all.
         is_public: bool,
         /// The pending HTLCs.
-        listing: Listing,
+        listing: ChannelSnapshot,
         /// Time at which the list was requested.
         asked_at: Instant,
     },
@@ -125,7 +125,7 @@ struct ChainState {
 }
 
 async fn watch_connection(
-    Attached { client, is_checked }: Attached,
+    EndpointConnection { client, is_checked }: EndpointConnection,
     (dialer, chain): (&Dialer, &ChainState),
     timing: &LinkTiming,
     updates: &mpsc::Sender<NodeUpdate>,

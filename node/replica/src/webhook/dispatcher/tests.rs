@@ -93,7 +93,7 @@ fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
         give_up_after: SOON,
         ..DeliveryPolicy::default()
     };
-    let courier = Courier {
+    let dispatcher = Dispatcher {
         setup: Setup { sender: Arc::new(sender), rules },
         keys: keys(),
         addresses: Arc::new(Addresses::new(&payees(), keys())),
@@ -101,7 +101,7 @@ fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
         clock: Arc::new(SystemClock::new()),
         blocking: Blocking::on_threads(),
     };
-    tokio::spawn(run(courier, CancellationToken::new()))
+    tokio::spawn(run(dispatcher, CancellationToken::new()))
 }
 
 const TERMS: InvoiceTerms = InvoiceTerms {

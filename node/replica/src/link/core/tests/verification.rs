@@ -332,7 +332,7 @@ fn channels_that_nobody_told_are_taken_from_a_late_list() {
     rig.pass(300_000);
     assert_eq!(rig.lists, lists + 1, "asked for without an HTLC that is in doubt");
     let (number, _) = rig.kept_look_ups.remove(0);
-    let listing = Listing { active: BTreeSet::from([CHANNEL + 1]), ..Listing::default() };
+    let listing = ChannelSnapshot { active: BTreeSet::from([CHANNEL + 1]), ..ChannelSnapshot::default() };
     rig.tell(|core, state, now| core.looked_up(number, vetted(Some(listing), Vec::new()), state, now));
     assert_eq!(rig.core.active_channels, Some(BTreeSet::from([CHANNEL + 1])));
 }
@@ -342,7 +342,7 @@ fn channels_that_nobody_told_are_taken_from_a_late_list() {
 fn an_offer_that_is_read_before_its_commitment_does_not_wait_for_a_list() {
     let commitment = |height, incoming: &[u64]| Commitment { height, incoming: incoming.to_vec() };
     let mut rig = Rig::up();
-    let first = Listing {
+    let first = ChannelSnapshot {
         commitments: BTreeMap::from([(CHANNEL, commitment(5, &[]))]),
         ..rig.pending(BTreeSet::new())
     };

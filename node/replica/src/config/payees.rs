@@ -1,6 +1,6 @@
 //! The configured Lightning addresses, with their limits and LNURL responses.
 
-use crate::config::{Lnurl, LnurlName};
+use super::sections::{Lnurl, LnurlName};
 use mux_raft::types::Msat;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -19,7 +19,7 @@ const DESCRIPTION_CHARS_MAX: usize = 500;
 const NAME_BYTES_MAX: usize = 64;
 
 /// The path prefix of all LNURL endpoints.
-pub(super) const PATH: &str = "/.well-known/lnurlp";
+pub(crate) const PATH: &str = "/.well-known/lnurlp";
 
 /// An error in the configuration of a Lightning address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,7 +156,7 @@ impl Payees {
     }
 
     /// Returns all served addresses, without tags.
-    pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &str> {
         self.by_name.values().filter(|_| !self.domain.is_empty()).map(|payee| payee.address.as_str())
     }
 
@@ -267,11 +267,11 @@ fn success(origin: &str, config: &LnurlName) -> Result<Option<Value>, KeyProblem
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    pub(in crate::lnurl) fn shop() -> LnurlName {
+    pub(crate) fn shop() -> LnurlName {
         LnurlName {
             name: "shop".into(),
             description: "Caf\u{e9} \"Zum Hasen\"".into(),

@@ -1,0 +1,13 @@
+//! The block deltas that follow from LND's deadlines for an HTLC.
+
+use mux_raft::machine::model::LND_INTERCEPT_DELTA;
+use mux_raft::types::BlockHeight;
+
+/// How many blocks before an HTLC's expiry LND 0.21 force-closes for its own invoices
+/// (`lncfg.DefaultIncomingBroadcastDelta`). The configured margin is added to this.
+pub const LND_BROADCAST_DELTA: BlockHeight = 16;
+
+/// The minimum margin in blocks; a smaller setting is raised to it. With fewer than [`LND_INTERCEPT_DELTA`] blocks
+/// left, a peer only has to reconnect to make LND fail the HTLC, so the channel must be closed by then. Two more blocks
+/// allow for a burst.
+pub const RESCUE_MARGIN_MIN: BlockHeight = LND_INTERCEPT_DELTA + 2 - LND_BROADCAST_DELTA;
