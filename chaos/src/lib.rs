@@ -1,5 +1,6 @@
-//! Tools that inject faults and check that the cluster's guarantees hold: the nemesis, the storage suite and the
-//! deterministic simulation, with their shared checkers. The crate also contains the benchmark.
+//! Tools that inject faults and check that the cluster's guarantees hold: the nemesis (a Jepsen-style fault injector
+//! for real processes), the storage suite and the deterministic simulation, with their shared checkers. The crate also
+//! contains the benchmark.
 //!
 //! The test cluster and the simulated LND are in `mux-testbed`, whose modules this crate re-exports.
 

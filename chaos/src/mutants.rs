@@ -37,7 +37,7 @@ pub struct MutantsArgs {
     /// Simulated seconds of fault injection per seed
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Wall-clock seconds after which an undetected mutant counts as survived
+    /// Wall-clock seconds to spend on each mutant before reporting that it survived
     #[arg(long, default_value_t = 300)]
     budget_seconds: u64,
     /// Number of seeds to run in parallel [default: number of cores]

@@ -48,7 +48,7 @@ const NOT_RUN: u8 = 4;
 const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
 
-/// The reason why a run produced no verdict.
+/// The reason why a run failed before it could check the guarantees.
 #[derive(Debug, thiserror::Error)]
 pub enum NemesisError {
     /// An operation on the test cluster failed.
@@ -139,7 +139,8 @@ async fn interruptible(
     let left = if arguments.inside.is_some() { Some(parent_is_gone()?) } else { None };
     let left = async move {
         match left {
-            // An error means that the watcher thread exited, which is treated like the parent's exit.
+            // An error means that the thread that reads standard input has exited. Treat that as if the parent had
+            // exited.
             Some(left) => drop(left.await),
             None => std::future::pending().await,
         }

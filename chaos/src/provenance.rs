@@ -51,7 +51,7 @@ impl Provenance {
     }
 }
 
-/// Returns the checked-out commit, marked if this binary was built before it.
+/// Returns the checked-out commit, prefixed with `before` if this binary is older than the commit.
 fn commit() -> String {
     let commit = bench::commit();
     let built = std::env::current_exe().and_then(std::fs::metadata).and_then(|program| program.modified());

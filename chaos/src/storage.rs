@@ -40,7 +40,7 @@ pub(crate) const NOT_RUN: u8 = 3;
 #[command(name = "storage", version)]
 struct Arguments {
     #[command(subcommand)]
-    child: Option<Child>,
+    child: Option<ChildCommand>,
     /// Number of rounds, with one fault per round.
     #[arg(long, default_value_t = 60)]
     rounds: usize,
@@ -50,21 +50,21 @@ struct Arguments {
     /// Print the result as a JSON object on the last line.
     #[arg(long)]
     json: bool,
-    /// Internal: this process already runs in its own mount namespace. The value is the id of the process that created
-    /// it.
+    /// Internal: marks a process that already runs in its own mount namespace. The value is the id of the process that
+    /// created the namespace.
     #[arg(long, hide = true)]
     inside: Option<u32>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Child {
-    /// Child process: run the replica and print what it acknowledges.
+enum ChildCommand {
+    /// Run as the writer process, which starts the replica and prints what it acknowledges.
     #[command(hide = true)]
     Write {
         dir: PathBuf,
         /// The number of the first invoice.
         first: u64,
-        /// Block at this fault point.
+        /// Block at this fault point (a named location in the storage code).
         #[arg(long, requires = "nth")]
         point: Option<String>,
         /// Block when the fault point is reached for the nth time.
@@ -74,7 +74,7 @@ enum Child {
         #[arg(long)]
         short: Option<u64>,
     },
-    /// Child process: verify the acknowledgements listed on standard input.
+    /// Run as the reader process, which verifies the acknowledgements listed on standard input.
     #[command(hide = true)]
     Read { dir: PathBuf },
 }
@@ -84,10 +84,10 @@ enum Child {
 pub fn main(given: Vec<OsString>) -> ExitCode {
     let arguments = Arguments::parse_from(&given);
     match arguments.child {
-        Some(Child::Write { dir, first, point, nth, short }) => {
+        Some(ChildCommand::Write { dir, first, point, nth, short }) => {
             writer::main(&dir, first, point.zip(nth.or(Some(1))), short)
         }
-        Some(Child::Read { dir }) => reader::main(&dir),
+        Some(ChildCommand::Read { dir }) => reader::main(&dir),
         None if arguments.inside.is_some() => disk::obstacle().map_or_else(|| run_suite(&arguments), not_run),
         None => namespace::obstacle().map_or_else(|| enclosed(&given), not_run),
     }

@@ -1,7 +1,7 @@
 //! The programs `muxd` and `muxcli`, and the stable Rust API of the crates that implement them.
 //!
-//! Use these paths. The crates below are internal, and each depends only on those before it: `muxd_common`, `muxd_lightning`,
-//! `muxd_front_node`, `muxd_proxy`, `muxd_replica`, `muxd_cli`.
+//! Import from this crate. The following crates are internal, and each depends only on those listed before it:
+//! `muxd_common`, `muxd_lightning`, `muxd_front_node`, `muxd_proxy`, `muxd_replica`, `muxd_cli`.
 
 pub use muxd_cli::{cli, muxcli};
 pub use muxd_lightning::{onion, secrets};
@@ -17,7 +17,7 @@ pub mod config {
     };
 }
 
-/// Parsers for what users type, paste and mount.
+/// Parsers for user input: arguments, configuration values and mounted files.
 pub mod input {
     pub use muxd_common::input::{
         address, amount, count, duration, encoded, identifier, payment_request, shown, switch,
@@ -42,7 +42,7 @@ pub mod keys {
     };
 }
 
-/// The client for a front node.
+/// The gRPC client for a front node's LND.
 pub mod lnd {
     /** The former name of [`VerifiedNodes`]. */
     #[deprecated(since = "0.7.0", note = "renamed to `VerifiedNodes`")]

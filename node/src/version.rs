@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 /// Number of hexadecimal digits of the commit hash to show.
 const DIGITS: usize = 12;
 
-type Commit = [u8; DIGITS];
+type CommitHash = [u8; DIGITS];
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let version = env!("CARGO_PKG_VERSION");
@@ -18,7 +18,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
     }
 });
 
-const COMMIT: Option<Commit> = match option_env!("MUX_COMMIT") {
+const COMMIT: Option<CommitHash> = match option_env!("MUX_COMMIT") {
     Some(told) if !told.is_empty() => digits_at(told.as_bytes(), 0),
     _ => CHECKED_OUT,
 };
@@ -26,9 +26,9 @@ const COMMIT: Option<Commit> = match option_env!("MUX_COMMIT") {
 /// The checked-out commit, from git's `HEAD` reflog. Evaluated at compile time, so the reflog is not embedded in the
 /// binary.
 #[cfg(checkout)]
-const CHECKED_OUT: Option<Commit> = last_in_journal(include_bytes!(env!("MUX_GIT_JOURNAL")));
+const CHECKED_OUT: Option<CommitHash> = last_in_journal(include_bytes!(env!("MUX_GIT_JOURNAL")));
 #[cfg(not(checkout))]
-const CHECKED_OUT: Option<Commit> = None;
+const CHECKED_OUT: Option<CommitHash> = None;
 
 /// Returns the version of this program.
 pub(crate) fn version() -> &'static str {
@@ -37,7 +37,7 @@ pub(crate) fn version() -> &'static str {
 
 /// Returns the new commit of the last reflog line, which is its second field. The first field is the previous commit.
 #[cfg_attr(not(checkout), allow(dead_code))]
-const fn last_in_journal(journal: &[u8]) -> Option<Commit> {
+const fn last_in_journal(journal: &[u8]) -> Option<CommitHash> {
     let mut start = journal.len().saturating_sub(1);
     while start > 0 && journal[start - 1] != b'\n' {
         start -= 1;
@@ -48,7 +48,7 @@ const fn last_in_journal(journal: &[u8]) -> Option<Commit> {
     digits_at(journal, start + 1)
 }
 
-const fn digits_at(text: &[u8], start: usize) -> Option<Commit> {
+const fn digits_at(text: &[u8], start: usize) -> Option<CommitHash> {
     let mut digits = [0; DIGITS];
     let mut at = 0;
     while at < DIGITS {

@@ -31,7 +31,7 @@ struct TestServer {
     server: HttpServer,
 }
 
-struct Page {
+struct HttpResponse {
     code: u16,
     head: String,
     body: String,
@@ -55,12 +55,12 @@ impl TestServer {
         });
     }
 
-    async fn get(&self, path: &str) -> Page {
+    async fn get(&self, path: &str) -> HttpResponse {
         tokio::time::timeout(DEADLINE, get(self.server.address(), path)).await.unwrap()
     }
 }
 
-async fn get(address: SocketAddr, path: &str) -> Page {
+async fn get(address: SocketAddr, path: &str) -> HttpResponse {
     let mut socket = TcpStream::connect(address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: replica\r\nConnection: close\r\n\r\n");
     socket.write_all(request.as_bytes()).await.unwrap();
@@ -68,7 +68,7 @@ async fn get(address: SocketAddr, path: &str) -> Page {
     socket.read_to_string(&mut answer).await.unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     let code = head.split(' ').nth(1).unwrap().parse().unwrap();
-    Page { code, head: head.to_ascii_lowercase(), body: body.to_owned() }
+    HttpResponse { code, head: head.to_ascii_lowercase(), body: body.to_owned() }
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use otlp_support::collect;
 use std::sync::Arc;
 
-/// Preimage byte of the payment that has two parts.
+/// The byte that fills the preimage of the two-part payment.
 const SPLIT: u8 = 7;
 const WHOLE: u8 = 8;
 

@@ -35,7 +35,7 @@ use std::sync::Arc;
 /// Opens a replica's archive.
 pub trait OpenArchive: Send + Sync + 'static {
     /// Opens the archive in this directory, or creates an empty one. Blocks. If the archive later fails in the
-    /// background, it trips the latch, which stops the replica.
+    /// background, it reports the error through `latch`, which stops the replica.
     ///
     /// # Errors
     /// Fails if the archive belongs to another cluster or cannot be read.

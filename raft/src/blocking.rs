@@ -9,7 +9,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A kind of blocking work.
+/// A category of blocking work. A simulation assigns a duration to each category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Work {
     /// Opening the files in the data directory.
@@ -17,7 +17,7 @@ pub enum Work {
     /// Syncing a batch of the Raft log. The simulated delay falls between
     /// [`Engine::write`](crate::store::Engine::write) and [`Engine::sync`](crate::store::Engine::sync).
     LogSync,
-    /// Reading the archive for a replica or a client, appending fetched records, or waiting for space in its write
+    /// Reading the archive, appending records fetched from another replica, or waiting for space in the archive's write
     /// queue.
     Archive,
     /// Building, installing or reading a snapshot.

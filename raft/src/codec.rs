@@ -21,7 +21,7 @@ pub(crate) use command::LoggedCommand;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The data is shorter than its format requires.
-    #[error("truncated at {0} bytes")]
+    #[error("the data is truncated: it has only {0} bytes")]
     Truncated(usize),
     /// The data has changed since it was written.
     #[error("checksum mismatch: written {written:08x}, found {found:08x}")]
@@ -34,7 +34,7 @@ pub enum CodecError {
     /// The data was written by a later version of this program, or by another program.
     #[error("unknown format {0}; a later version may have written it")]
     Format(u16),
-    /// The framing is valid, but the named content is not.
+    /// The framing is valid, but the content is not. The string names the invalid part.
     #[error("malformed {0}")]
     Malformed(&'static str),
 }

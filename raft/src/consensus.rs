@@ -78,9 +78,9 @@ pub trait Consensus: Send + Sync + 'static {
         Err(Refusal::new(RefusalKind::Exists, "the cluster is already bootstrapped").into())
     }
 
-    /// Subscribes to the set of replicas that have lost their connection to this one. That is the first sign of a dead
-    /// process, but no proof. The set omits replicas that never connected and versions that are too old to keep a
-    /// connection open.
+    /// Subscribes to the set of replicas that have lost their connection to this one. A lost connection suggests, but
+    /// does not prove, that the process has died. The set omits replicas that never connected, and replicas whose
+    /// version is too old to keep a connection open.
     fn gone(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
         watch::channel(BTreeSet::new()).1
     }
@@ -93,7 +93,7 @@ pub trait Consensus: Send + Sync + 'static {
     /// best effort.
     async fn await_stream(&self, _holder: ReplicaId, _node: NodePubkey) {}
 
-    /// Subscribes to the streams that other replicas have reported they are waiting to take over.
+    /// Subscribes to the requests of other replicas to take over interceptor streams; see [`Consensus::await_stream`].
     fn awaited(&self) -> watch::Receiver<TakeoverRequests> {
         watch::channel(TakeoverRequests::default()).1
     }
@@ -147,8 +147,8 @@ pub struct RaftStatus {
     pub leader: Option<ReplicaId>,
     /// Whether this replica is the leader and a quorum has acknowledged it recently.
     pub leads: bool,
-    /// Whether this replica is in contact with a quorum. A leader goes by acknowledgements; a follower must have heard
-    /// from the leader within the election timeout.
+    /// Whether this replica is in contact with a quorum. For a leader, a quorum must have acknowledged it recently. A
+    /// follower must have heard from the leader within the election timeout.
     pub quorum: bool,
     /// Index of the last entry in the local Raft log.
     pub last_log_index: LogIndex,
@@ -249,8 +249,8 @@ impl StateCell {
         reader(&self.state.read())
     }
 
-    /// Returns the archive of records that were moved out of the state. Readers pass it the archive tip of the state
-    /// they read.
+    /// Returns the archive of records that were moved out of the state. To get a consistent view, pass it the
+    /// [`ArchiveTip`](crate::machine::ArchiveTip) (the end of the archive) of the state that you read.
     #[must_use]
     pub fn archive(&self) -> &Arc<dyn Archive> {
         &self.archive

@@ -17,14 +17,14 @@ pub(crate) const JOIN_ANEW: &str = "do not repair the data or replace it with a 
 pub(crate) fn damaged(file: &Path) -> String {
     let file = file.display();
     format!(
-        "{file} is damaged, and starting again will not help: {JOIN_ANEW} (in a single-replica cluster, restore a backup)"
+        "{file} is damaged, and a restart will not help: {JOIN_ANEW} (in a single-replica cluster, restore a backup)"
     )
 }
 
 static OPENING: Mutex<Option<PathBuf>> = Mutex::new(None);
 
-/// A guard that attributes any panic to the files in a directory while they are opened. Storage engines panic on some
-/// kinds of corruption.
+/// A guard that is held while the files in a directory are opened, so that a panic is reported as damage in that
+/// directory. Storage engines panic on some kinds of corruption.
 pub(crate) struct OpenPanicContext(());
 
 impl OpenPanicContext {
@@ -44,7 +44,7 @@ thread_local! {
     static READING: RefCell<Option<Arc<Path>>> = const { RefCell::new(None) };
 }
 
-/// A guard that attributes a panic on the current thread to a file.
+/// A guard that is held while the current thread uses a file, so that a panic is reported as damage to that file.
 pub(crate) struct FilePanicContext(());
 
 impl FilePanicContext {
@@ -89,7 +89,7 @@ mod tests {
             "{blamed}"
         );
         let elsewhere = std::thread::spawn(|| READING.with_borrow(Option::is_none)).join().unwrap();
-        assert!(elsewhere, "another thread uses nothing");
+        assert!(elsewhere, "the panic context must not apply to other threads");
         drop(reading);
         assert!(READING.with_borrow(Option::is_none));
     }

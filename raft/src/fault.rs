@@ -129,7 +129,7 @@ mod tests {
         let mut found = BTreeSet::new();
         collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
         let listed: BTreeSet<String> = POINTS.iter().map(|(name, _)| (*name).to_owned()).collect();
-        assert_eq!(listed.len(), POINTS.len(), "each once");
+        assert_eq!(listed.len(), POINTS.len(), "fault point names must be unique");
         assert_eq!(found, listed);
     }
 }

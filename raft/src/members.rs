@@ -42,7 +42,7 @@ pub enum MemberChange {
     /// Records the desired members in the Raft log, provided that all other members can be removed safely. The removals
     /// themselves follow as separate [`Self::Remove`] changes.
     Want {
-        /// The names of all desired members, by member slot (the first id that a name had).
+        /// The names of all desired members, keyed by member slot (the id of the first replica with that name).
         names: BTreeMap<ReplicaId, String>,
         /// Whether to proceed even if one more failure would then stop the cluster.
         force: bool,
@@ -79,14 +79,15 @@ pub struct MemberView {
     pub leaving: bool,
 }
 
-/// The input of the membership rules.
+/// The current and removed members, against which a membership change is validated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberList {
     /// All members, ordered by id.
     pub members: Vec<MemberView>,
     /// The ids of removed members.
     pub retired: BTreeSet<ReplicaId>,
-    /// The member slot (the first id that its name had) of each replica that replaces or has replaced another one.
+    /// The member slot of each replica that replaces or has replaced another one. A slot is identified by the id of the
+    /// first replica that held it.
     pub seats: BTreeMap<ReplicaId, ReplicaId>,
 }
 

@@ -47,7 +47,7 @@ pub(crate) use peers::Peers;
 pub(crate) use tls::{HANDSHAKE_TIMEOUT, TlsMaterial};
 pub use tls_listener::{ServerTls, tls_incoming, tls_incoming_until};
 pub(crate) use tls_net::TlsNet;
-pub(crate) use transport::{LeaderContact, Transport};
+pub(crate) use transport::{LeaderContact, RaftService};
 
 /// Maximum size of a sent or received message, in bytes. The Raft log limits a batch of entries to 1 MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;

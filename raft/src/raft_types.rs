@@ -5,7 +5,7 @@
 
 use crate::codec::LoggedCommand;
 use crate::machine::{LogPosition, Reply};
-use crate::snapshot::{Machine, SnapshotFile};
+use crate::snapshot::{SnapshotFile, StateMachineAdapter};
 use openraft::BasicNode;
 use openraft::impls::leader_id_std;
 
@@ -19,7 +19,7 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<u64, u64>,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineAdapter>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;

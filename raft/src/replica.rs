@@ -48,7 +48,7 @@ use crate::types::{LogIndex, NodePubkey, ReplicaId};
 pub use config::{
     BootstrapMarker, BootstrapPolicy, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
 };
-use core::Core;
+use core::ReplicaCore;
 use futures::future::BoxFuture;
 use startup::StartedReplica;
 use std::collections::BTreeSet;
@@ -69,7 +69,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A running replica. Dropping it triggers the same shutdown as [`Replica::shutdown`], but does not wait for it.
 #[derive(Debug)]
 pub struct Replica {
-    core: Arc<Core>,
+    core: Arc<ReplicaCore>,
     tls: Option<Arc<TlsMaterial>>,
     routes: Routes,
     stop: CancellationToken,
@@ -87,7 +87,7 @@ impl Replica {
     }
 
     /// Returns the new id that the cluster assigned, if this replica started with an empty disk and took over its
-    /// earlier member slot. The replica then stops, and must be restarted to run under the new id.
+    /// predecessor's member slot. The replica then stops, and must be restarted to run under the new id.
     #[must_use]
     pub fn comes_back_as(&self) -> Option<ReplicaId> {
         self.core.comes_back_as.get().copied()
@@ -110,8 +110,8 @@ impl Replica {
     ///
     /// # Errors
     /// See [`StartError`].
-    // Not an `async fn`, because its code, with everything that it calls and spawns, would be compiled again in every
-    // crate that awaits it. Here that is the whole replica and openraft.
+    // This is not an `async fn`, because every crate that awaits it would compile its body again, including everything
+    // that it calls and spawns: the whole replica and openraft.
     pub fn start_with(
         config: ReplicaConfig,
         wiring: Wiring,
@@ -243,7 +243,7 @@ async fn idle(snapshots: &SnapshotDirectory) {
     }
 }
 
-async fn close(core: &Core, log: LogStore, server: Option<JoinHandle<()>>) {
+async fn close(core: &ReplicaCore, log: LogStore, server: Option<JoinHandle<()>>) {
     match timeout(SHUTDOWN_TIMEOUT, core.raft.shutdown()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::error!(%error, "Raft shut down with an error"),

@@ -18,7 +18,7 @@ mod machine;
 
 pub(crate) use directory::SnapshotDirectory;
 pub(crate) use file::{SnapshotError, SnapshotFile};
-pub(crate) use machine::Machine;
+pub(crate) use machine::StateMachineAdapter;
 
 #[cfg(test)]
 mod tests;

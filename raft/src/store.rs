@@ -1,4 +1,4 @@
-//! The storage engine of the Raft log, which makes entries, votes and marks durable.
+//! The storage engine of the Raft log, which makes entries and metadata records ([`Mark`]s, such as the vote) durable.
 //!
 //! * `engine`: the interface that the log requires of an engine.
 //! * `sled`: the production engine.

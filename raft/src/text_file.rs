@@ -114,8 +114,12 @@ mod tests {
     #[test]
     fn another_encoding_is_told_with_its_line() {
         assert_eq!(text(b"name = 1\nalias = \"Caf\xe9\"\n"), Err(NotText { line: 2 }));
-        assert_eq!(text(b"\xff\xfea\0\n\0b"), Err(NotText { line: 2 }), "it is cut");
-        assert_eq!(text(b"\x02\x01\x00"), Ok("\u{2}\u{1}\0".into()), "bytes, for whoever asks to judge");
+        assert_eq!(text(b"\xff\xfea\0\n\0b"), Err(NotText { line: 2 }), "the last UTF-16 unit is truncated");
+        assert_eq!(
+            text(b"\x02\x01\x00"),
+            Ok("\u{2}\u{1}\0".into()),
+            "control characters are left to the caller"
+        );
         assert_eq!(*pem(b"\xff\x00\xff"), *b"\xff\x00\xff");
     }
 

@@ -70,7 +70,7 @@ const CLUSTER: [u8; 32] = [0xf1; 32];
 
 /// A state machine that applies encoded entries and computes their hashes.
 #[derive(Default)]
-struct Machine {
+struct FixtureReplayer {
     state: State,
     archive: Arc<MemoryArchive>,
     /// Every record that was ever appended to the archive.
@@ -80,12 +80,12 @@ struct Machine {
     marks: Vec<Checkpoint>,
 }
 
-impl Machine {
+impl FixtureReplayer {
     fn apply(&mut self, raw: &RawEntry) {
         let envelope = raw.1.as_ref().map(|bytes| {
             let (envelope, rest) = postcard::take_from_bytes::<Envelope>(bytes).unwrap();
             assert!(rest.is_empty(), "entry {}: {} bytes too many", raw.0.index, rest.len());
-            assert_eq!(postcard::to_stdvec(&envelope).unwrap(), *bytes, "it would be encoded otherwise now");
+            assert_eq!(postcard::to_stdvec(&envelope).unwrap(), *bytes, "the entry's encoding has changed");
             envelope
         });
         let applied = self.state.apply(raw.0, envelope.as_ref(), self.archive.as_ref()).unwrap();
@@ -254,7 +254,7 @@ fn slow(cluster: &mut Cluster) {
 #[test]
 fn old_logs_give_the_same_replies_events_and_states() {
     for level in LEVELS {
-        let machine = Machine::replay(level);
+        let machine = FixtureReplayer::replay(level);
         assert!(machine.log.len() > 300, "level {level} has {} entries", machine.log.len());
         assert_eq!(machine.state.feature_level(), level);
     }
@@ -262,13 +262,13 @@ fn old_logs_give_the_same_replies_events_and_states() {
 
 #[test]
 fn a_removal_fails_the_same_sets() {
-    let machine = Machine::replay_file(level::REMOVAL_FAILS_SETS, "removal.bin", "removal.txt");
+    let machine = FixtureReplayer::replay_file(level::REMOVAL_FAILS_SETS, "removal.bin", "removal.txt");
     assert!(write::failed_with_a_node(&machine.state, 0) > 0);
 }
 
 #[test]
 fn what_clients_leave_is_in_the_fixtures() {
-    let state = Machine::replay(level::CLIENTS).state;
+    let state = FixtureReplayer::replay(level::CLIENTS).state;
     let webhook = state.webhook(1).unwrap();
     assert_eq!((webhook.told.open.len(), webhook.dead.len(), webhook.dead_total), (1, 1, 2), "{webhook:?}");
     assert!(webhook.told.without_gap() < webhook.told.until);
@@ -277,7 +277,7 @@ fn what_clients_leave_is_in_the_fixtures() {
 
 #[test]
 fn commitments_are_in_the_fixtures() {
-    let state = Machine::replay(level::COMMITMENTS).state;
+    let state = FixtureReplayer::replay(level::COMMITMENTS).state;
     let [settled, held] = write::HOLDS.map(|number| state.invoice(&support::hash(number)).unwrap());
     assert!(state.settled_early_at_ms(settled).is_some() && state.is_committed(&held.hash));
     let parts: Vec<_> =
@@ -288,8 +288,9 @@ fn commitments_are_in_the_fixtures() {
 
 #[test]
 fn every_kind_of_command_is_in_the_fixtures() {
-    let of_level =
-        |level| Machine::replay(level).commands().map(|command| kind(&command)).collect::<BTreeSet<_>>();
+    let of_level = |level| {
+        FixtureReplayer::replay(level).commands().map(|command| kind(&command)).collect::<BTreeSet<_>>()
+    };
     // Level 1 is frozen and never gains commands.
     assert_eq!(of_level(1), (0..13).collect());
     let latest: BTreeSet<_> = write::history().commands().map(|command| kind(&command)).collect();
@@ -303,9 +304,9 @@ fn every_kind_of_command_is_in_the_fixtures() {
 #[test]
 fn old_snapshots_are_read_and_written_alike() {
     for level in LEVELS {
-        let machine = Machine::replay(level);
+        let machine = FixtureReplayer::replay(level);
         let bytes = std::fs::read(directory(level).join("snapshot.bin")).unwrap();
-        assert!(State::decode_snapshot(&bytes).unwrap() == machine.state, "level {level}: another state");
+        assert!(State::decode_snapshot(&bytes).unwrap() == machine.state, "level {level}: the state differs");
         assert!(machine.state.encode_snapshot() == bytes, "level {level}: an old version would not read it");
     }
 }
@@ -318,13 +319,14 @@ fn an_old_log_and_an_old_snapshot_go_on_alike_at_the_next_level() {
 }
 
 fn goes_on_alike(old: u16) {
-    let mut replayed = Machine::replay(old);
+    let mut replayed = FixtureReplayer::replay(old);
     let bytes = std::fs::read(directory(old).join("snapshot.bin")).unwrap();
     let state = State::decode_snapshot(&bytes).unwrap();
     // A replica with this snapshot also has the archive records of the old log.
     let archive = Arc::new(MemoryArchive::default());
     archive.append(replayed.records.clone()).unwrap();
-    let mut restored = Machine { state, archive, replies: replayed.replies, ..Machine::default() };
+    let mut restored =
+        FixtureReplayer { state, archive, replies: replayed.replies, ..FixtureReplayer::default() };
     let start = replayed.state.applied();
     let raise = Envelope {
         format: Command::raise_feature_level().level(),

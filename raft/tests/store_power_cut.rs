@@ -69,11 +69,11 @@ fn child_writes_until_the_power_goes() {
     }
 }
 
-struct Disk {
+struct LoopFileSystem {
     dir: TempDir,
 }
 
-impl Disk {
+impl LoopFileSystem {
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
         std::fs::create_dir(dir.path().join("mnt")).unwrap();
@@ -103,7 +103,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopFileSystem {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg(self.path()).stderr(Stdio::null()).status();
     }
@@ -115,7 +115,7 @@ fn run(program: &str, arguments: &[&str]) {
 }
 
 /// Runs the child and cuts the power after the given time. Returns the acknowledged range as the first and next index.
-fn write_until_cut(disk: &Disk, batch: u64, after: Duration) -> (u64, u64) {
+fn write_until_cut(disk: &LoopFileSystem, batch: u64, after: Duration) -> (u64, u64) {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "child_writes_until_the_power_goes", "--nocapture"])
         .env(DIR_VARIABLE, disk.path())
@@ -152,7 +152,7 @@ fn acknowledged_entries_survive_power_cuts() {
     println!("seed {seed}");
     let mut random = rand::rngs::StdRng::seed_from_u64(seed);
     for round in 0..12 {
-        let disk = Disk::new();
+        let disk = LoopFileSystem::new();
         let batch = [1, 16, 128][round % 3];
         let after = Duration::from_millis(random.random_range(300..2_000));
         let (first, next) = write_until_cut(&disk, batch, after);

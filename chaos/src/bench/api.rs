@@ -155,8 +155,8 @@ where
     Ok((CallStats { per_s, answered: Quantiles::of(samples) }, answers))
 }
 
-/// Opens one event stream per item of `to`, 100 per connection. Returns when every stream has received its response
-/// headers.
+/// Opens one event stream per item of `to`, with 100 streams per connection. Returns when every stream has received its
+/// response headers.
 async fn subscribe(
     replica: &Replica,
     to: Vec<Option<PaymentHash>>,

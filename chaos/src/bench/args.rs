@@ -28,23 +28,24 @@ pub struct Options {
     /// Keep data and logs in this directory, and measure its file system, instead of using a temporary directory.
     #[arg(long, global = true, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Number of payments through each link (latency).
+    /// Number of payments through each link. Used by `latency`.
     #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
     pub samples: usize,
-    /// Duration of the observation (idle), of each saturation run (throughput, history), or of the timed calls (open).
+    /// Duration of the observation in `idle`, of each saturation run in `throughput` and `history`, or of the timed
+    /// calls in `open`.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 60)]
     pub seconds: u64,
-    /// Number of payments in flight (throughput, history). By default, throughput tries several values.
+    /// Number of payments in flight in `throughput` and `history`. By default, `throughput` tries several values.
     #[arg(long, global = true, value_name = "N")]
     pub window: Option<usize>,
-    /// Number of failures of each kind (failover, proxy), or total number of restarts (restart).
+    /// Number of failures of each kind in `failover` and `proxy`, or total number of restarts in `restart`.
     #[arg(long, global = true, value_name = "N", default_value_t = 30)]
     pub kills: usize,
-    /// Measure only this kind of failure (failover): kill-leader, kill-owner, kill-both, stop-leader or stop-owner.
-    /// Repeatable.
+    /// Make `failover` measure only this kind of failure: kill-leader, kill-owner, kill-both, stop-leader or
+    /// stop-owner. Repeatable.
     #[arg(long, global = true, value_name = "KIND")]
     pub kind: Vec<String>,
-    /// Alternate between killing and pausing the replicas instead of shutting them down gracefully (restart).
+    /// Make `restart` alternate between killing and pausing the replicas instead of shutting them down gracefully.
     #[arg(long, global = true)]
     pub abruptly: bool,
     /// Run the replicas with this muxd binary, for example another version, instead of the built-in one.
@@ -56,10 +57,10 @@ pub struct Options {
     /// Number of channels per simulated LND node.
     #[arg(long, global = true, value_name = "N", default_value_t = 24)]
     pub channels: u32,
-    /// Number of idle clients (clients) or of subscriptions (api).
+    /// Number of idle clients in `clients`, or of subscriptions in `api`.
     #[arg(long, global = true, value_name = "N", default_value_t = 5_000)]
     pub clients: usize,
-    /// Number of settled invoices (history, lost-disk) or of open invoices (open).
+    /// Number of settled invoices in `history` and `lost-disk`, or of open invoices in `open`.
     #[arg(long, global = true, value_name = "N", default_value_t = 1_000_000)]
     pub invoices: usize,
 }

@@ -1,8 +1,9 @@
-//! Measures how long an empty replica takes to catch up with a long history, and the payment rate during that time.
+//! Measures how long an empty replica takes to catch up with a cluster that has many settled invoices, and the payment
+//! rate during that time.
 
 use super::{
     BenchError,
-    drive::{LoadDriver, Run},
+    drive::{LoadDriver, LoadResults},
     generator::{PaymentGenerator, PaymentShape},
     setup, usage,
 };
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 /// Timeout for the whole catch-up.
 const LIMIT: Duration = Duration::from_secs(900);
 
-/// Number of payments that are prepared for the duration of the catch-up.
+/// Number of payments that are prepared in advance as load during the catch-up.
 const PAYMENTS_MAX: usize = 60_000;
 
 /// Results of an empty replica's catch-up.
@@ -89,7 +90,7 @@ pub(super) async fn add(
 /// Measurements up to the moment when the replica became a voter.
 struct JoinMeasurement {
     voter_s: f64,
-    run: Run,
+    run: LoadResults,
 }
 
 async fn under_payments<T>(

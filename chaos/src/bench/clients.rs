@@ -55,7 +55,7 @@ pub struct ClientResults {
     pub silent_closed: usize,
     /// Time until the last silent client was disconnected, in milliseconds.
     pub silent_ms: u64,
-    /// Number of unread event streams on one connection.
+    /// Number of event streams that one connection opened and never read.
     pub unread: usize,
     /// Error of the next call on the connection with the unread streams, or `None` if the call succeeded.
     pub next_call: Option<String>,

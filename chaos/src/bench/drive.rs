@@ -12,7 +12,7 @@ use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Capacity of the queues for HTLC batches to a node and for verdicts from the nodes.
+/// Capacity of the queues that carry HTLC batches to a simulated LND and HTLC outcomes back.
 const BATCHES_MAX: usize = 1_024;
 
 /// Time allowed for payments that are still pending at the end of a measurement.
@@ -55,7 +55,7 @@ pub struct PaymentCounts {
 
 /// Raw results of one measurement.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Run {
+pub(super) struct LoadResults {
     pub(super) counts: PaymentCounts,
     /// Time from the interception of the first part to the resolution of the last, per settled payment, in
     /// microseconds.
@@ -66,7 +66,7 @@ pub(super) struct Run {
     pub(super) elapsed: Duration,
 }
 
-impl Run {
+impl LoadResults {
     /// Returns the settled payments per second.
     #[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
     pub(super) fn rate(&self) -> f64 {
@@ -123,9 +123,9 @@ impl LoadDriver {
         payments: impl IntoIterator<Item = Payment>,
         window: usize,
         limit: Duration,
-    ) -> Result<Run, BenchError> {
+    ) -> Result<LoadResults, BenchError> {
         let mut payments = payments.into_iter().fuse();
-        let mut run = Run::default();
+        let mut run = LoadResults::default();
         let mut open = HashMap::with_capacity(window);
         let began = Instant::now();
         let mut over = false;
@@ -149,7 +149,7 @@ impl LoadDriver {
         Ok(run)
     }
 
-    /// Waits for at least one verdict and returns all that are available.
+    /// Waits for at least one HTLC outcome and returns all that are available.
     async fn verdicts(&mut self, deadline: Instant, open: usize) -> Result<Vec<Verdict>, BenchError> {
         let missing = |what: &str| BenchError::Missing(format!("{what}: {open} payments are still pending"));
         let next = tokio::time::timeout_at(deadline, self.ended.recv()).await;
@@ -205,7 +205,7 @@ impl LoadDriver {
         Ok(tag)
     }
 
-    /// Returns the next verdicts for started payments, or an empty list if none arrives before the deadline.
+    /// Returns the next HTLC outcomes of started payments, or an empty list if none arrives before the deadline.
     pub(super) async fn next_ends(&mut self, deadline: Instant) -> Result<Vec<Verdict>, BenchError> {
         match tokio::time::timeout_at(deadline, self.ended.recv()).await {
             Err(_) => Ok(Vec::new()),
@@ -218,7 +218,7 @@ impl LoadDriver {
     }
 }
 
-fn note(run: &mut Run, open: &mut HashMap<u64, PendingPayment>, verdict: &Verdict) {
+fn note(run: &mut LoadResults, open: &mut HashMap<u64, PendingPayment>, verdict: &Verdict) {
     let Some(payment) = open.get_mut(&verdict.tag) else { return };
     payment.parts_left = payment.parts_left.saturating_sub(1);
     payment.locked_us = payment.locked_us.min(verdict.added_unix_us);

@@ -30,7 +30,7 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 /// Minimum time for which a replica stays paused: several election timeouts.
 const STOPPED_AT_LEAST: Duration = Duration::from_secs(2);
 
-/// Delay before the next failure, so that sessions are reported and link assignments are stable.
+/// Delay before the next failure, so that the link owners have recorded their sessions and no link is moving.
 const CALM: Duration = Duration::from_millis(500);
 
 /// The signal to send and the role of the replica that receives it.
@@ -83,7 +83,7 @@ pub struct FailoverResults {
     pub times: usize,
     /// Time from the signal to the next SETTLE, at each affected front node.
     pub answered: Quantiles,
-    /// The samples behind `answered`, in milliseconds, in measurement order.
+    /// The individual samples of `answered`, in milliseconds, in measurement order.
     pub samples_ms: Vec<f64>,
     /// Time for which a front node had no interceptor, as measured by the node.
     pub unheld: Quantiles,
@@ -134,8 +134,8 @@ struct FailoverScenario<'a> {
 }
 
 impl FailoverScenario<'_> {
-    /// Fails one replica, measures, and restores the replica. Returns the times until HTLCs settled again and the times
-    /// for which streams had no owner, both in microseconds.
+    /// Kills or pauses one replica, measures the failover, and brings the replica back. Returns the times until HTLCs
+    /// settled again and the times for which front nodes had no interceptor, both in microseconds.
     async fn once(&mut self, kind: Kind, number: usize) -> Result<(Vec<u64>, Vec<u64>), BenchError> {
         let (victim, lanes) = self.arrange(kind, number).await?;
         tokio::time::sleep(CALM).await;
@@ -160,7 +160,8 @@ impl FailoverScenario<'_> {
         Ok((samples, unheld_us))
     }
 
-    /// Moves leadership to where `kind` requires it. Returns the replica to fail and the affected front nodes.
+    /// Transfers leadership so that a replica has the roles that `kind` requires. Returns that replica and the affected
+    /// front nodes.
     async fn arrange(&mut self, kind: Kind, number: usize) -> Result<(usize, Vec<usize>), BenchError> {
         let deadline = Instant::now() + setup::READY;
         loop {
@@ -264,7 +265,11 @@ mod tests {
             answered.clone()
         };
         assert_eq!(tell(1, VerdictKind::Settled, 99, 150), [None, None], "locked in before the signal");
-        assert_eq!(tell(2, VerdictKind::FailedByNode, 110, 111), [None, None], "nobody was there");
+        assert_eq!(
+            tell(2, VerdictKind::FailedByNode, 110, 111),
+            [None, None],
+            "no interceptor was connected"
+        );
         assert_eq!(tell(3, VerdictKind::Settled, 120, 900), [Some(800), None]);
         assert_eq!(tell(4, VerdictKind::Settled, 130, 850), [Some(750), None]);
         assert_eq!(tell(5, VerdictKind::Settled, 130, 400), [Some(750), Some(300)]);

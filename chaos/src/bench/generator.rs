@@ -59,7 +59,7 @@ pub(super) struct Payment {
     pub(super) parts: Vec<Part>,
 }
 
-/// A front node's route hint and its channels with payers.
+/// A front node's route hint, and the channels through which payers reach that node.
 #[derive(Clone)]
 struct FrontNodeRoute {
     hint: Hint,

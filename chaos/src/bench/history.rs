@@ -1,7 +1,8 @@
-//! Measures the effect of a long history on memory, disk usage, restart time and throughput.
+//! Measures the effect of a long history of settled invoices on memory, disk usage, restart time and throughput.
 //!
 //! The history consists of real payments: stateless invoices, each paid in one part, decided by the cluster and
-//! immediately confirmed as final by the simulated LND nodes. Only the payers' work is skipped; see [`super::generator`].
+//! immediately confirmed as final by the simulated LND nodes. Only the payers' work is skipped; see
+//! [`super::generator`].
 
 use super::{
     BenchError, Options, SaturationResults,
@@ -31,7 +32,8 @@ const CHUNK_LIMIT: Duration = Duration::from_secs(600);
 /// Number of samples taken while the history is built.
 const POINTS: usize = 10;
 
-/// Highest rate that the prepared payments must sustain for a whole measurement, in payments per second.
+/// Highest expected payment rate, in payments per second. It determines how many payments are prepared for a
+/// measurement.
 const RATE_MAX: f64 = 6_000.0;
 
 /// Timeout for a replica's restart.
@@ -69,7 +71,7 @@ pub struct GrowthSample {
     pub invoices: usize,
     /// Resident memory of the largest replica, in bytes.
     pub resident_bytes: u64,
-    /// Disk of the largest replica, in bytes.
+    /// Disk usage of the largest replica, in bytes.
     pub disk_bytes: u64,
     /// Payments per second since the previous sample, measured while further payments were being prepared.
     pub payments_per_s: f64,
@@ -225,7 +227,7 @@ pub(super) async fn restart(
     let began = Instant::now();
     cluster.restart_replica(at)?;
     let name = cluster.replicas[at].name.clone();
-    let (asked, what) = (&client, format!("{name} serves again"));
+    let (asked, what) = (&client, format!("{name} is ready after its restart"));
     until(&what, RESTART, || async move {
         let status = asked.status().await.ok()?;
         (status.quorum && status.applied_index >= applied).then_some(())
@@ -234,7 +236,10 @@ pub(super) async fn restart(
     .map_err(ClusterError::from)?;
     let ready_s = began.elapsed().as_secs_f64();
     let resident_bytes = usage::resident_bytes(cluster.replicas[at].process.pid());
-    progress.say(format!("{name} after {signal}: ready in {ready_s:.2} s, {} MiB.", resident_bytes >> 20));
+    progress.say(format!(
+        "{name} after {signal}: ready in {ready_s:.2} s, using {} MiB of memory.",
+        resident_bytes >> 20
+    ));
     cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
     Ok(RestartResult { replica: name, signal, ready_s, resident_bytes })
 }

@@ -15,8 +15,8 @@ impl StreamCounts {
         Ok(Self(accepted))
     }
 
-    /// Returns, for each stream accepted since this snapshot, how long the slot was empty before it, in microseconds.
-    /// The nodes measure with millisecond resolution.
+    /// Returns how long LND's interceptor slot was empty before each stream that was accepted since these counts were
+    /// taken, in microseconds. The nodes measure with millisecond resolution.
     pub(super) async fn unheld_us(&self, cluster: &Cluster) -> Result<Vec<u64>, BenchError> {
         let mut all = Vec::new();
         for (lnd, before) in cluster.lnds.iter().zip(&self.0) {
@@ -40,6 +40,6 @@ mod tests {
     fn only_what_is_new_counts() {
         assert_eq!(newest(&[900, 3, 4], 2), [3, 4]);
         assert_eq!(newest(&[900], 0), [0; 0]);
-        assert_eq!(newest(&[3, 4], 7), [3, 4], "older ones are forgotten");
+        assert_eq!(newest(&[3, 4], 7), [3, 4], "the node keeps only the newest gaps");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     BenchError, Options,
-    drive::{LoadDriver, Run},
+    drive::{LoadDriver, LoadResults},
     generator::{PaymentGenerator, PaymentShape},
     quantiles::Quantiles,
     setup,
@@ -57,7 +57,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     progress.say(format!("latency: {samples} payments through each link, one at a time."));
     let mint = PaymentGenerator::open(&cluster).await?;
     let mut driver = LoadDriver::open(&cluster).await?;
-    let (warm_up, mut runs) = (WARM_UP.min(samples), [Run::default(), Run::default()]);
+    let (warm_up, mut runs) = (WARM_UP.min(samples), [LoadResults::default(), LoadResults::default()]);
     for lane in [0, 1] {
         let payments = mint.make(warm_up, PaymentShape::SingleAt(lane)).await?;
         driver.run(payments, 1, LIMIT).await?;

@@ -30,7 +30,7 @@ const POINTS: usize = 10;
 /// Interval between calls: 100 calls per second.
 const CALL_EVERY: Duration = Duration::from_millis(10);
 
-/// Ratio of open invoices to invoices in the mass expiry.
+/// The mass expiry test creates one expiring invoice for this many open invoices.
 const EXPIRES: usize = 10;
 
 /// Timeout for the mass expiry to complete.
@@ -56,9 +56,9 @@ pub struct OpenInvoiceResults {
     pub calls: Quantiles,
     /// Latency of the pages that one client read concurrently.
     pub pages: Quantiles,
-    /// Results of the mass expiry.
+    /// Results of the test in which many invoices expire at once.
     pub expiry: ExpiryResults,
-    /// Number of LND streams that changed owner since invoice creation began.
+    /// Number of interceptor streams that moved to another replica since invoice creation began.
     pub streams_moved: usize,
     /// Number of elections since invoice creation began.
     pub elections: u64,

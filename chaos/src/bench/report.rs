@@ -217,7 +217,7 @@ fn print_throughput(progress: &ProgressLog, throughput: &ThroughputResults) {
     }
     progress.print(&format!("\n{made}"));
     progress.print(&format!(
-        "The LND nodes received {} msat of {} msat that were paid.",
+        "The LND nodes received {} msat; expected {} msat.",
         throughput.received_msat, throughput.expected_msat
     ));
 }
@@ -315,7 +315,10 @@ fn print_clients(progress: &ProgressLog, clients: &ClientResults) {
         progress.print(&format!("Example error from the burst: {error}"));
     }
     let next = clients.next_call.as_deref().unwrap_or("answered");
-    progress.print(&format!("The call after {} unread streams on one connection: {next}.", clients.unread));
+    progress.print(&format!(
+        "Result of a call on a connection with {} unread event streams: {next}.",
+        clients.unread
+    ));
 }
 
 fn print_proxy(progress: &ProgressLog, proxy: &ProxyResults) {
@@ -325,7 +328,7 @@ fn print_proxy(progress: &ProgressLog, proxy: &ProxyResults) {
     all.add_row(row("interceptor slot empty: SIGKILL, peers", proxy.killed_peer.count, &proxy.killed_peer));
     progress.print(&format!("\n{all}"));
     progress.print(&format!(
-        "{} proxy restarts of each kind. Proxy memory: {} MiB when idle; with {} pending HTLCs, {} MiB.",
+        "{} proxy restarts of each kind. Proxy memory: {} MiB when idle. With {} pending HTLCs it used {} MiB.",
         proxy.restarts,
         mib(proxy.idle_bytes),
         proxy.htlcs,
@@ -360,7 +363,7 @@ fn mib(bytes: u64) -> String {
 
 fn print_catch_up(progress: &ProgressLog, who: &str, catch_up: &CatchUpResults) {
     progress.print(&format!(
-        "{who}: a voter after {} s, {} MiB in memory, {} MiB on disk; {} payments/s and p99 {} ms during {} s of load.",
+        "{who}: became a voter after {} s, with {} MiB in memory and {} MiB on disk; {} payments/s and p99 {} ms during {} s of load.",
         number(catch_up.voter_s),
         mib(catch_up.resident_bytes),
         mib(catch_up.disk_bytes),

@@ -32,7 +32,7 @@ const PAY_EVERY: Duration = Duration::from_millis(5);
 /// Timeout for a replica to hand over its roles and exit.
 const END_WITHIN: Duration = Duration::from_secs(20);
 
-/// How long a replica is paused: longer than the other replicas wait for it.
+/// How long a replica is paused. It is long enough for the other replicas to take over its roles.
 const PAUSE_DURATION: Duration = Duration::from_secs(3);
 
 /// Delay between two restarts, after the cluster is healthy.

@@ -88,8 +88,8 @@ pub(super) async fn owners(cluster: &mut Cluster) -> Result<Vec<usize>, BenchErr
         let mut distinct = owners.clone();
         distinct.sort_unstable();
         distinct.dedup();
-        // With proxies, rebalancing takes minutes, and a replica that owns several links is an equally good failover
-        // target.
+        // With proxies, do not wait for rebalancing: it takes minutes, and the failover can be measured just as well on
+        // a replica that owns several links.
         if distinct.len() == nodes.len() || cluster.lnds.iter().all(|lnd| lnd.proxy.is_some()) {
             return Ok(owners);
         }

@@ -20,7 +20,7 @@ fn status_kib(pid: u32, key: &str) -> u64 {
 /// Returns the user and system CPU time so far, in seconds.
 fn cpu_seconds(pid: u32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name in parentheses may contain anything; utime and stime are fields 14 and 15.
+    // The process name in parentheses may contain any character, so skip past it. utime and stime are fields 14 and 15.
     let fields = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks: f64 = fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum();
     ticks / TICKS_PER_S

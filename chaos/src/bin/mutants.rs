@@ -15,7 +15,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let arguments = std::env::args_os();
     match std::env::args_os().nth(1).as_deref().and_then(std::ffi::OsStr::to_str) {
-        // The storage suite with a mutant enabled, its re-execution in a mount namespace, and its child processes.
+        // Run as the storage suite. This covers the suite itself, its re-execution in a mount namespace, and its child
+        // processes.
         Some(STORAGE) => mux_chaos::storage::main(arguments.skip(1).collect()),
         Some("--inside" | "write" | "read") => mux_chaos::storage::main(arguments.collect()),
         _ => mutants(&MutantsArgs::parse()),

@@ -85,17 +85,17 @@ impl AvailabilityIntervals {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AvailabilityCounts {
-    /// Valid payments, meaning those that follow their invoice.
+    /// Valid payments: those that match their invoice's amount, secret and expiry.
     pub right: u64,
     /// Valid payments that settled.
     pub settled: u64,
     /// Payments that failed because no node accepted their HTLCs.
     pub nobody_there: u64,
-    /// Payments that failed because the payer remembered rejections from every node.
+    /// Payments that failed because the payer's mission control had penalized every front node.
     pub remembered: u64,
     /// Payments that failed because a node was unavailable, a channel was closed, or too few blocks remained.
     pub not_open: u64,
-    /// Payments that failed without an excuse.
+    /// Payments that failed although a usable route existed. Each one is a violation.
     pub unexcused: u64,
     /// For each HTLC rejected for lack of an interceptor, how long the stream had had no client, in milliseconds.
     pub unheld_ms: Vec<u64>,
@@ -127,10 +127,10 @@ impl fmt::Display for AvailabilityCounts {
         let unheld = |percent| crate::demo::percentile(&self.unheld_ms, percent);
         write!(
             f,
-            "{failed} of {} valid payments failed: {} accepted by no node, {} due to rejections that the payer \
-             remembered, {} without a usable route, {} unexcused. {} HTLCs were rejected because the stream had no \
-             client (for p50 {} ms, p95 {} ms, max {} ms), {} of them unexcused; {} were failed with a code that \
-             penalizes a node",
+            "{failed} of {} valid payments failed: {} accepted by no node, {} because the payer's mission \
+             control avoided the nodes, {} without a usable route, {} despite a usable route. {} HTLCs were \
+             rejected because the stream had no client (for p50 {} ms, p95 {} ms, max {} ms), {} of them after \
+             the takeover time limit; {} were failed with a code that penalizes a node",
             self.right,
             self.nobody_there,
             self.remembered,
@@ -216,11 +216,15 @@ impl AvailabilityChecker<'_> {
         }
         if is_failed_by_cluster_in_nodes_name(htlc) {
             self.judged.counts.in_bad_words += 1;
-            self.blame(format!("{} was failed by the cluster in the front node's name", name()));
+            self.blame(format!(
+                "{} was failed by the cluster with an error attributed to the front node",
+                name()
+            ));
         }
     }
 
-    /// Classifies a valid payment. `excused` is set if its channel was closed or too few blocks remained.
+    /// Counts a valid payment by its outcome, and reports a failure that has no excuse. `excused` is set if the
+    /// payment's channel was closed or too few blocks remained.
     fn look_at_payment(&mut self, payment: &PaymentRecord, excused: bool) {
         let (began_ms, ended_ms) = (payment.started_unix_ms, payment.ended_unix_ms);
         let was_open = |part: &PartRecord| self.was_open(&part.front, began_ms, ended_ms.max(began_ms));

@@ -137,7 +137,11 @@ mod tests {
             check_all([("somebody", events.as_slice())], 3)
         };
         assert_eq!(faults(&[(1, "a"), (2, "b"), (3, "c")]), Ok(()));
-        assert_eq!(faults(&[(1, "a"), (2, "b"), (3, "c"), (4, "d")]), Ok(()), "one that came meanwhile");
+        assert_eq!(
+            faults(&[(1, "a"), (2, "b"), (3, "c"), (4, "d")]),
+            Ok(()),
+            "an event that is newer than `newest` is allowed"
+        );
         assert!(matches!(faults(&[(2, "b"), (3, "c")]), Err(EventFault::Began { got: 2, .. })));
         assert!(matches!(faults(&[(1, "a"), (2, "b")]), Err(EventFault::Ended { last: 2, newest: 3, .. })));
         assert!(matches!(faults(&[]), Err(EventFault::Ended { last: 0, newest: 3, .. })));

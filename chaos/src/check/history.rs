@@ -100,8 +100,8 @@ impl PendingCall {
         }
     }
 
-    /// Removes a call that had no effect and revealed nothing: it was never sent, a replica reported that it had no
-    /// effect, or it was a lookup without a response.
+    /// Removes a call that had no effect and returned no information. This applies if the call was never sent, if a
+    /// replica reported that it had no effect, or if it was a lookup that got no response.
     pub fn withdrawn(self) {
         let mut calls = self.history.inner.calls.lock();
         if let Some(call) = calls.get_mut(&self.hash).and_then(|calls| calls.get_mut(self.at)) {

@@ -57,7 +57,7 @@ pub struct NotLinearizable {
 /// # Errors
 /// Returns [`NotLinearizable`] if no such ordering exists.
 pub fn check<M: Model>(model: &M, calls: &[Call<M::Action, M::Outcome>]) -> Result<(), NotLinearizable> {
-    let mut search = Search::new(model, calls);
+    let mut search = LinearizationSearch::new(model, calls);
     let mut at = search.events.first();
     while search.unanswered > 0 {
         let Some(event) = at else { return Err(search.worst) };
@@ -70,7 +70,7 @@ pub fn check<M: Model>(model: &M, calls: &[Call<M::Action, M::Outcome>]) -> Resu
     Ok(())
 }
 
-struct Search<'a, M: Model> {
+struct LinearizationSearch<'a, M: Model> {
     model: &'a M,
     calls: &'a [Call<M::Action, M::Outcome>],
     events: EventList,
@@ -84,7 +84,7 @@ struct Search<'a, M: Model> {
     worst: NotLinearizable,
 }
 
-impl<'a, M: Model> Search<'a, M> {
+impl<'a, M: Model> LinearizationSearch<'a, M> {
     fn new(model: &'a M, calls: &'a [Call<M::Action, M::Outcome>]) -> Self {
         Self {
             model,
@@ -99,7 +99,8 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Linearizes a call next, unless the model forbids it or the search has already tried that configuration.
+    /// Tries to append a call to the linearization. Returns false if the model forbids it, or if the search has already
+    /// visited the resulting state.
     fn take(&mut self, call: usize, event: usize) -> bool {
         let Call { action, returned, .. } = &self.calls[call];
         let outcome = returned.as_ref().map(|(_, outcome)| outcome);

@@ -50,7 +50,8 @@ pub struct Arguments {
     /// Falsify these observations before checking them, to test that the checkers detect it.
     #[arg(long, value_enum, value_delimiter = ',', hide = true)]
     pub doctor: Vec<Falsification>,
-    /// Internal: this process already runs in the namespaces that the run with this id created.
+    /// Internal: marks a process that already runs inside the namespaces. The value is the id of the run that created
+    /// them.
     #[arg(long, hide = true, value_name = "RUN")]
     pub inside: Option<u32>,
     /// Internal: only test whether network namespaces can be created.

@@ -1,7 +1,7 @@
 //! Determines when each front node had to be available to payers, for the availability check in [`crate::check`].
 //!
-//! Except during an outage, a majority of the replicas works and reaches every LND node. A node must therefore be
-//! available except during outages and faults that target the node itself.
+//! Unless the `outage` fault has killed all replicas, a majority of them works and reaches every LND node. A node must
+//! therefore be available except during that fault and faults that target the node itself.
 
 use super::faults::FaultRecord;
 use crate::check::availability::AvailabilityIntervals;
@@ -30,7 +30,7 @@ pub(super) fn open(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::faults::Kind;
+    use crate::nemesis::faults::FaultKind;
     use std::collections::BTreeSet;
 
     #[test]
@@ -46,10 +46,10 @@ mod tests {
             hits: hits.iter().copied().collect(),
         };
         let faults = [
-            fault(Kind::Rolling, 100_000, 110_000, &[0, 1]),
-            fault(Kind::Kill, 120_000, 125_000, &[]),
-            fault(Kind::LndKill, 200_000, 200_000, &[1]),
-            fault(Kind::Outage, 300_000, 302_000, &[0, 1]),
+            fault(FaultKind::Rolling, 100_000, 110_000, &[0, 1]),
+            fault(FaultKind::Kill, 120_000, 125_000, &[]),
+            fault(FaultKind::LndKill, 200_000, 200_000, &[1]),
+            fault(FaultKind::Outage, 300_000, 302_000, &[0, 1]),
         ];
         let open = open(&[alice, bob], &faults);
         assert!(open[&alice].cover(0, 300_000) && open[&alice].cover(307_000, 900_000));

@@ -28,7 +28,7 @@ use mux_raft::types::{PaymentHash, Preimage};
 use outcome::{CallEffect, effect};
 use parking_lot::Mutex;
 use rand::{Rng as _, rngs::StdRng};
-use roster::Roster;
+use roster::ReplicaList;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -49,7 +49,7 @@ pub(crate) type PreimageLeaks = Arc<Mutex<Vec<String>>>;
 #[derive(Clone)]
 pub(crate) struct Clients {
     /// The replicas that clients can call.
-    pub(crate) roster: Roster,
+    pub(crate) roster: ReplicaList,
     /// The recorded calls and their results.
     pub(crate) history: History,
     /// Invoices for which every call is recorded.

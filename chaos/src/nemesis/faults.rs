@@ -18,7 +18,7 @@ mod versions;
 
 pub(crate) use disk::SlowDisk;
 pub(crate) use engine::{FaultEngine, FaultRecord, FaultResources};
-pub(crate) use kind::Kind;
+pub(crate) use kind::FaultKind;
 pub(crate) use lnd::mine;
 pub(crate) use schedule::FaultSchedule;
 pub(crate) use versions::UpgradePhase;

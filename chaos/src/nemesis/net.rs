@@ -1,15 +1,15 @@
-//! The network between the processes: relays that delay and cut connections, on top of either zones (network
-//! namespaces, which can drop packets) or plain loopback.
+//! The network between the processes. TCP relays delay and cut connections. They run either between zones (one network
+//! namespace per process, where packets can also be dropped) or on plain loopback.
 //!
-//! Every connection to a process passes through that process's relay. The relay identifies the caller by its address in
-//! zones, and by the process that owns the socket on loopback.
+//! Every connection to a process passes through that process's relay. With zones, the relay identifies the caller by
+//! its address. On loopback, it looks up the process that owns the socket.
 
 mod conditions;
 mod pids;
 mod relay;
 mod zones;
 
-pub(crate) use conditions::{Condition, Direction, both};
+pub(crate) use conditions::{Direction, NetworkCondition, both};
 
 use crate::cluster::{Host, Placement, Site};
 use async_trait::async_trait;
@@ -26,7 +26,8 @@ use std::{
 use tokio::sync::watch;
 use zones::Zones;
 
-/// Size of a fillable file system, in KiB. A replica needs only a fraction of it.
+/// Size of the tmpfs that the full-disk fault fills (a "fillable file system"), in KiB. A replica needs only a fraction
+/// of it.
 const SMALL_KIB: u64 = 1 << 20;
 
 /// Number of attempts to shrink a file system. An attempt fails if the replica writes more between measuring and
@@ -86,7 +87,7 @@ impl Net {
             let spot = self.spot(host).await?;
             self.reached(host, SocketAddr::new(spot.ip, 1)).await?;
         }
-        self.impose(1, both(one, other).to_vec(), Condition::Severed)?;
+        self.impose(1, both(one, other).to_vec(), NetworkCondition::Severed)?;
         self.lift(1)
     }
 
@@ -119,7 +120,12 @@ impl Net {
     }
 
     /// Applies a fault to the given directions until it is [lifted](Net::lift).
-    pub(crate) fn impose(&self, fault: u64, ways: Vec<Direction>, wire: Condition) -> std::io::Result<()> {
+    pub(crate) fn impose(
+        &self,
+        fault: u64,
+        ways: Vec<Direction>,
+        wire: NetworkCondition,
+    ) -> std::io::Result<()> {
         let state = {
             let mut wires = self.wires.lock();
             wires.impose(fault, ways, wire);
@@ -142,7 +148,7 @@ impl Net {
         if let NetworkBackend::Zones(zones) = &self.backend {
             zones.lock().sever(state.iter())?;
             // Routing rules drop these packets, so the relay does not need to block them.
-            state.retain(|_, wire| *wire != Condition::Severed);
+            state.retain(|_, wire| *wire != NetworkCondition::Severed);
         }
         self.state.send_replace(state);
         Ok(())

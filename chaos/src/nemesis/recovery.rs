@@ -1,6 +1,6 @@
 //! The end of a round. All faults are lifted, and every replica must serve payments again within a time limit.
 
-use super::{NemesisError, clients::roster::Roster, faults::FaultEngine, round::RunContext};
+use super::{NemesisError, clients::roster::ReplicaList, faults::FaultEngine, round::RunContext};
 use crate::{
     cluster::{ClusterError, ReplicaClient},
     ledger::check::Violation,
@@ -34,7 +34,7 @@ const TRY_AGAIN: Duration = Duration::from_millis(50);
 const FRESH_MSAT: u64 = 90_000;
 
 /// Turns auto-settle on or off, retrying at each replica in turn.
-pub(super) async fn set_auto_settle(roster: &Roster, auto_settle: bool) -> Result<(), NemesisError> {
+pub(super) async fn set_auto_settle(roster: &ReplicaList, auto_settle: bool) -> Result<(), NemesisError> {
     let deadline = Instant::now() + HEAL_MAX;
     let settings = Settings { auto_settle: Some(auto_settle), ..Settings::default() };
     let clients = roster.all();
@@ -59,7 +59,7 @@ pub(super) async fn heal(
     engine.cluster.wait_ready(HEAL_MAX).await.map_err(|error| violation(error.to_string()))?;
     let mut paid = JoinSet::new();
     for (id, client) in world.roster.all() {
-        // Reset the payer's memory of failures during the faults.
+        // Reset the payer's mission control, which has recorded the failures during the faults.
         let payer = payer.forgiving();
         paid.spawn(async move {
             let fresh = tokio::time::timeout(HEAL_MAX, fresh(&client, &payer)).await;

@@ -1,6 +1,6 @@
 //! The nemesis report, as text and as JSON.
 
-use super::{Arguments, faults::Kind, previous, verdict::Verdict, waits};
+use super::{Arguments, faults::FaultKind, previous, verdict::Verdict, waits};
 use crate::{demo::percentile, progress::ProgressLog, provenance::Provenance};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde::Serialize;
@@ -15,7 +15,7 @@ const SHOWN_MAX: usize = 20;
 /// A fault kind that this machine does not support.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct SkippedKind {
-    pub(super) kind: Kind,
+    pub(super) kind: FaultKind,
     pub(super) why: String,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct Report {
     previous: Option<String>,
     clocks: &'static str,
     /// Number of occurrences of each required fault kind.
-    faults_by_kind: BTreeMap<Kind, usize>,
+    faults_by_kind: BTreeMap<FaultKind, usize>,
     left_out: Vec<SkippedKind>,
     /// Whether the run is conclusive: every fault kind occurred and there was activity to check.
     pub(super) counts: bool,
@@ -101,12 +101,12 @@ impl Report {
     pub(super) fn new(
         arguments: &Arguments,
         loopback: Option<String>,
-        kinds: &[Kind],
+        kinds: &[FaultKind],
         left_out: Vec<SkippedKind>,
         verdict: Verdict,
         dir: &Path,
     ) -> Self {
-        let mut faults_by_kind: BTreeMap<Kind, usize> = kinds.iter().map(|kind| (*kind, 0)).collect();
+        let mut faults_by_kind: BTreeMap<FaultKind, usize> = kinds.iter().map(|kind| (*kind, 0)).collect();
         for happened in &verdict.faults {
             *faults_by_kind.entry(happened.kind).or_default() += 1;
         }
@@ -189,7 +189,7 @@ impl Report {
     fn print_payments(&self, progress: &ProgressLog) {
         let totals = &self.verdict.payments;
         progress.print(&format!(
-            "{} payments ({} HTLCs): {} settled, {} failed as expected or allowed, {} failed although valid, {} settled partially, \
+            "{} payments ({} HTLCs): {} settled, {} failed as expected or allowed, {} failed unexpectedly, {} settled partially, \
              {} unresolved. {} of {} forwards succeeded.",
             totals.payments,
             totals.htlcs,

@@ -2,7 +2,9 @@
 
 use super::{
     Falsification, NemesisError,
-    clients::{Clients, PreimageLeaks, application, cases, probe, roster::Roster, watcher::Watcher},
+    clients::{
+        Clients, PreimageLeaks, application, cases, probe, roster::ReplicaList, watcher::EventSubscriber,
+    },
     faults::{FaultEngine, FaultSchedule},
     recovery,
     verdict::{self, RoundResults},
@@ -11,7 +13,7 @@ use super::{
 };
 use crate::{
     check::{events::ReceivedEvent, history::History},
-    demo::{Job, JobMix, Load},
+    demo::{JobMix, Load, LoadJob},
     ledger::Ledger,
     payer::RetryPolicy,
     progress::ProgressLog,
@@ -26,14 +28,14 @@ use std::{
 use tokio::{sync::watch, task::JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Number of concurrent invoices in the linearizability history.
+/// Number of invoice scenarios that run concurrently. Their calls are checked for linearizability.
 const CASES: u64 = 4;
 
 /// Number of concurrent background payments.
 const PAYERS: usize = 3;
 
-/// Number of simulated payers. Each remembers its failures, so there must be enough that one failure does not stop the
-/// load.
+/// Number of simulated payers. Each has its own mission control, so there must be enough of them that one failure does
+/// not stop the load.
 const PEOPLE: usize = 30;
 
 /// Delay between two payments of one background task. It keeps two cores busy without overloading them.
@@ -42,12 +44,12 @@ const PAUSE: Duration = Duration::from_millis(60);
 /// One in this many payments is a forward that is not addressed to the cluster.
 const FORWARD_EVERY: usize = 7;
 
-/// Number of event subscribers. The first one feeds the application.
+/// Number of event subscribers. The first one passes accepted HTLC sets to the merchant application.
 const WATCHERS: u64 = 3;
 
 /// State shared by all rounds.
 pub(super) struct RunContext {
-    pub(super) roster: Roster,
+    pub(super) roster: ReplicaList,
     pub(super) ledger: Arc<Ledger>,
     pub(super) progress: ProgressLog,
     pub(super) seed: u64,
@@ -113,7 +115,8 @@ pub(super) async fn run(
         work.spawn(pay(clients.clone(), load.clone(), next.clone()));
     }
     let mut beats = Vec::new();
-    // Probe only with auto-settle, because the application's delays would distort the measurement.
+    // Run the probe payers only with auto-settle, because the application's delays would distort the downtime
+    // measurement.
     for (lnd, who) in engine.cluster.lnds.iter().zip(200..).filter(|_| plan.auto_settle) {
         let own = probe::SettlementTimes::default();
         beats.push(own.clone());
@@ -139,7 +142,7 @@ pub(super) async fn run(
     drop(application);
     *watched = watchers.iter().map(|watcher| watcher.seen().last().cloned()).collect();
     // The first subscriber of the next round resumes where this one stopped.
-    results.changes = watchers.first().map(Watcher::changes).unwrap_or_default();
+    results.changes = watchers.first().map(EventSubscriber::changes).unwrap_or_default();
     verdict::check_history(&clients, &doubles, plan, &mut results).await;
     world.progress.say(results.summary());
     Ok(results)
@@ -149,18 +152,19 @@ fn watch_events(
     clients: &Clients,
     watched: &[Option<ReceivedEvent>],
     seed: u64,
-) -> (Vec<Watcher>, AbortOnDropHandle<()>) {
+) -> (Vec<EventSubscriber>, AbortOnDropHandle<()>) {
     let mut watchers = Vec::new();
     let mut accepted = Vec::new();
     for (number, at) in (1..=WATCHERS).zip(0..) {
         let before = watched.get(at).cloned().flatten();
         let roster = clients.roster.clone();
         let (watcher, receiver) =
-            Watcher::start(&format!("subscriber {number}"), roster, before, seed + 10 * number);
+            EventSubscriber::start(&format!("subscriber {number}"), roster, before, seed + 10 * number);
         watchers.push(watcher);
         accepted.push(receiver);
     }
-    // Only the first subscriber feeds the application. The other receivers are dropped.
+    // Only the first subscriber passes accepted HTLC sets to the application. The other subscribers' channels are
+    // dropped.
     let application = application::run(clients.clone(), accepted.swap_remove(0), seed);
     (watchers, AbortOnDropHandle::new(tokio::spawn(application)))
 }
@@ -170,7 +174,7 @@ async fn pay(clients: Clients, load: Load, next: Arc<AtomicUsize>) {
     while !clients.is_over() {
         let number = next.fetch_add(1, Ordering::Relaxed);
         let job = if number.is_multiple_of(FORWARD_EVERY) {
-            Job::Forward
+            LoadJob::Forward
         } else {
             JobMix { honest: false }.job(number)
         };

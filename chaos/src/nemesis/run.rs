@@ -1,9 +1,9 @@
-//! One run, from starting the cluster to reporting the verdict.
+//! One nemesis run, from starting the cluster to printing the report.
 
 use super::{
     Arguments, DOES_NOT_COUNT, Falsification, NemesisError, VIOLATED,
-    clients::roster::Roster,
-    faults::{FaultEngine, FaultResources, FaultSchedule, Kind, SlowDisk, UpgradePhase},
+    clients::roster::ReplicaList,
+    faults::{FaultEngine, FaultKind, FaultResources, FaultSchedule, SlowDisk, UpgradePhase},
     net::Net,
     report::{self, Report, SkippedKind},
     round::{self, RoundPlan, RunContext},
@@ -53,7 +53,7 @@ pub(super) async fn run(
     options.seed = seed;
     options.lnd_proxies = arguments.proxies;
     options.dir.clone_from(&arguments.dir);
-    if kinds.contains(&Kind::OtherVersion) {
+    if kinds.contains(&FaultKind::OtherVersion) {
         options.start_as = older(&arguments);
     }
     if options.start_as.binary.is_none() {
@@ -65,7 +65,7 @@ pub(super) async fn run(
     for left_out in &skipped {
         progress.print(&format!("ATTENTION: NO {}: {}.", left_out.kind.name().to_uppercase(), left_out.why));
     }
-    let roster = Roster::default();
+    let roster = ReplicaList::default();
     roster.set(&cluster);
     let webhook = webhook(&cluster, site.here(), &roster, &progress).await?;
     let mut engine = FaultEngine::new(cluster, site, roster.clone(), toolbox, progress.clone());
@@ -100,7 +100,7 @@ pub(super) async fn run(
 async fn webhook(
     cluster: &Cluster,
     ip: IpAddr,
-    roster: &Roster,
+    roster: &ReplicaList,
     progress: &ProgressLog,
 ) -> std::io::Result<Option<Webhook>> {
     let options = cluster.options();
@@ -119,18 +119,18 @@ async fn webhook(
 fn slow_disk(
     run: u32,
     cluster: &Cluster,
-    kinds: &mut Vec<Kind>,
+    kinds: &mut Vec<FaultKind>,
     skipped: &mut Vec<SkippedKind>,
 ) -> Option<SlowDisk> {
-    if !kinds.contains(&Kind::SlowDisk) {
+    if !kinds.contains(&FaultKind::SlowDisk) {
         return None;
     }
     match SlowDisk::open(run, cluster.dir()) {
         Ok(slow) => Some(slow),
         Err(error) => {
             let why = format!("block I/O throttling is not available: {error}");
-            skipped.push(SkippedKind { kind: Kind::SlowDisk, why });
-            kinds.retain(|kind| *kind != Kind::SlowDisk);
+            skipped.push(SkippedKind { kind: FaultKind::SlowDisk, why });
+            kinds.retain(|kind| *kind != FaultKind::SlowDisk);
             None
         }
     }
@@ -150,17 +150,17 @@ fn older(arguments: &Arguments) -> StartOptions {
 }
 
 /// Splits the requested fault kinds into possible and skipped ones. Disk throttling is checked separately.
-fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<Kind>, Vec<SkippedKind>), NemesisError> {
+fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<FaultKind>, Vec<SkippedKind>), NemesisError> {
     let mut wanted = Vec::new();
     for name in &arguments.kinds {
-        let known = Kind::ALL.map(Kind::name).join(", ");
-        let kind = Kind::named(name);
+        let known = FaultKind::ALL.map(FaultKind::name).join(", ");
+        let kind = FaultKind::named(name);
         wanted.push(kind.ok_or_else(|| {
             NemesisError::Usage(format!("unknown fault kind {name:?}: expected one of {known}"))
         })?);
     }
     if wanted.is_empty() {
-        wanted = Kind::ALL.to_vec();
+        wanted = FaultKind::ALL.to_vec();
     }
     let mut skipped = Vec::new();
     wanted.retain(|kind| {
@@ -183,7 +183,7 @@ fn turn(number: u64) -> (bool, bool) {
 async fn rounds(
     engine: &mut FaultEngine,
     world: &RunContext,
-    kinds: Vec<Kind>,
+    kinds: Vec<FaultKind>,
     arguments: &Arguments,
 ) -> Result<Verdict, NemesisError> {
     let first = engine.cluster.replicas[0].client.clone();
@@ -208,7 +208,7 @@ async fn rounds(
         verdict.add(results);
         number += 1;
         if !verdict.violations.is_empty() {
-            // Stop here, because later rounds would obscure the evidence.
+            // Stop after a violation, because later rounds would make it harder to find in the data and logs.
             break;
         }
     }
@@ -219,7 +219,7 @@ async fn rounds(
             let last = watched.first().cloned().flatten();
             webhook.judge(engine, last, &arguments.doctor, &mut verdict).await;
         }
-        None => verdict.webhooks.left_out = Some("the previous muxd may not support them".into()),
+        None => verdict.webhooks.left_out = Some("the previous muxd may not support webhooks".into()),
     }
     Ok(verdict)
 }

@@ -3,8 +3,8 @@
 
 use super::{
     Falsification, NemesisError, availability,
-    clients::{Clients, cases::IdempotencyViolations, watcher::Watcher},
-    faults::{FaultEngine, FaultRecord, Kind},
+    clients::{Clients, cases::IdempotencyViolations, watcher::EventSubscriber},
+    faults::{FaultEngine, FaultKind, FaultRecord},
     round::{RoundPlan, RunContext},
     webhook,
 };
@@ -43,7 +43,7 @@ pub(super) struct RoundResults {
     pub(super) healed_ms: Option<u64>,
     /// Payment downtime by cause, in milliseconds. See [`super::waits`].
     pub(super) waits_ms: BTreeMap<String, Vec<u64>>,
-    /// Numbers of invoices, calls, and calls with unknown outcome in the history.
+    /// The numbers of recorded invoices, of recorded calls, and of those calls whose outcome is unknown.
     pub(super) history: (usize, usize, usize),
     /// Number of events that each subscriber received.
     pub(super) events: usize,
@@ -105,10 +105,10 @@ pub(super) struct Verdict {
     /// The injected faults.
     pub(super) faults: Vec<FaultRecord>,
     /// Number of skipped faults per kind. See [`FaultEngine::skipped`].
-    pub(super) left_out_turns: BTreeMap<Kind, u64>,
+    pub(super) left_out_turns: BTreeMap<FaultKind, u64>,
     /// Payment downtime by cause, in milliseconds, ascending. See [`super::waits`].
     pub(super) waits_ms: BTreeMap<String, Vec<u64>>,
-    /// Results of the check that payers with an available route could pay.
+    /// Results of the availability check: payers with a working route must be able to pay.
     pub(super) ways: AvailabilityCounts,
     /// Results of the webhook check.
     pub(super) webhooks: webhook::DeliveryStats,
@@ -145,7 +145,7 @@ impl Verdict {
 /// Checks that all subscribers received all events, in order and with the same contents.
 pub(super) async fn check_events(
     engine: &mut FaultEngine,
-    watchers: &[Watcher],
+    watchers: &[EventSubscriber],
     doctor: &[Falsification],
     results: &mut RoundResults,
 ) {
@@ -174,7 +174,7 @@ pub(super) async fn check_events(
         events.remove(events.len() / 2);
     }
     results.events = seen.first().map_or(0, |(_, events)| events.len());
-    let from_start: Vec<_> = watchers.iter().map(Watcher::asked_for_all).collect();
+    let from_start: Vec<_> = watchers.iter().map(EventSubscriber::asked_for_all).collect();
     if let Err(fault) = judge_events(&seen, &from_start, newest) {
         results.violations.push(Violation { rule: "events", evidence: fault.to_string() });
     }
@@ -315,7 +315,8 @@ mod tests {
         let mut results = RoundResults::default();
         judge(Ok::<_, String>(Vec::new()), &mut results);
         assert!(results.violations.is_empty());
-        let panicked = tokio::task::spawn_blocking(|| -> Vec<_> { panic!("as meant by this test") }).await;
+        let panicked =
+            tokio::task::spawn_blocking(|| -> Vec<_> { panic!("deliberate panic in this test") }).await;
         judge(panicked, &mut results);
         assert_eq!(results.violations[0].rule, "history_unchecked");
         assert!(results.violations[0].evidence.contains("panic"), "{:?}", results.violations);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// overlapping.
 pub(super) const AFTEREFFECT_MS: u64 = 3_000;
 
-/// The key for waits that more than one fault may have caused.
+/// The key for waits (gaps between settled payments) that more than one fault may have caused.
 pub(super) const SEVERAL: &str = "several at once";
 
 /// The explanation printed below the table of waits.
@@ -68,9 +68,9 @@ pub(super) fn attribute(faults: &[FaultRecord], beats: &[Vec<u64>]) -> BTreeMap<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::faults::Kind;
+    use crate::nemesis::faults::FaultKind;
 
-    fn fault(number: u64, kind: Kind, began_ms: u64, ended_ms: u64, concerns: &[usize]) -> FaultRecord {
+    fn fault(number: u64, kind: FaultKind, began_ms: u64, ended_ms: u64, concerns: &[usize]) -> FaultRecord {
         FaultRecord {
             number,
             kind,
@@ -89,13 +89,13 @@ mod tests {
 
     #[test]
     fn a_fault_that_is_alone_has_the_longest_wait_of_the_lnd_node_that_it_concerns_and_no_other() {
-        let kill = fault(1, Kind::LndKill, 10_000, 10_500, &[1]);
+        let kill = fault(1, FaultKind::LndKill, 10_000, 10_500, &[1]);
         // The other node has a longer wait, and so does this node after the fault's effects have ended.
         let beats: [&[u64]; 2] = [&[9_000, 16_000], &[9_900, 11_000, 11_100, 13_400, 29_000]];
         assert_eq!(
             waits(std::slice::from_ref(&kill), &beats),
             [("lnd-kill".into(), vec![15_600])],
-            "it began when felt"
+            "the gap began during the fault's after-effects"
         );
         let beats: [&[u64]; 2] = [&[9_000, 16_000], &[9_900, 11_000, 11_100, 13_400, 13_600, 29_000]];
         assert_eq!(waits(&[kill], &beats), [("lnd-kill".into(), vec![2_300])]);
@@ -104,38 +104,39 @@ mod tests {
     #[test]
     fn a_fault_that_concerns_all_has_a_wait_of_each_and_one_that_concerns_none_has_none() {
         let beats: [&[u64]; 2] = [&[9_900, 11_000, 20_000], &[9_800, 12_000, 20_000]];
-        let all = fault(1, Kind::Outage, 10_000, 10_500, &[0, 1]);
+        let all = fault(1, FaultKind::Outage, 10_000, 10_500, &[0, 1]);
         assert_eq!(waits(&[all], &beats), [("outage".into(), vec![8_000, 9_000])]);
-        assert_eq!(waits(&[fault(1, Kind::Kill, 10_000, 10_500, &[])], &beats), []);
+        assert_eq!(waits(&[fault(1, FaultKind::Kill, 10_000, 10_500, &[])], &beats), []);
         assert_eq!(
-            waits(&[fault(1, Kind::Block, 10_000, 10_500, &[0, 1])], &beats),
+            waits(&[fault(1, FaultKind::Block, 10_000, 10_500, &[0, 1])], &beats),
             [],
-            "it disturbs nobody"
+            "mining a block does not delay payments"
         );
     }
 
     #[test]
     fn a_wait_in_which_several_faults_are_felt_is_told_once_and_of_none_of_them() {
         let beats: [&[u64]; 1] = [&[9_900, 20_000, 20_100]];
-        let kill = fault(1, Kind::Kill, 10_000, 11_000, &[0]);
+        let kill = fault(1, FaultKind::Kill, 10_000, 11_000, &[0]);
         for (other, why) in [
-            (fault(2, Kind::Pause, 10_500, 12_000, &[0]), "at the same time"),
-            (fault(2, Kind::Pause, 14_000, 15_000, &[0]), "just after it"),
-            (fault(2, Kind::Pause, 18_000, 19_000, &[0]), "later, and nobody could pay until then"),
-            (fault(2, Kind::Block, 18_000, 18_000, &[0]), "of whatever kind"),
+            (fault(2, FaultKind::Pause, 10_500, 12_000, &[0]), "at the same time"),
+            (fault(2, FaultKind::Pause, 14_000, 15_000, &[0]), "just after the first fault"),
+            (fault(2, FaultKind::Pause, 18_000, 19_000, &[0]), "later, but within the same gap"),
+            (fault(2, FaultKind::Block, 18_000, 18_000, &[0]), "even a fault that cannot delay payments"),
         ] {
             assert_eq!(waits(&[kill.clone(), other], &beats), [(SEVERAL.into(), vec![10_100])], "{why}");
         }
-        let far = fault(2, Kind::Pause, 23_000, 24_000, &[0]);
+        let far = fault(2, FaultKind::Pause, 23_000, 24_000, &[0]);
         let beats: [&[u64]; 1] = [&[9_900, 20_000, 22_500, 24_500, 28_000]];
         let apart = [("kill".into(), vec![10_100]), ("pause".into(), vec![3_500])];
-        assert_eq!(waits(&[kill, far], &beats), apart, "each its own");
+        assert_eq!(waits(&[kill, far], &beats), apart, "each fault has its own wait");
     }
 
     #[test]
     fn a_fault_that_has_no_end_leaves_no_other_alone() {
         let beats: [&[u64]; 1] = [&[90_000, 95_000]];
-        let faults = [fault(1, Kind::Replace, 10_000, 0, &[0]), fault(2, Kind::Kill, 91_000, 92_000, &[0])];
+        let faults =
+            [fault(1, FaultKind::Replace, 10_000, 0, &[0]), fault(2, FaultKind::Kill, 91_000, 92_000, &[0])];
         assert_eq!(waits(&faults, &beats), [(SEVERAL.into(), vec![5_000])]);
     }
 }

@@ -6,8 +6,8 @@ use super::{
     Falsification,
     clients::{
         hook::{self, RegisteredWebhook},
-        roster::Roster,
-        watcher::Watcher,
+        roster::ReplicaList,
+        watcher::EventSubscriber,
     },
     faults::FaultEngine,
     verdict::Verdict,
@@ -44,7 +44,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The test webhook and its receiver.
 pub(super) struct Webhook {
-    roster: Roster,
+    roster: ReplicaList,
     receiver: Arc<Receiver>,
     /// When set, the receiver stops rejecting and delaying deliveries.
     is_calm: Arc<AtomicBool>,
@@ -88,7 +88,7 @@ impl Webhook {
     /// Fails if the receiver cannot listen.
     pub(super) async fn start(
         ip: IpAddr,
-        roster: Roster,
+        roster: ReplicaList,
         progress: ProgressLog,
         seed: u64,
     ) -> std::io::Result<Self> {
@@ -118,8 +118,8 @@ impl Webhook {
         let _ = timeout(REGISTER_MAX, registered.wait_for(Option::is_some)).await;
     }
 
-    /// Waits for all deliveries and compares them with the events. `last` is the last event of the subscriber whose
-    /// changes are in the verdict.
+    /// Waits for all deliveries and compares them with the event stream. `last` is the last event received by the
+    /// subscriber whose invoice changes the verdict holds.
     pub(super) async fn judge(
         &self,
         engine: &mut FaultEngine,
@@ -165,10 +165,10 @@ impl Webhook {
     ) -> Result<(), WaitError> {
         let mut happened = std::mem::take(&mut verdict.changes);
         // Collect the events that occurred after the last round.
-        let (watcher, _) = Watcher::start("the last subscriber", self.roster.clone(), last, newest);
+        let (watcher, _) = EventSubscriber::start("the last subscriber", self.roster.clone(), last, newest);
         see(&watcher, newest).await?;
         note(&mut happened, &watcher);
-        // Later events may not be invoice changes, in which case they are not delivered.
+        // Wait only for the last invoice change, because other events are not delivered to webhooks.
         let due = happened.range(..=newest).next_back().map_or(0, |(sequence, _)| *sequence);
         if let Err(late) = self.delivered(registered.id, due).await {
             verdict.violations.push(Violation { rule: "webhook_late", evidence: late.to_string() });
@@ -208,11 +208,11 @@ impl Webhook {
     }
 }
 
-fn note(happened: &mut Changes, watcher: &Watcher) {
+fn note(happened: &mut Changes, watcher: &EventSubscriber) {
     happened.extend(watcher.changes().into_iter().map(|change| (change.sequence, change)));
 }
 
-async fn see(watcher: &Watcher, sequence: u64) -> Result<(), WaitError> {
+async fn see(watcher: &EventSubscriber, sequence: u64) -> Result<(), WaitError> {
     let seen = || std::future::ready((watcher.last() >= sequence).then_some(()));
     until(&format!("{} has seen event {sequence}", watcher.name()), DELIVERY_TIMEOUT, seen).await
 }

@@ -32,7 +32,7 @@ macro_rules! conditions {
     };
 }
 
-/// How strictly a coverage condition is required.
+/// Determines which batches of seeds must reach a coverage condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requirement {
     /// Required in every batch of seeds that counts as a full test.
@@ -148,11 +148,11 @@ conditions! {
 /// The number of times each condition was reached. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    counts: Arc<Mutex<Counts>>,
+    counts: Arc<Mutex<CoverageCounts>>,
 }
 
-/// Counts by condition. Conditions that were never reached are absent.
-pub type Counts = BTreeMap<Condition, u64>;
+/// The number of times each condition was reached. Conditions that were never reached are absent.
+pub type CoverageCounts = BTreeMap<Condition, u64>;
 
 impl Coverage {
     /// Records that a condition was reached.
@@ -169,12 +169,12 @@ impl Coverage {
 
     /// Returns the counts so far.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> CoverageCounts {
         self.counts.lock().clone()
     }
 
     /// Adds the counts of another run.
-    pub fn add(&self, counts: &Counts) {
+    pub fn add(&self, counts: &CoverageCounts) {
         for (condition, times) in counts {
             self.met_times(*condition, *times);
         }

@@ -9,19 +9,19 @@ use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
 use std::cell::RefCell;
 
-struct Stream {
+struct SeededGenerator {
     rng: StdRng,
     drawn: u64,
 }
 
 thread_local! {
-    static STREAM: RefCell<Option<Stream>> = const { RefCell::new(None) };
+    static STREAM: RefCell<Option<SeededGenerator>> = const { RefCell::new(None) };
 }
 
 /// Derives all further randomness on this thread from the seed, if the program includes the overrides. Call this before
 /// the thread does anything else, because the standard library generates its hash map keys once per thread.
 pub fn seed_thread(seed: [u8; 32]) {
-    let fresh = Stream { rng: StdRng::from_seed(seed), drawn: 0 };
+    let fresh = SeededGenerator { rng: StdRng::from_seed(seed), drawn: 0 };
     STREAM.with(|stream| *stream.borrow_mut() = Some(fresh));
 }
 

@@ -28,7 +28,7 @@ use crate::check::history::History;
 use crate::check::invoice::InvoiceModel;
 use crate::check::webhooks::Changes;
 use crate::ledger::{Ledger, Totals};
-use crate::nemesis::clients::watcher::Watcher;
+use crate::nemesis::clients::watcher::EventSubscriber;
 use crate::payer::Payer;
 use crate::sim::swarm::PaymentsConfig;
 use mux_raft::types::PaymentHash;
@@ -43,10 +43,10 @@ use webhook::WebhookReceiver;
 /// The state that payers and applications share with the simulation driver. Clones share the same state.
 #[derive(Clone)]
 pub struct Payments {
-    shared: Arc<Shared>,
+    shared: Arc<PaymentsState>,
 }
 
-struct Shared {
+struct PaymentsState {
     plan: PaymentsConfig,
     seed: u64,
     unix_ms: Arc<AtomicU64>,
@@ -55,7 +55,7 @@ struct Shared {
     known: Arc<Mutex<BTreeSet<PaymentHash>>>,
     over: watch::Sender<bool>,
     under_way: AtomicUsize,
-    watchers: Mutex<Vec<Watcher>>,
+    watchers: Mutex<Vec<EventSubscriber>>,
     hook: WebhookReceiver,
     books: Mutex<Option<ReplicaViews>>,
     problems: Arc<Mutex<Vec<String>>>,
@@ -95,7 +95,7 @@ impl Payments {
         let clock = Arc::clone(&unix_ms);
         let ledger = Ledger::by_clock(Arc::new(move || clock.load(Ordering::Relaxed)));
         let over = watch::Sender::new(false);
-        let shared = Shared {
+        let shared = PaymentsState {
             plan,
             seed,
             unix_ms,
@@ -151,7 +151,7 @@ impl Payments {
     /// Returns the sequence number of the last event that every subscriber has received.
     #[must_use]
     pub fn events_seen(&self) -> u64 {
-        self.shared.watchers.lock().iter().map(Watcher::last).min().unwrap_or(0)
+        self.shared.watchers.lock().iter().map(EventSubscriber::last).min().unwrap_or(0)
     }
 
     /// Returns whether the webhook is registered with the cluster.
@@ -160,7 +160,8 @@ impl Payments {
         self.shared.hook.is_registered()
     }
 
-    /// Returns whether the webhook receiver got all due changes up to event `newest`, without violations.
+    /// Returns whether the webhook receiver got every required invoice change up to event `newest`, and no invalid
+    /// delivery.
     #[must_use]
     pub fn told(&self, newest: u64) -> bool {
         self.shared.hook.faults(&self.changes(), newest).is_empty()
@@ -174,7 +175,7 @@ impl Payments {
 
     fn changes(&self) -> Changes {
         let watchers = self.shared.watchers.lock();
-        let changes = watchers.iter().flat_map(Watcher::changes);
+        let changes = watchers.iter().flat_map(EventSubscriber::changes);
         changes.map(|change| (change.sequence, change)).collect()
     }
 
@@ -240,12 +241,12 @@ mod tests {
     #[tokio::test]
     async fn what_subscribers_missed_is_told() {
         let payments = Payments::new(1, RunConfig::draw(1).payments);
-        payments.shared.watchers.lock().push(Watcher::having("one", seen(&[1, 2, 3])));
+        payments.shared.watchers.lock().push(EventSubscriber::having("one", seen(&[1, 2, 3])));
         assert_eq!(payments.check(3), Vec::<String>::new());
-        payments.shared.watchers.lock().push(Watcher::having("two", seen(&[1, 3])));
+        payments.shared.watchers.lock().push(EventSubscriber::having("two", seen(&[1, 3])));
         let found = payments.check(3);
         assert!(matches!(found.as_slice(), [one] if one.starts_with("events: two")), "{found:?}");
         payments.shared.watchers.lock().pop();
-        assert_eq!(payments.check(4).len(), 1, "the last one");
+        assert_eq!(payments.check(4).len(), 1, "the subscribers missed the last event");
     }
 }

@@ -58,7 +58,8 @@ pub struct LoadConfig {
     pub hoard: usize,
 }
 
-/// The number of unpaid invoices added in one of ten runs. It is far more than one `Tick` command expires.
+/// The number of unpaid invoices that one in ten runs adds at the start. It is far more than a single `Tick` command
+/// can expire.
 const HOARD: usize = 1_000;
 
 /// The configuration of the LND nodes.
@@ -75,8 +76,8 @@ pub struct LndSetup {
     pub proxies: bool,
     /// The mean block interval, in milliseconds.
     pub block_ms: u64,
-    /// The commitment batching interval, in milliseconds. HTLCs that arrive on a channel within it are locked in
-    /// together, and LND confuses them after a restart.
+    /// The commitment batching interval, in milliseconds. HTLCs that arrive on a channel within one interval are locked
+    /// in together. After a restart, LND can mistake one such HTLC for another.
     pub commitment_ms: u32,
 }
 
@@ -195,7 +196,8 @@ impl RunConfig {
             // fault points are more frequent because there are many points.
             let (chance, least, most) = match kind {
                 FaultKind::CrashAtPoint => (0.3, 1_000.0_f64, 8_000.0_f64),
-                // These are scenarios of several seconds with preconditions, so they are attempted more often.
+                // These faults take several seconds and often cannot start because a precondition is not met, so they
+                // are attempted more often.
                 FaultKind::StaleTail
                 | FaultKind::LaggingOwner
                 | FaultKind::LndStrands
@@ -314,18 +316,19 @@ fn payments(
         held: weight(),
         given: weight(),
     };
-    // A lagging link owner needs HTLCs that it could fail.
+    // Add probes, so that a lagging link owner receives HTLCs that it could fail.
     let mix = PaymentMix { probe: mix.probe + if lags { 10 } else { 0 }, ..mix };
-    // LND's replay of a resolved HTLC should find its invoice still unpaid.
+    // Add abandoned payments, so that the invoice is still unpaid when LND replays a resolved HTLC.
     let mix = PaymentMix { abandoned: if replays_ghosts { 5 } else { 0 }, ..mix };
-    // A hostile peer needs forwards to replay.
+    // Add forwards, so that a hostile peer has HTLCs that it can make LND replay.
     let mix = PaymentMix { forward: mix.forward + if has_hostile_peer { 30 } else { 0 }, ..mix };
     // Two-phase payments require the application to settle.
     let auto_settle = mix.two_phase == 0;
     PaymentsConfig { mix, pause_ms: *pick(rng, &[700, 1_500, 4_000]), auto_settle, blocks_jump }
 }
 
-/// Draws the LND configuration. With `replays_ghosts`, commitments are batched so that LND confuses HTLCs after a restart.
+/// Draws the LND configuration. With `replays_ghosts`, commitments are batched, which makes LND replay already resolved
+/// HTLCs after a restart.
 fn lnds(rng: &mut StdRng, commitments: &mut StdRng, replays_ghosts: bool) -> LndSetup {
     LndSetup {
         nodes: rng.random_range(2..=3),
@@ -363,11 +366,11 @@ mod tests {
         for kind in FaultKind::ALL {
             let with =
                 drawn.iter().filter(|swarm| swarm.faults.iter().any(|(fault, _)| *fault == kind)).count();
-            assert!((45..120).contains(&with), "{kind:?} in {with} of 300");
+            assert!((45..120).contains(&with), "{kind:?} is enabled in {with} of 300 seeds");
         }
         assert!(drawn.iter().any(|swarm| swarm.faults.len() <= 4));
         let hoards = drawn.iter().filter(|swarm| swarm.load.hoard > 0).count();
-        assert!((15..60).contains(&hoards), "many open invoices in {hoards} of 300");
+        assert!((15..60).contains(&hoards), "{hoards} of 300 seeds add unpaid invoices in bulk");
         assert!(drawn.iter().all(|swarm| swarm.payments.mix.single > 0));
     }
 }

@@ -4,7 +4,8 @@ use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
-/// The shortest tick of a driver. No message is faster than one tick, so hosts can run each tick sequentially.
+/// The shortest time step of the simulation driver. No message is faster than one tick, so the hosts can run one after
+/// another within a tick.
 pub const TICK: Duration = Duration::from_millis(5);
 
 /// A simulated time, in whole milliseconds since the start of the run.

@@ -180,7 +180,7 @@ mod tests {
             let line = table.lines().find(|line| line.ends_with(text)).unwrap();
             line.find(text).unwrap()
         };
-        assert_eq!(place("at b"), place("| a") + 2, "the second was told in the first host's column");
+        assert_eq!(place("at b"), place("| a") + 2, "the second event belongs in the first host's column");
         assert!(place("at a") > place("at b"));
         assert!(table.contains("1.501"), "{table}");
     }

@@ -91,11 +91,11 @@ use load::ProposalRecord;
 use member_replacement::ReplacementQueue;
 use mux_proto::lndsim::v1::OpenChannelRequest;
 use mux_raft::types::ReplicaId;
-pub use outcome::{Outcome, PaymentCounts, ProposalCounts};
+pub use outcome::{PaymentCounts, ProposalCounts, RunOutcome};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use replica_host::{ClusterSetup, ReplicaHost};
-use schedule::Schedule;
+use schedule::FaultSchedule;
 use settlements::Settlements;
 use stale_replicas::StaleTail;
 use stalling_peers::StallingPeers;
@@ -133,7 +133,7 @@ pub struct World {
     owners: LinkOwners,
     spread: LinkImbalance,
     leaving: GracefulShutdown,
-    schedule: Schedule,
+    schedule: FaultSchedule,
     faults: Faults,
     points: FaultPoints,
     replacing: ReplacementQueue,
@@ -181,7 +181,7 @@ impl World {
             dir: dir.display().to_string(),
             now: SimTime::ZERO,
             order: random::stream(seed, "order"),
-            schedule: Schedule::new(&swarm),
+            schedule: FaultSchedule::new(&swarm),
             faults: Faults::new(seed),
             points: FaultPoints::default(),
             replacing: ReplacementQueue::default(),
@@ -215,7 +215,7 @@ impl World {
 
     /// Injects faults for this duration, then ends them and waits for convergence. Stops at the first violation.
     #[must_use]
-    pub fn run(mut self, time: Duration) -> (Outcome, Trace) {
+    pub fn run(mut self, time: Duration) -> (RunOutcome, Trace) {
         let end = SimTime::ZERO + time;
         self.start_first_members();
         for at in 0..self.lnds.len() {
@@ -261,7 +261,8 @@ impl World {
             }
         }
         self.now = until;
-        // Check before removing crashed processes, because they may have acted on what they applied in their last tick.
+        // Run this check before removing crashed processes, because they may have acted on entries that they applied in
+        // their last tick.
         self.look_at_settlements();
         self.look_at_settles();
         self.look_at_offers();
@@ -305,7 +306,7 @@ impl World {
         self.trace.event(
             self.now,
             host.column(),
-            format_args!("{how:?}; of {} unsynced batches {} are lost", remains.unsynced, remains.lost),
+            format_args!("{how:?}; unsynced batches: {} written, {} lost", remains.unsynced, remains.lost),
         );
         self.note_remains(remains);
         if self.hosts.iter().all(|host| !host.is_up()) {
@@ -346,7 +347,7 @@ impl World {
     }
 
     fn heal(&mut self) {
-        self.trace.event(self.now, trace::WORLD, format_args!("heals"));
+        self.trace.event(self.now, trace::WORLD, format_args!("all faults end"));
         self.watch.heals(self.now);
         self.undo_all();
         self.book.stop();
@@ -385,7 +386,7 @@ impl World {
         }
     }
 
-    fn finish(self) -> (Outcome, Trace) {
+    fn finish(self) -> (RunOutcome, Trace) {
         let traffic = self.network.traffic();
         self.coverage.met_times(Condition::Duplicated, traffic.duplicated);
         self.coverage.met_times(Condition::AnswerLost, traffic.answers_lost);
@@ -396,7 +397,7 @@ impl World {
         let payments = PaymentCounts::of(&self.payments);
         let ways = self.ways.into_counts();
         self.coverage.met_times(Condition::Forwarded, payments.forwards);
-        let outcome = Outcome {
+        let outcome = RunOutcome {
             seed: self.swarm.seed,
             trace_hash: hex::encode(self.trace.hash()),
             events: self.trace.events(),

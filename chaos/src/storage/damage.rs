@@ -19,7 +19,8 @@ enum Corruption {
     Swap,
 }
 
-/// The corruption kinds, repeated by weight. Bit flips and truncation apply to most files.
+/// The corruption kinds to choose from. A kind that is listed more often is chosen more often. Bit flips and truncation
+/// apply to most files.
 const CORRUPTIONS: [Corruption; 10] = [
     Corruption::Cut,
     Corruption::Cut,

@@ -98,6 +98,6 @@ mod tests {
     #[test]
     fn texts_differ() {
         assert_ne!(text_of(1), text_of(2));
-        assert_ne!(text_of(1), text_of(24), "of the same length");
+        assert_ne!(text_of(1), text_of(24), "texts of the same length differ");
     }
 }

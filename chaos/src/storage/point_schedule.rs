@@ -35,7 +35,7 @@ impl PointSchedule {
         &self.met
     }
 
-    /// Returns the points that were never reached, or none until every point has had a turn.
+    /// Returns the points that were never reached. The list is empty until every point has been tried once.
     pub(super) fn missed(&self) -> Vec<&'static str> {
         let all_had_one = self.taken >= self.points.len();
         let never = self.points.iter().copied().filter(|point| !self.met.contains_key(point));

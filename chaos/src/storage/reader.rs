@@ -70,8 +70,8 @@ pub(super) fn main(dir: &Path) -> ExitCode {
     })
 }
 
-/// Exits on a panic in any thread, as `muxd` does. The panic counts as a refusal only if it identifies the corrupted
-/// file.
+/// Exits on a panic in any thread, as `muxd` does. The panic counts as detected corruption (`refused`) only if it
+/// identifies the corrupted file.
 fn exit_on_panic() {
     std::panic::set_hook(Box::new(|info| {
         let place = info.location().map_or_else(String::new, ToString::to_string);

@@ -1,4 +1,4 @@
-use super::rounds::{Kind, ROUNDS_THAT_COUNT};
+use super::rounds::{ROUNDS_THAT_COUNT, StorageFault};
 use crate::provenance::Provenance;
 use comfy_table::{Table, presets::ASCII_MARKDOWN};
 use serde::Serialize;
@@ -10,12 +10,13 @@ pub(super) struct Report {
     pub(super) run: Provenance,
     pub(super) seed: u64,
     /// Number of rounds per kind.
-    pub(super) rounds: BTreeMap<Kind, u64>,
+    pub(super) rounds: BTreeMap<StorageFault, u64>,
     /// Number of power cuts and kills at each fault point.
     pub(super) points: BTreeMap<&'static str, u64>,
     /// Required fault points and conditions that a sufficiently long run did not reach.
     pub(super) missed: Vec<&'static str>,
-    /// Numbers of corrupted data directories that the replica refused, and in which the corruption was harmless.
+    /// Number of corrupted data directories that the replica refused to use. The next field counts those in which the
+    /// corruption was harmless.
     pub(super) refused: u64,
     pub(super) unharmed: u64,
     /// Number of rounds in which a log write was actually short: partly written, with the rest rejected.
@@ -31,7 +32,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Records the reader's result for a check of this many acknowledgements.
+    /// Records the reader's output (`said`) from a round that checked `acknowledgements` acknowledgements.
     pub(super) fn looked(&mut self, acknowledgements: u64, said: &str) {
         self.looked_for += acknowledgements;
         match said {

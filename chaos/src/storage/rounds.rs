@@ -15,7 +15,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-/// The fault points that a single replica reaches, either at every start or repeatedly.
+/// The fault points (named locations in the storage code) that a single replica reaches, either at every start or
+/// repeatedly.
 const POINTS: [&str; 20] = [
     "apply.answered",
     "apply.applied",
@@ -39,7 +40,7 @@ const POINTS: [&str; 20] = [
     "vote.saved",
 ];
 
-/// Minimum number of rounds in which every fault point gets a turn. Shorter runs are inconclusive.
+/// Minimum number of rounds needed to try every fault point. Shorter runs are inconclusive.
 pub(crate) const ROUNDS_THAT_COUNT: u64 = 35;
 
 /// Number of rounds per file system, which is replaced before it fills up. This is not a multiple of the 20-round cycle
@@ -60,7 +61,8 @@ const SHORT_BYTES: u64 = 200_000;
 /// Maximum number of attempts to cause a short write in one round.
 const SHORT_TRIES: usize = 8;
 
-/// Length of the cycle of fault kinds in the odd rounds. Slots without a kind of their own are corruption rounds.
+/// The odd rounds cycle through the fault kinds with this period. Positions in the cycle that have no other fault kind
+/// corrupt a file.
 const TURNS: usize = 10;
 
 /// Maximum number of corruptions per round. They are tried separately until one has an effect, because corrupting an
@@ -70,7 +72,7 @@ const DAMAGED_MAX: usize = 4;
 /// The fault that a round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Kind {
+pub(super) enum StorageFault {
     /// A power cut at a random time.
     PowerAtRandom,
     /// A power cut at a named fault point.
@@ -89,7 +91,7 @@ pub(super) enum Kind {
     Damage,
 }
 
-impl Kind {
+impl StorageFault {
     const ALL: [Self; 8] = [
         Self::PowerAtPoint,
         Self::PowerAtRandom,
@@ -131,7 +133,7 @@ impl Kind {
 /// # Errors
 /// Fails if the run could not be executed. Misbehavior of the replica goes into the report instead.
 pub(super) fn run(rounds: usize, seed: u64) -> anyhow::Result<Report> {
-    let mut run = Run {
+    let mut run = StorageRun {
         random: StdRng::seed_from_u64(seed),
         report: Report { run: Provenance::here(), seed, ..Report::default() },
         disk: Disk::new()?,
@@ -143,7 +145,7 @@ pub(super) fn run(rounds: usize, seed: u64) -> anyhow::Result<Report> {
         if round > 0 && round.is_multiple_of(ROUNDS_PER_DISK) {
             run.new_disk()?;
         }
-        let kind = Kind::of(round);
+        let kind = StorageFault::of(round);
         let before = run.report.violations.len();
         let what = run.round(kind).with_context(|| format!("round {round}, {}", kind.text()))?;
         *run.report.rounds.entry(kind).or_default() += 1;
@@ -156,17 +158,17 @@ pub(super) fn run(rounds: usize, seed: u64) -> anyhow::Result<Report> {
     run.report.acknowledged += run.known.count() as u64;
     run.report.points.clone_from(run.turns.met());
     run.report.missed = run.turns.missed();
-    if run.report.rounds.contains_key(&Kind::Short) && run.report.short == 0 {
+    if run.report.rounds.contains_key(&StorageFault::Short) && run.report.short == 0 {
         run.report.missed.push("a short write");
     }
-    // Require this only of a long run, because a single corruption may well be harmless.
+    // Only a long run must include detected corruption, because a single corruption may well be harmless.
     if rounds as u64 >= ROUNDS_THAT_COUNT && run.report.refused == 0 {
         run.report.missed.push("corruption that the replica detected");
     }
     Ok(run.report)
 }
 
-struct Run {
+struct StorageRun {
     random: StdRng,
     report: Report,
     disk: Disk,
@@ -176,7 +178,7 @@ struct Run {
     turns: PointSchedule,
 }
 
-impl Run {
+impl StorageRun {
     /// Switches to an empty disk, and resets the acknowledgements and invoice numbers.
     fn new_disk(&mut self) -> anyhow::Result<()> {
         self.report.acknowledged += self.known.count() as u64;
@@ -184,31 +186,31 @@ impl Run {
         Ok(())
     }
 
-    fn round(&mut self, kind: Kind) -> anyhow::Result<String> {
+    fn round(&mut self, kind: StorageFault) -> anyhow::Result<String> {
         match kind {
-            Kind::PowerAtPoint | Kind::KillAtPoint => self.at_point(kind),
-            Kind::PowerAtRandom | Kind::KillAtRandom => {
+            StorageFault::PowerAtPoint | StorageFault::KillAtPoint => self.at_point(kind),
+            StorageFault::PowerAtRandom | StorageFault::KillAtRandom => {
                 let mut writer = self.writer(&[])?;
                 writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("leads"))?;
                 let after = Duration::from_millis(self.random.random_range(20..900));
                 writer.for_as_long_as(&mut self.known, after)?;
-                self.stop(writer, kind == Kind::PowerAtRandom)?;
+                self.stop(writer, kind == StorageFault::PowerAtRandom)?;
                 self.look()?;
                 Ok(format!("{} after {} ms", kind.text(), after.as_millis()))
             }
-            Kind::Full => self.full(),
-            Kind::Broken => self.broken(),
-            Kind::Short => self.short(),
-            Kind::Damage => self.damage(),
+            StorageFault::Full => self.full(),
+            StorageFault::Broken => self.broken(),
+            StorageFault::Short => self.short(),
+            StorageFault::Damage => self.damage(),
         }
     }
 
-    fn at_point(&mut self, kind: Kind) -> anyhow::Result<String> {
+    fn at_point(&mut self, kind: StorageFault) -> anyhow::Result<String> {
         let point = self.turns.next();
         let nth = self.random.random_range(1..=often(point));
         let mut writer = self.writer(&["--point", point, "--nth", &nth.to_string()])?;
         let met = writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("point"))?;
-        self.stop(writer, kind == Kind::PowerAtPoint)?;
+        self.stop(writer, kind == StorageFault::PowerAtPoint)?;
         if met {
             self.turns.was_met(point);
         }
@@ -255,7 +257,7 @@ impl Run {
                 .push(format!("the replica did not report the short write; last output: {why:?}"));
         }
         self.look()?;
-        let (what, then) = (Kind::Short.text(), if power { ", then a power cut" } else { "" });
+        let (what, then) = (StorageFault::Short.text(), if power { ", then a power cut" } else { "" });
         let not = if was_short { "" } else { ", NOT SHORT: rejected entirely" };
         Ok(format!("{what}, after {more} more bytes{not}{then}"))
     }
@@ -274,7 +276,7 @@ impl Run {
                 .push(format!("the replica did not report the full disk; last output: {why:?}"));
         }
         self.look()?;
-        Ok(Kind::Full.text().to_owned())
+        Ok(StorageFault::Full.text().to_owned())
     }
 
     /// Moves the data directory to a disk that then fails all writes, including those that the file system has
@@ -304,7 +306,7 @@ impl Run {
                 .push(format!("the replica did not report the write errors; last output: {why:?}"));
         }
         self.look()?;
-        Ok(format!("{} after {} ms", Kind::Broken.text(), after.as_millis()))
+        Ok(format!("{} after {} ms", StorageFault::Broken.text(), after.as_millis()))
     }
 
     fn damage(&mut self) -> anyhow::Result<String> {
@@ -391,7 +393,7 @@ impl Run {
     }
 }
 
-/// Returns roughly how many times a writer is certain to reach this fault point.
+/// Returns a rough lower bound on the number of times that a writer reaches this fault point.
 fn often(point: &str) -> u64 {
     match point {
         // A single replica votes only when it starts.
@@ -484,13 +486,14 @@ mod tests {
 
     #[test]
     fn fifteen_rounds_have_one_of_each_kind_and_every_other_one_is_a_power_cut_at_a_point() {
-        let kinds: Vec<_> = (0..15).map(Kind::of).collect();
-        assert_eq!(kinds.iter().collect::<BTreeSet<_>>(), Kind::ALL.iter().collect());
-        assert!(kinds.iter().step_by(2).all(|kind| *kind == Kind::PowerAtPoint));
-        let damage = (0..60).map(Kind::of).filter(|kind| *kind == Kind::Damage).count();
-        assert_eq!(damage, 12, "of sixty");
-        let points =
-            (0..60).map(Kind::of).filter(|kind| [Kind::PowerAtPoint, Kind::KillAtPoint].contains(kind));
+        let kinds: Vec<_> = (0..15).map(StorageFault::of).collect();
+        assert_eq!(kinds.iter().collect::<BTreeSet<_>>(), StorageFault::ALL.iter().collect());
+        assert!(kinds.iter().step_by(2).all(|kind| *kind == StorageFault::PowerAtPoint));
+        let damage = (0..60).map(StorageFault::of).filter(|kind| *kind == StorageFault::Damage).count();
+        assert_eq!(damage, 12, "corruption rounds out of 60");
+        let points = (0..60)
+            .map(StorageFault::of)
+            .filter(|kind| [StorageFault::PowerAtPoint, StorageFault::KillAtPoint].contains(kind));
         assert!(points.count() >= POINTS.len() + 10, "sixty rounds are enough for all points");
     }
 
@@ -498,10 +501,12 @@ mod tests {
     fn in_as_many_rounds_as_count_every_point_has_its_turn() {
         let rounds = usize::try_from(ROUNDS_THAT_COUNT).unwrap();
         let turns = |rounds| {
-            let kinds = (0..rounds).map(Kind::of);
-            kinds.filter(|kind| [Kind::PowerAtPoint, Kind::KillAtPoint].contains(kind)).count()
+            let kinds = (0..rounds).map(StorageFault::of);
+            kinds
+                .filter(|kind| [StorageFault::PowerAtPoint, StorageFault::KillAtPoint].contains(kind))
+                .count()
         };
         assert_eq!(turns(rounds), POINTS.len());
-        assert!(turns(rounds - 1) < POINTS.len(), "no more than needed");
+        assert!(turns(rounds - 1) < POINTS.len(), "fewer rounds would miss a fault point");
     }
 }

@@ -30,11 +30,11 @@ const EXPIRES_IN_MS: u64 = 365 * 24 * 3_600_000;
 /// Timeout for a single replica to become leader.
 pub(super) const LEADS: Duration = Duration::from_secs(20);
 
-/// Very frequent snapshots, because most of the risky code paths involve them.
+/// A configuration with very frequent snapshots, because most of the risky code paths involve snapshots.
 pub(super) const SNAPSHOTS: SnapshotConfig =
     SnapshotConfig { logs_since_last: 150, keep_logs: 100, purge_batch: 30 };
 
-/// No snapshots, so that no log space is reused and the log file keeps growing.
+/// A configuration without snapshots, so that no log space is reused and the log file keeps growing.
 const NO_SNAPSHOTS: SnapshotConfig =
     SnapshotConfig { logs_since_last: 10_000_000, keep_logs: 10_000_000, purge_batch: 30 };
 
@@ -84,7 +84,8 @@ pub(super) async fn led(replica: &Replica) -> Option<u64> {
     Some(tokio::time::timeout(LEADS, leads).await.ok()?.ok()?.term)
 }
 
-/// Blocks the thread that reaches `point` for the `nth` time. A panic would be reported, but a blocked thread is not.
+/// Blocks the thread that reaches `point` for the `nth` time. It does not panic, because the replica would react to a
+/// panic.
 fn stop_at(point: String, nth: u64) {
     let met = AtomicU64::new(0);
     mux_raft::fault::on_threads_without(Some(Arc::new(move |name| {

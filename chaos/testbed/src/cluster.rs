@@ -24,7 +24,7 @@ mod successor;
 mod wait;
 
 pub use client::{CallError, ReplicaClient};
-pub use faults::{FaultCounts, Faults};
+pub use faults::{FaultCounts, RandomFaultInjector};
 pub use leaks::{LeakReport, fetch};
 pub use lnd::Lnd;
 pub use muxd_proxy::{LndEndpoint, ProxyProcess};
@@ -84,8 +84,8 @@ pub enum ClusterError {
     Refused(String),
 }
 
-/// A running cluster; see the [module](self). Dropping it kills every process and removes the directory, unless that is
-/// kept.
+/// A running cluster; see the [module](self). Dropping it kills every process and removes the directory, unless the
+/// caller asked to keep the files.
 pub struct Cluster {
     /// The replicas. The index is the replica ID minus 1, until a replica is removed.
     pub replicas: Vec<Replica>,
@@ -100,7 +100,7 @@ pub struct Cluster {
     pub ways: Vec<Vec<TcpRelay>>,
     options: ClusterOptions,
     /// Declared last, so that the directory is removed after the processes are killed.
-    dir: Directory,
+    dir: ClusterDir,
 }
 
 impl Cluster {
@@ -109,7 +109,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`]. The processes already started are killed, and the directory is kept for inspection.
     pub async fn start(options: ClusterOptions) -> Result<Self, ClusterError> {
-        let mut dir = Directory::new(options.dir.clone())?;
+        let mut dir = ClusterDir::new(options.dir.clone())?;
         dir.keep = true;
         let mut lnds = Vec::new();
         for number in 1..=options.lnds {
@@ -279,12 +279,12 @@ fn front_node(options: &ClusterOptions, lnd: &Lnd) -> FrontNode {
 }
 
 /// The cluster's directory; removed when dropped, unless kept.
-struct Directory {
+struct ClusterDir {
     path: PathBuf,
     keep: bool,
 }
 
-impl Directory {
+impl ClusterDir {
     fn new(given: Option<PathBuf>) -> Result<Self, std::io::Error> {
         let keep = given.is_some();
         let path = match given {
@@ -302,7 +302,7 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
+impl Drop for ClusterDir {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("the cluster's data and logs are kept in {}", self.path.display());

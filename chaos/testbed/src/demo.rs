@@ -14,7 +14,7 @@ mod shop;
 
 pub use args::{Arguments, Command, DemoOptions, PayOptions, ShopOptions};
 pub use failover::{Kill, failover_ms, percentile};
-pub use load::{Job, JobMix, Load};
+pub use load::{JobMix, Load, LoadJob};
 
 use crate::{
     child,
@@ -53,7 +53,7 @@ pub enum DemoError {
 
 /// The result of a demo run.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct DemoResult {
     /// Payment counts by outcome.
     pub totals: Totals,
     /// The replicas that were killed with SIGKILL.

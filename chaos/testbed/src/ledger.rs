@@ -128,7 +128,7 @@ pub enum PaymentOutcome {
     Settled,
     /// No part settled.
     Failed(PartFailure),
-    /// No part settled, and no front node accepted any of the last attempts.
+    /// No part settled, and the last attempts could not be sent because no front node accepted the HTLC.
     NotSent(String),
     /// No part settled, and the payer has no usable route left: LND's `FAILURE_REASON_NO_ROUTE`.
     NoRoute(Vec<ExcludedRoute>),
@@ -140,7 +140,7 @@ pub enum PaymentOutcome {
 
 /// A description of a payment and its expected outcome.
 #[derive(Clone, Debug, Serialize)]
-pub struct PaymentOrder {
+pub struct PaymentSpec {
     /// A human-readable name for the kind of payment.
     pub label: String,
     /// The payment hash.
@@ -159,7 +159,7 @@ pub struct PaymentOrder {
 #[derive(Clone, Debug, Serialize)]
 pub struct PaymentRecord {
     /// The payment's description and expected outcome.
-    pub order: PaymentOrder,
+    pub order: PaymentSpec,
     /// Every HTLC that was sent for the payment.
     pub parts: Vec<PartRecord>,
     /// The time at which the payment started.
@@ -220,7 +220,7 @@ impl Ledger {
     }
 
     /// Records the start of a payment.
-    pub fn begin(&self, order: PaymentOrder) -> PaymentId {
+    pub fn begin(&self, order: PaymentSpec) -> PaymentId {
         let mut payments = self.payments.lock();
         payments.push(PaymentRecord {
             order,

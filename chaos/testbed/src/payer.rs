@@ -5,10 +5,10 @@
 //! `incorrect_or_unknown_payment_details` as final. Time and attempts are limited. It sends nothing more once any part
 //! has settled, so it never overpays.
 //!
-//! There are two modes. A [remembering](Payer::remembering) payer behaves like LND: all of its payments avoid a failed
-//! route for minutes, and a payment fails when no route is left (`mission_control`, `wallet`). A
-//! [forgiving](Payer::forgiving) payer retries after a delay, which suits measuring when one front node becomes usable
-//! again.
+//! There are two modes. A payer [with mission control](Payer::remembering) behaves like LND: all of its payments avoid
+//! a failed route for minutes, and a payment fails when no route is left (`mission_control`, `wallet`). A payer
+//! [without mission control](Payer::forgiving) retries after a delay, which suits measuring when one front node becomes
+//! usable again.
 
 mod bolt4;
 pub mod failure;
@@ -33,7 +33,7 @@ mod tests;
 pub use failure::{Action, INCORRECT_DETAILS, MPP_TIMEOUT, TEMPORARY_CHANNEL_FAILURE};
 pub use lnd::LndPeer;
 pub use outcomes::OutcomeRegistry;
-pub use plan::{Deviation, PaymentPlan};
+pub use plan::{PaymentDefect, PaymentPlan};
 
 use crate::ledger::{Ledger, PaymentId};
 use async_trait::async_trait;
@@ -149,7 +149,7 @@ pub struct Payer {
     peers: Arc<Vec<Arc<dyn FrontPeer>>>,
     ledger: Arc<Ledger>,
     patience: RetryPolicy,
-    /// The wallets of a remembering payer; `None` for a forgiving one.
+    /// The wallets of a payer with mission control; `None` for a payer without it.
     crowd: Option<wallet::WalletPool>,
     rng: Arc<parking_lot::Mutex<StdRng>>,
 }
@@ -178,14 +178,14 @@ impl Payer {
         Self { patience, ..self.clone() }
     }
 
-    /// Turns this payer into `payers` LND-like payers with no payment history. Each payment uses one of them. They
-    /// ignore the retry policy's backoff.
+    /// Enables mission control: creates `payers` wallets with no payment history, and each payment uses one of them.
+    /// Like LND, they retry immediately and ignore the retry policy's backoff.
     #[must_use]
     pub fn remembering(self, payers: usize) -> Self {
         Self { crowd: Some(wallet::WalletPool::of(payers)), ..self }
     }
 
-    /// Returns a copy of this payer that does not remember failures.
+    /// Returns a copy of this payer without mission control, so that it does not avoid failed routes.
     #[must_use]
     pub fn forgiving(&self) -> Self {
         Self { crowd: None, ..self.clone() }

@@ -76,11 +76,11 @@ pub struct DeliveryLog {
 /// A webhook receiver; see the [module](self). Stops accepting connections when dropped.
 pub struct Receiver {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<ReceiverState>,
     serving: Option<AbortOnDropHandle<()>>,
 }
 
-struct Shared {
+struct ReceiverState {
     whims: FaultPolicy,
     /// The signing key for each URL path.
     keys: Mutex<BTreeMap<String, Vec<u8>>>,
@@ -125,7 +125,7 @@ impl Receiver {
     /// Creates a receiver without a listener. The caller must serve [`Receiver::router`] at this address.
     #[must_use]
     pub fn at(address: SocketAddr, whims: FaultPolicy) -> Self {
-        let shared = Arc::new(Shared { whims, keys: Mutex::default(), book: Mutex::default() });
+        let shared = Arc::new(ReceiverState { whims, keys: Mutex::default(), book: Mutex::default() });
         Self { address, shared, serving: None }
     }
 
@@ -161,7 +161,12 @@ impl Receiver {
     }
 }
 
-async fn take(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap, body: Bytes) -> StatusCode {
+async fn take(
+    State(shared): State<Arc<ReceiverState>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> StatusCode {
     let Some(key) = shared.keys.lock().get(uri.path()).cloned() else {
         // The secret for this path is not registered yet. The cluster will retry.
         return StatusCode::NOT_FOUND;
@@ -254,8 +259,11 @@ mod tests {
         let key = STANDARD.decode(KEY).unwrap();
         let read = |signature: &str| read(&key, &headers(signature), br#"{"test": 2432232314}"#).unwrap_err();
         let right = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
-        assert!(read(right).contains("cannot be read"), "it is about no invoice");
-        assert!(read(&format!("v1,AAAA {right}")).contains("cannot be read"), "one of several is enough");
+        assert!(read(right).contains("cannot be read"), "the example payload is not an invoice event");
+        assert!(
+            read(&format!("v1,AAAA {right}")).contains("cannot be read"),
+            "one valid signature is enough"
+        );
         assert!(read("v1,AAAA").contains("wrong signature"));
     }
 

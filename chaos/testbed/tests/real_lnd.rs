@@ -31,7 +31,7 @@ const HELD_LONG_MS: u64 = 300_000;
 /// Number of payments between two faults, and after the last fault.
 const MEANWHILE: usize = 20;
 
-/// Largest amount in msat that the firewall lets through.
+/// Largest amount in msat that the second interceptor (`Firewall`) allows LND to forward.
 const MOST_MSAT: u64 = 5_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -163,7 +163,7 @@ async fn ghosts(network: &mut Network) -> Vec<Payment> {
 
     // LND delivers a new HTLC after the replays, so this payment shows that they were processed.
     let mut ended = vec![network.pay_over(alice, &invoice(&clients).await).await];
-    // The count is zero if LND numbers the HTLCs correctly.
+    // This prints zero if LND does not have the renumbering bug.
     println!(
         "          {} HTLCs were replayed after their resolution",
         network.count_logged("not there any more")

@@ -20,7 +20,11 @@ fn follows_the_seed(source: fn() -> Vec<u8>) {
     assert!(!first.is_empty() && first.iter().any(|byte| *byte != 0));
     assert_eq!(first, draw(Some(1), source), "the same seed");
     assert_ne!(first, draw(Some(2), source), "another seed");
-    assert_ne!(draw(None, source), draw(None, source), "no seed: the operating system's own");
+    assert_ne!(
+        draw(None, source),
+        draw(None, source),
+        "without a seed, the bytes must come from the operating system"
+    );
 }
 
 #[test]
@@ -51,7 +55,7 @@ fn secp256k1_contexts_draw_from_it() {
         let _context = secp256k1::Secp256k1::new();
         (entropy::drawn() - before).to_be_bytes().to_vec()
     });
-    assert_ne!(drawn, 0_u64.to_be_bytes(), "what it blinds itself with");
+    assert_ne!(drawn, 0_u64.to_be_bytes(), "secp256k1 must draw random bytes to blind its context");
 }
 
 #[test]

@@ -32,9 +32,9 @@ fn time_passes_only_while_a_host_is_stepped_and_timers_fire_at_their_moment() {
 }
 
 /// Sets a flag when it is dropped.
-struct Guard(Arc<AtomicBool>);
+struct DropFlag(Arc<AtomicBool>);
 
-impl Drop for Guard {
+impl Drop for DropFlag {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -43,7 +43,7 @@ impl Drop for Guard {
 #[test]
 fn a_crash_drops_every_task_where_it_waits() {
     let (dropped, finished) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let (guard, done) = (Guard(Arc::clone(&dropped)), Arc::clone(&finished));
+    let (guard, done) = (DropFlag(Arc::clone(&dropped)), Arc::clone(&finished));
     let mut host = lone_host(|_, _| async move {
         tokio::spawn(async move {
             let _guard = guard;
@@ -78,7 +78,11 @@ fn a_host_that_stands_still_wakes_up_late_and_finds_that_time_has_jumped() {
     assert_eq!(*seen.lock(), [(10, 10)]);
     host.resume();
     step(&mut host, 1_000, 1_005);
-    assert_eq!(*seen.lock(), [(10, 10), (1_000, 990)], "the timer that was due long ago fires once");
+    assert_eq!(
+        *seen.lock(),
+        [(10, 10), (1_000, 990)],
+        "a timer that expired during the pause fires only once"
+    );
     step(&mut host, 1_005, 1_025);
     assert_eq!(*seen.lock(), [(10, 10), (1_000, 990), (1_010, 10), (1_020, 10)]);
 }

@@ -35,7 +35,7 @@ fn held(directions: &[(HostId, HostId)]) {
     assert!((3_000..=4_010).contains(&at), "after two to three seconds: {at}");
     assert!(text.starts_with("Unavailable") && text.contains("keep-alive"), "{text}");
     bench.run_until(7_100);
-    assert!(was_dropped(&bench), "the service too");
+    assert!(was_dropped(&bench), "the server must also drop the call");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn a_killed_client_ends_its_calls_at_the_server() {
     bench.client.crash(CrashKind::Killed);
     bench.run_until(500 + 15);
     assert!(was_dropped(&bench));
-    assert!(bench.told().is_empty(), "nobody is there to be told");
+    assert!(bench.told().is_empty(), "the client must not get a result");
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn a_unary_request_that_strays_is_heard_late() {
     let late = |line: &&String| line.split_once(": ").unwrap().0.parse::<u64>().unwrap() > 500;
     let answered = bench.told().iter().filter(|line| line.ends_with("true")).count();
     let seen = bench.seen.all();
-    assert!(seen.iter().any(|line| late(&line)), "the end of a request strayed: {seen:?}");
-    assert!(answered < seen.len(), "and its caller was not told: {answered} of {seen:?}");
-    assert!(seen.len() < 20, "without its message it was not heard at all: {seen:?}");
+    assert!(seen.iter().any(|line| late(&line)), "the end of a request must arrive late: {seen:?}");
+    assert!(answered < seen.len(), "some handled calls must get no response: {answered} of {seen:?}");
+    assert!(seen.len() < 20, "a request whose message was lost must not be handled: {seen:?}");
 }

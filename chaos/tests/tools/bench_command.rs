@@ -56,7 +56,7 @@ fn latency_and_throughput_are_reported_and_their_sums_add_up() {
     assert_quantiles(&latency["owner_is_leader"], 50);
     assert_quantiles(&latency["owner_is_follower"], 50);
     assert_eq!((count(latency, "settled"), count(latency, "failed")), (100, 0));
-    assert!(report.get("throughput").is_none(), "was not asked for");
+    assert!(report.get("throughput").is_none(), "the throughput benchmark was not requested");
 
     let report = bench(&["throughput", "--quick", "--json"]);
     let throughput = &report["throughput"];
@@ -122,7 +122,11 @@ fn a_history_is_measured_and_adds_up() {
         assert!(count(replica, "resident_bytes") > 1 << 20 && count(replica, "disk_bytes") > 0, "{replica}");
     }
     let restarts = history["restarts"].as_array().unwrap();
-    assert_eq!(restarts.len(), 8, "each replica, the added one too, by SIGTERM and by SIGKILL");
+    assert_eq!(
+        restarts.len(),
+        8,
+        "each replica, including the added one, restarts after SIGTERM and after SIGKILL"
+    );
     assert_catch_up(&history["catch_up"]);
     assert!(restarts.iter().all(|restart| restart["ready_s"].as_f64().unwrap() > 0.0));
     assert_eq!(history["growth"].as_array().unwrap().last().unwrap()["invoices"], 500);
@@ -136,7 +140,7 @@ fn clients_are_all_served_and_silent_ones_shown_out() {
     assert_quantiles(&clients["others_with"], 100);
     assert_eq!(count(clients, "burst_served"), count(clients, "burst"), "{clients}");
     assert_eq!(count(clients, "silent_closed"), count(clients, "silent"), "{clients}");
-    assert_eq!(clients["next_call"], Value::Null, "there was room for it");
+    assert_eq!(clients["next_call"], Value::Null, "the next call must succeed");
 }
 
 #[test]

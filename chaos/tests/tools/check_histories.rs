@@ -139,7 +139,10 @@ fn on_small_random_histories_three_checkers_agree() {
         assert_eq!(mine, by_brute_force(&calls), "brute force, seed {seed}: {calls:#?}");
         if mine { good += 1 } else { bad += 1 }
     }
-    assert!(good > 300 && bad > 300, "{good} good, {bad} bad: they do not tell much");
+    assert!(
+        good > 300 && bad > 300,
+        "too few histories of one kind: {good} linearizable, {bad} not linearizable"
+    );
 }
 
 /// Builds a history of sequential calls.
@@ -185,15 +188,15 @@ fn what_no_order_explains_is_rejected() {
     let refused = |action| (action, Some(Outcome::Refused));
     let bad = [
         ("an acknowledged invoice is lost", vec![ADDED, (Action::Lookup, Some(Outcome::NotFound))]),
-        ("it is added twice", vec![ADDED, ADDED]),
+        ("an invoice is added twice", vec![ADDED, ADDED]),
         ("a stale read after a cancel", vec![ADDED, CANCELED, found(S::Open)]),
         ("settled after a cancel", vec![ADDED, CANCELED, SETTLED]),
         ("canceled after the decision", vec![ADDED, SETTLED, CANCELED]),
         ("a stale read after the decision", vec![ADDED, SETTLED, found(S::Accepted)]),
         ("a decision is forgotten", vec![ADDED, found(S::Settled), found(S::Open)]),
-        ("settled without anybody's decision", vec![ADDED, found(S::Settled)]),
-        ("canceled by nobody", vec![ADDED, found(S::Canceled)]),
-        ("an expired one is open again", vec![ADDED, found(S::Expired), found(S::Open)]),
+        ("settled without a settle call", vec![ADDED, found(S::Settled)]),
+        ("canceled without a cancel call", vec![ADDED, found(S::Canceled)]),
+        ("an expired invoice is open again", vec![ADDED, found(S::Expired), found(S::Open)]),
         ("a cancel is refused without reason", vec![ADDED, found(S::Canceled), refused(Action::Cancel)]),
         ("a settle is refused after it was done", vec![ADDED, SETTLED, refused(Action::Settle)]),
         ("partial turns into settled", vec![ADDED, SETTLED, found(S::Partial), found(S::Settled)]),
@@ -212,9 +215,9 @@ fn an_unknown_outcome_may_take_effect_later_or_never() {
         assert_eq!(check(&STORED, &in_turn(&steps)), Ok(()), "{steps:?}");
     }
     let steps = [ADDED, unknown, found(S::Canceled), found(S::Open)];
-    assert!(check(&STORED, &in_turn(&steps)).is_err(), "it took effect, and then it did not");
+    assert!(check(&STORED, &in_turn(&steps)).is_err(), "a call with an unknown outcome cannot be undone");
     let steps = [ADDED, found(S::Canceled), unknown];
-    assert!(check(&STORED, &in_turn(&steps)).is_err(), "it took effect before it was asked for");
+    assert!(check(&STORED, &in_turn(&steps)).is_err(), "a call cannot take effect before its invocation");
 }
 
 #[test]
@@ -234,7 +237,11 @@ fn overlapping_calls_may_be_in_any_order_and_later_ones_may_not() {
         returned: Some((11, Outcome::Found(InvoiceState::Open))),
     };
     let stuck = check(&STORED, &apart).unwrap_err();
-    assert_eq!((stuck.call, stuck.explained), (2, 2), "the lookup is what cannot be explained");
+    assert_eq!(
+        (stuck.call, stuck.explained),
+        (2, 2),
+        "the lookup must be reported as the non-linearizable call"
+    );
 }
 
 #[test]

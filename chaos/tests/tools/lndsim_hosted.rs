@@ -57,7 +57,7 @@ impl Fixture {
         request.metadata_mut().insert("macaroon", macaroon);
         let mut router = RouterClient::new(channel);
         let opening = tokio::spawn(async move { router.htlc_interceptor(request).await });
-        eventually("the interceptor is there", || self.lnd.state().interceptor_connected).await;
+        eventually("the interceptor is connected", || self.lnd.state().interceptor_connected).await;
         Interception { _answers: answers, opening }
     }
 
@@ -89,12 +89,15 @@ fn a_reset_ends_the_calls_of_one_connection_and_of_no_other() {
         rig.cut(Mode::Reset);
         assert_eq!(soon(interception.opening).await.unwrap().unwrap_err().code(), Code::Unavailable);
         assert_eq!(soon(with_it.message()).await.unwrap_err().code(), Code::Unavailable);
-        assert!(timeout(PATIENCE, apart.message()).await.is_err(), "it goes on, and has nothing to say");
+        assert!(
+            timeout(PATIENCE, apart.message()).await.is_err(),
+            "the other stream must stay open and idle"
+        );
         eventually("the slot is free", || !rig.lnd.state().interceptor_connected).await;
         assert_eq!(
             state(&mut same).await,
             Ok(WalletState::ServerActive),
-            "a client connects again by itself"
+            "the client must reconnect automatically"
         );
     });
 }
@@ -112,7 +115,10 @@ fn nothing_passes_on_a_stalled_connection_until_keepalives_give_it_up() {
         let keepalive = rig.config.ping_interval + rig.config.ping_timeout;
         assert!(timeout(keepalive / 2, state(&mut same)).await.is_err());
         assert_eq!(state(&mut other).await, Ok(WalletState::ServerActive));
-        assert!(rig.lnd.state().interceptor_connected, "half open: the slot is taken");
+        assert!(
+            rig.lnd.state().interceptor_connected,
+            "a half-open stream still occupies the interceptor slot"
+        );
         assert_eq!(soon(with_it.message()).await.unwrap_err().code(), Code::Unavailable);
         assert_eq!(stalled.elapsed(), keepalive);
         assert_eq!(soon(interception.opening).await.unwrap().unwrap_err().code(), Code::Unavailable);

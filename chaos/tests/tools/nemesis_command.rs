@@ -33,7 +33,7 @@ fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
     let (code, text, report) = nemesis(&arguments);
     assert_eq!(code, Some(0), "{:#}", report["violations"]);
     assert_eq!(report["violations"], Value::Array(Vec::new()));
-    assert!(text.contains("ATTENTION: NO ZONES"), "loopback is told loudly");
+    assert!(text.contains("ATTENTION: NO ZONES"), "a run on loopback must print a warning");
     assert_eq!(report["zones"], false);
     assert_eq!(count(&report, "/seed"), 11);
     for kind in KINDS {
@@ -47,7 +47,7 @@ fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
     let waits = report["failover"].as_object().unwrap();
     // The fault kind that a wait is attributed to depends on the machine: more faults overlap on a slow one.
     assert!(waits.values().any(|times| count(times, "/max_ms") > 0), "{waits:?}");
-    assert_eq!(count(&report, "/heal/count"), 3, "one a round");
+    assert_eq!(count(&report, "/heal/count"), 3, "one recovery per round");
     for what in ["/payments/settled", "/invoices", "/calls", "/events", "/webhooks/told"] {
         assert!(count(&report, what) > 0, "{what}");
     }
@@ -83,7 +83,7 @@ fn a_falsified_history_ledger_event_stream_or_webhook_is_found_and_the_evidence_
     for rule in ["not_linearizable", "webhook"] {
         assert_eq!(rules.iter().filter(|one| **one == rule).count(), 1, "{rules:?}");
     }
-    assert!(text.contains("does not fit"), "the history is told in a readable form");
+    assert!(text.contains("does not fit"), "the history must be printed in a readable form");
     assert!(text.contains("Seed 12. To reproduce: cargo run --release --bin nemesis -- --minutes 0.08"));
     let dir = std::path::PathBuf::from(report["dir"].as_str().unwrap());
     for file in ["verdict.json", "histories.txt", "payments.json", "logs/replica-1.log"] {

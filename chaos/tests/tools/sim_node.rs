@@ -81,7 +81,7 @@ impl Lnd {
     }
 }
 
-struct World {
+struct SingleReplicaFixture {
     wires: MemoryNetwork,
     clock: TokioClock,
     lnds: Vec<Lnd>,
@@ -91,7 +91,7 @@ struct World {
     _dir: TempDir,
 }
 
-impl World {
+impl SingleReplicaFixture {
     async fn start() -> Self {
         let (wires, clock, dir) = (MemoryNetwork::default(), TokioClock::new(), TempDir::new().unwrap());
         let lnds: Vec<Lnd> = ALIASES.iter().map(|alias| Lnd::start(alias, (&wires, clock))).collect();
@@ -235,7 +235,7 @@ fn configuration(lnds: &[Lnd], dir: &Path) -> Config {
 #[test]
 fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
     simulate(async {
-        let mut world = World::start().await;
+        let mut world = SingleReplicaFixture::start().await;
 
         let invoice = world.add().await;
         let payment = soon(world.pay(&invoice)).await;
@@ -259,7 +259,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
         assert_eq!(world.end_of(payment), [PaymentOutcome::Settled]);
         world.until(&invoice, InvoiceState::Settled).await;
         let offers: Vec<u32> = world.lnds.iter().map(|lnd| lnd.htlcs()[1].offers).collect();
-        assert_eq!(offers, [2, 1], "one was offered again");
+        assert_eq!(offers, [2, 1], "the restarted node must replay its part");
         assert!(world.lnds.iter().all(|lnd| lnd.htlcs()[1].node_paid));
         world.stop().await;
     });
@@ -269,7 +269,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
 #[test]
 fn payments_go_on_where_lnd_needs_long_for_a_list_of_its_channels() {
     simulate(async {
-        let mut world = World::start().await;
+        let mut world = SingleReplicaFixture::start().await;
         world.wires.delay("/lnrpc.Lightning/ListChannels", Duration::from_secs(25));
         let (wires, clock) = (world.wires.clone(), world.clock);
         world.lnds[ALICE].restart((&wires, clock));

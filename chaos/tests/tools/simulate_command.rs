@@ -23,7 +23,7 @@ fn some_seeds_find_nothing_and_repeat() {
         (&4.into(), &0.into(), &1.into()),
         "{told:#}"
     );
-    assert_eq!(told["counts"], false, "so few seeds cannot meet what must be met: {told:#}");
+    assert_eq!(told["counts"], false, "so few seeds must not count as a full test: {told:#}");
     assert!(told["simulated_ms"].as_u64().unwrap() >= 32_000 && told["faults"].is_object(), "{told:#}");
     assert!(
         told["run"]["command"].as_str().unwrap().ends_with("--seeds 4 --seconds 8 --twice --json"),
@@ -89,6 +89,6 @@ fn a_seed_that_fails_is_told_with_a_command_that_repeats_it_and_what_happened_is
     let (_, again) = simulate(&["--seeds", "1", "--seed", "3", "--seconds", "4"]);
     assert!(
         again.contains("1 seeds of 4 s with faults, 0 failed"),
-        "only the doctor found something: {again}"
+        "the seed must pass without --doctor: {again}"
     );
 }

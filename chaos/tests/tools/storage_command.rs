@@ -25,7 +25,7 @@ fn what_was_acknowledged_is_found_after_power_cuts_or_the_command_says_that_it_c
     for kind in ["power-at-random", "kill-at-point", "kill-at-random", "full", "broken", "short"] {
         assert!(rounds(kind) > 0, "{kind}");
     }
-    assert_eq!(report["short"], 1, "a write was really short");
+    assert_eq!(report["short"], 1, "one short write must have occurred");
     assert!(said.contains("To reproduce: cargo run --release --bin storage -- --rounds 21 --seed"), "{said}");
     assert!(report["found"].as_u64().unwrap() > 100, "{report}");
     // Some corrupted bytes are harmless, but in some files every byte matters.

@@ -132,12 +132,12 @@ struct InitArgs {
     /// default is the chart's maximum of 7.
     #[arg(long, default_value_t = 3, default_value_if("kubernetes", "true", "7"), value_parser = clap::value_parser!(u16).range(1..=9))]
     replicas: u16,
-    /// Name to use instead of a numeric id, once per replica. Each name must end in a different number, like the pods
-    /// of a StatefulSet: mux-0, mux-1, mux-2.
+    /// Replica name to use instead of a numeric id, once per replica. Each name must end in a different number, like
+    /// the pods of a StatefulSet: mux-0, mux-1, mux-2.
     #[arg(long, value_name = "NAME")]
     replica_name: Vec<String>,
-    /// Address at which the other replicas reach a replica, once per replica. Default: consecutive ports on this
-    /// machine.
+    /// A replica's Raft address, which the other replicas connect to. Pass it once per replica. Default: consecutive
+    /// ports on this machine.
     #[arg(long, value_name = "HOST:PORT")]
     raft_address: Vec<String>,
     /// Raft listen address, once per replica. Default: all interfaces, on the port of --raft-address if that is set.

@@ -70,8 +70,8 @@ impl HttpServer {
         Self::start_as(("http", CONNECTIONS_MAX), listener, router.layer(map_response(once)))
     }
 
-    /// Serves like [`HttpServer::start`], but keeps connections alive between requests. `places` holds the listener's
-    /// name for metrics and the maximum number of connections.
+    /// Starts a server like [`HttpServer::start`], but keeps connections alive between requests. `places` is a pair of
+    /// the listener's name in metrics and its connection limit.
     ///
     /// # Errors
     /// Fails if the listener's local address cannot be read.

@@ -1,5 +1,5 @@
-//! Code shared by the replica, the proxy and the command lines: input parsers, configuration files, log output and an
-//! HTTP server.
+//! Code shared by the replica, the proxy and the command-line tools: input parsers, configuration files, log output and
+//! an HTTP server.
 
 pub mod config;
 pub mod http;

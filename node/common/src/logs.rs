@@ -43,7 +43,8 @@ pub enum LogFormat {
 /// Set when a graceful shutdown begins.
 static ENDING: AtomicBool = AtomicBool::new(false);
 
-/// Mutes openraft, which logs its own graceful shutdown as a series of errors. The caller logs real shutdown failures.
+/// Mutes openraft's log output during a graceful shutdown, which openraft would report as a series of errors. The
+/// caller logs real shutdown failures.
 pub fn ending() {
     ENDING.store(true, Ordering::Relaxed);
 }
@@ -52,19 +53,19 @@ fn is_logged(target: &str, ending: bool) -> bool {
     !(ending && target.starts_with("openraft"))
 }
 
-/// Starts the log output of a process that exports no spans.
+/// Initializes logging without OpenTelemetry span export.
 ///
 /// # Errors
-/// The filter is invalid, or a subscriber is already installed.
+/// Fails if the filter is invalid, or if a `tracing` subscriber is already installed.
 pub fn init_lines(log: &Log) -> Result<(), String> {
     let started = tracing_subscriber::registry().with(lines(log)?).try_init();
     started.map_err(|error| error.to_string())
 }
 
-/// The layer that writes the log output to standard error.
+/// Builds the `tracing` layer that writes log lines to standard error.
 ///
 /// # Errors
-/// The filter is invalid.
+/// Fails if the filter is invalid.
 pub fn lines(log: &Log) -> Result<Box<dyn Layer<Registry> + Send + Sync>, String> {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     let muting =
@@ -88,7 +89,8 @@ pub fn lines(log: &Log) -> Result<Box<dyn Layer<Registry> + Send + Sync>, String
 mod tests {
     use std::path::{Path, PathBuf};
 
-    /// Field names to avoid, each with the name to use, so that one search finds all related lines.
+    /// Discouraged log field names, each paired with its standard name. Consistent names let one search find all
+    /// related log lines.
     const NAMES: [(&str, &str); 8] = [
         ("hash", "payment_hash"),
         ("key", "circuit_key"),
@@ -139,6 +141,6 @@ mod tests {
                 }
             }
         }
-        assert!(seen > 50, "the search is broken: {seen}");
+        assert!(seen > 50, "the source scan found only {seen} matches, so it is probably broken");
     }
 }

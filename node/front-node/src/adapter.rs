@@ -13,7 +13,8 @@ use mux_proto::routerrpc::{
 };
 use mux_raft::types::Preimage;
 use muxd_lightning::htlc::{
-    Changes, Failure, FrontNodeCode, HtlcAction, HtlcEvent, HtlcEventKind, HtlcId, HtlcRequest, Resolution,
+    Failure, FrontNodeCode, HtlcAction, HtlcChanges, HtlcEvent, HtlcEventKind, HtlcId, HtlcRequest,
+    Resolution,
 };
 use prost::Message as _;
 use std::mem::take;
@@ -73,7 +74,7 @@ pub fn resolution_from_lnd(mut answer: ForwardHtlcInterceptResponse) -> Result<R
     let action = match ResolveHoldForwardAction::try_from(number) {
         Ok(ResolveHoldForwardAction::Settle) => HtlcAction::Settle(take_preimage(&mut answer)?),
         Ok(ResolveHoldForwardAction::Fail) => HtlcAction::Fail(take_failure(&mut answer)?),
-        Ok(ResolveHoldForwardAction::Resume) => HtlcAction::Resume(Changes::default()),
+        Ok(ResolveHoldForwardAction::Resume) => HtlcAction::Resume(HtlcChanges::default()),
         Ok(ResolveHoldForwardAction::ResumeModified) => HtlcAction::Resume(take_changes(&mut answer)?),
         Err(_) => return Err(Status::invalid_argument(format!("unrecognized resolve action {number}"))),
     };
@@ -98,7 +99,7 @@ pub fn resolution_to_lnd(resolution: Resolution) -> ForwardHtlcInterceptResponse
             }
             ResolveHoldForwardAction::Fail
         }
-        HtlcAction::Resume(changes) if changes == Changes::default() => ResolveHoldForwardAction::Resume,
+        HtlcAction::Resume(changes) if changes == HtlcChanges::default() => ResolveHoldForwardAction::Resume,
         HtlcAction::Resume(changes) => {
             answer.in_amount_msat = changes.in_amount_msat;
             answer.out_amount_msat = changes.out_amount_msat;
@@ -157,7 +158,7 @@ fn take_failure(answer: &mut ForwardHtlcInterceptResponse) -> Result<Option<Fail
     }
     let unsupported = |code: &str| Status::invalid_argument(format!("unsupported failure code: {code}"));
     let code = match FailureCode::try_from(answer.failure_code) {
-        // LND treats these two alike. `passthrough` preserves which one the client sent.
+        // LND treats code 0 like TEMPORARY_CHANNEL_FAILURE. `passthrough` preserves which of the two the client sent.
         _ if answer.failure_code == 0 => return Ok(None),
         Ok(FailureCode::TemporaryChannelFailure) => return Ok(None),
         Ok(FailureCode::InvalidOnionVersion) => FrontNodeCode::InvalidOnionVersion,
@@ -170,13 +171,13 @@ fn take_failure(answer: &mut ForwardHtlcInterceptResponse) -> Result<Option<Fail
     Ok(Some(Failure::Code(code)))
 }
 
-fn take_changes(answer: &mut ForwardHtlcInterceptResponse) -> Result<Changes, Status> {
+fn take_changes(answer: &mut ForwardHtlcInterceptResponse) -> Result<HtlcChanges, Status> {
     if answer.out_wire_custom_records.keys().any(|kind| *kind < CUSTOM_RECORD_MIN) {
         return Err(Status::invalid_argument(format!(
             "failed to validate custom records: custom records entry with TLV type below min: {CUSTOM_RECORD_MIN}"
         )));
     }
-    Ok(Changes {
+    Ok(HtlcChanges {
         in_amount_msat: take(&mut answer.in_amount_msat),
         out_amount_msat: take(&mut answer.out_amount_msat),
         out_wire_custom_records: take(&mut answer.out_wire_custom_records),

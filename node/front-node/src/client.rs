@@ -63,11 +63,11 @@ pub type InterceptorStream = Streaming<ForwardHtlcInterceptRequest>;
 /// default of 4 MiB, and a replica needs them to find the final resolutions of HTLCs.
 const ANSWER_BYTES_MAX: usize = 200 << 20;
 
-/// The timeout for a unary call.
+/// The timeout for a unary gRPC call.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The timeout for a channel list that other work waits for. The call can take minutes with a busy Postgres database or
-/// thousands of channels.
+/// The timeout for a `ListChannels` call that HTLCs are waiting for. The call can take minutes with a busy Postgres
+/// database or thousands of channels.
 const LIST_DEADLINE: Duration = Duration::from_secs(300);
 
 /// The timeout for LND to accept a subscription. LND sends the response headers with the first message at the latest.
@@ -182,8 +182,8 @@ impl LndClient {
         self.is_refused.load(Ordering::Acquire)
     }
 
-    /// Switches all clones to `other` if it differs from the current macaroon and LND accepts it. Open streams
-    /// continue.
+    /// Switches this client and all its clones to the macaroon `other`, if it differs from the current one and LND
+    /// accepts it. Open streams are not interrupted.
     pub(super) async fn exchange_macaroon(&self, other: Macaroon) -> bool {
         let value = other.0.read().clone();
         if *self.macaroon.0.read() == value {
@@ -243,7 +243,7 @@ impl LndClient {
     /// # Errors
     /// The call failed.
     pub async fn answers(&self) -> Result<(), LndError> {
-        // No channel has the id 0.
+        // Look up a channel that cannot exist (id 0), because only the response matters.
         self.lookup_htlc(0, 0).await.map(|_| ())
     }
 

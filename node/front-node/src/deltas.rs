@@ -1,4 +1,4 @@
-//! The block deltas that follow from LND's deadlines for an HTLC.
+//! Block deltas that are derived from LND's deadlines for an HTLC.
 
 use mux_raft::machine::model::LND_INTERCEPT_DELTA;
 use mux_raft::types::BlockHeight;
@@ -7,7 +7,7 @@ use mux_raft::types::BlockHeight;
 /// (`lncfg.DefaultIncomingBroadcastDelta`). The configured margin is added to this.
 pub const LND_BROADCAST_DELTA: BlockHeight = 16;
 
-/// The minimum margin in blocks; a smaller setting is raised to it. With fewer than [`LND_INTERCEPT_DELTA`] blocks
-/// left, a peer only has to reconnect to make LND fail the HTLC, so the channel must be closed by then. Two more blocks
-/// allow for a burst.
+/// The minimum margin in blocks for the protective force-close; a smaller setting is raised to it. With fewer than
+/// [`LND_INTERCEPT_DELTA`] blocks left, a peer only has to reconnect to make LND fail the HTLC, so the channel must be
+/// closed by then. Two extra blocks cover blocks that arrive in quick succession.
 pub const RESCUE_MARGIN_MIN: BlockHeight = LND_INTERCEPT_DELTA + 2 - LND_BROADCAST_DELTA;

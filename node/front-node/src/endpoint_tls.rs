@@ -14,8 +14,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 /// signature and both sides the certificate exchange.
 pub struct EndpointTls {
     endpoint: EndpointConfig,
-    /// The PEM text that was read last, and the TLS configuration built from it. A resumed handshake presents no
-    /// certificate, so a session must be resumed only under the pins with which it began.
+    /// The PEM text that was read last, and the TLS configuration built from it. The server presents no certificate in
+    /// a resumed handshake, so cached sessions must be discarded when the pinned certificates change.
     current: Mutex<Option<(Vec<u8>, Arc<ClientConfig>)>>,
 }
 
@@ -131,7 +131,11 @@ mod tests {
         assert_eq!(kinds, [HandshakeKind::Full, HandshakeKind::Resumed, HandshakeKind::Resumed]);
         let (_, further) = listener().await;
         std::fs::write(&path, format!("{further}{cert}")).unwrap();
-        assert_eq!(visit(&tls).await.unwrap(), HandshakeKind::Full, "other pins, other sessions");
+        assert_eq!(
+            visit(&tls).await.unwrap(),
+            HandshakeKind::Full,
+            "a change of the pinned certificates discards the sessions"
+        );
         assert_eq!(visit(&tls).await.unwrap(), HandshakeKind::Resumed);
     }
 
@@ -144,6 +148,6 @@ mod tests {
         let tls = EndpointTls::new(EndpointConfig { address, tls_cert: path.clone().into() });
         visit(&tls).await.unwrap();
         std::fs::write(&path, listener().await.1).unwrap();
-        assert!(visit(&tls).await.is_err(), "it has the key of a certificate that is not trusted any more");
+        assert!(visit(&tls).await.is_err(), "the server's certificate is no longer trusted");
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 /// The time to wait for `GetInfo` before the connection is returned unverified.
 const GET_INFO_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The interval between checks for a proxy while a node with several endpoints is called directly.
+/// The interval between checks whether a proxy has become reachable, while the replica is connected directly to LND.
 const PROXY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Opens connections to one front node. Later connections resume the TLS sessions of earlier ones.
@@ -218,8 +218,8 @@ mod tests {
         assert_eq!(
             dialer(&both).proxy_for_others(),
             Some("proxy:10019"),
-            "a doubt about the node changes nothing"
+            "removing the node from the cache keeps the entry for its proxy"
         );
-        assert_eq!(dialer(&both[1..]).proxy_for_others(), None, "the proxy was removed for good");
+        assert_eq!(dialer(&both[1..]).proxy_for_others(), None, "the proxy is no longer configured");
     }
 }

@@ -110,7 +110,7 @@ pub enum Refusal {
     },
     /// The certificate presented is not the pinned one.
     #[error(
-        "the certificate that {endpoint} presents is not the one in {path}, nor issued by it for this address: copy the node's \
+        "the certificate that {endpoint} presents is not the one in {path}, and no CA in that file issued it for this address: copy the node's \
          current tls.cert there, or the certificate of the CA that issues it"
     )]
     Certificate {
@@ -234,7 +234,10 @@ mod tests {
         }
         let disk = Status::unknown("open /data/channel.db: permission denied");
         let error = LndError::from_status("ListChannels", "a:1", &disk);
-        assert!(matches!(error, LndError::Rpc { .. }), "a trouble of LND's own: {error:?}");
+        assert!(
+            matches!(error, LndError::Rpc { .. }),
+            "a file error in LND is not a macaroon error: {error:?}"
+        );
     }
 
     #[test]

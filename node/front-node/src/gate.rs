@@ -11,7 +11,7 @@ use std::str::FromStr;
 /// The first 0.20.x release that keeps holding intercepted on-chain HTLCs.
 const MINIMUM: NodeVersion = NodeVersion { major: 0, minor: 20, patch: 2 };
 
-/// A release that is newer than the minimum, but was branched before the fix.
+/// A release that is newer than the minimum, but still drops intercepted on-chain HTLCs.
 const EXCLUDED: NodeVersion = NodeVersion { major: 0, minor: 21, patch: 0 };
 
 /// An LND version number, parsed from a text such as `0.21.1-beta commit=v0.21.1-beta`.

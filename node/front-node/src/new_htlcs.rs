@@ -50,7 +50,8 @@ pub struct NewHtlcTracker {
     listed: Option<Arc<ChannelSnapshot>>,
     /// The first list received on this stream.
     baseline: Option<Arc<ChannelSnapshot>>,
-    /// The baseline, if it had arrived when the current query started. Concurrent queries can be answered in any order.
+    /// The baseline list, if it had arrived before the current query started. A baseline that arrives later is not
+    /// necessarily older, because LND can answer concurrent queries in any order.
     before: Option<Arc<ChannelSnapshot>>,
     /// The highest HTLC index that LND has delivered, by channel id.
     offered: BTreeMap<u64, u64>,
@@ -154,16 +155,16 @@ mod tests {
     #[test]
     fn only_what_is_above_an_htlc_that_came_during_the_stream_is_new() {
         let mut numbers = NewHtlcTracker::default();
-        assert!(!numbers.is_new(htlc(5)), "nothing is known");
+        assert!(!numbers.is_new(htlc(5)), "no channel list has been received yet");
         numbers.asked();
         numbers.answered(pending(&[5]), [htlc(5)]);
-        assert!(!numbers.is_new(htlc(6)), "5 may be old, and 6 one that ended long ago");
+        assert!(!numbers.is_new(htlc(6)), "HTLC 5 may predate the stream, so HTLC 6 may be a replay");
         numbers.asked();
         numbers.answered(pending(&[5, 6]), [htlc(6)]);
         assert!(!numbers.is_new(htlc(6)) && !numbers.is_new(htlc(4)));
         assert!(numbers.is_new(htlc(7)) && numbers.is_new(htlc(9)));
-        assert!(!numbers.is_new(htlc(8)), "offered again, or never before");
-        assert!(!numbers.is_new(HtlcId { chan_id: 8, htlc_id: 100 }), "another channel");
+        assert!(!numbers.is_new(htlc(8)), "an HTLC that is delivered out of order may be a replay");
+        assert!(!numbers.is_new(HtlcId { chan_id: 8, htlc_id: 100 }), "each channel is tracked separately");
     }
 
     #[test]
@@ -174,8 +175,8 @@ mod tests {
         // HTLC 5 was resolved between the two lists.
         numbers.list(pending(&[]));
         numbers.answered(pending(&[5]), [htlc(5)]);
-        assert!(!numbers.is_new(htlc(6)), "offered again, and gone");
-        assert!(!numbers.is_new(htlc(7)), "nothing is known to have come meanwhile");
+        assert!(!numbers.is_new(htlc(6)), "the HTLC is a replay and is no longer pending");
+        assert!(!numbers.is_new(htlc(7)), "no HTLC is known to have been added during this stream");
     }
 
     #[test]
@@ -194,21 +195,24 @@ mod tests {
         let commitment = |height, incoming: &[u64]| Commitment { height, incoming: incoming.to_vec() };
         let mut numbers = NewHtlcTracker::default();
         numbers.committed(7, &commitment(9, &[5]));
-        assert!(!numbers.is_new(htlc(5)), "nothing was listed");
+        assert!(!numbers.is_new(htlc(5)), "no channel list has been received yet");
         let commitments = BTreeMap::from([(7, commitment(10, &[6]))]);
         numbers.list(ChannelSnapshot { commitments, ..ChannelSnapshot::default() });
         numbers.committed(7, &commitment(10, &[6, 7]));
-        assert!(!numbers.is_new(htlc(7)), "told late: it may have ended before the list");
+        assert!(!numbers.is_new(htlc(7)), "the event arrived late, so the HTLC may predate the list");
         numbers.committed(7, &commitment(11, &[6]));
-        assert!(!numbers.is_new(htlc(8)), "only what was there is known to be in it");
+        assert!(!numbers.is_new(htlc(8)), "the commitment contains no newly added HTLC");
         numbers.committed(7, &commitment(12, &[6, 9, 10]));
         assert!(numbers.is_new(htlc(9)) && numbers.is_new(htlc(10)) && numbers.is_new(htlc(11)));
-        assert!(!numbers.is_new(htlc(9)), "offered again");
+        assert!(!numbers.is_new(htlc(9)), "a second delivery is a replay");
         numbers.list(ChannelSnapshot {
             commitments: BTreeMap::from([(8, commitment(3, &[]))]),
             ..ChannelSnapshot::default()
         });
         numbers.committed(8, &commitment(4, &[2]));
-        assert!(numbers.is_new(HtlcId { chan_id: 8, htlc_id: 2 }), "a channel that was opened meanwhile");
+        assert!(
+            numbers.is_new(HtlcId { chan_id: 8, htlc_id: 2 }),
+            "the channel was opened during this stream"
+        );
     }
 }

@@ -15,7 +15,7 @@
 //! | The removal is signed | The fee check fails, and the channel rejects that second resolution |
 //! | The HTLC was never forwarded | The fee check fails; the payer gets `fee_insufficient` and can retry |
 
-use muxd_lightning::htlc::{Changes, HtlcAction, HtlcRequest};
+use muxd_lightning::htlc::{HtlcAction, HtlcChanges, HtlcRequest};
 
 /// The smallest incoming amount that can be set, in msat. LND reads 0 as "unchanged".
 const INCOMING_MSAT: u64 = 1;
@@ -23,10 +23,10 @@ const INCOMING_MSAT: u64 = 1;
 /// Resumes an HTLC with an incoming amount below its outgoing amount. `CheckHtlcForward` (htlcswitch/link.go) rejects that under
 /// every fee policy, including zero fees and negative inbound fees.
 pub fn guarded_resume(request: &HtlcRequest) -> HtlcAction {
-    HtlcAction::Resume(Changes {
+    HtlcAction::Resume(HtlcChanges {
         in_amount_msat: INCOMING_MSAT,
         out_amount_msat: request.outgoing_amount_msat.max(INCOMING_MSAT + 1),
-        ..Changes::default()
+        ..HtlcChanges::default()
     })
 }
 

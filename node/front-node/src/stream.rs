@@ -195,9 +195,9 @@ async fn read_from_lnd(
         }
         Err::<Infallible, _>(client.error(CALL, &Status::unavailable("LND ended the stream")))
     };
-    // These calls start after the stream was requested. If LND answers them without having rejected the stream, the
-    // slot is held. LND handles calls concurrently, so one response may overtake the rejection, but two are unlikely
-    // to.
+    // LND does not confirm that it granted the slot, so probe with two calls that start after the stream was requested.
+    // If LND answers both without having rejected the stream, the slot is held. LND handles calls concurrently, so one
+    // response may overtake the rejection, but two are unlikely to.
     let probing = async {
         answer(client).await?;
         answer(client).await?;

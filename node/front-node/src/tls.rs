@@ -155,9 +155,15 @@ mod tests {
         let (ca, issuer) = authority("own");
         let (_, first) = issued(&issuer, "alice.example");
         let (_, renewed) = issued(&issuer, "alice.example");
-        assert!(takes(&ca, &first) && takes(&ca, &renewed), "a renewal needs nothing");
-        assert!(!takes(&ca, &issued(&issuer, "bob.example").1), "another host's");
-        assert!(!takes(&ca, &issued(&authority("own").1, "alice.example").1), "another authority's");
+        assert!(
+            takes(&ca, &first) && takes(&ca, &renewed),
+            "a renewed certificate is accepted without a change"
+        );
+        assert!(!takes(&ca, &issued(&issuer, "bob.example").1), "the certificate is for another host");
+        assert!(
+            !takes(&ca, &issued(&authority("own").1, "alice.example").1),
+            "the certificate is from another CA"
+        );
     }
 
     #[test]
@@ -166,6 +172,9 @@ mod tests {
         let (own, shown) = issued(&issuer, "alice.example");
         let chain = format!("{own}{ca}");
         assert!(takes(&chain, &shown));
-        assert!(!takes(&chain, &issued(&issuer, "alice.example").1), "somebody else got it there");
+        assert!(
+            !takes(&chain, &issued(&issuer, "alice.example").1),
+            "the CA issued this certificate to another customer"
+        );
     }
 }

@@ -101,7 +101,7 @@ async fn open(endpoint: &Arc<EndpointTls>, closed: Option<CancellationToken>) ->
                 return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection to LND was closed"));
             }
             let stream = tokio::time::timeout(CONNECT_DEADLINE, endpoint.handshake()).await??;
-            // The wrapper only ties the guard's lifetime to the stream's.
+            // `InspectReader` inspects nothing here. It only keeps the guard alive for as long as the stream exists.
             Ok(TokioIo::new(InspectReader::new(stream, move |_: &[u8]| {
                 let _owned = &guard;
             })))

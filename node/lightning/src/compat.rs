@@ -1,6 +1,7 @@
-//! Released methods that have LND's wire types in their signatures.
+//! Methods of the stable Rust API that take or return LND's protobuf types.
 //!
-//! Rust requires inherent methods to be in the crate that defines their type. They are this crate's only use of `mux_proto`.
+//! They are here because Rust requires inherent methods to be in the crate that defines their type. Nothing else in
+//! this crate uses `mux_proto`.
 
 use crate::htlc::{FrontNodeCode, HtlcId, HtlcRequest};
 use crate::screen::{InterceptedHtlc, MalformedRequest};
@@ -8,7 +9,7 @@ use mux_proto::lnrpc::failure::FailureCode;
 use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 
 impl FrontNodeCode {
-    /// LND's number for it (not BOLT 4's).
+    /// Returns LND's `FailureCode` for this failure. LND's numbering differs from BOLT 4's.
     #[must_use]
     pub fn lnd(self) -> FailureCode {
         match self {
@@ -20,10 +21,10 @@ impl FrontNodeCode {
 }
 
 impl<'a> InterceptedHtlc<'a> {
-    /// From LND's message.
+    /// Parses an LND interceptor request.
     ///
     /// # Errors
-    /// [`MalformedRequest`].
+    /// Returns [`MalformedRequest`] if the circuit key is missing or the payment hash has the wrong length.
     pub fn from_request(request: &'a ForwardHtlcInterceptRequest) -> Result<Self, MalformedRequest> {
         let fields = HtlcRequest {
             id: request.incoming_circuit_key.map(|key| HtlcId { chan_id: key.chan_id, htlc_id: key.htlc_id }),

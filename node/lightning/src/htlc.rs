@@ -1,4 +1,4 @@
-//! Backend-neutral HTLC types, used by the link, the HTLC validation and the proxy.
+//! HTLC types that are independent of LND's protobuf messages. Links, HTLC validation and the proxy use them.
 //!
 //! `muxd_front_node::adapter` converts them to and from LND's messages.
 
@@ -59,15 +59,15 @@ pub struct HtlcRequest {
     pub in_wire_custom_records: CustomRecords,
 }
 
-/// The answer to an [`HtlcRequest`].
+/// The interceptor's response to an [`HtlcRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolution {
     /// The HTLC to resolve.
     pub id: HtlcId,
     /// What the front node must do with the HTLC.
     pub action: HtlcAction,
-    /// Fields of a proxy client's answer that `action` does not represent. Only the adapter can decode them; it uses them to
-    /// relay the answer unchanged.
+    /// The encoded fields of a proxy client's response that `action` does not cover. Only `muxd_front_node::adapter`
+    /// decodes them, to relay the response to LND unchanged.
     pub passthrough: Bytes,
 }
 
@@ -87,12 +87,12 @@ pub enum HtlcAction {
     /// Fail the HTLC back. With `None`, the front node reports `temporary_channel_failure`.
     Fail(Option<Failure>),
     /// Forward the HTLC, with these changes.
-    Resume(Changes),
+    Resume(HtlcChanges),
 }
 
-/// Changes to an HTLC that is resumed. The default changes nothing.
+/// The changes to an HTLC that is resumed. The default changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct HtlcChanges {
     /// The incoming amount that the fee check uses; 0 leaves it unchanged.
     pub in_amount_msat: u64,
     /// The amount of the outgoing HTLC; 0 leaves it unchanged.
@@ -101,7 +101,7 @@ pub struct Changes {
     pub out_wire_custom_records: CustomRecords,
 }
 
-impl Changes {
+impl HtlcChanges {
     /// Merges in the changes of the next interceptor, whose values take precedence.
     pub fn merge(&mut self, next: Self) {
         let last = |before: &mut u64, next: u64| {
@@ -152,6 +152,6 @@ pub enum HtlcEventKind {
     },
     /// The front node failed the forward, on its own or because of a [`Resolution`].
     ForwardFailed,
-    /// An event that does not prove how the HTLC ends.
+    /// Any other event. It does not prove the HTLC's final resolution.
     Other,
 }

@@ -14,14 +14,15 @@ const RESOLUTIONS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The macaroon caveats that restrict the client's IP address. LND would compare them with the proxy's address.
 const ADDRESS_CONDITIONS: [&[u8]; 2] = [b"ipaddr ", b"iprange "];
 
-/// The condition of a caveat that an RPC middleware enforces, message by message.
+/// The name of the macaroon caveat that an RPC middleware enforces on each message.
 const CUSTOM_CONDITION: &[u8] = b"lnd-custom";
 
 /// The two services that LND serves without a macaroon (`macaroonWhitelist` in rpcperms/interceptor.go).
 const WALLET_UNLOCKER: &str = "lnrpc.WalletUnlocker";
 const STATE: &str = "lnrpc.State";
 
-/// Returns whether only a macaroon protects this call. This is true for every unusual spelling of a path.
+/// Returns whether LND requires a macaroon for this call. A path with an unusual spelling always counts as requiring
+/// one.
 pub(super) fn needs_macaroon(path: &str) -> bool {
     let parts = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
     !matches!(parts, Some((WALLET_UNLOCKER | STATE, _)))

@@ -1,5 +1,5 @@
-//! The RPCs that the proxy serves itself: LND's `HtlcInterceptor`, and `SitHandler`, through which replicas share the
-//! interceptor stream.
+//! The RPCs that the proxy serves itself: LND's `HtlcInterceptor`, and `SeatService.Sit`, through which replicas share
+//! the interceptor stream.
 
 use super::access;
 use super::routing::{ClientRole, SharedRequest};

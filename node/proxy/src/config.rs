@@ -2,7 +2,7 @@
 
 use super::service::ListenerKind;
 use muxd_common::config::{
-    ConfigError, FileChecker, Layers, Problem, Reader, example_of, is_below, placed, wrong_alias,
+    ConfigError, ConfigReader, ConfigSources, FileChecker, Problem, example_of, is_below, placed, wrong_alias,
 };
 use muxd_common::input::address::{Address, GRPC_PORT, listener_of};
 use muxd_common::input::duration::milliseconds_of;
@@ -105,9 +105,9 @@ impl ProxyConfig {
     /// # Errors
     /// A [`ConfigError`] that lists every problem.
     pub fn load(file: &Path, overrides: &[String]) -> Result<(Self, Vec<Problem>), ConfigError> {
-        let (layers, mut problems) = Layers::read(file, overrides)?;
+        let (layers, mut problems) = ConfigSources::read(file, overrides)?;
         let (mut given, example) = (layers.merged()?, example_of(EXAMPLE));
-        let mut reader = Reader::new(&example);
+        let mut reader = ConfigReader::new(&example);
         let mut config = Self {
             lnd: reader.section(&mut given, "lnd"),
             cluster: given.contains_key("cluster").then(|| reader.section(&mut given, "cluster")),

@@ -117,7 +117,8 @@ async fn start() -> io::Result<(Child, HandoverChannel)> {
     Ok((successor, HandoverChannel { stream: line }))
 }
 
-/// Returns this process's command line, without the environment variables that gave it its role.
+/// Returns a command that starts this program again with the same arguments, but without the environment variables that
+/// mark a standby or a hot restart.
 pub fn own_command() -> io::Result<std::process::Command> {
     let mut arguments = std::env::args_os();
     let program = arguments

@@ -39,7 +39,7 @@ async fn ready(State(slot_status): State<watch::Receiver<SlotStatus>>) -> (Statu
     match slot_status.borrow().clone() {
         SlotStatus::Held => (StatusCode::OK, "ok\n".into()),
         SlotStatus::HeldWithoutCluster(why) => {
-            (StatusCode::OK, format!("ok, but not for the cluster: {why}\n"))
+            (StatusCode::OK, format!("ok, but replicas cannot use this LND: {why}\n"))
         }
         SlotStatus::NotHeld(why) | SlotStatus::Refused(why) => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("[-]seat failed: {why}\n"))

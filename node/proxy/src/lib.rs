@@ -35,4 +35,4 @@ pub use hot_restart::{HandoverChannel, hand_over};
 pub use http_server::serve_liveness;
 pub use run::{Proxy, ProxyError};
 pub use service::{ListenerKind, Service};
-pub use standby::{Parent, StandbyMode, become_active, supervise};
+pub use standby::{ParentProcess, StandbyMode, become_active, supervise};

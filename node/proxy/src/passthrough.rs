@@ -5,7 +5,7 @@ use super::clients::{InterceptorHandler, SitHandler};
 use super::routing::ClientRole;
 use super::service::ListenerKind;
 use super::slot::{SlotHandle, SlotStatus};
-use super::upstream::Upstream;
+use super::upstream::UpstreamConnection;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
@@ -44,7 +44,7 @@ pub(super) struct Passthrough {
 /// A weak reference to a client's connection, and the matching connection to LND.
 struct ConnectionPair {
     from: Weak<AtomicUsize>,
-    to: Upstream,
+    to: UpstreamConnection,
 }
 
 impl Passthrough {
@@ -54,7 +54,7 @@ impl Passthrough {
     }
 
     /// Returns the client's connection to LND, and opens one if there is none or it has closed.
-    async fn upstream_for(&self, client: &Weak<AtomicUsize>) -> Result<Upstream, Status> {
+    async fn upstream_for(&self, client: &Weak<AtomicUsize>) -> Result<UpstreamConnection, Status> {
         let known = |pairs: &mut Vec<ConnectionPair>| {
             pairs.retain(|pair| {
                 pair.to.is_open() && (pair.from.strong_count() > 0 || pair.from.ptr_eq(client))
@@ -64,7 +64,7 @@ impl Passthrough {
         if let Some(to) = known(&mut self.pairs.lock()) {
             return Ok(to);
         }
-        let to = Upstream::connect(&*self.listener).await?;
+        let to = UpstreamConnection::connect(&*self.listener).await?;
         let mut pairs = self.pairs.lock();
         // A concurrent call from the same client may have connected first.
         if let Some(to) = known(&mut pairs) {
@@ -140,7 +140,7 @@ pub(super) fn router(
         ListenerKind::Cluster if serves_others => OTHERS,
         ListenerKind::Cluster => ALONE,
     });
-    // This response header lets replicas detect the proxy and use `SitHandler`.
+    // This response header tells replicas that they are connected to a proxy and must use the `Sit` RPC.
     let introduce = move |mut answer: Response<Body>| {
         let is_refused =
             side == ListenerKind::Cluster && matches!(*slot_status.borrow(), SlotStatus::Refused(_));

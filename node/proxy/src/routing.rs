@@ -20,7 +20,7 @@ mod validation;
 use failure_guard::FailureGuard;
 use mux_raft::mutant::{Mutant, planted};
 use muxd_front_node::{NewHtlcTracker, guarded_resume};
-use muxd_lightning::htlc::{Changes, Failure, HtlcAction, HtlcId, HtlcRequest, Resolution};
+use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
 use muxd_lightning::screen::is_on_chain;
 use replays::ListQuery;
@@ -32,17 +32,19 @@ use tonic::Status;
 /// An intercepted HTLC, as LND delivered it.
 pub(super) type SharedRequest = Arc<HtlcRequest>;
 
-/// The number of blocks before an HTLC's auto-fail height in which a client's response is passed on only if it settles.
-/// A response that reaches LND too late would end the stream for all clients.
+/// Within this many blocks of an HTLC's auto-fail height, the proxy passes only SETTLE responses on to LND. A response
+/// that reaches LND too late would end the stream for all clients.
 const LATE_BLOCKS: u32 = 2;
 
 /// The time after which an HTLC that no replica has ever seen is failed back, if no replica is connected.
 const FAIL_BACK_AFTER: Duration = Duration::from_secs(120);
 
-/// The time after which a forward is treated as a replay if LND has not listed its channels. Payers wait for a minute.
+/// The time after which a forward is treated as a replay if LND has not listed its channels. Payers give up after a
+/// minute.
 const UNVERIFIED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum number of remembered HTLCs that were withdrawn from a client, whose response may still be in flight.
+/// The maximum number of remembered HTLCs that were withdrawn from a client. They are remembered because the client's
+/// response may still be in flight.
 const REVOKED_MAX: usize = 65_536;
 
 /// The identifier of a client's stream. Later streams have higher ids.
@@ -73,7 +75,7 @@ pub(super) enum WaitPolicy {
 
 /// An action that the router asks its caller to perform.
 #[derive(Clone, Debug)]
-pub(super) enum Output {
+pub(super) enum RouterOutput {
     /// Send this response to LND.
     Answer(Resolution),
     /// Deliver this HTLC to a client.
@@ -115,7 +117,7 @@ struct ChainProgress {
     asked: Option<(ClientId, Duration)>,
     /// Whether the HTLC may be a replay, which LND may have forwarded already.
     may_be_replay: bool,
-    changes: Changes,
+    changes: HtlcChanges,
 }
 
 /// The routing state for one LND's interceptor stream. All times are durations since an arbitrary fixed instant.
@@ -132,7 +134,7 @@ pub(super) struct HtlcRouter {
     /// The HTLCs that were withdrawn from a client before it answered. A late response to one is not an error.
     revoked: BTreeSet<(ClientId, HtlcId)>,
     height: u32,
-    outputs: Vec<Output>,
+    outputs: Vec<RouterOutput>,
 }
 
 impl HtlcRouter {
@@ -156,7 +158,7 @@ impl HtlcRouter {
     }
 
     /// Takes the pending outputs.
-    pub(super) fn take_outputs(&mut self) -> Vec<Output> {
+    pub(super) fn take_outputs(&mut self) -> Vec<RouterOutput> {
         std::mem::take(&mut self.outputs)
     }
 
@@ -166,7 +168,7 @@ impl HtlcRouter {
         self.failure_guard.blame(now);
         if !planted(Mutant::ProxyKeepsStreams) {
             for client in std::mem::take(&mut self.clients).into_keys() {
-                self.outputs.push(Output::End(client, why.clone()));
+                self.outputs.push(RouterOutput::End(client, why.clone()));
             }
         }
         self.htlcs.clear();
@@ -252,7 +254,7 @@ impl HtlcRouter {
             self.end(key, None);
             // Any client may have the preimage, and a replica cannot resume an on-chain HTLC to pass it on.
             for client in self.connected_interceptors() {
-                self.outputs.push(Output::Offer(client, Arc::clone(&offer)));
+                self.outputs.push(RouterOutput::Offer(client, Arc::clone(&offer)));
             }
         }
         self.htlcs.insert(key, HeldHtlc { offer, is_on_chain, is_first, since: now, stage });
@@ -267,7 +269,7 @@ impl HtlcRouter {
     /// stream.
     pub(super) fn answered(&mut self, now: Duration, client: ClientId, answer: Result<Resolution, Status>) {
         if let Err(status) = self.take_answer(now, client, answer) {
-            self.outputs.push(Output::End(client, status));
+            self.outputs.push(RouterOutput::End(client, status));
             self.disconnect(now, client);
         }
     }
@@ -305,7 +307,7 @@ impl HtlcRouter {
         for (key, client) in overdue {
             if let Some(client) = client {
                 self.revoke(client, key);
-                self.advance(now, key, Changes::default());
+                self.advance(now, key, HtlcChanges::default());
             } else {
                 // Fail the HTLC back the way LND does while its interceptor slot is empty.
                 let answer = Resolution::new(key, HtlcAction::Fail(None));
@@ -347,7 +349,7 @@ impl HtlcRouter {
             match &htlc.stage {
                 // Any interceptor may have the preimage.
                 _ if htlc.is_on_chain => {
-                    self.outputs.push(Output::Offer(client, Arc::clone(&htlc.offer)));
+                    self.outputs.push(RouterOutput::Offer(client, Arc::clone(&htlc.offer)));
                 }
                 HtlcStage::Interceptors(ChainProgress { at, asked: None, .. }) if *at == place => {
                     turns.push(*key)
@@ -374,7 +376,7 @@ impl HtlcRouter {
         interceptors.map(|(client, _)| *client).collect()
     }
 
-    /// Routes an HTLC that is not the cluster's. A possible replay waits for LND's list first.
+    /// Routes an HTLC that is not for the virtual node. A possible replay first waits for LND's channel list.
     fn pass_to_interceptors(&mut self, now: Duration, key: HtlcId) {
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
         (htlc.stage, htlc.since) = (HtlcStage::Unverified, now);
@@ -390,7 +392,7 @@ impl HtlcRouter {
             at: 0,
             asked: None,
             may_be_replay,
-            changes: Changes::default(),
+            changes: HtlcChanges::default(),
         });
         self.ask_next(now, key);
     }
@@ -410,7 +412,7 @@ impl HtlcRouter {
             match (client, policy) {
                 (Some(client), _) => {
                     chain.asked = Some((client, now));
-                    self.outputs.push(Output::Offer(client, chain.changes.applied_to(&htlc.offer)));
+                    self.outputs.push(RouterOutput::Offer(client, chain.changes.applied_to(&htlc.offer)));
                     return;
                 }
                 (None, WaitPolicy::Required) => return,
@@ -426,7 +428,7 @@ impl HtlcRouter {
     }
 
     /// Advances an HTLC past the current interceptor, and merges that interceptor's changes.
-    fn advance(&mut self, now: Duration, key: HtlcId, changes: Changes) {
+    fn advance(&mut self, now: Duration, key: HtlcId, changes: HtlcChanges) {
         if let Some(HeldHtlc { stage: HtlcStage::Interceptors(chain), .. }) = self.htlcs.get_mut(&key) {
             chain.changes.merge(changes);
             chain.at = chain.at.saturating_add(1);
@@ -434,11 +436,12 @@ impl HtlcRouter {
         }
     }
 
-    /// Hands a possible replay back to LND. The interceptors' changes are discarded, because they could undo the guard.
+    /// Sends LND a guarded resume for a possible replay. The interceptors' changes to the HTLC are discarded, because
+    /// they could make LND forward it a second time.
     fn resume_replay(&mut self, key: HtlcId) {
         let Some(htlc) = self.htlcs.get(&key) else { return };
         let action = if planted(Mutant::ProxyResumesReplay) {
-            HtlcAction::Resume(Changes::default())
+            HtlcAction::Resume(HtlcChanges::default())
         } else {
             guarded_resume(&htlc.offer)
         };
@@ -481,7 +484,8 @@ impl HtlcRouter {
             return if has_turn { Err(validation::unknown(key)) } else { Ok(()) };
         };
         let is_possible = validation::check(&answer.action, &htlc.offer, htlc.is_on_chain);
-        // An interceptor that resumes everything must not lose its stream over the cluster's on-chain HTLCs.
+        // Do not disconnect an interceptor for resuming one of the cluster's on-chain HTLCs. It may simply resume every
+        // HTLC that it does not know.
         let is_bystander =
             matches!((&htlc.stage, role), (HtlcStage::Cluster { .. }, ClientRole::Interceptor(_)));
         if (!has_turn || is_bystander)
@@ -492,8 +496,8 @@ impl HtlcRouter {
         is_possible?;
         match (&htlc.stage, &answer.action) {
             (_, HtlcAction::Settle(_)) => self.end(key, Some(answer)),
-            // A replica's only change is its replay guard. The proxy's stream is older, so the proxy decides itself
-            // whether a guard is needed.
+            // A replica modifies a resumed HTLC only to make it a guarded resume. Ignore that change: the proxy's
+            // stream has been open for longer, so the proxy knows better whether the HTLC may be a replay.
             (HtlcStage::Cluster { .. }, HtlcAction::Resume(_)) => self.pass_to_interceptors(now, key),
             // LND is about to auto-fail the HTLC.
             _ if self.is_late(htlc) => {}
@@ -506,7 +510,7 @@ impl HtlcRouter {
             (HtlcStage::Interceptors(chain), HtlcAction::Fail(_))
                 if chain.may_be_replay && !planted(Mutant::ProxyFailsAgain) =>
             {
-                self.advance(now, key, Changes::default())
+                self.advance(now, key, HtlcChanges::default())
             }
             (_, HtlcAction::Resume(changes)) => self.advance(now, key, changes.clone()),
             (_, HtlcAction::Fail(_)) => self.refuse(now, key, answer),
@@ -540,7 +544,7 @@ impl HtlcRouter {
                 self.revoke(client, key);
             }
         }
-        self.outputs.extend(answer.map(Output::Answer));
+        self.outputs.extend(answer.map(RouterOutput::Answer));
     }
 
     fn revoke(&mut self, client: ClientId, key: HtlcId) {

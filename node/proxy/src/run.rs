@@ -96,7 +96,8 @@ impl Proxy {
         Self::start_on(listeners, config, metrics, (lnd, client))
     }
 
-    /// Serves on bound listeners. With a client, the interceptor stream is opened on its connection.
+    /// Starts serving on listeners that are already bound. If a connection to LND is given, the interceptor stream is
+    /// opened on it.
     pub(super) fn start_on(
         listeners: Listeners,
         config: &ProxyConfig,

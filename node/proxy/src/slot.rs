@@ -83,7 +83,7 @@ pub(super) struct ClientSession {
     events: mpsc::Sender<TaskEvent>,
     /// The messages for the client.
     pub(super) told: mpsc::Receiver<ClientMessage>,
-    /// The reason why the messages ended, if the proxy closed the stream.
+    /// The reason why the proxy closed this stream, if it did.
     pub(super) end: CloseReason,
 }
 

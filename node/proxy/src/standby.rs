@@ -20,9 +20,10 @@ pub(super) const PARENT_VARIABLE: &str = "MUXD_PROXY_STANDBY_OF";
 
 /// The one-byte messages on the socket. Different versions exchange them, so the values never change.
 mod message {
-    /// Greeting of an active process that keeps its role.
+    /// The greeting of an active process that a service manager tracks. It stays active when another proxy starts.
     pub(super) const MANAGED: u8 = b'm';
-    /// Greeting of an active process that no service manager tracks. It obeys [`STEP_DOWN`].
+    /// The greeting of an *orphan*: a former standby that is now active, but that no service manager tracks. It exits
+    /// on [`STEP_DOWN`].
     pub(super) const ORPHANED: u8 = b'o';
     /// The standby is connected to LND, which accepts its macaroon.
     pub(super) const WARM: u8 = b'w';
@@ -32,7 +33,7 @@ mod message {
     pub(super) const STEP_DOWN: u8 = b's';
 }
 
-/// Where the standby comes from.
+/// How the standby process is started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum StandbyMode {
     /// The active proxy starts a standby process, and replaces it when needed.
@@ -44,14 +45,14 @@ pub enum StandbyMode {
 }
 
 /// The active process that spawned this one.
-pub struct Parent {
+pub struct ParentProcess {
     pid: i32,
     /// The parent's socket name. It is passed on because the configuration file may have changed since the parent read
     /// it.
     socket: String,
 }
 
-impl Parent {
+impl ParentProcess {
     /// Reads the parent from the environment. Returns `None` unless this process is a spawned standby.
     pub fn from_environment() -> Option<Self> {
         let value = std::env::var(PARENT_VARIABLE).ok()?;

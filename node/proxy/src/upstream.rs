@@ -1,4 +1,4 @@
-//! One client's connection to LND, and the proof that LND checks macaroons on it.
+//! One client's connection to LND, and the check that LND requires macaroons on that connection.
 
 use mux_proto::lnrpc::ListMacaroonIDsRequest;
 use mux_proto::lnrpc::lightning_client::LightningClient;
@@ -17,13 +17,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to LND that never reconnects, so that the result of the macaroon check cannot outlive the LND process.
 #[derive(Clone)]
-pub(super) struct Upstream {
+pub(super) struct UpstreamConnection {
     pub(super) channel: PeerChannel,
     closed: CancellationToken,
     checks_macaroons: Arc<OnceCell<()>>,
 }
 
-impl Upstream {
+impl UpstreamConnection {
     pub(super) async fn connect(lnd: &dyn LndListener) -> Result<Self, Status> {
         let (channel, closed) = lnd.connect_once().await.map_err(unreachable)?;
         Ok(Self { channel, closed, checks_macaroons: Arc::default() })

@@ -2,7 +2,7 @@
 //!
 //! Links are level-triggered: they compare the HTLCs that are outstanding on the stream with the decisions in the
 //! applied state after every apply, snapshot and reconnect, and on a timer. The decision logic (`LinkCore`,
-//! `Ownership`) is pure. A thin layer around it handles LND, tasks and clocks.
+//! `OwnershipPolicy`) is pure. A thin layer around it handles LND, tasks and clocks.
 //!
 //! * [`Links`] starts and stops one supervisor per front node.
 //! * [`LinksConfig`] and an [`HtlcScreener`](muxd_lightning::screen::HtlcScreener) are its inputs.

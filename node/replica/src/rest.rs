@@ -45,10 +45,10 @@ use axum::http::request::Parts;
 use axum::http::{Method, Request, Response};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
-use json::{Markup, Messages};
+use json::{HtmlEscaping, MessageDescriptors};
 use prost_reflect::MethodDescriptor;
 use refusal::Refusal;
-use request::Target;
+use request::RequestedRpc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -67,12 +67,12 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub struct Rest {
     routes: Routes,
-    shared: Arc<Shared>,
+    shared: Arc<GatewayState>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    messages: Messages,
+struct GatewayState {
+    messages: MessageDescriptors,
     /// The RPCs in the order of [`table::rules`].
     calls: Vec<Call>,
     origins: Origins,
@@ -93,7 +93,7 @@ impl Rest {
     /// # Errors
     /// The protobuf descriptors are invalid or lack a method.
     pub fn new(routes: Routes, origins: Origins) -> Result<Self, String> {
-        let messages = Messages::new(mux_proto::lndapi::DESCRIPTORS)?;
+        let messages = MessageDescriptors::new(mux_proto::lndapi::DESCRIPTORS)?;
         let calls: Result<Vec<Call>, String> = table::rules()
             .map(|rule| {
                 let method = messages
@@ -104,7 +104,7 @@ impl Rest {
             })
             .collect();
         let openapi = openapi::describe(&messages).into();
-        let shared = Shared { messages, calls: calls?, origins, openapi, tasks: TaskTracker::new() };
+        let shared = GatewayState { messages, calls: calls?, origins, openapi, tasks: TaskTracker::new() };
         Ok(Self { routes: routes.prepare(), shared: Arc::new(shared) })
     }
 
@@ -168,8 +168,8 @@ impl Rest {
         let patience = request::timeout(&parts.headers)?;
         let metadata = call::metadata(&parts.headers);
         let (call, given) = match request::parse(parts, body, &self.shared.calls)? {
-            Target::Call(call, given) => (call, given),
-            Target::Unserved(call) => {
+            RequestedRpc::Call(call, given) => (call, given),
+            RequestedRpc::Unserved(call) => {
                 return Err(call::call_unserved(self.routes.clone(), call, metadata).await);
             }
         };
@@ -186,7 +186,7 @@ impl Rest {
                 Refusal::new(Code::Internal, "the gRPC service returned no response message")
             })?;
             let mut text = String::new();
-            self.shared.messages.write(&message, Markup::Plain, &mut text);
+            self.shared.messages.write(&message, HtmlEscaping::Plain, &mut text);
             let mut response = refusal::json(text.into());
             response.headers_mut().extend(shown(&headers));
             Ok(response)

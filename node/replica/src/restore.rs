@@ -123,13 +123,14 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &Restoration) ->
     text + &revocation_warning(&restoration.backup.state)
 }
 
-/// Root keys are derived from the seed, so the new cluster accepts every macaroon that the backup does not list as revoked.
+/// Returns the warning that macaroons revoked after the backup are valid again. Root keys are derived from the seed, so
+/// the new cluster accepts every macaroon that the backup does not list as revoked.
 fn revocation_warning(state: &State) -> String {
     let revoked = state.root_keys().iter().filter(|(_, key)| key.revoked);
     let revoked: Vec<String> = revoked.map(|(id, _)| id.to_string()).collect();
     format!(
         "\nWARNING: macaroons that were revoked after the backup are valid again. Before clients can reach the new cluster, \
-         repeat `muxcli macaroon revoke ID` for each of them, also if it was baked after the backup. Root keys that stay \
+         repeat `muxcli macaroon revoke ID` for each of them, even if it was baked after the backup. Root keys that stay \
          revoked: {}.\n",
         if revoked.is_empty() { "none".to_owned() } else { revoked.join(", ") }
     )

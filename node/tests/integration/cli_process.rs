@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Allows two lines for each kind of openraft warning about an unreachable replica or an election.
+/// Maximum number of openraft log lines: two for each kind of warning about an unreachable replica or an election.
 const OPENRAFT_LINES_MAX: usize = 30;
 
 /// A `muxd` process that is killed on drop.

@@ -1,7 +1,7 @@
 //! Parses every `muxd` and `muxcli` command line in the manual and in the programs' own output with the real CLI
 //! definitions. Also checks that the manual covers every command.
 
-use crate::commands_support::{Definitions, DocumentedCommand, lines_in};
+use crate::commands_support::{CliDefinitions, DocumentedCommand, lines_in};
 use clap::{Command, CommandFactory as _};
 use muxd::init::{AddReplica, ClusterPlan, add_replica, next_steps, next_steps_of_added, write_cluster};
 use muxd::muxcli::Cli;
@@ -29,7 +29,7 @@ fn pages() -> BTreeMap<PathBuf, String> {
 }
 
 fn wrong(found: impl IntoIterator<Item = DocumentedCommand>) -> Vec<String> {
-    let definitions = Definitions::new();
+    let definitions = CliDefinitions::new();
     let found = found.into_iter();
     found.filter_map(|told| definitions.check(&told).err().map(|why| format!("{told:?}: {why}"))).collect()
 }
@@ -81,7 +81,8 @@ fn every_key_of_the_configuration_is_in_the_manual() {
         for (name, value) in section {
             let key = format!("{before}{name}");
             match value.as_table() {
-                // A table that is documented as a whole, such as the replicas by id, needs no entry for each key.
+                // If the page documents a whole TOML table, such as the map of replica ids, its individual keys need no
+                // entry.
                 _ if page.contains(&format!("`{key}`")) => {}
                 Some(table) => sections.push((format!("{key}."), table)),
                 None => missing.push(key),
@@ -124,7 +125,7 @@ fn the_next_steps_that_are_printed_are_commands_that_exist() {
     let add = AddReplica { dir: dir.path().join("cluster"), like: None, replica, hosts: Vec::new() };
     let added = add_replica(&add).unwrap();
     for text in [next_steps(&plan, &written), next_steps_of_added(&added)] {
-        let definitions = Definitions::new();
+        let definitions = CliDefinitions::new();
         let told = crate::commands_support::printed(&text);
         assert!(told.len() >= 2, "{text}");
         for told in told {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-struct Rig {
+struct LinkFixture {
     lnd: FakeLnd,
     listener: Option<Listener>,
     log: Arc<LocalConsensus>,
@@ -24,7 +24,7 @@ struct Rig {
     dir: tempfile::TempDir,
 }
 
-async fn rig() -> Rig {
+async fn rig() -> LinkFixture {
     let lnd = FakeLnd::new(HEIGHT);
     let dir = tempfile::tempdir().unwrap();
     let listener = lnd.listen(dir.path(), "tls.cert").await;
@@ -37,7 +37,7 @@ fn start(
     listener: Option<Listener>,
     dir: tempfile::TempDir,
     endpoints: Vec<(String, &str)>,
-) -> Rig {
+) -> LinkFixture {
     let macaroon = dir.path().join("macaroon");
     if !macaroon.exists() {
         std::fs::write(&macaroon, MACAROON).unwrap();
@@ -68,17 +68,17 @@ fn start(
     let screener = Arc::new(TestScreener::default());
     let wiring = NodeWiring { met: VerifiedNodes::kept_in(dir.path()), ..NodeWiring::default() };
     let links = Links::start_with(config, Arc::clone(&log) as _, Arc::clone(&screener) as _, wiring);
-    Rig { lnd, listener, log, screener, links, dir }
+    LinkFixture { lnd, listener, log, screener, links, dir }
 }
 
-impl Drop for Rig {
+impl Drop for LinkFixture {
     fn drop(&mut self) {
         // Unblock the link. Otherwise a failed test would hang while its runtime shuts down.
         self.screener.let_go();
     }
 }
 
-impl Rig {
+impl LinkFixture {
     fn phase(&self) -> LinkPhase {
         self.links.status()[0].phase
     }
@@ -132,8 +132,8 @@ async fn a_taken_slot_is_tried_again_until_it_is_free() {
     let endpoints = vec![(listener.address.to_string(), "tls.cert")];
     let rig = start(lnd, Some(listener), dir, endpoints);
     until("several refusals", || rig.lnd.script.lock().streams_refused >= 3).await;
-    // On a busy machine, the refusal can arrive after the response to the probe. The link then briefly treats the slot
-    // as held, and must correct that.
+    // On a busy machine, LND's rejection of the stream can arrive after its response to the link's probe. The link then
+    // briefly assumes that it holds the interceptor slot, and must correct that.
     until("the refusal is understood, and no session is left of it", || {
         let front = rig.log.state().read(|state| state.front_node(&NODE).cloned());
         rig.phase() == LinkPhase::Opening && front.is_some_and(|front| front.session.is_none())
@@ -187,7 +187,8 @@ async fn a_node_whose_chain_backend_stands_still_is_used_as_ever() {
     assert_eq!((rig.phase(), rig.lnd.script.lock().streams_opened), (LinkPhase::Up, 2));
 }
 
-/// Waits until the link can recognize new HTLCs on its current stream, by probing with a forward on another channel.
+/// Waits until the link has loaded LND's channel list, which it needs to tell new HTLCs from replays. Sends a forward
+/// on another channel and waits for the response.
 async fn until_channels_are_listed(lnd: &FakeLnd) {
     let (mut probe, answered) = (foreign(0), lnd.actions().len());
     probe.incoming_circuit_key.as_mut().unwrap().chan_id = CHANNEL + 1;
@@ -222,7 +223,7 @@ async fn an_htlc_for_another_does_not_wait_until_it_is_known_what_lnd_it_is_and_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_starts_while_the_chain_backend_stands_still_knows_the_node_again() {
-    let Rig { lnd, listener, links, dir, .. } = &mut rig().await;
+    let LinkFixture { lnd, listener, links, dir, .. } = &mut rig().await;
     let phase = |links: &Links| links.status()[0].phase;
     until("up", || phase(links) == LinkPhase::Up && dir.path().join("FRONT_NODES").exists()).await;
     links.stop().await;
@@ -298,7 +299,7 @@ async fn a_node_that_must_not_be_used_is_refused_with_what_to_change() {
     rig.until_phase(LinkPhase::Refused).await;
     assert!(rig.error().contains("--requireinterceptor"), "{}", rig.error());
     until("the stream is given up", || !rig.lnd.is_held()).await;
-    let count = |rig: &Rig| {
+    let count = |rig: &LinkFixture| {
         let script = rig.lnd.script.lock();
         (script.infos_asked, script.streams_opened)
     };

@@ -1,4 +1,4 @@
-//! Tests of which of two replicas holds the stream of one front node.
+//! Tests the handover of a front node's interceptor stream between two replicas.
 
 use crate::link_support::payments::{HEIGHT, SCID, TIME, TestScreener, request};
 use crate::link_support::{FakeLnd, Listener, MACAROON, NODE, PATIENCE, until};
@@ -31,7 +31,7 @@ struct ReplicaView {
     awaited: watch::Sender<TakeoverRequests>,
     /// The replicas that appear to have crashed.
     gone: watch::Sender<BTreeSet<ReplicaId>>,
-    /// The replica that is notified when this one waits for a stream.
+    /// The replica that holds the stream. It is notified when this replica requests a takeover.
     holder: OnceLock<Arc<Self>>,
 }
 
@@ -157,7 +157,7 @@ impl ManualClock {
     }
 }
 
-struct Rig {
+struct TakeoverFixture {
     lnd: FakeLnd,
     log: Arc<LocalConsensus>,
     links: BTreeMap<ReplicaId, Links>,
@@ -166,7 +166,7 @@ struct Rig {
     _dir: tempfile::TempDir,
 }
 
-impl Rig {
+impl TakeoverFixture {
     async fn new() -> Self {
         let lnd = FakeLnd::new(HEIGHT);
         let dir = tempfile::tempdir().unwrap();
@@ -232,7 +232,7 @@ impl Rig {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_former_owner_closes_at_once_and_the_warm_standby_takes_over() {
-    let mut rig = Rig::new().await;
+    let mut rig = TakeoverFixture::new().await;
     let (_owner, _clock) = rig.start_owner_with_stopped_clock().await;
     rig.start(2);
     rig.until_phases(LinkPhase::Up, LinkPhase::Standby).await;
@@ -246,7 +246,7 @@ async fn the_former_owner_closes_at_once_and_the_warm_standby_takes_over() {
 /// HTLC.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_kept_until_the_successor_knocks() {
-    let mut rig = Rig::new().await;
+    let mut rig = TakeoverFixture::new().await;
     rig.log.commit(Command::raise_feature_level(), None);
     let (owner, clock) = rig.start_owner_with_stopped_clock().await;
     owner.status.send_modify(|status| {
@@ -257,7 +257,7 @@ async fn a_stream_is_kept_until_the_successor_knocks() {
     assert!(rig.lnd.is_held());
     let next = ReplicaView::new(&rig.log, 2);
     next.holder.set(owner).ok().unwrap();
-    // The owner's clock stays stopped, so only the successor's attempt can make it release the stream.
+    // The owner's clock stays stopped, so only the successor's takeover request can make it release the stream.
     rig.start_as(2, next);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
 }
@@ -265,7 +265,7 @@ async fn a_stream_is_kept_until_the_successor_knocks() {
 /// While the successor is down or a leader is being elected, no other replica would take the stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_kept_while_its_successor_cannot_take_it() {
-    let mut rig = Rig::new().await;
+    let mut rig = TakeoverFixture::new().await;
     rig.log.commit(Command::raise_feature_level(), None);
     let (owner, clock) = rig.start_owner_with_stopped_clock().await;
     owner.status.send_modify(|status| {
@@ -290,7 +290,7 @@ async fn a_stream_is_kept_while_its_successor_cannot_take_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handover_gives_the_link_away_and_ends_when_its_stream_is_closed() {
-    let mut rig = Rig::new().await;
+    let mut rig = TakeoverFixture::new().await;
     rig.start(1);
     until("up", || rig.phase(1) == LinkPhase::Up).await;
     rig.start(2);
@@ -307,7 +307,7 @@ async fn a_handover_gives_the_link_away_and_ends_when_its_stream_is_closed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replayed_settled_htlc_is_settled_by_the_one_that_drains_and_by_its_successor() {
-    let mut rig = Rig::new().await;
+    let mut rig = TakeoverFixture::new().await;
     let view = rig.start(1);
     until("up", || rig.phase(1) == LinkPhase::Up).await;
     rig.start(2);
@@ -339,7 +339,7 @@ async fn a_replayed_settled_htlc_is_settled_by_the_one_that_drains_and_by_its_su
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_comes_back_opens_nothing_before_it_has_caught_up() {
-    let mut rig = Rig::new().await;
+    let mut rig = TakeoverFixture::new().await;
     let view = ReplicaView::new(&rig.log, 1);
     view.behind.store(true, Ordering::SeqCst);
     rig.start_as(1, Arc::clone(&view));

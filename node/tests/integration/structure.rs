@@ -1,4 +1,4 @@
-//! Dependencies between the modules of the replica point one way. Between crates, the compiler enforces that.
+//! Checks that the replica's modules have no dependency cycles. Between crates, the compiler already enforces this.
 
 use std::path::{Path, PathBuf};
 

@@ -56,7 +56,7 @@ impl ArchiveBounds {
     pub(super) fn start_at(&mut self, number: u64, hash: [u8; 32]) -> bool {
         let past = number > self.end.0;
         if past {
-            // Keep an existing gap, because the state may not have passed it yet.
+            // Keep an existing gap, because applying the Raft log may still produce its records.
             let hole = if self.hole.0 < self.base.0 { self.hole } else { self.end };
             *self = Self { end: (number, hash), base: (number, hash), hole };
         }
@@ -70,7 +70,8 @@ impl ArchiveBounds {
         }
     }
 
-    /// Returns the rolling hash before `number` if it is one of the bounds, where there may be no record to provide it.
+    /// Returns the rolling hash before `number` if `number` is the end of the archive or an edge of the gap. At those
+    /// positions, the preceding record may not be stored.
     pub(super) fn hash_before(&self, number: u64) -> Option<[u8; 32]> {
         let known = [(0, [0; 32]), self.end, self.base, self.hole];
         known.into_iter().find(|(known, _)| *known == number).map(|(_, hash)| hash)

@@ -37,7 +37,7 @@ use crate::machine::archive::{
 use crate::machine::model::Event;
 use crate::types::{CircuitKey, PaymentHash};
 use error::StoreError;
-use filter::Filter;
+use filter::KeyFilter;
 use parking_lot::{Mutex, MutexGuard};
 use queue::Queue;
 use record::StoredRecord;
@@ -47,8 +47,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
-use store::{Lookup, Store, digest_of};
-use writer::Shared;
+use store::{InvoiceLookup, Store, digest_of};
+use writer::SharedArchiveState;
 
 /// The reason why an archive cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +79,7 @@ impl OpenArchive for DiskArchives {
 /// An archive stored in a redb file, together with its background threads.
 #[derive(Debug)]
 pub(crate) struct DiskArchive {
-    shared: Arc<Shared>,
+    shared: Arc<SharedArchiveState>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -90,7 +90,8 @@ enum RecordSource {
 }
 
 impl DiskArchive {
-    /// Opens the archive in this directory, or creates an empty one. Blocks. Later I/O errors trip the latch.
+    /// Opens the archive in this directory, or creates an empty one. Blocks. Later I/O errors stop the replica through
+    /// `latch`.
     ///
     /// # Errors
     /// Fails if the archive belongs to another cluster or cannot be read.
@@ -108,18 +109,18 @@ impl DiskArchive {
         let started = Instant::now();
         let store = Store::open(dir, cluster_id).map_err(failed)?;
         let (ends, first) = ends_of(&store).map_err(failed)?;
-        let filter = Filter::new(store.read().and_then(|reader| reader.channels()).map_err(failed)?);
+        let filter = KeyFilter::new(store.read().and_then(|reader| reader.channels()).map_err(failed)?);
         tracing::info!(first, end = ends.end().0, took = ?started.elapsed(), "opened the archive");
-        let shared = Arc::new(Shared::new(store, Queue::new(ends, first, filter), latch));
+        let shared = Arc::new(SharedArchiveState::new(store, Queue::new(ends, first, filter), latch));
         let unusable = |error: &dyn std::fmt::Display| ArchiveOpenError::Unusable(error.to_string());
         shared.export();
-        let spawn = |name: &str, work: fn(&Shared)| {
+        let spawn = |name: &str, work: fn(&SharedArchiveState)| {
             let shared = Arc::clone(&shared);
             let thread = std::thread::Builder::new().name(name.into());
             thread.spawn(move || work(&shared)).map_err(|error| unusable(&error))
         };
         let threads = vec![
-            spawn("archive", Shared::run_to_the_end)?,
+            spawn("archive", SharedArchiveState::run_to_the_end)?,
             spawn("archive-filter", |shared| shared.learn_hashes())?,
             spawn("archive-check", |shared| shared.check_for_ever())?,
         ];
@@ -135,7 +136,7 @@ impl DiskArchive {
     /// Runs `read` on the file. Any error stops the replica.
     fn read<T>(
         &self,
-        read: impl FnOnce(&store::Reader) -> Result<T, StoreError>,
+        read: impl FnOnce(&store::StoreReader) -> Result<T, StoreError>,
     ) -> Result<T, ArchiveUnreadable> {
         self.shared.with_store(|store| read(&store.read()?))
     }
@@ -145,7 +146,7 @@ impl DiskArchive {
         &self,
         tip: &ArchiveTip,
         waiting: impl Fn(&Queue) -> Option<Arc<NewRecord>>,
-        lookup: impl FnOnce(&Queue) -> Option<Lookup<'key>>,
+        lookup: impl FnOnce(&Queue) -> Option<InvoiceLookup<'key>>,
         is_it: impl Fn(&ArchivedInvoice) -> bool,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable> {
         if tip.first == tip.next {
@@ -344,7 +345,7 @@ impl Archive for DiskArchive {
             let inside = |(_, record): &(u64, &Arc<NewRecord>)| tip.contains(record.number);
             let found = queue.waiting.numbered(order, &numbers).filter(inside);
             let found = found.map(|(value, record)| (value, RecordSource::Waiting(Arc::clone(record))));
-            // Whoever applies waits for the queue: no more of it than the page can hold.
+            // Applying Raft log entries needs the queue lock too, so copy at most one page of records.
             if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() }
         };
         self.read(|reader| {

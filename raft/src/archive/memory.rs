@@ -15,11 +15,11 @@ use std::sync::Arc;
 /// An in-memory archive for tests and simulations. It can simulate a power cut.
 #[derive(Debug, Default)]
 pub struct MemoryArchive {
-    inner: RwLock<Inner>,
+    inner: RwLock<ArchiveContents>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct ArchiveContents {
     records: RecordMap,
     ends: ArchiveBounds,
     /// The bounds at the last sync.
@@ -33,12 +33,12 @@ impl MemoryArchive {
     /// opened again.
     pub fn power_cut(&self) {
         let mut inner = self.inner.write();
-        let Inner { records, synced, forgotten, .. } = std::mem::take(&mut *inner);
+        let ArchiveContents { records, synced, forgotten, .. } = std::mem::take(&mut *inner);
         let mut kept: Vec<_> = records.range(0, u64::MAX).map(|(_, record)| Arc::clone(record)).collect();
         kept.extend(forgotten);
         kept.retain(|record| synced.has_had(record.number));
         kept.sort_unstable_by_key(|record| record.number);
-        *inner = Inner { ends: synced, synced, ..Inner::default() };
+        *inner = ArchiveContents { ends: synced, synced, ..ArchiveContents::default() };
         kept.into_iter().for_each(|record| inner.records.insert(record));
     }
 }
@@ -55,7 +55,7 @@ impl OpenArchive for Arc<MemoryArchive> {
     }
 }
 
-impl Inner {
+impl ArchiveContents {
     fn invoice(tip: &ArchiveTip, record: Option<&Arc<NewRecord>>) -> Option<ArchivedInvoice> {
         invoice_in(&record.filter(|record| tip.contains(record.number))?.record)
     }
@@ -78,7 +78,7 @@ impl ArchiveLookup for MemoryArchive {
         hash: &PaymentHash,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable> {
         let inner = self.inner.read();
-        Ok(Inner::invoice(tip, inner.records.of_hash(tip, hash)))
+        Ok(ArchiveContents::invoice(tip, inner.records.of_hash(tip, hash)))
     }
 
     fn invoice_of(
@@ -87,7 +87,7 @@ impl ArchiveLookup for MemoryArchive {
         key: &CircuitKey,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable> {
         let inner = self.inner.read();
-        Ok(Inner::invoice(tip, inner.records.of_htlc(key)))
+        Ok(ArchiveContents::invoice(tip, inner.records.of_htlc(key)))
     }
 
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
@@ -165,7 +165,7 @@ impl Archive for MemoryArchive {
     ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable> {
         let inner = self.inner.read();
         let found = inner.records.numbered(order, &numbers);
-        let invoice = |(_, record): (u64, &Arc<NewRecord>)| Inner::invoice(tip, Some(record));
+        let invoice = |(_, record): (u64, &Arc<NewRecord>)| ArchiveContents::invoice(tip, Some(record));
         Ok(if newest_first {
             found.rev().filter_map(invoice).take(limit).collect()
         } else {

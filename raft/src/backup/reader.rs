@@ -67,16 +67,16 @@ pub(super) fn read(
     let failed = |source| BackupError::Io { path: path.to_path_buf(), source };
     let file = File::open(path).map_err(failed)?;
     let bytes = file.metadata().map_err(failed)?.len();
-    let mut reader = Reader { path, file: BufReader::with_capacity(1 << 20, file) };
+    let mut reader = BackupReader { path, file: BufReader::with_capacity(1 << 20, file) };
     reader.read_all(bytes, take)
 }
 
-struct Reader<'path> {
+struct BackupReader<'path> {
     path: &'path Path,
     file: BufReader<File>,
 }
 
-impl Reader<'_> {
+impl BackupReader<'_> {
     fn read_all(
         &mut self,
         bytes: u64,

@@ -136,7 +136,7 @@ fn a_backup_without_one_of_its_pieces_is_none() {
     }
 }
 
-/// Copies the state and its archive records into a new cell that uses `archive`.
+/// Copies the state and its archive records into a new `StateCell` that uses `archive`.
 fn beside(log: &LocalConsensus, archive: Arc<dyn Archive>) -> StateCell {
     let state = log.state().read(State::clone);
     let record = |number| {
@@ -154,7 +154,7 @@ fn forget_before(archive: &dyn Archive, tip: &ArchiveTip, first: u64) {
     archive.forget(&tip).unwrap();
     let began = Instant::now();
     while archive.record(first - 2).is_ok() {
-        assert!(began.elapsed() < Duration::from_secs(20), "it is not deleted");
+        assert!(began.elapsed() < Duration::from_secs(20), "the records were not deleted");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -179,7 +179,10 @@ fn half_of_it_is_deleted_after(pieces: usize, cell: &StateCell, dir: &Path) -> b
         (Some(failed), inspected) => {
             assert!(failed.starts_with("archive: record ") && failed.ends_with(" is missing"), "{failed}");
             let error = inspected.unwrap_err();
-            assert!(matches!(error, BackupError::Damaged { .. }), "what came so far is no backup: {error}");
+            assert!(
+                matches!(error, BackupError::Damaged { .. }),
+                "a partial backup must be invalid: {error}"
+            );
             false
         }
         (None, inspected) => {
@@ -220,6 +223,9 @@ fn a_backup_from_which_retention_deletes_ends_with_an_error_or_is_whole() {
     assert!(in_memory.len() > 3 + 10);
     assert!(in_memory.iter().filter(|whole| **whole).count() >= 2);
     assert!(in_memory.iter().filter(|whole| !**whole).count() >= 6);
-    assert!(in_memory.is_sorted(), "what was read already is not missed: {in_memory:?}");
+    assert!(
+        in_memory.is_sorted(),
+        "pruning records that were already read must not fail the backup: {in_memory:?}"
+    );
     assert_eq!(in_memory, on_disk);
 }

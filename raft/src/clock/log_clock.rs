@@ -8,7 +8,7 @@ const AGREE_MS: u64 = 10_000;
 /// Difference between log time and the wall clock, in milliseconds, above which a correction needs a majority of
 /// agreeing wall clocks.
 const STEP_MS: u64 = 30_000;
-/// Approximate time, in milliseconds, over which a small difference is slewed away.
+/// Approximate time, in milliseconds, over which a small difference is corrected by adjusting the clock rate (slewing).
 const SLEW_OVER_MS: i64 = 10_000;
 /// Maximum deviation of the log clock's rate from real time while slewing, in parts per million.
 const SLEW_MAX_PPM: i64 = 50_000;
@@ -85,8 +85,10 @@ impl LogClock {
         self.anchor_ms.saturating_add(advanced_ms).max(self.last_stamp_ms)
     }
 
-    /// Returns the timestamp for the next entry. Returns `None` if log time and the local wall clock are far apart and
-    /// either the clocks have not been compared yet, or the Raft log is new and no majority of clocks agrees.
+    /// Returns the timestamp for the next entry.
+    ///
+    /// Returns `None` if log time is far from the local wall clock and cannot be trusted yet. That is the case before
+    /// the first clock comparison and, for a new Raft log, until a majority of the clocks agree.
     pub fn stamp(&mut self, now: Duration, own_wall_ms: u64) -> Option<LogTimeMs> {
         let time_ms = self.at(now);
         let near = own_wall_ms.abs_diff(time_ms) <= STEP_MS;

@@ -80,9 +80,17 @@ mod tests {
         }
         assert_eq!(hashes.newest(), Some((entries, B)));
         assert_eq!((hashes.tell(10), hashes.tell(11), hashes.tell(entries)), (None, Some(A), Some(B)));
-        assert_eq!((hashes.told(11), hashes.told(12)), (Some(A), None), "told only");
+        assert_eq!(
+            (hashes.told(11), hashes.told(12)),
+            (Some(A), None),
+            "only hashes that were reported are retained"
+        );
         hashes.reset(entries + 5, C);
-        assert_eq!((hashes.tell(entries), hashes.told(11)), (None, None), "of a former state");
+        assert_eq!(
+            (hashes.tell(entries), hashes.told(11)),
+            (None, None),
+            "a reset discards the earlier hashes"
+        );
         assert_eq!(hashes.tell(entries + 5), Some(C));
     }
 }

@@ -1,5 +1,5 @@
 use super::memory::LogMemory;
-use super::writer::{Job, PendingMarks, Writer};
+use super::writer::{LogWriter, PendingMarks, WriterJob};
 use crate::blocking::Blocking;
 use crate::codec::{entry, marks};
 use crate::fault;
@@ -28,7 +28,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     memory: Arc<RwLock<LogMemory>>,
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<WriterJob>,
     urgent: PendingMarks,
     id: StoreId,
 }
@@ -55,7 +55,7 @@ impl LogStore {
         tracing::info!(store = %id, last = ?memory.last(), purged = ?memory.purged, "opened the Raft log");
         let ((jobs, receiver), urgent) = (mpsc::channel(QUEUE_CAPACITY), PendingMarks::default());
         let (queue, place) = ((receiver, urgent.clone()), (latch, dir.to_path_buf()));
-        let writer = Writer::new(engine, queue, garbage, place, blocking.clone()).run();
+        let writer = LogWriter::new(engine, queue, garbage, place, blocking.clone()).run();
         if blocking.is_inline() {
             tokio::spawn(writer);
         } else {
@@ -90,14 +90,14 @@ impl LogStore {
         let cut = self.memory.write().go_on_from(snapshot);
         let Some(cut) = cut else { return Ok(()) };
         tracing::warn!(%snapshot, entries = cut.len(), "discarding Raft log entries that the latest snapshot supersedes");
-        self.send(Job::Truncate(cut)).await?;
-        self.send(Job::Purge { upto: snapshot, removed: Vec::new() }).await
+        self.send(WriterJob::Truncate(cut)).await?;
+        self.send(WriterJob::Purge { upto: snapshot, removed: Vec::new() }).await
     }
 
     /// Writes all queued jobs and closes the store.
     pub(crate) async fn close(&self) {
         let (done, closed) = oneshot::channel();
-        if self.jobs.send(Job::Stop { done }).await.is_ok() {
+        if self.jobs.send(WriterJob::Stop { done }).await.is_ok() {
             let _ = closed.await;
         }
     }
@@ -116,11 +116,11 @@ impl LogStore {
 
     async fn save_mark(&self, mark: Mark, bytes: Vec<u8>) -> io::Result<()> {
         let (done, durable) = oneshot::channel();
-        self.send(Job::Mark { mark, bytes, done, urgent: self.urgent.begin() }).await?;
+        self.send(WriterJob::Mark { mark, bytes, done, urgent: self.urgent.begin() }).await?;
         durable.await.map_err(|_| io::Error::other("the Raft log writer has stopped"))?
     }
 
-    async fn send(&self, job: Job) -> io::Result<()> {
+    async fn send(&self, job: WriterJob) -> io::Result<()> {
         self.jobs.send(job).await.map_err(|_| io::Error::other("the Raft log writer has stopped"))
     }
 }
@@ -166,10 +166,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // Written with the next batch, without a sync of its own: the mark only affects how many entries are re-applied
-        // at a restart.
+        // The commit index is written with the next batch and needs no sync of its own. It only affects how many
+        // entries are re-applied at a restart.
         self.memory.write().committed = committed;
-        self.send(Job::Committed(committed)).await
+        self.send(WriterJob::Committed(committed)).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -191,16 +191,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 records.push(Record { index, bytes });
             }
         }
-        self.send(Job::Append { records, done }).await
+        self.send(WriterJob::Append { records, done }).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let removed = self.memory.write().truncate_after(last);
-        self.send(Job::Truncate(removed)).await
+        self.send(WriterJob::Truncate(removed)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let removed = self.memory.write().purge(upto);
-        self.send(Job::Purge { upto, removed }).await
+        self.send(WriterJob::Purge { upto, removed }).await
     }
 }

@@ -5,10 +5,10 @@ use crate::types::LogIndex;
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
-/// The unpurged, contiguous entries of the Raft log, together with its marks (vote, committed, purged, probation).
+/// The unpurged, contiguous entries of the Raft log, together with its metadata records ([`Mark`]s).
 #[derive(Debug, Default)]
 pub(super) struct LogMemory {
-    slots: VecDeque<Slot>,
+    slots: VecDeque<StoredEntry>,
     pub(super) purged: Option<LogId>,
     pub(super) committed: Option<LogId>,
     pub(super) vote: Option<Vote>,
@@ -16,7 +16,7 @@ pub(super) struct LogMemory {
 }
 
 #[derive(Debug)]
-struct Slot {
+struct StoredEntry {
     entry: Entry,
     bytes: usize,
 }
@@ -61,16 +61,17 @@ impl LogMemory {
             if record.index != expected || entry.log_id.index != expected {
                 return Err(LoadError::Hole { expected, found: entry.log_id.index });
             }
-            memory.slots.push_back(Slot { entry, bytes: record.bytes.len() });
+            memory.slots.push_back(StoredEntry { entry, bytes: record.bytes.len() });
             expected = expected.saturating_add(1);
         }
         memory.committed = memory.committed.filter(|committed| memory.has(*committed));
         Ok((memory, leftovers))
     }
 
-    /// Returns whether the entry with exactly this log id is present or was purged. A committed mark that refers to any
-    /// other entry must be ignored: the entry at its index may belong to an uncommitted tail and must not be applied.
-    /// The leader will send the commit index again.
+    /// Returns whether the entry with exactly this log id is present or was purged.
+    ///
+    /// If not, a stored commit position with this log id must be ignored, because the entry at that index may be
+    /// uncommitted and must not be applied. The leader will send the commit index again.
     pub(super) fn has(&self, id: LogId) -> bool {
         if self.purged.is_some_and(|purged| id.index <= purged.index) {
             return self.purged >= Some(id);
@@ -91,7 +92,7 @@ impl LogMemory {
                 return Err(LoadError::Hole { expected, found: entry.log_id.index });
             }
         }
-        self.slots.push_back(Slot { entry, bytes });
+        self.slots.push_back(StoredEntry { entry, bytes });
         Ok(())
     }
 
@@ -153,7 +154,7 @@ impl LogMemory {
             .collect()
     }
 
-    fn slots_in(&self, range: impl RangeBounds<LogIndex>) -> impl Iterator<Item = &Slot> {
+    fn slots_in(&self, range: impl RangeBounds<LogIndex>) -> impl Iterator<Item = &StoredEntry> {
         let first = self.slots.front().map_or(0, |slot| slot.entry.log_id.index);
         let start = match range.start_bound() {
             Bound::Included(start) => *start,

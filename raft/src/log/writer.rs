@@ -25,18 +25,20 @@ const BATCH_ENTRIES_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 384 << 10;
 /// Maximum number of purged entries in one deletion batch.
 const DELETES_PER_BATCH: usize = 64;
-/// Maximum size of the purged entries in one deletion batch, in bytes. The engine can delete this much and still write
-/// a vote without an intermediate sync.
+/// Maximum size of the purged entries in one deletion batch, in bytes. After deleting this much, the engine can still
+/// write a vote without having to sync first.
 const DELETED_BYTES_PER_BATCH: usize = 28 << 10;
 /// Number of purged entries awaiting deletion above which the writer deletes faster; see [`PIECES_PER_BATCH`].
 const GARBAGE_MAX: usize = 8_192;
-/// Number of deletion batches (instead of one) after each write batch while the backlog exceeds [`GARBAGE_MAX`]. They
-/// delete more entries than a write batch can add. Appends wait for them, because the backlog would otherwise grow
-/// without limit under load. Votes are rare and do not wait; see [`PendingMarks`].
+/// Number of deletion batches that follow each write batch while more than [`GARBAGE_MAX`] purged entries await
+/// deletion. Normally only one follows.
+///
+/// These batches delete more entries than one write batch can add. Appends wait for them, because the backlog would
+/// otherwise grow without limit under load. Votes are rare and do not wait; see [`PendingMarks`].
 const PIECES_PER_BATCH: usize = 16;
 
-/// Counts the queued mark writes (such as votes) that a caller is waiting for. The writer pauses deletions while the
-/// count is not zero, so a mark waits at most for the deletion batch in progress.
+/// Counts the queued metadata writes (such as votes) that a caller is waiting for. The writer pauses deletions while
+/// the count is not zero, so such a write waits for at most one deletion batch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingMarks(Arc<AtomicUsize>);
 
@@ -62,7 +64,7 @@ impl Drop for PendingMarkGuard {
 }
 
 /// A request to the writer thread. Jobs run in queue order.
-pub(super) enum Job {
+pub(super) enum WriterJob {
     Append {
         records: Vec<Record>,
         done: IOFlushed<TypeConfig>,
@@ -79,27 +81,28 @@ pub(super) enum Job {
         upto: LogId,
         removed: Vec<RemovedEntry>,
     },
-    /// The last committed entry. It is written with the next batch and never with an earlier one: the disk must not
-    /// mark entries as committed while it still holds the entries that they replaced.
+    /// Updates the stored commit position. It must not be written before the jobs that were queued earlier: the disk
+    /// might still hold replaced entries at those indexes, which would then appear committed.
     Committed(Option<LogId>),
     Stop {
         done: oneshot::Sender<()>,
     },
 }
 
-/// The only user of the storage engine; see the parent module. It runs on its own thread, where the engine may block.
-/// In inline mode it is a task that waits only for jobs and for the simulated sync time.
-pub(super) struct Writer {
+/// The Raft log writer, which owns the storage engine; see the parent module. It runs on its own thread, where the
+/// engine may block. In a simulation (inline mode), it is a task that waits only for jobs and for the simulated sync
+/// time.
+pub(super) struct LogWriter {
     engine: Option<Box<dyn Engine>>,
-    jobs: mpsc::Receiver<Job>,
+    jobs: mpsc::Receiver<WriterJob>,
     urgent: PendingMarks,
-    /// The committed mark that is not written yet; see [`Job::Committed`].
+    /// The commit position that has not been written yet; see [`WriterJob::Committed`].
     committed: Option<LogId>,
     latch: Latch,
     blocking: Blocking,
     /// The log directory, for error messages.
     dir: PathBuf,
-    batch: Batch,
+    batch: WriteBatch,
     /// Truncated entries that are still on disk, in descending order. They are deleted only together with their
     /// replacement. A truncation for a snapshot may include acknowledged entries, and this is their only local copy
     /// until the snapshot is durable.
@@ -109,19 +112,19 @@ pub(super) struct Writer {
 }
 
 #[derive(Default)]
-struct Batch {
+struct WriteBatch {
     changes: Vec<Change>,
     bytes: usize,
-    waiting: Vec<Waiter>,
+    waiting: Vec<SyncWaiter>,
 }
 
 /// A caller to notify when the batch is durable.
-enum Waiter {
+enum SyncWaiter {
     Append(IOFlushed<TypeConfig>),
     Mark(oneshot::Sender<io::Result<()>>),
 }
 
-impl Waiter {
+impl SyncWaiter {
     fn tell(self, result: io::Result<()>) {
         match self {
             Self::Append(callback) => callback.io_completed(result),
@@ -131,21 +134,21 @@ impl Waiter {
     }
 }
 
-impl Batch {
+impl WriteBatch {
     fn has_room(&self) -> bool {
         self.changes.len() < BATCH_ENTRIES_MAX && self.bytes < BATCH_BYTES_MAX
     }
 }
 
-impl Writer {
+impl LogWriter {
     pub(super) fn new(
         engine: Box<dyn Engine>,
-        (jobs, urgent): (mpsc::Receiver<Job>, PendingMarks),
+        (jobs, urgent): (mpsc::Receiver<WriterJob>, PendingMarks),
         garbage: Vec<RemovedEntry>,
         (latch, dir): (Latch, PathBuf),
         blocking: Blocking,
     ) -> Self {
-        let (engine, batch, garbage) = (Some(engine), Batch::default(), garbage.into());
+        let (engine, batch, garbage) = (Some(engine), WriteBatch::default(), garbage.into());
         let cut = VecDeque::new();
         Self { engine, jobs, urgent, committed: None, latch, blocking, dir, batch, cut, garbage }
     }
@@ -171,10 +174,10 @@ impl Writer {
         }
         while let Some(job) = self.jobs.recv().await {
             match job {
-                Job::Append { done, .. } => done.io_completed(Err(io::Error::other(reason.clone()))),
-                Job::Mark { done, .. } => drop(done.send(Err(io::Error::other(reason.clone())))),
-                Job::Stop { done } => drop(done.send(())),
-                Job::Truncate(_) | Job::Purge { .. } | Job::Committed(_) => {}
+                WriterJob::Append { done, .. } => done.io_completed(Err(io::Error::other(reason.clone()))),
+                WriterJob::Mark { done, .. } => drop(done.send(Err(io::Error::other(reason.clone())))),
+                WriterJob::Stop { done } => drop(done.send(())),
+                WriterJob::Truncate(_) | WriterJob::Purge { .. } | WriterJob::Committed(_) => {}
             }
         }
     }
@@ -214,7 +217,7 @@ impl Writer {
                     Err(_) => break,
                 }
             }
-            // A committed mark alone is not worth a sync. It is written with the next entries or at shutdown.
+            // Do not sync just for the commit position. It is written with the next entries or at shutdown.
             if stopped.is_some() || !self.batch.changes.is_empty() {
                 self.commit().await?;
             }
@@ -231,9 +234,9 @@ impl Writer {
         }
     }
 
-    async fn take(&mut self, job: Job) -> Result<Option<oneshot::Sender<()>>, EngineError> {
+    async fn take(&mut self, job: WriterJob) -> Result<Option<oneshot::Sender<()>>, EngineError> {
         match job {
-            Job::Append { records, done } => {
+            WriterJob::Append { records, done } => {
                 self.delete_cut(0).await?;
                 for record in records {
                     if !self.batch.has_room() {
@@ -242,24 +245,24 @@ impl Writer {
                     self.batch.bytes = self.batch.bytes.saturating_add(record.bytes.len());
                     self.batch.changes.push(Change::Put(record));
                 }
-                self.batch.waiting.push(Waiter::Append(done));
+                self.batch.waiting.push(SyncWaiter::Append(done));
             }
-            Job::Mark { mark: Mark::Vote, done, .. } if planted(Mutant::VoteNotPersisted) => {
-                Waiter::Mark(done).tell(Ok(()));
+            WriterJob::Mark { mark: Mark::Vote, done, .. } if planted(Mutant::VoteNotPersisted) => {
+                SyncWaiter::Mark(done).tell(Ok(()));
             }
-            Job::Mark { mark, bytes, done, urgent } => {
+            WriterJob::Mark { mark, bytes, done, urgent } => {
                 drop(urgent);
                 self.batch.changes.push(Change::Mark(mark, bytes));
-                self.batch.waiting.push(Waiter::Mark(done));
+                self.batch.waiting.push(SyncWaiter::Mark(done));
             }
-            Job::Truncate(_) if planted(Mutant::TruncateNotPersisted) => {}
-            Job::Truncate(removed) => {
+            WriterJob::Truncate(_) if planted(Mutant::TruncateNotPersisted) => {}
+            WriterJob::Truncate(removed) => {
                 self.cut.extend(removed);
                 if planted(Mutant::CutAtOnce) {
                     self.delete_cut(0).await?;
                 }
             }
-            Job::Purge { upto, removed } => {
+            WriterJob::Purge { upto, removed } => {
                 let replaces = self.cut.back().is_some_and(|(first, _)| *first <= upto.index);
                 if replaces {
                     // Delete the truncated entries after `upto` first, or they would appear to continue the log.
@@ -276,8 +279,8 @@ impl Writer {
                     self.garbage.push_back((upto.index.saturating_add(1), 0));
                 }
             }
-            Job::Committed(committed) => self.committed = committed,
-            Job::Stop { done } => return Ok(Some(done)),
+            WriterJob::Committed(committed) => self.committed = committed,
+            WriterJob::Stop { done } => return Ok(Some(done)),
         }
         Ok(None)
     }
@@ -295,7 +298,7 @@ impl Writer {
 
     /// Makes the batch durable, then notifies the waiting callers in order.
     async fn commit(&mut self) -> Result<(), EngineError> {
-        // Delay the committed mark while the disk may still hold a truncated entry at that index.
+        // Do not write the commit position while the disk may still hold a truncated entry at that index.
         if self.cut.is_empty()
             && let Some(committed) = self.committed.take()
         {

@@ -242,8 +242,8 @@ impl State {
             | Command::ClaimLink { node, .. }
             | Command::LinkReport { node, .. }
             | Command::HtlcFinals { node, .. } => GateScope::Node(*node),
-            // Offers and settles check the settlement preconditions themselves, because their replies report the
-            // result.
+            // `OfferHtlcs` and `SettleInvoice` check the settlement preconditions themselves, because their replies
+            // report the result.
             Command::OfferHtlcs { .. }
             | Command::SettleInvoice { .. }
             | Command::PutFrontNode { .. }

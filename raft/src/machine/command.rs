@@ -202,8 +202,8 @@ pub enum Command {
         replica: ReplicaId,
         /// A unique id of the stream, so that a repeated proposal gets the same session.
         stream: RequestId,
-        /// The last session that the claiming replica has seen, or 0. The claim fails if a newer session exists, so a
-        /// delayed claim cannot displace the current owner.
+        /// The last session that the claiming replica has seen, or 0. The state machine rejects the claim if a newer
+        /// session exists, so a delayed claim cannot displace the current owner.
         replaces: SessionId,
     },
     /// Gives the member slot of a replica that lost its disk to a new replica with an empty disk, and retires the old
@@ -299,8 +299,9 @@ pub enum CancelScope {
     Invoice,
     /// The undecided set with this id, or any undecided set if `None`. The invoice stays payable.
     Set(Option<SetId>),
-    /// A stateless invoice that has received no HTLC yet. A tombstone blocks payments until the invoice expires. If an
-    /// HTLC has created the invoice in the meantime, this acts like [`CancelScope::Invoice`].
+    /// A stateless invoice that has received no HTLC yet. A tombstone (a CANCELED placeholder record) blocks payments
+    /// until the invoice expires. If an HTLC has created the invoice in the meantime, this acts like
+    /// [`CancelScope::Invoice`].
     Unseen {
         /// The terms decoded from the invoice's payment secret.
         terms: InvoiceTerms,

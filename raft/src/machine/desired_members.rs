@@ -77,12 +77,15 @@ mod tests {
         let [first, second, third] = [1, 2, 3].map(|byte| StoreId([byte; 16]));
         state.enrol_store(4, first);
         assert_eq!(state.want_replicas(&named(&[1, 2, 3, 4])), Reply::Done);
-        assert!(!state.is_open(4), "it is there");
+        assert!(!state.is_open(4), "replica 4 still holds the slot");
         state.want_replicas(&named(&[1, 2, 3]));
         state.retire_replica(4);
         let refused = |reply: Reply| matches!(reply, Reply::Rejected(Rejection::Invalid(_)));
         assert!(!state.is_open(4));
-        assert!(refused(state.take_seat((4, Some(first)), (1_001, second))), "nobody wants it");
+        assert!(
+            refused(state.take_seat((4, Some(first)), (1_001, second))),
+            "the slot is not a desired member"
+        );
         state.want_replicas(&named(&[1, 2, 3, 4]));
         assert!(state.is_open(4));
         assert_eq!(state.take_seat((4, Some(first)), (1_001, second)), Reply::Done);
@@ -92,8 +95,8 @@ mod tests {
         state.retire_replica(4);
         assert_eq!(state.wanted(), &named(&[1, 2, 3, 4]));
         state.retire_replica(1_001);
-        assert_eq!(state.wanted(), &named(&[1, 2, 3]), "who is removed by hand does not join again");
-        assert_eq!(state.successors(), BTreeMap::new(), "who was removed does not come back");
+        assert_eq!(state.wanted(), &named(&[1, 2, 3]), "a removed replica is no longer desired");
+        assert_eq!(state.successors(), BTreeMap::new(), "a removed replica holds no slot");
         state.want_replicas(&named(&[4]));
         assert_eq!(state.take_seat((4, Some(second)), (1_002, third)), Reply::Done);
     }

@@ -52,7 +52,7 @@ impl State {
         self.finish_htlc(step, key, state);
     }
 
-    /// Returns whether this undecided HTLC stays in its set however it is resolved.
+    /// Returns whether this undecided HTLC stays in its set regardless of its final resolution.
     fn stays_in_set(&self, key: &CircuitKey) -> bool {
         self.htlc(key).is_some_and(|htlc| self.is_committed(&htlc.hash))
             && !planted(Mutant::HoldDropsLostPart)

@@ -77,8 +77,8 @@ impl State {
         own.max(self.index.lowest)
     }
 
-    /// Returns why the block height prevents settling an HTLC at this node that must be decided below `deadline`, if it
-    /// does.
+    /// Returns the reason, if any, why the block height prevents settling an HTLC at this node. The HTLC must be
+    /// decided below the height `deadline`.
     pub(super) fn height_obstacle(&self, front: &FrontNode, deadline: BlockHeight) -> Option<ObstacleCause> {
         let height = if self.feature_level() >= level::HEIGHTS {
             self.possible_height(front)
@@ -147,7 +147,7 @@ impl State {
         let stays = self.feature_level() >= level::HEIGHTS;
         let fresh = |front: &FrontNode| front.tip.filter(|_| is_fresh(front, time_ms)).map(|tip| tip.height);
         let all: Vec<_> = self.core.front_nodes.values().filter_map(fresh).collect();
-        // Even when too few nodes are fresh to flag a node, they can keep an existing flag in place.
+        // Flagging a node as implausible needs three fresh nodes, but fewer are enough to keep an existing flag.
         let upheld = self.core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
         let judges = match all.len() {
             NODES_TO_FLAG_MIN.. => upper_median(all.clone()),
@@ -173,7 +173,8 @@ impl State {
     }
 }
 
-/// Returns the node's last reported height. From feature level 4 on, returns `None` if the node is flagged.
+/// Returns the node's last reported height. From feature level 4 on, returns `None` if that height is flagged as
+/// implausible.
 fn own_height(front: &FrontNode, feature_level: u16) -> Option<BlockHeight> {
     let is_refuted = front.height_flagged && feature_level >= level::HEIGHTS;
     front.tip.filter(|_| !is_refuted).map(|tip| tip.height)

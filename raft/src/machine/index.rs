@@ -10,13 +10,14 @@ use super::deadlines::PinnedDeadlines;
 use super::model::{
     FAIL_KEPT_BLOCKS, FinalState, Htlc, Invoice, InvoiceState, Settings, UNCONFIRMED_AFTER_BLOCKS, Verdict,
 };
-use super::shared::Shared;
+use super::shared::CopyOnWrite;
 use super::state::{CoreState, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a tombstone is kept after its invoice expires.
+/// How long a tombstone (the record of a stateless invoice that was canceled before its first HTLC) is kept after the
+/// invoice expires.
 pub(super) const TOMBSTONE_SLACK_MS: LogTimeMs = 3_600_000;
 
 /// The indexes over invoices, HTLCs, requests and heights. Not stored in snapshots.
@@ -207,7 +208,7 @@ impl State {
     /// Inserts an invoice and its index entries.
     pub(super) fn insert_invoice(&mut self, invoice: Invoice) {
         self.index.add_invoice(&invoice, &self.core.settings);
-        self.core.invoices.insert(invoice.hash, Shared::new(invoice));
+        self.core.invoices.insert(invoice.hash, CopyOnWrite::new(invoice));
     }
 
     /// Removes an invoice and all its index entries from memory, and returns it.

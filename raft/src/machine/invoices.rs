@@ -156,7 +156,8 @@ impl State {
     }
 }
 
-/// Returns why the invoice's set cannot be canceled, if there is a reason. An incomplete set has no id.
+/// Returns the reason, if any, why the invoice's set cannot be canceled. Only a complete set can match `set_id`,
+/// because an incomplete set has no id.
 fn set_refusal(invoice: &Invoice, set_id: Option<SetId>) -> Option<Rejection> {
     let unknown = Rejection::UnknownSet(invoice.hash);
     match (&invoice.set, invoice.state) {

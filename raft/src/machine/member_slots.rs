@@ -100,13 +100,13 @@ mod tests {
         state.enrol_store(2, first);
         assert_eq!((state.holder_of(2), state.unused_replica_id()), (2, 1_001));
         let refused = |reply: Reply| matches!(reply, Reply::Rejected(Rejection::Invalid(_)));
-        assert!(refused(state.take_seat((2, Some(second)), (1_001, third))), "another store has the seat");
-        assert!(refused(state.take_seat((2, Some(first)), (7, third))), "an id that people give out");
+        assert!(refused(state.take_seat((2, Some(second)), (1_001, third))), "another store holds the slot");
+        assert!(refused(state.take_seat((2, Some(first)), (7, third))), "the id is reserved for operators");
         assert_eq!(state.take_seat((2, Some(first)), (1_001, second)), Reply::Done);
-        assert_eq!(state.take_seat((2, Some(first)), (1_001, second)), Reply::Done, "it may be said again");
-        assert!(refused(state.take_seat((2, Some(first)), (1_002, third))), "two came for one seat");
+        assert_eq!(state.take_seat((2, Some(first)), (1_001, second)), Reply::Done, "a retry succeeds");
+        assert!(refused(state.take_seat((2, Some(first)), (1_002, third))), "the slot is already taken");
         assert!(state.retired_replicas().contains(&2));
-        assert_eq!(state.store_of(2), Some(first), "the former one is not forgotten");
+        assert_eq!(state.store_of(2), Some(first), "the old id stays bound to its store");
         assert_eq!(
             (state.holder_of(2), state.seat_of(1_001), state.store_of(1_001)),
             (1_001, 2, Some(second))

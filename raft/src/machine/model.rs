@@ -37,7 +37,7 @@ pub const SESSION_FRESH_MS: LogTimeMs = 3_000;
 /// milliseconds. A killed replica is detected within a second, and LND's height is reported every 5 s.
 pub const INTERRUPTION_MS: LogTimeMs = 10_000;
 
-/// The maximum distance in blocks from the median height before a front node is flagged.
+/// The maximum distance in blocks from the median height before a front node's height is flagged as implausible.
 pub const HEIGHT_DEVIATION_MAX: BlockHeight = 6;
 
 /// The gap in log time (no quorum or no leader), in milliseconds, above which timers get a grace period of
@@ -53,7 +53,8 @@ pub const UNCONFIRMED_AFTER_BLOCKS: BlockHeight = 144;
 /// The number of blocks after an HTLC's expiry for which its fail decision is kept.
 pub const FAIL_KEPT_BLOCKS: BlockHeight = 6;
 
-/// The number of blocks by which `incoming_expiry` must exceed `height + 22 + margin` for an HTLC to be accepted.
+/// The number of blocks by which `incoming_expiry` must exceed `height + LND_INTERCEPT_DELTA + margin_blocks` for an
+/// HTLC to be accepted.
 pub const ACCEPT_SLACK_BLOCKS: BlockHeight = 6;
 
 /// The number of blocks by which an outgoing expiry may fall short of `height + min_final_cltv`. Allows for blocks

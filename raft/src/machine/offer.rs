@@ -181,8 +181,9 @@ impl State {
         }
     }
 
-    /// Checks that base ≤ total ≤ 2 × base, that all HTLCs declare the same total, and that their sum is at most 2 ×
-    /// base. The base is the invoice amount, or the total if the payer chooses the amount.
+    /// Checks that all HTLCs declare the same total, that the total is between the expected amount and twice that
+    /// amount, and that their sum is at most twice that amount. The expected amount is the invoice amount, or the total
+    /// if the payer chooses the amount.
     fn check_amounts(&self, invoice: &Invoice, offer: &HtlcOffer) -> Result<(), OfferRejection> {
         let wrong_total = || OfferRejection::Details(DetailsCause::WrongTotal);
         let too_much = || OfferRejection::Details(DetailsCause::TooMuch);

@@ -49,7 +49,7 @@ pub struct Restored {
     pub proved: BTreeSet<PaymentHash>,
     /// The front nodes that have had no session since the restore. They may hold HTLCs that arrived after the backup.
     pub unheard: BTreeSet<NodePubkey>,
-    /// Whether no HTLC is in doubt anymore, or an operator stopped the wait.
+    /// Whether the wait for HTLCs in doubt is over, because none are left or an operator stopped it.
     pub ended: bool,
     /// The log time until which the most recently connected front node may still replay its HTLCs.
     pub closes_at_ms: LogTimeMs,
@@ -215,7 +215,7 @@ impl State {
         }
     }
 
-    /// Returns whether the invoice's current set started at or before `time_ms`.
+    /// Returns whether the first HTLC of the invoice's current set arrived at or before `time_ms`.
     fn began_before(&self, hash: &PaymentHash, time_ms: LogTimeMs) -> bool {
         let set = self.invoice(hash).and_then(|invoice| invoice.set.as_ref());
         set.is_some_and(|set| set.started_at_ms <= time_ms)

@@ -6,9 +6,9 @@ use std::sync::Arc;
 /// A copy-on-write record that clones of the state share. This makes cloning fast, which matters because no entry can
 /// be applied during a clone.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Shared<T>(Arc<T>);
+pub(super) struct CopyOnWrite<T>(Arc<T>);
 
-impl<T: Clone> Shared<T> {
+impl<T: Clone> CopyOnWrite<T> {
     pub(super) fn new(record: T) -> Self {
         Self(Arc::new(record))
     }
@@ -23,7 +23,7 @@ impl<T: Clone> Shared<T> {
     }
 }
 
-impl<T> Deref for Shared<T> {
+impl<T> Deref for CopyOnWrite<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -31,20 +31,20 @@ impl<T> Deref for Shared<T> {
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for Shared<T> {
+impl<T: fmt::Debug> fmt::Debug for CopyOnWrite<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
 /// Serializes exactly like the wrapped record.
-impl<T: Serialize> Serialize for Shared<T> {
+impl<T: Serialize> Serialize for CopyOnWrite<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         T::serialize(self, serializer)
     }
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Shared<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for CopyOnWrite<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         T::deserialize(deserializer).map(|record| Self(Arc::new(record)))
     }

@@ -18,7 +18,7 @@ use super::model::{
 use super::reply::Reply;
 use super::restoring::Restored;
 use super::settle_index::SettleModeChange;
-use super::shared::Shared;
+use super::shared::CopyOnWrite;
 use super::stores::ReplicaStores;
 use super::unpaid::UnpaidIndex;
 use crate::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, Preimage, ReplicaId};
@@ -57,8 +57,8 @@ pub struct State {
     pub(super) recalled: LoadedRecords,
 }
 
-/// The part of the state that snapshots store at every feature level. The layout is frozen at level 1. Later additions
-/// are in [`ExtendedState`] and in the other sections of [`State`].
+/// The part of the state that snapshots store at every feature level. The layout has not changed since level 1 and must
+/// not change. Later additions are in [`ExtendedState`] and in the other fields of [`State`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CoreState {
     pub(super) applied: LogPosition,
@@ -69,7 +69,7 @@ pub(super) struct CoreState {
     pub(super) front_nodes: BTreeMap<NodePubkey, FrontNode>,
     /// The ids of recent streams that had a session, newest last: see `links`.
     pub(super) former_streams: BTreeMap<NodePubkey, VecDeque<RequestId>>,
-    pub(super) invoices: BTreeMap<PaymentHash, Shared<Invoice>>,
+    pub(super) invoices: BTreeMap<PaymentHash, CopyOnWrite<Invoice>>,
     pub(super) htlcs: BTreeMap<CircuitKey, Htlc>,
     /// The preimages of pending settle requests. No accessor exposes them.
     pub(super) intents: BTreeMap<PaymentHash, Preimage>,

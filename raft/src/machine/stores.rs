@@ -70,7 +70,7 @@ mod tests {
         let mut state = State::default();
         let [first, other] = [1, 2].map(|byte| StoreId([byte; 16]));
         assert_eq!(state.enrol_store(3, first), Reply::Done);
-        assert_eq!(state.enrol_store(3, first), Reply::Done, "it may say so again");
+        assert_eq!(state.enrol_store(3, first), Reply::Done, "a retry succeeds");
         assert!(matches!(state.enrol_store(3, other), Reply::Rejected(Rejection::Invalid(_))));
         assert_eq!(state.store_of(3), Some(first));
         assert_eq!(state.enrol_store(4, other), Reply::Done);

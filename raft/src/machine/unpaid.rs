@@ -206,7 +206,8 @@ impl State {
         self.resting.sweep = Some(MigrationProgress { after: None, until: self.core.last_add_index });
     }
 
-    /// Loads a batch of the archived unpaid invoices that this entry expires. Returns none unless the entry is a tick.
+    /// Loads a batch of the archived unpaid invoices that this entry expires. Returns an empty list unless the entry is
+    /// a `Tick`.
     pub(super) fn overdue(
         &self,
         entry: &Envelope,

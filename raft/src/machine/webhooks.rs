@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(state.webhook(1).unwrap().told, open(50, [44]), "47 was delivered by a former leader");
         state.note_deliveries(1, &DeliveryCursor::all_until(5_000), &[]);
         let told = &state.webhook(1).unwrap().told;
-        assert_eq!(*told, DeliveryCursor::all_until(1_000), "no event that is still to come is delivered");
+        assert_eq!(*told, DeliveryCursor::all_until(1_000), "the cursor cannot cover future events");
     }
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
         state.note_deliveries(1, &open(45, [42, 43]), &[letter(44), letter(45)]);
         state.note_deliveries(1, &open(46, [42]), &[letter(45), letter(46)]);
         state.note_deliveries(1, &open(46, [42]), &[letter(44), letter(43)]);
-        assert_eq!(state.webhook(1).unwrap().dead_total, 3, "43 was delivered before somebody gave it up");
+        assert_eq!(state.webhook(1).unwrap().dead_total, 3, "43 was already delivered");
         for sequence in 100..300 {
             state.note_deliveries(1, &DeliveryCursor::all_until(sequence), &[letter(sequence)]);
         }

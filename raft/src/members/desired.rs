@@ -18,14 +18,14 @@ impl MemberList {
         unwanted.iter().map(|member| member.id).collect()
     }
 
-    /// Returns a replica's member slot: the first id that its name had.
+    /// Returns a replica's member slot, which is the id of the first replica that had the same name.
     #[must_use]
     pub fn seat_of(&self, id: ReplicaId) -> ReplicaId {
         self.seats.get(&id).copied().unwrap_or(id)
     }
 
-    /// Returns whether the removal of `id` was interrupted: the id is retired, and no replacement is about to take over
-    /// its vote.
+    /// Returns whether the removal of `id` was interrupted: the Raft log records the id as removed, and no replacement
+    /// is about to take over its vote.
     fn is_half_removed(&self, id: ReplicaId) -> bool {
         let follows = |(other, seat): (&ReplicaId, &ReplicaId)| {
             *other > id && *seat == self.seat_of(id) && !self.retired.contains(other)
@@ -106,18 +106,26 @@ mod tests {
         list.seats.insert(1_001, 2);
         assert!(list.unwanted(&named(1..=7)).is_empty());
         assert_eq!(list.unwanted(&named(1..=3)), [4, 7, 5, 6]);
-        assert_eq!(list.unwanted(&named([1, 3, 4, 5, 6, 7])), [2, 1_001], "the place counts, not the id");
+        assert_eq!(
+            list.unwanted(&named([1, 3, 4, 5, 6, 7])),
+            [2, 1_001],
+            "members are matched by slot, not by id"
+        );
         list.retired.extend([2, 3]);
-        assert_eq!(list.unwanted(&named(1..=7)), [3], "2 stays until 1001 has its vote; 3 was to go already");
+        assert_eq!(list.unwanted(&named(1..=7)), [3], "2 stays until 1001 is a voter; 3 is half removed");
         list.seats.insert(1_002, 2);
         list.retired.insert(1_001);
-        assert_eq!(list.unwanted(&named(1..=7)), [3], "1001 stays until 1002 has its vote");
+        assert_eq!(list.unwanted(&named(1..=7)), [3], "1001 stays until 1002 is a voter");
     }
 
     #[test]
     fn what_would_cost_the_quorum_is_refused_as_a_whole() {
         assert_eq!(want(&list(5, 1, &[]), &[1, 2, 3], false), Ok(()));
-        assert_eq!(want(&list(5, 5, &[4, 5]), &[1, 2, 3], false), Ok(()), "those that go are gone already");
+        assert_eq!(
+            want(&list(5, 5, &[4, 5]), &[1, 2, 3], false),
+            Ok(()),
+            "the members to remove are already down"
+        );
         let (kind, text) = want(&list(5, 1, &[2, 3]), &[1, 2, 3], true).unwrap_err();
         assert_eq!(kind, RefusalKind::Impossible);
         assert!(text.contains("nothing was changed") && text.contains("bring back"), "{text}");

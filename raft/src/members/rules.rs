@@ -160,8 +160,8 @@ fn judge_outlook(
     let mut warnings = Vec::new();
     if spare == 0 {
         let risk = format!("{}: the next failure stops the cluster", after.text());
-        // Removing an unreachable member makes nothing worse. Neither does adding a voter, for which the caller passes
-        // `force`.
+        // Skip this check when the member to remove is unreachable, because removing it does not reduce fault
+        // tolerance. Adding a voter does not either, so the caller passes `force` for a promotion.
         if !before.silent.contains(&id) && !force {
             let remedy = "add another replica first, or repeat with --force";
             return Err(needs_force(format!("{risk}; {remedy}")));
@@ -212,7 +212,7 @@ impl QuorumHealth {
             (false, _) => format!("first bring back, or remove, replica {down}"),
             // The draining flag of a restarted replica expires within seconds.
             (true, false) => {
-                format!("replica {leaving} is draining: wait until it has been back for a few seconds")
+                format!("replica {leaving} is draining: retry a few seconds after it has restarted")
             }
             (true, true) => "add another replica first".to_owned(),
         }

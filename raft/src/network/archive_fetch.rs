@@ -22,8 +22,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fetches the missing archive records before a snapshot is installed.
 ///
-/// Fetched records are always kept, because readers do not see records beyond the archive tip of their state. An
-/// interrupted transfer (e.g. after the sender's snapshot deadline) resumes where it stopped.
+/// Fetched records are kept even if the installation fails. That is safe, because readers only see the records that
+/// their state references. An interrupted transfer (e.g. after the sender's snapshot deadline) resumes where it
+/// stopped.
 #[derive(Clone, Debug)]
 pub(crate) struct ArchiveFetch {
     cell: Arc<StateCell>,

@@ -22,7 +22,7 @@ pub(crate) struct ArchiveSource {
 }
 
 /// An archive transfer in progress. Each chunk is read only when the receiver is ready for it.
-struct Transfer {
+struct OutgoingTransfer {
     source: ArchiveSource,
     receiver: ReplicaId,
     begins: bool,
@@ -30,7 +30,7 @@ struct Transfer {
     until: u64,
 }
 
-impl Transfer {
+impl OutgoingTransfer {
     async fn chunk(mut self) -> Result<Option<(pb::ArchiveChunk, Self)>, Status> {
         if self.next >= self.until {
             return Ok(None);
@@ -81,7 +81,9 @@ impl ArchiveTransfer for ArchiveSource {
         }
         tracing::info!(receiver, from, until = message.until, "sending archive records");
         let until = message.until;
-        let transfer = Transfer { source: self.clone(), receiver, begins: true, next: from, until };
-        Ok(Response::new(futures::stream::try_unfold(transfer, Transfer::chunk).into_stream().boxed()))
+        let transfer = OutgoingTransfer { source: self.clone(), receiver, begins: true, next: from, until };
+        Ok(Response::new(
+            futures::stream::try_unfold(transfer, OutgoingTransfer::chunk).into_stream().boxed(),
+        ))
     }
 }

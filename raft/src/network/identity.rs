@@ -35,13 +35,13 @@ struct Inner {
     seat: ReplicaId,
     /// Whether this replica does not know its id yet.
     nameless: AtomicBool,
-    /// The self-reported member slots of replicas that the local state does not know yet.
+    /// The member slots that other replicas report for themselves, used until the local state knows those replicas.
     seats: Mutex<BTreeMap<ReplicaId, ReplicaId>>,
     own: StoreId,
     run: RunId,
     cell: Arc<StateCell>,
     latch: Latch,
-    /// Whether message headers carry this process's run id; see [`StoreRegistry::introduce`].
+    /// Whether message headers carry this process's random id ([`RunId`]); see [`StoreRegistry::introduce`].
     introduced: AtomicBool,
     runs: Mutex<BTreeMap<ReplicaId, ProcessHistory>>,
 }
@@ -101,15 +101,17 @@ impl StoreRegistry {
         self.inner.own
     }
 
-    /// Starts sending this process's run id in message headers. A replica omits it until it is admitted, so that a
-    /// stale copy that is about to stop is not mistaken for the real replica.
+    /// Starts sending this process's [`RunId`] in message headers. A replica omits it until it has passed the startup
+    /// checks in `replica::admission`. A process that runs on an outdated copy of the data fails those checks, and so
+    /// is not mistaken for the real replica.
     pub(crate) fn introduce(&self) {
         self.inner.nameless.store(false, Ordering::Release);
         self.inner.introduced.store(true, Ordering::Release);
     }
 
-    /// Makes this replica send messages without a replica id until [`StoreRegistry::introduce`] is called. Used when it
-    /// has an empty disk and a name that an earlier replica may have had.
+    /// Makes this replica send messages without a replica id until [`StoreRegistry::introduce`] is called. A named
+    /// replica does this when its disk is empty, because an earlier replica with the same name may have used its
+    /// configured id.
     pub(crate) fn be_nameless(&self) {
         self.inner.nameless.store(true, Ordering::Release);
     }
@@ -118,8 +120,8 @@ impl StoreRegistry {
         self.inner.nameless.load(Ordering::Acquire)
     }
 
-    /// Returns a replica's member slot (the id in its certificate): from the applied state, or else as the replica
-    /// reported it.
+    /// Returns a replica's member slot (the id in its certificate). Uses the applied state, and falls back to the slot
+    /// that the replica reported.
     pub(super) fn seat_of(&self, replica: ReplicaId) -> ReplicaId {
         match self.inner.cell.read(|state| state.seat_of(replica)) {
             unchanged if unchanged == replica => {
@@ -129,8 +131,8 @@ impl StoreRegistry {
         }
     }
 
-    /// Returns the member slot of a message's sender, and records the slot in the header if the state does not know the
-    /// sender.
+    /// Returns the member slot of a message's sender. If the applied state does not know the sender, remembers the slot
+    /// that the header claims.
     pub(super) fn seat_of_sender(&self, header: &pb::Header) -> ReplicaId {
         let known = self.inner.cell.read(|state| state.store_of(header.source).is_some());
         if header.source_seat != 0 && !known {
@@ -251,15 +253,15 @@ mod tests {
         let fresh =
             || ProcessHistory { current: [1; 16], since: start, former: VecDeque::new(), banned: false };
         let mut runs = fresh();
-        assert!(runs.take([1; 16], start) && runs.take([2; 16], start), "a restart");
-        assert!(runs.take([1; 16], start + LATE / 2), "what it sent before it ended");
-        assert!(runs.take([2; 16], start + LATE * 2), "its successor goes on");
-        assert!(!runs.take([1; 16], start + LATE * 2), "it still lives");
-        assert!(!runs.take([2; 16], start + LATE * 2), "which of them is the right one?");
-        assert!(runs.take([3; 16], start + LATE * 2), "the one that is started again");
+        assert!(runs.take([1; 16], start) && runs.take([2; 16], start), "a restart is accepted");
+        assert!(runs.take([1; 16], start + LATE / 2), "a delayed message from the old process is accepted");
+        assert!(runs.take([2; 16], start + LATE * 2), "the new process is still accepted");
+        assert!(!runs.take([1; 16], start + LATE * 2), "the old process is still running, so it is rejected");
+        assert!(!runs.take([2; 16], start + LATE * 2), "the concurrent process is rejected too");
+        assert!(runs.take([3; 16], start + LATE * 2), "a restarted process is accepted");
         let mut runs = fresh();
         for run in 2..=255 {
-            assert!(runs.take([run; 16], start), "any number of restarts");
+            assert!(runs.take([run; 16], start), "repeated restarts are accepted");
         }
         assert!(runs.former.len() <= FORMER_MAX);
     }

@@ -343,7 +343,7 @@ mod tests {
         let mut guest = guests.next(&listener, || false).await;
         guest.may_wait_in_silence();
         let call = guest.connect_info().calls.begin(1).unwrap();
-        assert!(timeout(silence * 10, guest.read_u8()).await.is_err(), "still there");
+        assert!(timeout(silence * 10, guest.read_u8()).await.is_err(), "the connection must stay open");
         drop(call);
         assert_eq!(guest.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }

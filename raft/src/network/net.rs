@@ -40,7 +40,7 @@ pub enum Lane {
 }
 
 /// The transport that a replica uses to reach its peers. Production uses TCP with mutual TLS; a simulation provides its
-/// own ([`Wiring::net`](crate::replica::Wiring::net)).
+/// own implementation in [`Wiring::net`](crate::replica::Wiring::net).
 pub trait Net: fmt::Debug + Send + Sync + 'static {
     /// Returns a channel to the replica at `address`. The channel connects and reconnects on demand. The caller keeps
     /// using it until the address or [`Net::generation`] changes.

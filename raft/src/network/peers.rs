@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tonic::Status;
 
-/// Maximum number of distinct errors logged for one peer until it responds again. Only errors with varying text reach
-/// it.
+/// Maximum number of distinct errors logged for one peer until it responds again. This bounds the log output if the
+/// error text changes on every attempt.
 const REASONS_MAX: usize = 8;
 
 /// Connections to the other replicas, opened on first use and kept. Clones share them.
@@ -380,7 +380,11 @@ mod tests {
         assert_eq!(next(&mut kinds).await, HandshakeKind::Resumed);
         test_files::write(dir.path());
         assert!(tls.reload().unwrap());
-        assert_eq!(next(&mut kinds).await, HandshakeKind::Full, "with the new certificates");
+        assert_eq!(
+            next(&mut kinds).await,
+            HandshakeKind::Full,
+            "a certificate reload must force a full handshake"
+        );
         assert_eq!(next(&mut kinds).await, HandshakeKind::Resumed);
     }
 }

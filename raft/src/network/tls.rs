@@ -18,7 +18,7 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct TlsMaterial {
     paths: TlsPaths,
     id: ReplicaId,
-    current: RwLock<Pem>,
+    current: RwLock<PemFiles>,
     /// Number of times that `current` was replaced.
     generation: AtomicU64,
     server: ServerTls,
@@ -29,7 +29,7 @@ pub(crate) struct TlsMaterial {
 
 /// The contents of the PEM files.
 #[derive(PartialEq, Eq)]
-struct Pem {
+struct PemFiles {
     ca: Vec<u8>,
     cert: Vec<u8>,
     key: Vec<u8>,
@@ -54,7 +54,7 @@ pub(crate) enum TlsError {
 impl TlsMaterial {
     /// Reads the files and checks that the certificate has this replica's DNS name. Blocks.
     pub(crate) fn load(paths: &TlsPaths, id: ReplicaId) -> Result<Self, TlsError> {
-        let pem = Pem::read(paths)?;
+        let pem = PemFiles::read(paths)?;
         check_own_name(paths, &pem, id)?;
         let server = ServerTls::new(&pem.cert, &pem.key, Some(&pem.ca))
             .map_err(|reason| TlsError::Certificate { path: paths.cert.clone(), reason })?;
@@ -67,7 +67,7 @@ impl TlsMaterial {
     /// # Errors
     /// The files cannot be used. The previous certificates stay in use.
     pub(crate) fn reload(&self) -> Result<bool, TlsError> {
-        let pem = Pem::read(&self.paths)?;
+        let pem = PemFiles::read(&self.paths)?;
         if *self.current.read() == pem {
             return Ok(false);
         }
@@ -111,7 +111,7 @@ impl TlsMaterial {
     }
 }
 
-impl Pem {
+impl PemFiles {
     fn read(paths: &TlsPaths) -> Result<Self, TlsError> {
         let read = |path: &Path| {
             read_pem(path).map_err(|source| TlsError::Read { path: path.to_path_buf(), source })
@@ -120,7 +120,7 @@ impl Pem {
     }
 }
 
-fn check_own_name(paths: &TlsPaths, pem: &Pem, id: ReplicaId) -> Result<(), TlsError> {
+fn check_own_name(paths: &TlsPaths, pem: &PemFiles, id: ReplicaId) -> Result<(), TlsError> {
     let wrong = |reason: String| TlsError::Certificate { path: paths.cert.clone(), reason };
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem.cert)
         .map_err(|error| wrong(format!("not a PEM certificate: {error}")))?;

@@ -27,11 +27,11 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Maximum number of connections that have completed the handshake and wait for the server to take them.
 const READY_MAX: usize = 64;
 
-/// Length of the list of handshake tasks at which finished tasks are removed from it.
+/// Number of tracked handshake tasks at which the finished ones are pruned.
 const PENDING_KEPT: usize = 256;
 
-/// Time that a new connection gets to make its first call before the connection stream can end. When the stream ends,
-/// the server sends GOAWAY to all clients, and a client that receives it before its first call loses that call.
+/// Time that a new connection gets to make its first call when the listener shuts down. The server then sends GOAWAY to
+/// all clients, which would fail a first call that has not been sent yet.
 const FIRST_CALL: Duration = Duration::from_millis(100);
 
 /// A listener's TLS configuration: its certificate and its requirements for clients. Clones share it.
@@ -267,8 +267,8 @@ mod tests {
         assert!(make_room(&mut pending));
         assert_eq!(pending.len(), 2);
         let mut tasks = tasks.into_iter();
-        assert!(tasks.next().unwrap().await.unwrap_err().is_cancelled(), "the oldest");
-        assert!(tasks.all(|task| !task.is_finished()), "and nobody else");
+        assert!(tasks.next().unwrap().await.unwrap_err().is_cancelled(), "the oldest handshake is aborted");
+        assert!(tasks.all(|task| !task.is_finished()), "the other handshakes keep running");
         assert!(!make_room(&mut VecDeque::new()));
     }
 }

@@ -24,8 +24,8 @@ use tonic::{Request, Response, Status, Streaming};
 /// Maximum number of rejected callers that are remembered.
 const CALLERS_MAX: usize = 16;
 
-/// The time of the last message from the leader, and the leaders and candidates that called before this replica was
-/// admitted.
+/// Records when the leader last contacted this replica, and which leaders and candidates it rejected while it was still
+/// verifying its identity.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderContact {
     last: Mutex<Option<(ReplicaId, Instant)>>,
@@ -50,8 +50,8 @@ impl LeaderContact {
         }
     }
 
-    /// Returns the ids and addresses of the leaders and candidates that called before this replica was admitted. They
-    /// may be members that joined while this replica was down.
+    /// Returns the ids and addresses of the leaders and candidates that called while this replica was still verifying
+    /// its identity. They may be members that joined while this replica was down.
     pub(crate) fn callers(&self) -> BTreeMap<ReplicaId, String> {
         self.turned_away.lock().clone()
     }
@@ -59,7 +59,7 @@ impl LeaderContact {
 
 /// The Raft gRPC service.
 #[derive(Clone, Debug)]
-pub(crate) struct Transport {
+pub(crate) struct RaftService {
     pub(crate) raft: Raft,
     pub(crate) guard: PeerGuard,
     pub(crate) snapshots: SnapshotDirectory,
@@ -75,7 +75,7 @@ struct AppendRequests {
     messages: Streaming<pb::AppendRequest>,
     first: Option<AppendEntriesRequest<TypeConfig>>,
     source: ReplicaId,
-    transport: Transport,
+    transport: RaftService,
     ended_by: Arc<Mutex<Option<Status>>>,
 }
 
@@ -126,7 +126,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("this replica has stopped: {error}"))
 }
 
-impl Transport {
+impl RaftService {
     /// Checks the sender and that this replica may accept entries. Returns the sender's id.
     fn check_append(&self, header: Option<&pb::Header>, caller: &Caller) -> Result<ReplicaId, Status> {
         let source = self.guard.check(header, caller)?;
@@ -142,7 +142,7 @@ impl Transport {
 }
 
 #[tonic::async_trait]
-impl RaftTransport for Transport {
+impl RaftTransport for RaftService {
     type StreamAppendStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
 
     async fn stream_append(
@@ -250,7 +250,7 @@ impl RaftTransport for Transport {
 /// Returns the responses to a replication stream, in order. The stream ends with a failed append or the error that
 /// closed it.
 fn async_stream(
-    transport: Transport,
+    transport: RaftService,
     caller: Caller,
     mut messages: Streaming<pb::AppendRequest>,
 ) -> impl Stream<Item = Result<pb::AppendResponse, Status>> + Send + 'static {

@@ -98,7 +98,8 @@ impl TlsPaths {
     }
 }
 
-/// Timers and deadlines. Failover takes about `election_max + U(election_min, election_max)`.
+/// Timers and deadlines. Failover takes about `election_max` plus a random time between `election_min` and
+/// `election_max`.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Interval between the leader's heartbeats.

@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// The state that all components of a running replica share.
-pub(crate) struct Core {
+pub(crate) struct ReplicaCore {
     pub(crate) id: ReplicaId,
     pub(crate) timing: Timing,
     /// The tick source of all periodic tasks.
@@ -39,8 +39,8 @@ pub(crate) struct Core {
     pub(crate) comes_back: bool,
     /// Set once the data directory is marked to be quarantined at the next start.
     pub(crate) set_aside: OnceLock<()>,
-    /// Unresponsive replicas whose member slots a replacement has requested from this leader, with the time of the
-    /// first request.
+    /// The unresponsive replicas that a replacement is waiting to take over from, each with the time of the
+    /// replacement's first request. Used only on the leader.
     pub(crate) missed: parking_lot::Mutex<BTreeMap<ReplicaId, Instant>>,
     pub(crate) raft: Raft,
     /// The Raft log, for reading only. openraft writes it.
@@ -72,9 +72,9 @@ pub(crate) struct Core {
     pub(crate) removed: OnceLock<String>,
     /// Held during a membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// Held while a replica joins, so that the feature level that it was checked against does not change, and while a
-    /// level increase is proposed. The increase may be applied later, so a join first waits for all earlier entries to
-    /// be applied.
+    /// Prevents the feature level from rising while a replica joins, because the replica was checked against the
+    /// current level. Held during a join and while a level increase is proposed. A proposed increase may be applied
+    /// after the lock is released, so a join first waits for all earlier entries to be applied.
     pub(crate) joining: tokio::sync::Mutex<()>,
     #[cfg(feature = "mutants")]
     pub(crate) early_answer: crate::mutant::ReplyPredictor,
@@ -92,7 +92,7 @@ impl Drop for TransferGuard<'_> {
     }
 }
 
-/// The components that [`Core`] is built from.
+/// The components that [`ReplicaCore`] is built from.
 pub(crate) struct CoreParts {
     pub(crate) timing: Timing,
     pub(crate) initial_members: BTreeMap<ReplicaId, String>,
@@ -110,7 +110,7 @@ pub(crate) struct CoreParts {
     pub(crate) feature_level_max: u16,
 }
 
-impl std::fmt::Debug for Core {
+impl std::fmt::Debug for ReplicaCore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Core").field("id", &self.id).finish_non_exhaustive()
     }
@@ -119,7 +119,7 @@ impl std::fmt::Debug for Core {
 /// Maximum number of proposals in flight on this replica. Further proposals wait.
 const PROPOSALS_MAX: usize = 8_192;
 
-impl Core {
+impl ReplicaCore {
     pub(crate) fn new(parts: CoreParts) -> Self {
         let id = parts.peers.id();
         let (status, _) = watch::channel(RaftStatus { id, ..RaftStatus::default() });
@@ -243,8 +243,8 @@ pub(crate) fn raft_config(timing: &Timing, snapshot: &SnapshotConfig) -> openraf
         election_timeout_max: millis(timing.election_max),
         install_snapshot_timeout: millis(timing.install_snapshot),
         enable_pre_vote: Some(true),
-        // Enabled by default. A restarted leader must be elected again, because the state machine detects the restart
-        // by the new term.
+        // openraft enables this by default. It is disabled so that a restarted leader must win a new election, because
+        // the state machine detects the restart by the new term.
         enable_leader_restore: Some(false),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshot.logs_since_last),
         max_in_snapshot_log_to_keep: snapshot.keep_logs,

@@ -3,7 +3,7 @@
 //! Hashes are only compared at the same entry. A replica returns no hash if it has none for that entry (it restarted or
 //! installed a snapshot since) or if its version is too old for the request. It is queried again in the next round.
 
-use super::core::Core;
+use super::core::ReplicaCore;
 use crate::consensus::StateHash;
 use crate::types::{LogIndex, ReplicaId};
 use futures::future::join_all;
@@ -59,7 +59,7 @@ fn judge(
 }
 
 /// Compares the members' states while this replica is the leader.
-pub(crate) async fn compare_states(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn compare_states(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let comparing = Box::pin(compare_forever(&core));
     tokio::select! {
         biased;
@@ -68,7 +68,7 @@ pub(crate) async fn compare_states(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-async fn compare_forever(core: &Core) {
+async fn compare_forever(core: &ReplicaCore) {
     let mut shown = BTreeSet::new();
     loop {
         core.beat.next(COMPARE_EVERY).await;
@@ -83,7 +83,11 @@ async fn compare_forever(core: &Core) {
 }
 
 /// Runs one comparison. `shown` holds the members for which the divergence gauge is exported.
-async fn compare_once(core: &Core, (index, own): (LogIndex, StateHash), shown: &mut BTreeSet<ReplicaId>) {
+async fn compare_once(
+    core: &ReplicaCore,
+    (index, own): (LogIndex, StateHash),
+    shown: &mut BTreeSet<ReplicaId>,
+) {
     let membership = core.metrics().membership_config;
     let voters: BTreeSet<ReplicaId> = membership.voter_ids().collect();
     let members = core.other_members();
@@ -126,7 +130,7 @@ fn show_difference(id: ReplicaId, differs: bool) {
 /// Requests a member's hash after an entry. With `judged`, the leader's hash is final and a member that differs must
 /// stop.
 async fn hash_of(
-    core: &Core,
+    core: &ReplicaCore,
     (id, address): (ReplicaId, &str),
     (index, own): (LogIndex, StateHash),
     judged: bool,
@@ -138,7 +142,7 @@ async fn hash_of(
     StateHash::try_from(answer.state_hash.as_ref()).ok()
 }
 
-impl Core {
+impl ReplicaCore {
     /// Handles the leader's hash request, and stops this replica if the leader has determined that it diverged.
     pub(super) async fn compare_here(
         &self,
@@ -182,10 +186,14 @@ mod tests {
         assert_eq!(judged(A, &[(2, A), (3, A)], 3), Divergence::Others(vec![]));
         assert_eq!(judged(A, &[(2, A), (3, B)], 3), Divergence::Others(vec![3]));
         assert_eq!(judged(A, &[(2, B), (3, B)], 3), Divergence::Leader(B));
-        assert_eq!(judged(A, &[(2, B)], 3), Divergence::Others(vec![2]), "one is silent: nobody can tell");
+        assert_eq!(
+            judged(A, &[(2, B)], 3),
+            Divergence::Others(vec![2]),
+            "no majority: the leader's hash wins"
+        );
         assert_eq!(judged(A, &[(2, B), (3, C)], 3), Divergence::Others(vec![2, 3]));
         assert_eq!(judged(A, &[(2, B), (3, B)], 5), Divergence::Others(vec![2, 3]));
         assert_eq!(judged(A, &[(4, B), (5, B)], 3), Divergence::Others(vec![4, 5]), "learners do not vote");
-        assert_eq!(judged(A, &[], 3), Divergence::Others(vec![]), "silence is no difference");
+        assert_eq!(judged(A, &[], 3), Divergence::Others(vec![]), "a missing hash is not a divergence");
     }
 }

@@ -4,7 +4,7 @@
 //! Missing heartbeats take half a second to show the same. Each replica therefore keeps an idle streaming call open to
 //! every other member. A host that loses power closes nothing, and is detected only when HTTP/2 pings time out.
 
-use super::core::Core;
+use super::core::ReplicaCore;
 use crate::types::ReplicaId;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
@@ -28,7 +28,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_
 /// Retry delay for a peer whose version does not implement the call. It may be upgraded later.
 const OLD_PAUSE: Duration = Duration::from_secs(1);
 
-/// The response stream of the idle `Stay` call.
+/// The response stream of `Stay`, the idle RPC that a peer keeps open to detect this replica's exit.
 pub(crate) type LivenessStream = BoxStream<'static, Result<pb::StayResponse, Status>>;
 
 /// Time within which a live peer accepts a new connection, unless network latency is high.
@@ -107,7 +107,7 @@ impl FailureDetector {
 }
 
 /// Keeps a monitoring call open to every other member until `stop` is cancelled.
-pub(crate) async fn stay_with_others(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn stay_with_others(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let staying = async {
         let mut with: BTreeMap<ReplicaId, (String, AbortOnDropHandle<()>)> = BTreeMap::new();
         loop {
@@ -131,7 +131,7 @@ pub(crate) async fn stay_with_others(core: Arc<Core>, stop: CancellationToken) {
 }
 
 /// Keeps a monitoring call open to one member.
-async fn stay_with(core: Arc<Core>, id: ReplicaId, address: String) {
+async fn stay_with(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
     let (least, most) = PAUSES;
     let mut pause = least;
     let mut away_since: Option<Instant> = None;
@@ -182,7 +182,11 @@ async fn stay_with(core: Arc<Core>, id: ReplicaId, address: String) {
 }
 
 /// Opens the monitoring call and waits for the peer's first response.
-async fn begin(core: &Core, id: ReplicaId, address: &str) -> Result<Streaming<pb::StayResponse>, Status> {
+async fn begin(
+    core: &ReplicaCore,
+    id: ReplicaId,
+    address: &str,
+) -> Result<Streaming<pb::StayResponse>, Status> {
     let begins = async {
         let message = pb::StayRequest { header: Some(core.peers.header(id)) };
         let mut answers = core.gateway_at(id, address)?.stay(message).await?.into_inner();

@@ -1,4 +1,4 @@
-use super::core::Core;
+use super::core::ReplicaCore;
 use super::failure_detector::LivenessStream;
 use super::members::wire;
 use super::propose::{ProposalOutcome, decode_request};
@@ -18,13 +18,13 @@ use tracing::Instrument as _;
 
 /// The gRPC service for requests between replicas that are not part of Raft.
 #[derive(Clone, Debug)]
-pub(crate) struct Gateway {
-    pub(crate) core: Arc<Core>,
+pub(crate) struct GatewayService {
+    pub(crate) core: Arc<ReplicaCore>,
     pub(crate) guard: PeerGuard,
 }
 
 #[tonic::async_trait]
-impl LeaderGateway for Gateway {
+impl LeaderGateway for GatewayService {
     type StayStream = LivenessStream;
 
     async fn propose(

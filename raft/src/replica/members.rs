@@ -16,7 +16,7 @@ mod removal;
 mod slots;
 pub(super) mod wire;
 
-use super::core::Core;
+use super::core::ReplicaCore;
 use super::peer_status::ANSWER_MAX;
 use super::propose::not_processed;
 use crate::consensus::{ProposeError, RaftStatus};
@@ -50,7 +50,8 @@ const COMMIT_MAX: Duration = Duration::from_secs(8);
 const RECHECK_FOR: Duration = Duration::from_secs(1);
 /// Maximum time that a leader waits to regain contact with a quorum.
 const QUORUM_MAX: Duration = Duration::from_secs(5);
-/// Time for which a new replica that is not listening or cannot vote yet is retried. It has usually only just started.
+/// Time for which the leader retries a new replica that is not listening or cannot vote yet. Usually that replica has
+/// only just started.
 const NEWCOMER_MAX: Duration = Duration::from_secs(3);
 /// Maximum time to wait for the links of a replica to move before it is removed.
 const LINKS_MOVE_MAX: Duration = Duration::from_secs(5);
@@ -75,9 +76,11 @@ fn nothing_done(error: ProposeError) -> ChangeOutcome {
     }
 }
 
-/// Waits until this replica is the leader and a quorum has just acknowledged it, and returns whether that happened. On
-/// a bad network this holds only intermittently, so a retrying client might never hit the right moment, and the change
-/// may be the one that fixes the problem.
+/// Waits until this replica is the leader and a quorum has just acknowledged it. Returns `false` on a timeout or if
+/// another replica is the leader.
+///
+/// On a bad network, contact with a quorum is intermittent. Without this wait, every retry of a membership change could
+/// fail, even if that change would fix the problem.
 pub(super) async fn leads_with_quorum(mut status: watch::Receiver<RaftStatus>, id: ReplicaId) -> bool {
     let known = status.wait_for(|status| status.leads || status.leader != Some(id));
     // On a timeout, the caller reports the missing quorum.
@@ -90,7 +93,7 @@ impl<E: Into<MemberError>> From<E> for ChangeOutcome {
     }
 }
 
-impl Core {
+impl ReplicaCore {
     /// Makes a membership change, forwarding it to the leader if necessary.
     pub(crate) async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError> {
         let deadline = Instant::now() + CHANGE_MAX;
@@ -190,7 +193,7 @@ impl Core {
     }
 
     /// Returns whether this replica has applied an entry of the current term. A leader has then applied all earlier
-    /// terms, so it knows the retired ids and the holder of each member slot.
+    /// terms, so it knows the removed ids and the holder of each member slot.
     pub(super) fn knows_the_log(&self) -> bool {
         self.cell.read(State::applied).term == self.metrics().current_term
     }
@@ -264,7 +267,8 @@ impl Core {
         }
     }
 
-    /// Removes a replica: retires its id, moves its links to other replicas, then removes it from the Raft membership.
+    /// Removes a replica: records its id as removed, moves its links to other replicas, then removes it from the Raft
+    /// membership.
     async fn remove(&self, id: ReplicaId) -> Result<Option<String>, ChangeOutcome> {
         let warning = self.retire(id).await?;
         self.free_links(id).await;
@@ -441,15 +445,20 @@ mod tests {
         // Calls that should return immediately must do so within this time.
         let soon = Duration::from_millis(10);
         let follower = watch::channel(status(2, false));
-        assert!(!timeout(soon, leads_with_quorum(follower.1, 1)).await.expect("another one leads"));
+        assert!(
+            !timeout(soon, leads_with_quorum(follower.1, 1)).await.expect("a follower returns immediately")
+        );
 
         for (later, leads) in [(status(1, true), true), (status(2, false), false)] {
             let (now, known) = watch::channel(status(1, false));
             let waiting = tokio::spawn(leads_with_quorum(known, 1));
             sleep(QUORUM_MAX / 2).await;
-            assert!(!waiting.is_finished(), "no quorum has answered");
+            assert!(!waiting.is_finished(), "the call must wait for a quorum");
             now.send_replace(later);
-            assert_eq!(timeout(soon, waiting).await.expect("it is known").unwrap(), leads);
+            assert_eq!(
+                timeout(soon, waiting).await.expect("the call returns once the status changes").unwrap(),
+                leads
+            );
         }
 
         let (_now, known) = watch::channel(status(1, false));

@@ -3,7 +3,7 @@
 //!
 //! These responses decide whether a replica is admitted, whether it was removed, and when the feature level is raised.
 
-use super::core::Core;
+use super::core::ReplicaCore;
 use crate::consensus::Program;
 use crate::machine::level;
 use crate::network::{Participation, PeerChannel};
@@ -145,7 +145,10 @@ pub(super) fn leaders_named(statuses: &PeerStatuses) -> impl Iterator<Item = (Re
 }
 
 /// Queries the status of all given replicas concurrently, and returns the successful responses.
-pub(super) async fn ask(core: &Core, whom: impl Iterator<Item = (&ReplicaId, &String)>) -> PeerStatuses {
+pub(super) async fn ask(
+    core: &ReplicaCore,
+    whom: impl Iterator<Item = (&ReplicaId, &String)>,
+) -> PeerStatuses {
     let asked = whom.map(|(id, address)| async move {
         let answer = core.peer_status(*id, address).await.inspect_err(|error| {
             tracing::debug!(replica = id, reason = error.message(), "a status request to a member failed");
@@ -155,7 +158,7 @@ pub(super) async fn ask(core: &Core, whom: impl Iterator<Item = (&ReplicaId, &St
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-impl Core {
+impl ReplicaCore {
     /// Queries a replica's status and records its version.
     pub(super) async fn peer_status(&self, id: ReplicaId, address: &str) -> Result<PeerStatus, Status> {
         self.peer_status_within(ANSWER_TIMEOUT, id, address).await
@@ -186,7 +189,7 @@ impl Core {
     ) -> Result<PeerStatus, Status> {
         let mut header = self.peers.header(id);
         if (self.seat != self.id || self.comes_back) && self.log.end().is_none() {
-            // With an empty log, this replica does not know which ids hold the configured slots, so address any
+            // With an empty log, this replica does not know the peers' current ids. Use target 0, which matches any
             // replica.
             header.target = 0;
             header.target_store = Default::default();

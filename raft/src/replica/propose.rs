@@ -1,4 +1,4 @@
-use super::core::Core;
+use super::core::ReplicaCore;
 use crate::codec::LoggedCommand;
 use crate::consensus::{Committed, ProposeError};
 use crate::machine::command::COMMAND_FORMAT;
@@ -83,7 +83,7 @@ pub(crate) fn decode_request(bytes: &[u8]) -> Option<(Option<RequestId>, Command
     }
 }
 
-impl Core {
+impl ReplicaCore {
     /// Commits a command, forwarding it to the leader if necessary, and waits until it is applied on this replica.
     pub(crate) async fn propose(
         &self,

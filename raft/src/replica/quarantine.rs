@@ -73,7 +73,7 @@ mod tests {
             }
         };
         fill("first");
-        assert_eq!(set_aside(dir).unwrap(), None, "nobody said so");
+        assert_eq!(set_aside(dir).unwrap(), None, "nothing is moved without a marker file");
         set_aside_at_start(dir, 4).unwrap();
         // Simulate an earlier move that was interrupted.
         fs::create_dir_all(dir.join("set-aside/replica-4")).unwrap();

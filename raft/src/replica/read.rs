@@ -1,4 +1,4 @@
-use super::core::Core;
+use super::core::ReplicaCore;
 use super::read_rounds;
 use crate::consensus::ProposeError;
 use crate::mutant::{Mutant, planted};
@@ -20,7 +20,7 @@ pub(crate) struct ReadIndexError {
     pub(crate) reason: String,
 }
 
-impl Core {
+impl ReplicaCore {
     /// Waits until everything committed before the call is applied on this replica. Sends a ReadIndex request to the
     /// leader, which checks with a quorum. Does not rely on a lease.
     pub(crate) async fn read_barrier(self: &Arc<Self>) -> Result<LogIndex, ProposeError> {

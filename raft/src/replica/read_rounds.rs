@@ -3,7 +3,7 @@
 //! Each read barrier costs a request to the leader and the leader's check with a quorum. Callers that arrive while a
 //! request is in flight share the next request. The leader batches the followers' requests in the same way.
 
-use super::core::Core;
+use super::core::ReplicaCore;
 use super::read::ReadIndexError;
 use crate::consensus::ProposeError;
 use crate::types::LogIndex;
@@ -15,13 +15,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Maximum time that the next request waits for the previous response. The queried replica may be down.
+/// Maximum time that the next request waits for the response to the previous one. The wait is limited because that
+/// request may have gone to a replica that is down.
 const PATIENCE: Duration = Duration::from_millis(20);
 
 /// A sequence of requests, each shared by all callers that arrived before it was sent.
 #[derive(Debug)]
 pub(crate) struct ReadBatcher<E: Clone> {
-    /// The round whose request has not been sent yet.
+    /// The batch of callers whose request has not been sent yet.
     next: Mutex<Option<ReadBatch<E>>>,
     turn: Arc<Semaphore>,
 }
@@ -76,20 +77,20 @@ impl<E: Clone> Default for ReadBatcher<E> {
 }
 
 impl<E: Clone + Send + Sync + 'static> ReadBatcher<E> {
-    /// Joins the round whose request has not been sent yet, creating it if necessary.
+    /// Joins the batch whose request has not been sent yet, creating it if necessary.
     fn join(&self, ask: impl FnOnce(Arc<Semaphore>) -> ReadFuture<E>) -> ReadBatch<E> {
         self.next.lock().get_or_insert_with(|| ReadBatch::new(ask(Arc::clone(&self.turn)))).clone()
     }
 
-    /// Closes the pending round. Later callers need a new request, because this response may miss entries committed
+    /// Closes the pending batch. Later callers need a new request, because this response may miss entries committed
     /// from now on.
     fn close(&self) {
         self.next.lock().take();
     }
 }
 
-/// Runs [`Core::read_barrier`], batched with concurrent callers.
-pub(crate) async fn read_barrier(core: &Arc<Core>) -> Result<LogIndex, ProposeError> {
+/// Runs [`ReplicaCore::read_barrier`], batched with concurrent callers.
+pub(crate) async fn read_barrier(core: &Arc<ReplicaCore>) -> Result<LogIndex, ProposeError> {
     let deadline = Instant::now() + core.timing.propose;
     let weak = Arc::downgrade(core);
     let round = core.barriers.join(|turn| {
@@ -104,8 +105,8 @@ pub(crate) async fn read_barrier(core: &Arc<Core>) -> Result<LogIndex, ProposeEr
     timeout_at(deadline, round.answer()).await.unwrap_or_else(|_| late())
 }
 
-/// Runs [`Core::read_index_here`], batched with concurrent callers.
-pub(crate) async fn read_index(core: &Arc<Core>) -> Result<LogIndex, ReadIndexError> {
+/// Runs [`ReplicaCore::read_index_here`], batched with concurrent callers.
+pub(crate) async fn read_index(core: &Arc<ReplicaCore>) -> Result<LogIndex, ReadIndexError> {
     let weak = Arc::downgrade(core);
     let round = core.read_indices.join(|turn| {
         let ended = || ReadIndexError { leader: None, reason: "the replica has shut down".into() };
@@ -118,13 +119,13 @@ pub(crate) async fn read_index(core: &Arc<Core>) -> Result<LogIndex, ReadIndexEr
     round.answer().await
 }
 
-/// Sends a round's request when its turn comes. Holds only a weak reference until then, so that a round without callers
+/// Sends a batch's request when its turn comes. Holds only a weak reference until then, so that a batch without callers
 /// does not keep a stopped replica alive.
 async fn ask<E>(
     turn: Arc<Semaphore>,
-    core: Weak<Core>,
+    core: Weak<ReplicaCore>,
     ended: impl Fn() -> E + Send,
-    question: impl FnOnce(Arc<Core>) -> BoxFuture<'static, Result<LogIndex, E>> + Send,
+    question: impl FnOnce(Arc<ReplicaCore>) -> BoxFuture<'static, Result<LogIndex, E>> + Send,
 ) -> Result<LogIndex, E> {
     // The semaphore is never closed.
     let turn = turn.acquire().await;
@@ -174,11 +175,11 @@ mod tests {
             }
         };
         let mut first = rounds.join(|_| poll_fn(look).boxed()).answer().boxed();
-        *second.lock() = Some(rounds.join(|_| unreachable!("there is a question")).answer().boxed());
+        *second.lock() = Some(rounds.join(|_| unreachable!("a request is already pending")).answer().boxed());
         assert!(first.poll_unpin(&mut Context::from_waker(Waker::noop())).is_pending());
         assert_eq!(woken.0.load(Ordering::Relaxed), 0);
         drop(first);
-        assert_eq!(woken.0.load(Ordering::Relaxed), 1, "nobody else would wake him");
+        assert_eq!(woken.0.load(Ordering::Relaxed), 1, "dropping the first caller must wake the second");
         let mut second = second.lock().take().unwrap();
         assert_eq!(second.poll_unpin(&mut Context::from_waker(&waker)), Poll::Ready(Ok(7)));
     }

@@ -1,7 +1,7 @@
 use super::config::{ReplicaConfig, StartError, Wiring};
-use super::core::{Core, CoreParts, raft_config};
+use super::core::{CoreParts, ReplicaCore, raft_config};
 use super::directory::DataDirectory;
-use super::gateway::Gateway;
+use super::gateway::GatewayService;
 use super::leadership::TimeKeeper;
 use crate::archive::{Archive, ArchiveOpenError};
 use crate::blocking::{Blocking, Work};
@@ -13,11 +13,11 @@ use crate::log::LogStore;
 use crate::machine::State;
 use crate::network::{
     ArchiveFetch, ArchiveSource, CallerAuth, ConnectionLimiter, HANDSHAKE_TIMEOUT, MESSAGE_BYTES_MAX, Net,
-    Participation, ParticipationGate, PeerGuard, Peers, StoreRegistry, TlsMaterial, TlsNet, Transport,
+    Participation, ParticipationGate, PeerGuard, Peers, RaftService, StoreRegistry, TlsMaterial, TlsNet,
     tls_incoming,
 };
 use crate::raft_types::Raft;
-use crate::snapshot::{Machine, SnapshotDirectory, SnapshotError};
+use crate::snapshot::{SnapshotDirectory, SnapshotError, StateMachineAdapter};
 use crate::store::{EngineError, Identity};
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1::archive_transfer_server::ArchiveTransferServer;
@@ -43,7 +43,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The components of a replica that has just started.
 pub(super) struct StartedReplica {
-    pub(super) core: Arc<Core>,
+    pub(super) core: Arc<ReplicaCore>,
     pub(super) log: LogStore,
     pub(super) directory: DataDirectory,
     pub(super) snapshots: SnapshotDirectory,
@@ -73,10 +73,7 @@ struct OpenedStorage {
 pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<StartedReplica, StartError> {
     check(&config)?;
     let (latch, blocking) = (Latch::new(), wiring.blocking.clone());
-    let listener = match wiring.net {
-        None => Some(bind(&config, wiring.listener.take())?),
-        Some(_) => None,
-    };
+    let listener = wiring.net.is_none().then(|| bind(&config, wiring.listener.take())).transpose()?;
     let OpenedStorage { directory, id, log, snapshots, archive, tls } =
         open(&config, &wiring, latch.clone()).await?;
     go_on_from_snapshot(&config, &blocking, &log, &snapshots).await?;
@@ -86,7 +83,8 @@ pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<S
     let partitions = wiring.partitions;
     let peers =
         Peers::new(id, config.cluster_id, net, blocking.clone(), (partitions.clone(), stores.clone()));
-    let machine = Machine::new(Arc::clone(&cell), snapshots.clone(), blocking.clone(), latch.clone());
+    let machine =
+        StateMachineAdapter::new(Arc::clone(&cell), snapshots.clone(), blocking.clone(), latch.clone());
     #[cfg(feature = "mutants")]
     let machine = machine.with_mutants(Arc::clone(&wiring.clock));
     let clearance = ParticipationGate::new(may(&config, &log));
@@ -104,7 +102,7 @@ pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<S
         }
     };
     let clock = OffsetClock::new(Arc::clone(&wiring.clock), config.wall_offset_ms);
-    let core = Arc::new(Core::new(CoreParts {
+    let core = Arc::new(ReplicaCore::new(CoreParts {
         timing: config.timing,
         initial_members: config.initial_members.clone(),
         founding: config.founding.clone(),
@@ -300,13 +298,13 @@ pub(super) async fn close(archive: Arc<dyn Archive>, blocking: &Blocking) {
 
 /// Builds the gRPC services that other replicas call.
 fn routes(
-    core: &Arc<Core>,
+    core: &Arc<ReplicaCore>,
     guard: PeerGuard,
     snapshots: &SnapshotDirectory,
     clearance: &ParticipationGate,
 ) -> Routes {
     let blocking = core.peers.blocking().clone();
-    let transport = Transport {
+    let transport = RaftService {
         raft: core.raft.clone(),
         guard: guard.clone(),
         snapshots: snapshots.clone(),
@@ -325,7 +323,7 @@ fn routes(
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let records = ArchiveSource { archive: Arc::clone(core.cell.archive()), guard: guard.clone(), blocking };
     let records = ArchiveTransferServer::new(records).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let gateway = LeaderGatewayServer::new(Gateway { core: Arc::clone(core), guard })
+    let gateway = LeaderGatewayServer::new(GatewayService { core: Arc::clone(core), guard })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     Routes::new(transport).add_service(gateway).add_service(records)

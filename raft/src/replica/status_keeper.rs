@@ -1,4 +1,4 @@
-use super::core::Core;
+use super::core::ReplicaCore;
 use super::leadership::silent;
 use crate::consensus::{Member, RaftStatus};
 use crate::raft_types::{LogId, StoredMembership, TypeConfig};
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 const REPUBLISH: Duration = Duration::from_secs(1);
 
 /// Keeps the status and the gauges up to date until `stop` is cancelled.
-pub(crate) async fn keep_status(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken) {
     // Avoid `metrics()`: openraft sends it on every timer tick, even if nothing has changed.
     let mut changes = core.raft.server_metrics();
     let mut applied = core.cell.watch();
@@ -56,7 +56,7 @@ pub(crate) async fn keep_status(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-fn stop_if_raft_failed(core: &Core, metrics: &RaftMetrics<TypeConfig>) {
+fn stop_if_raft_failed(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
     if let Err(error) = &metrics.running_state {
         core.latch.trip(format!("consensus stopped: {error}"));
     }
@@ -82,7 +82,7 @@ struct StatusInputs {
 }
 
 impl StatusInputs {
-    fn of(core: &Core) -> Self {
+    fn of(core: &ReplicaCore) -> Self {
         let of_metrics = |metrics: &RaftMetrics<TypeConfig>| Self {
             term: metrics.current_term,
             state: metrics.state,
@@ -106,7 +106,7 @@ impl StatusInputs {
 }
 
 /// Returns whether this replica appears to be in contact with a quorum.
-fn has_quorum(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> bool {
+fn has_quorum(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> bool {
     if metrics.state == ServerState::Leader {
         let acked =
             metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= core.timing.election_max);
@@ -116,7 +116,7 @@ fn has_quorum(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> bool {
     }
 }
 
-fn publish(core: &Core, metrics: &RaftMetrics<TypeConfig>) {
+fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
     core.confirmed.note(metrics);
     // Prefer the configured address: an operator who moves a replica updates its configuration.
     if let Some(own) = core.initial_members.get(&core.seat) {
@@ -150,7 +150,7 @@ fn index_of(id: &Option<LogId>) -> LogIndex {
     id.map_or(0, |id| id.index)
 }
 
-fn status_of(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> RaftStatus {
+fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatus {
     let voters: Vec<ReplicaId> = metrics.membership_config.voter_ids().collect();
     let members: BTreeMap<ReplicaId, Member> = metrics
         .membership_config
@@ -203,7 +203,7 @@ fn ends(metrics: &RaftMetrics<TypeConfig>, applied: LogIndex) -> (LogIndex, LogI
 }
 
 /// Returns the rejections from the replicas that are current or initial members.
-fn refusals(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ReplicaId, String> {
+fn refusals(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ReplicaId, String> {
     let mut refusals = core.known_peers.refusals();
     refusals.retain(|id, _| {
         metrics.membership_config.get_node(id).is_some() || core.initial_members.contains_key(id)
@@ -211,13 +211,13 @@ fn refusals(core: &Core, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ReplicaI
     refusals
 }
 
-fn member(core: &Core, id: ReplicaId, node: &BasicNode, voter: bool) -> Member {
+fn member(core: &ReplicaCore, id: ReplicaId, node: &BasicNode, voter: bool) -> Member {
     let (program, reached) = (core.known_peers.program_of(id), core.known_peers.reached_by(id));
     Member { address: node.addr.clone(), voter, program, reached }
 }
 
 #[allow(clippy::cast_precision_loss, reason = "gauges are floats")]
-fn export(status: &RaftStatus, core: &Core) {
+fn export(status: &RaftStatus, core: &ReplicaCore) {
     let flag = |on: bool| if on { 1.0 } else { 0.0 };
     metrics::gauge!("mux_raft_is_leader").set(flag(status.leads));
     metrics::gauge!("mux_raft_has_leader").set(flag(status.leader.is_some()));

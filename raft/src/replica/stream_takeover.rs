@@ -1,11 +1,11 @@
-//! Takeover requests for a front node's stream, used when the Raft log assigns the link to a replica that does not hold
-//! the stream.
+//! Takeover requests for a front node's interceptor stream. They are used when the Raft log assigns a link to a new
+//! owner while another replica still holds the stream.
 //!
-//! The two replicas learn of the assignment at different times. If the holder released the stream before its successor
-//! tried to connect, LND would have no interceptor. The successor therefore notifies the holder once it is trying to
+//! The two replicas learn of the assignment at different times. If the holder released the stream before the new owner
+//! tried to connect, LND would have no interceptor. The new owner therefore notifies the holder once it is trying to
 //! connect.
 
-use super::core::Core;
+use super::core::ReplicaCore;
 use crate::types::{NodePubkey, ReplicaId};
 use mux_proto::mux::raft::v1 as pb;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 /// Timeout of one takeover request. The request is repeated for as long as the replica waits for the stream.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Core {
+impl ReplicaCore {
     /// Notifies `holder` that this replica is waiting for the stream of `node`.
     pub(super) async fn await_stream(&self, holder: ReplicaId, node: NodePubkey) {
         let Ok(mut client) = self.gateway_of(holder) else { return };

@@ -3,7 +3,7 @@
 
 mod poll;
 
-use super::core::Core;
+use super::core::ReplicaCore;
 use super::members::leads_with_quorum;
 use super::peer_status::{ANSWER_MAX, ANSWER_TIMEOUT, program};
 use super::propose::ProposalOutcome;
@@ -32,7 +32,7 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// Polls the members' versions. On the leader, also raises the cluster's feature level to the highest that all members
 /// support.
-pub(crate) async fn keep_feature_level(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let asking = Box::pin(poll_forever(&core));
     tokio::select! {
         biased;
@@ -41,7 +41,7 @@ pub(crate) async fn keep_feature_level(core: Arc<Core>, stop: CancellationToken)
     }
 }
 
-async fn poll_forever(core: &Core) {
+async fn poll_forever(core: &ReplicaCore) {
     let mut asked: Option<Instant> = None;
     let mut told: Option<Instant> = None;
     // Set when all members that responded quickly have a registered store, so that the next poll waits longer for the
@@ -64,7 +64,8 @@ async fn poll_forever(core: &Core) {
         // Raising the level needs a response from every member, so use the longer timeout.
         let limit = if may && (rises || patient) { ANSWER_MAX } else { ANSWER_TIMEOUT };
         let answers = core.poll_members(limit).await;
-        // Raise the level first, because version reports go stale. A member's store id never changes.
+        // Raise the level before registering stores, because version reports go stale, whereas a member's store id
+        // never changes.
         let raised = may && rises && raise(core, &answers).await;
         patient = may && enrol(core, &answers).await == 0;
         if rises && !raised && told.is_none_or(|told| told.elapsed() >= LOG_EVERY) {
@@ -79,7 +80,7 @@ async fn poll_forever(core: &Core) {
 /// one may have been downgraded. The increase is therefore proposed promptly or not at all.
 ///
 /// The level is not raised while a replica is joining, because that replica was checked against the current level.
-async fn raise(core: &Core, answers: &VersionReports) -> bool {
+async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
     let deadline = Instant::now() + FRESH;
     let Ok(_nobody_joins) = timeout_at(deadline, core.joining.lock()).await else { return false };
     let all = core.other_members().iter().all(|(id, _)| answers.contains_key(id));
@@ -127,7 +128,7 @@ async fn raise(core: &Core, answers: &VersionReports) -> bool {
 
 /// Permanently registers the store ids of this replica and the members that responded. Returns how many were
 /// unregistered.
-async fn enrol(core: &Core, answers: &VersionReports) -> usize {
+async fn enrol(core: &ReplicaCore, answers: &VersionReports) -> usize {
     if core.feature_level() < level::STORES {
         return 0;
     }
@@ -145,7 +146,7 @@ async fn enrol(core: &Core, answers: &VersionReports) -> usize {
     lacking
 }
 
-impl Core {
+impl ReplicaCore {
     /// Returns whether any member's store id is not registered in the Raft log yet.
     fn lacks_stores(&self) -> bool {
         let ids: Vec<_> = self.other_members().into_iter().map(|(id, _)| id).chain([self.id]).collect();
@@ -154,7 +155,7 @@ impl Core {
         })
     }
 
-    /// Returns whether a member is known not to reach a front node that this replica reaches.
+    /// Returns whether any member reported that it cannot reach a front node that this replica can reach.
     fn somebody_reaches_less(&self) -> bool {
         self.other_members().iter().any(|(id, _)| self.known_peers.reaches_less(*id))
     }

@@ -23,10 +23,10 @@ pub(crate) struct SnapshotFile {
     file: Arc<File>,
 }
 
-/// The snapshot header. The file layout is `magic | header length u32 | header with checksum | body`. An [`StateDigests`]
-/// follows the header fields and is covered by the same checksum.
+/// The snapshot header. The file layout is `magic | header length u32 | header with checksum | body`. The
+/// [`StateDigests`] follow the header fields and are covered by the same checksum.
 #[derive(Debug, Serialize, Deserialize)]
-struct Header {
+struct SnapshotHeader {
     cluster_id: [u8; 32],
     last: Option<(u64, u64)>,
     members_at: Option<(u64, u64)>,
@@ -89,7 +89,7 @@ impl SnapshotFile {
         let body = state.encode_snapshot();
         let origin = StateDigests { state_hash: state.chain_hash(), digest: Sha256::digest(&body).into() };
         let position = |id: &LogId| (id.leader_id.term, id.index);
-        let header = Header {
+        let header = SnapshotHeader {
             cluster_id,
             last: meta.last_log_id.as_ref().map(position),
             members_at: meta.last_membership.log_id().as_ref().map(position),
@@ -138,8 +138,8 @@ impl SnapshotFile {
         read().map_err(|source| SnapshotError::Io { path: self.path.clone(), source })
     }
 
-    /// Fully verifies a received snapshot before it is passed to openraft. Returns its metadata and archive tip.
-    /// Blocks.
+    /// Fully verifies a received snapshot before it is passed to openraft. Returns its metadata and the end of the
+    /// archive that it references. Blocks.
     pub(crate) fn verify(&self, cluster_id: &[u8; 32]) -> Result<(SnapshotMeta, ArchiveTip), SnapshotError> {
         self.load(cluster_id).map(|(meta, state)| (meta, *state.archive_tip()))
     }
@@ -171,7 +171,7 @@ impl SnapshotFile {
         &self,
         bytes: &'bytes [u8],
         cluster_id: &[u8; 32],
-    ) -> Result<(Header, Option<StateDigests>, &'bytes [u8]), SnapshotError> {
+    ) -> Result<(SnapshotHeader, Option<StateDigests>, &'bytes [u8]), SnapshotError> {
         let truncated = || self.damaged(CodecError::Truncated(bytes.len()));
         let rest = bytes.strip_prefix(MAGIC).ok_or_else(|| self.damaged(CodecError::Malformed("magic")))?;
         let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(truncated)?;
@@ -183,7 +183,7 @@ impl SnapshotFile {
         let (header, body) = rest.split_at_checked(length).ok_or_else(truncated)?;
         let header = open(header).map_err(|error| self.damaged(error))?;
         let malformed = |_| self.damaged(CodecError::Malformed("header"));
-        let (header, rest) = postcard::take_from_bytes::<Header>(header).map_err(malformed)?;
+        let (header, rest) = postcard::take_from_bytes::<SnapshotHeader>(header).map_err(malformed)?;
         let origin =
             if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).map_err(malformed)?) };
         if &header.cluster_id != cluster_id {
@@ -195,7 +195,7 @@ impl SnapshotFile {
         Ok((header, origin, body))
     }
 
-    fn meta_of(&self, header: Header) -> Result<SnapshotMeta, SnapshotError> {
+    fn meta_of(&self, header: SnapshotHeader) -> Result<SnapshotMeta, SnapshotError> {
         let position = |(term, index): (u64, u64)| log_id(term, index);
         let membership = header.members.try_into().map_err(|error| self.damaged(error))?;
         Ok(SnapshotMeta {

@@ -32,8 +32,8 @@ pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<DecidedSet> {
     told.collect()
 }
 
-/// Logs the effects of an entry. `leads` is set on the replica that appended the entry, which logs at the higher
-/// levels.
+/// Logs the effects of an entry. `leads` is set on the leader that appended the entry, which logs some events at a
+/// higher log level than the followers.
 pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<DecidedSet>) {
     let (term, index) = (at.leader_id.term, at.index);
     let mut decided = decided.into_iter();
@@ -87,7 +87,8 @@ pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<Decid
     }
 }
 
-/// Logs and counts an alarm. Every replica does so, and does so again when it re-applies the entry after a restart.
+/// Logs an alarm and counts it in the metrics. This happens on every replica, and again when a replica re-applies the
+/// entry after a restart.
 pub(super) fn raise(at: LogId, alarm: Alarm) {
     let (kind, key) = match alarm {
         Alarm::SettledWithoutDecision(key) => ("settled_without_decision", key),

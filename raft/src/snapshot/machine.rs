@@ -22,7 +22,7 @@ const APPLY_BATCH_MAX: usize = 64;
 /// Adapts the state machine to openraft's traits: applies entries to the [`StateCell`], and builds and installs
 /// snapshots.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct StateMachineAdapter {
     cell: Arc<StateCell>,
     directory: SnapshotDirectory,
     blocking: Blocking,
@@ -35,7 +35,7 @@ pub(crate) struct Machine {
 
 /// A frozen copy of the state, from which a snapshot is built while new entries are applied.
 #[derive(Debug)]
-pub(crate) struct Builder {
+pub(crate) struct StateSnapshotBuilder {
     state: Arc<State>,
     archive: Arc<dyn Archive>,
     meta: SnapshotMeta,
@@ -51,7 +51,7 @@ struct DecodedEntry {
     responder: Option<openraft::storage::ApplyResponder<TypeConfig>>,
 }
 
-impl Machine {
+impl StateMachineAdapter {
     pub(crate) fn new(
         cell: Arc<StateCell>,
         directory: SnapshotDirectory,
@@ -173,7 +173,7 @@ impl Machine {
     }
 }
 
-/// Checks that the archive matches a snapshot's archive tip. The state is unusable without its archive.
+/// Checks that the archive contains the records that a snapshot references. The state is unusable without its archive.
 fn has_archive(archive: &dyn Archive, tip: &ArchiveTip) -> io::Result<()> {
     archive.check(tip).map_err(|error| {
         io::Error::other(format!(
@@ -204,9 +204,9 @@ fn keep_archived(archive: &dyn Archive, mut applied: Applied) -> Result<Applied,
     Ok(applied)
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = StateSnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
@@ -244,13 +244,19 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
         let state = Arc::new(self.cell.read(State::for_snapshot));
         #[cfg(feature = "mutants")]
         let state = self.wrong.in_snapshot(state);
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
         let archive = Arc::clone(self.cell.archive());
-        Builder { state, archive, meta, directory: self.directory.clone(), blocking: self.blocking.clone() }
+        StateSnapshotBuilder {
+            state,
+            archive,
+            meta,
+            directory: self.directory.clone(),
+            blocking: self.blocking.clone(),
+        }
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
@@ -294,7 +300,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {

@@ -1,6 +1,6 @@
 use super::directory::SnapshotDirectory;
 use super::file::{SnapshotError, SnapshotFile};
-use super::machine::Machine;
+use super::machine::StateMachineAdapter;
 use crate::blocking::Blocking;
 use crate::codec::LoggedCommand;
 use crate::consensus::StateCell;
@@ -25,7 +25,7 @@ struct Fixture {
     cell: Arc<StateCell>,
     directory: SnapshotDirectory,
     latch: Latch,
-    machine: Machine,
+    machine: StateMachineAdapter,
 }
 
 impl Fixture {
@@ -33,8 +33,12 @@ impl Fixture {
         let dir = TempDir::new().unwrap();
         let directory = SnapshotDirectory::open(&dir.path().join("snapshots"), CLUSTER_ID).unwrap();
         let (cell, latch) = (Arc::new(StateCell::default()), Latch::new());
-        let machine =
-            Machine::new(Arc::clone(&cell), directory.clone(), Blocking::on_threads(), latch.clone());
+        let machine = StateMachineAdapter::new(
+            Arc::clone(&cell),
+            directory.clone(),
+            Blocking::on_threads(),
+            latch.clone(),
+        );
         Self { dir, cell, directory, latch, machine }
     }
 

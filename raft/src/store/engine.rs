@@ -51,7 +51,7 @@ pub enum Change {
         /// The length of the entry when it was written, in bytes.
         bytes: usize,
     },
-    /// Sets a mark.
+    /// Writes a metadata record.
     Mark(Mark, Vec<u8>),
 }
 
@@ -84,7 +84,7 @@ pub struct StoreContents {
     pub store_id: [u8; 16],
     /// The entries in index order, without gaps after the purged mark.
     pub records: Vec<Record>,
-    /// The marks that are set.
+    /// The metadata records that have been written.
     pub marks: Vec<(Mark, Vec<u8>)>,
 }
 

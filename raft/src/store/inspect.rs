@@ -30,7 +30,7 @@ pub struct InspectedVote {
     pub leads: bool,
 }
 
-/// A decoded mark.
+/// A decoded metadata record of the Raft log; see [`Mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InspectedMark {
     /// The value of [`Mark::Vote`].

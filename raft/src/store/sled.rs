@@ -126,7 +126,7 @@ impl SledEngine {
             let entry = pieces.entry(index).or_default();
             if entry.len() != usize::from(piece).saturating_mul(PIECE_BYTES) {
                 return Err(EngineError::Damaged(format!(
-                    "entry {index} is missing data before piece {piece}"
+                    "entry {index} is incomplete: data before piece {piece} is missing"
                 )));
             }
             entry.extend_from_slice(&value);
@@ -234,7 +234,7 @@ fn pieces_of(index: LogIndex, bytes: &[u8]) -> Result<Vec<(u16, &[u8])>, EngineE
         .collect::<Result<_, _>>()
         .map_err(|_| EngineError::Io {
             doing: "writing the log",
-            reason: format!("entry {index} is {} bytes long", bytes.len()),
+            reason: format!("entry {index} is too large to store ({} bytes)", bytes.len()),
         })
 }
 

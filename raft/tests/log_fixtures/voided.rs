@@ -4,7 +4,7 @@
 //! `voided.bin` is a level's `snapshot.bin` after a restore that canceled its open invoices. `voided-events.bin` is the
 //! archive record with the resulting events.
 
-use crate::{Machine, directory};
+use crate::{FixtureReplayer, directory};
 use mux_raft::archive::Archive as _;
 use mux_raft::machine::archive::ArchiveRecord;
 use mux_raft::machine::model::{Event, EventKind};
@@ -20,7 +20,7 @@ fn files(level: u16) -> (PathBuf, PathBuf) {
 }
 
 fn restored(level: u16) -> State {
-    let Machine { mut state, archive, .. } = Machine::replay(level);
+    let FixtureReplayer { mut state, archive, .. } = FixtureReplayer::replay(level);
     state.begin_anew();
     assert!(
         state.resting_count() + state.void_open() > 0,
@@ -42,7 +42,7 @@ fn voided(state: &State) -> Vec<Event> {
 
 /// Run this by name before a level is released, like the tests in `write`.
 #[test]
-#[ignore = "writes the fixtures of restorations that are missing"]
+#[ignore = "writes the missing restore fixtures"]
 fn write_restorations() {
     write_missing(&LEVELS);
 }
@@ -68,7 +68,7 @@ fn restorations_that_cancelled_invoices_are_read_and_done_alike() {
         let (state, events) = files(level);
         let (bytes, expected) = (std::fs::read(state).unwrap(), restored(level));
         let read = State::decode_snapshot(&bytes).unwrap();
-        assert!(read == expected, "level {level}: a restoration does something else now");
+        assert!(read == expected, "level {level}: the result of a restore has changed");
         assert!(read.encode_snapshot() == bytes, "level {level}: another version would not read it");
         let bytes = std::fs::read(events).unwrap();
         let record: ArchiveRecord = postcard::from_bytes(&bytes).unwrap();

@@ -4,7 +4,9 @@ use crate::actions::{Action, INVOICES};
 use crate::cluster::Cluster;
 use crate::files::{Checkpoint, RawEntry, directory, pack, write_log, write_marks};
 use crate::state_view::StateView;
-use crate::{CLUSTER, Environment, Machine, actions, commands_of_clients, current_commands, slow, support};
+use crate::{
+    CLUSTER, Environment, FixtureReplayer, actions, commands_of_clients, current_commands, slow, support,
+};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, HtlcOffer};
 use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
@@ -52,8 +54,8 @@ fn write_the_missing_removal() {
 
 /// Generates a history from a fixed seed, with the current level's commands in the middle. The history changes only if
 /// the action generator does.
-pub(crate) fn history() -> Machine {
-    let mut machine = Machine::default();
+pub(crate) fn history() -> FixtureReplayer {
+    let mut machine = FixtureReplayer::default();
     let (mut outside, first) = Environment::new();
     let mut runner = TestRunner::new_with_rng(
         Config::default(),
@@ -78,7 +80,8 @@ pub(crate) fn history() -> Machine {
         append(&mut machine, &outside, Some(command));
     }
     for command in commands_of_holds(&machine.state) {
-        // Twice, because `append` makes some entries repeat an earlier request.
+        // Append the command twice, because `append` gives some entries an earlier request id, and those are not
+        // executed.
         append(&mut machine, &outside, Some(command.clone()));
         append(&mut machine, &outside, Some(command));
     }
@@ -90,7 +93,8 @@ pub(crate) fn history() -> Machine {
 /// The hold invoices of [`commands_of_holds`].
 pub(crate) const HOLDS: [u8; 2] = [201, 202];
 
-/// Two accepted hold invoices, each with one part on chain and one lost. The margin grows, and the first is settled.
+/// Returns commands that accept two hold invoices, each with one HTLC on chain and one lost, then increase
+/// `margin_blocks` and settle the first invoice.
 fn commands_of_holds(state: &State) -> Vec<Command> {
     let node = support::node(2);
     let (session, height) = (state.front_node(&node).unwrap().last_session, state.height_for(&node).unwrap());
@@ -130,8 +134,8 @@ fn commands_of_holds(state: &State) -> Vec<Command> {
 }
 
 /// Generates a short history in which removing a front node fails HTLC sets, which level 3's `log.bin` lacks.
-pub(crate) fn removal() -> Machine {
-    let mut machine = Machine::default();
+pub(crate) fn removal() -> FixtureReplayer {
+    let mut machine = FixtureReplayer::default();
     let (mut outside, first) = Environment::new();
     for entry in first {
         append(&mut machine, &outside, entry);
@@ -143,7 +147,7 @@ pub(crate) fn removal() -> Machine {
     machine
 }
 
-fn act(machine: &mut Machine, outside: &mut Environment, action: &Action) {
+fn act(machine: &mut FixtureReplayer, outside: &mut Environment, action: &Action) {
     let seen = StateView { state: machine.state.clone(), archive: Arc::clone(&machine.archive) };
     for entry in outside.entries(action, &seen) {
         append(machine, outside, entry);
@@ -151,7 +155,7 @@ fn act(machine: &mut Machine, outside: &mut Environment, action: &Action) {
 }
 
 /// Creates undecided sets with parts at one front node, at another, and at both, and then removes one of the nodes.
-fn remove_under_sets(machine: &mut Machine, outside: &mut Environment) {
+fn remove_under_sets(machine: &mut FixtureReplayer, outside: &mut Environment) {
     let (removed, stays) = (1, 2);
     act(machine, outside, &Action::Configure(0));
     for node in [removed, stays] {
@@ -183,7 +187,7 @@ pub(crate) fn failed_with_a_node(state: &State, after: u64) -> usize {
     state.events_after(after).filter(failed).count()
 }
 
-fn append(machine: &mut Machine, outside: &Environment, command: Option<Command>) {
+fn append(machine: &mut FixtureReplayer, outside: &Environment, command: Option<Command>) {
     let index = machine.state.applied().index + 1;
     let at = LogPosition { term: outside.term, index };
     // Some entries repeat an earlier request id.

@@ -35,7 +35,15 @@ impl ReferenceModel {
             | Command::NoteDeliveries { .. }
             | Command::SetSettledAtDecision { .. }
             | Command::RemoveDeadLetter { .. } => {}
-            Command::Configure(settings) => self.settings = settings.clone(),
+            Command::Configure(settings) => {
+                for part in &mut self.parts {
+                    let is_accepted = |bill: &ModelInvoice| bill.hash == part.hash && bill.state == InvoiceState::Accepted;
+                    if self.level >= 7 && self.bills.iter().any(is_accepted) {
+                        part.pinned = part.deadline(self.settings.margin_blocks);
+                    }
+                }
+                self.settings = settings.clone();
+            }
             Command::PutFrontNode { node, .. } => self.nodes.push(Node {
                 node: *node,
                 assigned: None,
@@ -153,6 +161,7 @@ impl ReferenceModel {
             hash: offer.hash,
             amount: u128::from(offer.outgoing_amount_msat.0),
             expiry: offer.incoming_expiry,
+            pinned: 0,
             session,
             gone: false,
             on_chain,

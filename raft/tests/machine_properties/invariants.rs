@@ -14,6 +14,8 @@ pub struct InvariantChecker {
     verdicts: BTreeMap<CircuitKey, Verdict>,
     /// All HTLCs that were known after the previous entry.
     htlcs: BTreeMap<CircuitKey, Htlc>,
+    /// The latest deadline that each HTLC has had while its set was accepted. From level 7 on it never advances.
+    accepted_deadlines: BTreeMap<CircuitKey, BlockHeight>,
     events: Vec<Event>,
     pub decisions: u64,
     pub settled: u64,
@@ -22,13 +24,25 @@ pub struct InvariantChecker {
 }
 
 impl InvariantChecker {
+    fn remember_accepted_deadlines(&mut self, state: &StateView) {
+        let is_accepted = |htlc: &&Htlc| {
+            state.feature_level() >= 7
+                && state.invoice(&htlc.hash).is_some_and(|invoice| invoice.state == InvoiceState::Accepted)
+        };
+        for htlc in self.htlcs.values().filter(is_accepted) {
+            let deadline = self.accepted_deadlines.entry(htlc.key).or_default();
+            *deadline = htlc.settle_deadline(state.settings().margin_blocks).max(*deadline);
+        }
+    }
+
     /// Compares the state before an entry with the state after it.
     pub fn check(&mut self, before: &StateView, after: &StateView) {
         self.events_have_no_gap(after);
         assert!(after.time_ms() >= before.time_ms(), "time runs back");
         numbers_have_no_gap(after);
         let all = after.htlcs();
-        no_set_outlives_its_deadline(after, &all);
+        self.remember_accepted_deadlines(before);
+        no_set_outlives_its_deadline(after, &all, &self.accepted_deadlines);
         self.verdicts_never_change(after, &all);
         self.htlcs = all.clone();
         let mut counts: BTreeMap<InvoiceState, u64> = BTreeMap::new();
@@ -107,10 +121,15 @@ fn numbers_have_no_gap(state: &StateView) {
     counted(InvoiceOrder::Settled, |invoice| invoice.settle_index);
 }
 
-fn no_set_outlives_its_deadline(state: &StateView, all: &BTreeMap<CircuitKey, Htlc>) {
+fn no_set_outlives_its_deadline(
+    state: &StateView,
+    all: &BTreeMap<CircuitKey, Htlc>,
+    accepted: &BTreeMap<CircuitKey, BlockHeight>,
+) {
     for htlc in all.values().filter(|htlc| htlc.verdict.is_none()) {
         let height = reached(state, &htlc.key.node);
         let deadline = htlc.settle_deadline(state.settings().margin_blocks);
+        let deadline = deadline.max(accepted.get(&htlc.key).copied().unwrap_or(0));
         assert!(height.is_none_or(|height| height < deadline), "{} is undecided at {height:?}", htlc.key);
         let invoice = state.invoice(&htlc.hash);
         let set = invoice.and_then(|invoice| invoice.set);

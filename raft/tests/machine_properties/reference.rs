@@ -37,12 +37,20 @@ pub struct Part {
     pub hash: PaymentHash,
     amount: u128,
     expiry: BlockHeight,
+    /// The deadline that the part had, in an accepted set, when the settings last changed.
+    pinned: BlockHeight,
     session: u64,
     gone: bool,
     on_chain: bool,
     pub verdict: Option<Verdict>,
     end: Option<bool>,
     unconfirmed: bool,
+}
+
+impl Part {
+    fn deadline(&self, margin: BlockHeight) -> BlockHeight {
+        (self.expiry - 22 - margin).max(self.pinned)
+    }
 }
 
 pub struct ModelInvoice {
@@ -246,7 +254,7 @@ impl ReferenceModel {
         let margin = self.settings.margin_blocks;
         let hashes: Vec<_> = self.bills.iter().map(|bill| bill.hash).collect();
         let late = |this: &Self, part: &&Part| {
-            this.deadline_height(&part.key.node).is_some_and(|height| height >= part.expiry - 22 - margin)
+            this.deadline_height(&part.key.node).is_some_and(|height| height >= part.deadline(margin))
         };
         for hash in &hashes {
             if self.set(hash).iter().any(|part| late(self, part)) {
@@ -320,7 +328,7 @@ impl ReferenceModel {
                 let Some(link) = &node.session else { return false };
                 let live = link.id == part.session && link.term == self.term;
                 let heard = self.time_ms - link.heard_ms <= 3_000;
-                let deadline = part.expiry - 22 - self.settings.margin_blocks;
+                let deadline = part.deadline(self.settings.margin_blocks);
                 let in_time = self.decision_height(node).is_some_and(|height| height < deadline);
                 let active = parts.len() == 1 || !link.inactive.contains(&part.key.chan_id);
                 live && heard && !part.gone && !part.on_chain && in_time && active

@@ -9,34 +9,34 @@ use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 use mux_raft::machine::{FatalApply, LogPosition, State};
 
-fn raised(nodes: u8) -> World {
-    let mut world = World::auto(nodes);
+fn raised(nodes: u8) -> MachineHarness {
+    let mut world = MachineHarness::auto(nodes);
     assert_eq!(world.run(Command::raise_feature_level()), Reply::Done);
     world
 }
 
 /// Returns a state in which HTLC 1 has paid invoice 1 and is final.
-fn paid() -> World {
+fn paid() -> MachineHarness {
     let mut world = raised(1);
     assert_eq!(world.judge(1, offer(1, 1)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
     world
 }
 
-fn archived(world: &World, invoice: u8) -> Option<ArchivedInvoice> {
+fn archived(world: &MachineHarness, invoice: u8) -> Option<ArchivedInvoice> {
     world.archive.invoice(world.state.archive_tip(), &hash(invoice)).unwrap()
 }
 
 #[test]
 fn at_level_1_nothing_is_archived() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     assert_eq!(world.state.feature_level(), level::FIRST);
     assert_eq!(world.judge(1, offer(1, 1)), Verdict::Settle);
     world.end(1, 1, FinalOutcome::Settled);
     assert_eq!(world.state_of(1), InvoiceState::Settled);
     assert_eq!(world.state.archive_tip(), &ArchiveTip::default());
     world.run(Command::raise_feature_level());
-    assert!(world.state.invoice(&hash(1)).is_none(), "raising the level moves what is finished");
+    assert!(world.state.invoice(&hash(1)).is_none(), "raising the level archives finished invoices");
     assert_eq!(archived(&world, 1).unwrap().invoice.state, InvoiceState::Settled);
 }
 
@@ -61,7 +61,11 @@ fn a_replayed_htlc_of_an_archived_invoice_gets_its_verdict() {
     assert_eq!(world.judge(1, offer(1, 1)), Verdict::Settle);
     assert_eq!(world.judge(1, on_chain(offer(1, 1))), Verdict::Settle);
     assert_eq!(world.state.archive_tip(), before.archive_tip());
-    assert_eq!(world.end(1, 1, FinalOutcome::Settled), Reply::UnknownHtlcs(vec![]), "its end is known");
+    assert_eq!(
+        world.end(1, 1, FinalOutcome::Settled),
+        Reply::UnknownHtlcs(vec![]),
+        "the HTLC's resolution is known"
+    );
     assert!(world.alarms.is_empty());
     world.end(1, 1, FinalOutcome::Failed);
     assert_eq!(world.alarms, vec![Alarm::ContradictingFinal(key(1, 1))]);
@@ -77,7 +81,7 @@ fn a_second_payment_of_an_archived_invoice_fails() {
     world.end(1, 2, FinalOutcome::Settled);
     assert_eq!(world.alarms, vec![Alarm::SettledWithoutDecision(key(1, 2))]);
     let settled = EventKind::HtlcFinal { key: key(1, 2), state: FinalState::Settled };
-    assert_eq!(world.last_events(1), vec![settled], "told although its invoice is archived");
+    assert_eq!(world.last_events(1), vec![settled], "reported although the invoice is archived");
 }
 
 #[test]

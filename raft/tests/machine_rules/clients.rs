@@ -6,8 +6,8 @@ use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 
-/// Adds invoice 1 with a caller-supplied preimage. The state machine stores the preimage as given, sealed or not.
-fn with_preimage(mut world: World) -> World {
+/// Adds invoice 1 with a caller-supplied preimage. The state machine stores the preimage as given, encrypted or not.
+fn with_preimage(mut world: MachineHarness) -> MachineHarness {
     assert_eq!(world.run(Command::raise_feature_level()), Reply::Done);
     let new = Box::new(new_invoice(1, InvoiceKind::Hold, 1000));
     let added = world.run(Command::AddInvoiceWithPreimage(new, preimage(1)));
@@ -17,8 +17,8 @@ fn with_preimage(mut world: World) -> World {
 
 #[test]
 fn an_invoice_with_a_callers_preimage_settles_by_itself() {
-    let mut world = with_preimage(World::auto(1));
-    assert!(world.state.invoice(&hash(1)).is_none(), "it rests like others");
+    let mut world = with_preimage(MachineHarness::auto(1));
+    assert!(world.state.invoice(&hash(1)).is_none(), "it is archived like any unpaid invoice");
     assert_eq!(world.judge(1, of_kind(InvoiceKind::Hold, offer(1, 0))), Verdict::Settle);
     world.end(1, 0, FinalOutcome::Settled);
     assert_eq!((world.state_of(1), world.find(1).preimage), (InvoiceState::Settled, Some(preimage(1))));
@@ -26,7 +26,7 @@ fn an_invoice_with_a_callers_preimage_settles_by_itself() {
 
 #[test]
 fn where_an_application_settles_it_may_leave_the_preimage_out() {
-    let mut world = with_preimage(World::new(1));
+    let mut world = with_preimage(MachineHarness::new(1));
     world.hold(1, of_kind(InvoiceKind::Hold, offer(1, 0)));
     assert_eq!(world.state_of(1), InvoiceState::Accepted);
     assert_eq!(world.settle(1), decided(1));
@@ -35,7 +35,7 @@ fn where_an_application_settles_it_may_leave_the_preimage_out() {
 
 #[test]
 fn one_whose_application_says_nothing_is_given_back_like_a_stored_one() {
-    let mut world = with_preimage(World::new(1));
+    let mut world = with_preimage(MachineHarness::new(1));
     world.hold(1, of_kind(InvoiceKind::Hold, offer(1, 0)));
     world.pass(Settings::default().accept_timeout_ms);
     assert_eq!(world.fail_of(1, 0), DetailsCause::AcceptTimeout);
@@ -44,7 +44,7 @@ fn one_whose_application_says_nothing_is_given_back_like_a_stored_one() {
 #[test]
 fn a_hold_invoice_that_nobody_decides_before_blocks_run_short_is_cancelled() {
     for (level, end) in [(5, InvoiceState::Open), (6, InvoiceState::Canceled)] {
-        let mut world = World::auto(1);
+        let mut world = MachineHarness::auto(1);
         world.run(Command::raise_feature_level_to(level));
         world.add(1, InvoiceKind::Hold, 1000);
         world.hold(1, of_kind(InvoiceKind::Hold, offer(1, 0)));
@@ -55,7 +55,7 @@ fn a_hold_invoice_that_nobody_decides_before_blocks_run_short_is_cancelled() {
 
 #[test]
 fn only_what_ended_unpaid_can_be_deleted_and_its_hash_stays_used() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.run(Command::raise_feature_level());
     let delete = Command::DeleteInvoice { hash: hash(1) };
     assert_eq!(world.run(delete.clone()), rejected(Rejection::UnknownInvoice(hash(1))));
@@ -70,7 +70,7 @@ fn only_what_ended_unpaid_can_be_deleted_and_its_hash_stays_used() {
 
 #[test]
 fn a_snapshot_has_it_all() {
-    let mut world = with_preimage(World::auto(1));
+    let mut world = with_preimage(MachineHarness::auto(1));
     world.run(Command::SetRootKey { id: 3, revoked: true });
     world.run(Command::PutWebhook {
         id: None,

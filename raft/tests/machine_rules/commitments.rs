@@ -1,4 +1,4 @@
-//! An accepted hold invoice is a commitment, and an accepted set keeps its deadline.
+//! Only a cancel or the block deadline fails an accepted hold invoice, and an accepted set keeps its deadline.
 
 use crate::support::*;
 use mux_raft::machine::command::*;
@@ -13,14 +13,14 @@ fn half() -> HtlcOffer {
     of_kind(InvoiceKind::Hold, part(1, 0, 500, 1000))
 }
 
-fn at_level(level: u16) -> World {
-    let mut world = World::new(2);
+fn at_level(level: u16) -> MachineHarness {
+    let mut world = MachineHarness::new(2);
     world.run(Command::raise_feature_level_to(level));
     world
 }
 
 /// Returns a state in which hold invoice 1 is accepted, with one part at each of two front nodes.
-fn accepted_at(level: u16) -> World {
+fn accepted_at(level: u16) -> MachineHarness {
     let mut world = at_level(level);
     world.add(1, InvoiceKind::Hold, 1000);
     world.hold(1, half());
@@ -28,21 +28,21 @@ fn accepted_at(level: u16) -> World {
     world
 }
 
-fn accepted() -> World {
+fn accepted() -> MachineHarness {
     accepted_at(level::COMMITMENTS)
 }
 
-fn settle(world: &mut World) -> Reply {
+fn settle(world: &mut MachineHarness) -> Reply {
     world.settle_with(1, None, Some(preimage(1)), true)
 }
 
-fn set_margin(world: &mut World, margin_blocks: BlockHeight) {
+fn set_margin(world: &mut MachineHarness, margin_blocks: BlockHeight) {
     world.run(Command::Configure(Settings { margin_blocks, ..world.state.settings().clone() }));
 }
 
 #[test]
 fn the_preimage_is_decided_at_once_whatever_happened_to_links_and_channels() {
-    let mishaps: [fn(&mut World); 7] = [
+    let mishaps: [fn(&mut MachineHarness); 7] = [
         |world| world.hold(1, on_chain(half())),
         |world| drop(world.report_with(1, Some(HEIGHT), true, &[7])),
         |world| world.down(1),

@@ -7,16 +7,16 @@ use mux_raft::machine::reply::*;
 use mux_raft::types::*;
 
 /// Returns a state with a decided set of 400 msat at node 1 and 600 msat at node 2.
-fn settling() -> World {
-    let mut world = World::auto(2);
+fn settling() -> MachineHarness {
+    let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 400, 1000));
     world.judge(2, part(1, 0, 600, 1000));
     world
 }
 
 /// Returns a state with an accepted set of 400 msat at node 1 and 600 msat at node 2.
-fn accepted() -> World {
-    let mut world = World::new(2);
+fn accepted() -> MachineHarness {
+    let mut world = MachineHarness::new(2);
     world.hold(1, part(1, 0, 400, 1000));
     world.hold(2, part(1, 0, 600, 1000));
     world
@@ -33,7 +33,7 @@ fn a_lost_decided_part_makes_the_invoice_partial() {
     let invoice = world.invoice(1);
     assert_eq!((invoice.state, invoice.settle_index), (InvoiceState::Partial, 1));
     assert_eq!(invoice.received_msat, Msat(400));
-    assert_eq!(world.verdict(2, 0), Some(Verdict::Settle), "the verdict stands");
+    assert_eq!(world.verdict(2, 0), Some(Verdict::Settle), "the decision is unchanged");
     assert_eq!(world.alarms, [Alarm::DecidedPartLost(key(2, 0))]);
     assert_eq!(world.last_events(1), [EventKind::Partial { received_msat: Msat(400) }]);
     assert_eq!(details(world.judge(1, part(1, 9, 1000, 1000))), DetailsCause::AlreadyPaid);
@@ -41,7 +41,7 @@ fn a_lost_decided_part_makes_the_invoice_partial() {
 
 #[test]
 fn a_lost_part_makes_it_partial_even_if_the_rest_covers_the_amount() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 999, 1000));
     world.judge(2, part(1, 0, 1001, 1000));
     world.end(2, 0, FinalOutcome::Settled);
@@ -83,7 +83,7 @@ fn an_undecided_part_that_lnd_failed_leaves_its_set() {
 
 #[test]
 fn a_set_without_parts_left_is_gone() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     world.end(1, 0, FinalOutcome::FailedByLnd);
     let invoice = world.invoice(1);
@@ -106,7 +106,7 @@ fn a_lost_part_takes_the_settle_intent_with_it() {
 
 #[test]
 fn a_set_still_complete_without_the_lost_part_is_accepted_anew() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 5, 1000));
     world.hold(1, part(1, 1, 1000, 1000));
     let former = world.invoice(1).set.as_ref().unwrap().id;
@@ -119,7 +119,7 @@ fn a_set_still_complete_without_the_lost_part_is_accepted_anew() {
 
 #[test]
 fn an_accepted_set_of_an_expired_invoice_that_loses_a_part_expires() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.add(1, InvoiceKind::Hold, 1000);
     world.hold(1, of_kind(InvoiceKind::Hold, part(1, 0, 400, 1000)));
     world.hold(1, of_kind(InvoiceKind::Hold, part(1, 1, 600, 1000)));
@@ -154,11 +154,11 @@ fn settled_without_decision_is_loud_kept_and_harmless() {
     world.end(2, 0, FinalOutcome::Settled);
     assert_eq!(world.alarms.len(), 2);
     world.end(2, 0, FinalOutcome::Settled);
-    assert_eq!(world.alarms.len(), 2, "told once");
+    assert_eq!(world.alarms.len(), 2, "reported once");
     world.up(1, 1, 50);
     world.blocks(EXPIRY + 1000);
     let keys: Vec<_> = world.state.unexpected_settles().map(|htlc| htlc.key).collect();
-    assert_eq!(keys, [key(1, 0), key(2, 0)], "never forgotten");
+    assert_eq!(keys, [key(1, 0), key(2, 0)], "never pruned");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn an_operator_resolves_only_what_lnd_cannot_tell() {
     let resolve = |settled| Command::ResolveHtlc { key: key(1, 0), settled };
     let refused = |reply| matches!(reply, Reply::Rejected(Rejection::Htlc(..)));
     assert!(refused(world.run(Command::ResolveHtlc { key: key(1, 9), settled: true })));
-    assert!(refused(world.run(resolve(true))), "LND may still tell");
+    assert!(refused(world.run(resolve(true))), "LND may still report the outcome");
     world.end(1, 0, FinalOutcome::Unconfirmed);
     assert_eq!(world.alarms, [Alarm::Unconfirmed(key(1, 0))]);
     assert_eq!(world.state_of(1), InvoiceState::Settling);
@@ -216,7 +216,7 @@ fn long_past_its_expiry_a_decided_htlc_is_unconfirmed() {
 
 #[test]
 fn ends_told_before_the_confirming_report_keep_dead_parts_out_of_a_decision() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 400, 1000));
     world.silence(4000);
     world.hold(2, part(1, 0, 600, 1000));

@@ -7,12 +7,12 @@ use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 
 /// Returns a state at the highest feature level.
-fn world(nodes: u8) -> World {
+fn world(nodes: u8) -> MachineHarness {
     at_level(nodes, COMMAND_FORMAT)
 }
 
-fn at_level(nodes: u8, level: u16) -> World {
-    let mut world = World::new(nodes);
+fn at_level(nodes: u8, level: u16) -> MachineHarness {
+    let mut world = MachineHarness::new(nodes);
     assert_eq!(world.run(Command::raise_feature_level_to(level)), Reply::Done);
     world
 }
@@ -48,20 +48,21 @@ fn a_node_added_at_run_time_tells_every_replica_how_to_reach_it() {
     assert_eq!(world.state.front_node_access(&node(1)), None, "that one is in configurations");
     let restored = State::decode_snapshot(&world.state.encode_snapshot()).unwrap();
     assert_eq!(restored, world.state, "a snapshot has it");
-    assert!(is_invalid(&world.run(put(8, "carol", 901))), "a name is one node's");
+    assert!(is_invalid(&world.run(put(8, "carol", 901))), "aliases are unique");
     let long = FrontNodeEndpoint { address: "a:1".into(), tls_cert: "x".repeat(ACCESS_BYTES_MAX) };
     let access = FrontNodeAccess { endpoints: vec![long], ..access() };
     let command =
         Command::PutFrontNodeAccess { node: node(8), alias: "d".into(), policy: policy(902), access };
-    assert!(is_invalid(&world.run(command)), "an entry has its size");
+    assert!(is_invalid(&world.run(command)), "the entry size is limited");
     assert!(world.state.front_node(&node(8)).is_none());
 }
 
 #[test]
 fn a_disabled_node_gets_no_new_invoices_and_still_receives() {
     let mut world = world(2);
-    let healthy =
-        |world: &World| world.state.healthy_front_nodes().map(|front| front.node).collect::<Vec<_>>();
+    let healthy = |world: &MachineHarness| {
+        world.state.healthy_front_nodes().map(|front| front.node).collect::<Vec<_>>()
+    };
     assert_eq!(healthy(&world).len(), 2);
     world.run(Command::SetFrontNodeDisabled { node: node(1), disabled: true });
     assert_eq!(healthy(&world), [node(2)]);
@@ -69,7 +70,7 @@ fn a_disabled_node_gets_no_new_invoices_and_still_receives() {
     assert!(world.state.is_link_live(&node(1)));
     world.hold(1, offer(1, 0));
     world.settle(1);
-    assert_eq!(world.verdict(1, 0), Some(Verdict::Settle), "what was promised is received");
+    assert_eq!(world.verdict(1, 0), Some(Verdict::Settle), "existing invoices can still be paid");
     world.run(Command::SetFrontNodeDisabled { node: node(1), disabled: false });
     assert_eq!(healthy(&world).len(), 2);
 }
@@ -96,7 +97,7 @@ fn a_node_with_htlcs_in_doubt_is_removed_by_force_only() {
 const REMOVED: Verdict = Verdict::Fail(FailReason::Temporary { cause: TemporaryCause::FrontNodeRemoved });
 
 /// Accepts a set of 400 msat at node 1 and 600 msat at node 2, with a settle request that waits for node 1's link.
-fn waits_for_its_gate(world: &mut World, invoice: u8, htlc_id: u64) {
+fn waits_for_its_gate(world: &mut MachineHarness, invoice: u8, htlc_id: u64) {
     world.hold(1, part(invoice, htlc_id, 400, 1000));
     world.hold(2, part(invoice, htlc_id, 600, 1000));
     world.down(1);
@@ -123,7 +124,11 @@ fn a_removal_fails_the_undecided_sets_with_a_part_there_and_no_other() {
     assert_eq!(world.state_of(1), InvoiceState::Open, "payable again");
     assert_eq!(world.settle_with(1, None, None, true), rejected(Rejection::WrongState(InvoiceState::Open)));
     world.hold(2, offer(1, 10));
-    assert_eq!((world.settle(1), world.verdict(1, 1)), (decided(2), Some(REMOVED)), "a verdict stays");
+    assert_eq!(
+        (world.settle(1), world.verdict(1, 1)),
+        (decided(2), Some(REMOVED)),
+        "a decision never changes"
+    );
 }
 
 #[test]
@@ -137,7 +142,7 @@ fn a_removal_leaves_a_decision_to_the_operator() {
     assert_eq!(
         world.state.unresolved_htlcs(&node(1)).count(),
         1,
-        "it is shown until somebody says how it ended"
+        "the HTLC is listed until an operator resolves it"
     );
     world.end(2, 5, FinalOutcome::Settled);
     world.blocks(EXPIRY + UNCONFIRMED_AFTER_BLOCKS + 1);
@@ -163,7 +168,11 @@ fn sets_left_by_a_removal_at_level_2_fail_when_the_level_rises() {
     let mut world = at_level(2, 2);
     waits_for_its_gate(&mut world, 1, 1);
     assert_eq!(world.run(remove(1, true)), Reply::Done);
-    assert_eq!((world.verdict(2, 1), world.state_of(1)), (None, InvoiceState::Accepted), "as level 2 has it");
+    assert_eq!(
+        (world.verdict(2, 1), world.state_of(1)),
+        (None, InvoiceState::Accepted),
+        "the behavior of level 2"
+    );
     assert_eq!(world.run(Command::raise_feature_level()), Reply::Done);
     assert_eq!((world.verdict(2, 1), world.state_of(1)), (Some(REMOVED), InvoiceState::Open));
 }
@@ -179,7 +188,7 @@ fn a_removed_node_takes_no_commands_and_its_scids_stay_its_own() {
     assert_eq!(world.run(assign), rejected(Rejection::UnknownFrontNode(node(1))));
     let config = Command::PutFrontNode { node: node(1), alias: "a".into(), policy: policy(scid + 1000) };
     assert!(is_invalid(&world.run(config)), "a configuration does not bring it back");
-    assert!(is_invalid(&world.run(put(9, "carol", scid))), "nobody gets its virtual channel");
+    assert!(is_invalid(&world.run(put(9, "carol", scid))), "the virtual scid is never reused");
     assert_eq!(world.state.front_nodes().count(), 1);
     assert_eq!(world.state.all_front_nodes().count(), 2);
 }

@@ -9,8 +9,8 @@ use mux_raft::machine::reply::*;
 use mux_raft::machine::restoring::DifferenceKind;
 
 /// Returns a state that was restored half an hour after its backup, with HTLC 1 of invoice 1 in doubt indefinitely.
-fn with_doubt(mut before: impl FnMut(&mut World)) -> World {
-    let mut world = World::auto(2);
+fn with_doubt(mut before: impl FnMut(&mut MachineHarness)) -> MachineHarness {
+    let mut world = MachineHarness::auto(2);
     world.run(Command::raise_feature_level());
     world.hold(1, part(1, 1, 400, 1000));
     before(&mut world);
@@ -49,10 +49,10 @@ fn what_lnd_never_offers_again_holds_up_its_own_set_only() {
     assert_eq!(world.verdict(2, 2), Some(Verdict::Fail(FailReason::MppTimeout)));
 }
 
-/// The lost cluster had decided the whole set, but neither LND had received its response yet.
+/// The original cluster had decided to settle the whole set, but neither LND had received its response yet.
 #[test]
 fn a_set_from_before_the_backup_waits_for_parts_at_nodes_that_were_not_heard() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.run(Command::raise_feature_level());
     world.hold(1, part(1, 1, 400, 1000));
     world.state.begin_anew();
@@ -87,7 +87,7 @@ fn what_went_on_chain_while_its_set_was_in_doubt_fails_with_that_doubt() {
     assert!(world.state.is_reconciling());
 }
 
-/// The lost cluster had settled the HTLC, but LND's peer had not signed yet, so the channel still listed it.
+/// The original cluster had settled the HTLC, but LND's peer had not signed yet, so the channel still listed it.
 #[test]
 fn an_htlc_that_lnd_settled_after_it_was_offered_again_proves_the_decision() {
     let mut world = with_doubt(|world| world.hold(2, part(1, 1, 300, 1000)));
@@ -95,10 +95,10 @@ fn an_htlc_that_lnd_settled_after_it_was_offered_again_proves_the_decision() {
     world.hold(2, part(1, 1, 300, 1000));
     assert!(!world.state.is_reconciling());
     world.end(1, 1, FinalOutcome::Settled);
-    assert_eq!(world.verdict(2, 1), Some(Verdict::Settle), "its preimage is out");
+    assert_eq!(world.verdict(2, 1), Some(Verdict::Settle), "the preimage is revealed");
     assert_eq!(world.state.restored().unwrap().differences[0].kind, DifferenceKind::SettledSince);
     assert!(world.alarms.is_empty());
-    // The lost cluster cannot have decided a set that began after the restore.
+    // The original cluster cannot have decided a set that began after the restore.
     world.hold(1, part(2, 2, 400, 1000));
     world.hold(2, part(2, 2, 300, 1000));
     world.end(1, 2, FinalOutcome::Settled);
@@ -107,7 +107,7 @@ fn an_htlc_that_lnd_settled_after_it_was_offered_again_proves_the_decision() {
 
 #[test]
 fn sets_that_are_certain_go_on_when_the_level_rises() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.run(Command::raise_feature_level_to(3));
     world.hold(1, part(1, 1, 400, 1000));
     world.state.begin_anew();
@@ -118,7 +118,7 @@ fn sets_that_are_certain_go_on_when_the_level_rises() {
     world.report(2, HEIGHT);
     world.hold(2, offer(2, 1));
     world.pass(200_000);
-    assert_eq!(world.verdict(2, 1), None, "anything in doubt holds up all before level 4");
+    assert_eq!(world.verdict(2, 1), None, "below level 4, any HTLC in doubt blocks all sets");
     world.run(Command::raise_feature_level());
     assert_eq!(world.verdict(2, 1), Some(Verdict::Settle));
     assert_eq!(world.verdict(1, 1), None);

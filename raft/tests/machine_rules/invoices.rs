@@ -16,7 +16,7 @@ fn unseen(invoice: u8) -> CancelScope {
 
 #[test]
 fn a_hash_is_used_once() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     assert_eq!(world.add(1, InvoiceKind::Stored, 1000), Reply::InvoiceAdded { add_index: 1 });
     assert_eq!(world.add(1, InvoiceKind::Hold, 5), rejected(Rejection::InvoiceExists(hash(1))));
     assert_eq!(world.add(2, InvoiceKind::Hold, 5), Reply::InvoiceAdded { add_index: 2 });
@@ -26,7 +26,7 @@ fn a_hash_is_used_once() {
 
 #[test]
 fn stateless_and_expired_invoices_are_not_stored() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     assert!(matches!(world.add(1, InvoiceKind::Stateless, 1), Reply::Rejected(Rejection::Invalid(_))));
     world.pass(3_600_000);
     assert!(matches!(world.add(1, InvoiceKind::Stored, 1), Reply::Rejected(Rejection::Invalid(_))));
@@ -34,7 +34,7 @@ fn stateless_and_expired_invoices_are_not_stored() {
 
 #[test]
 fn a_request_repeated_changes_nothing_and_gets_the_first_reply() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let id = Some(RequestId([1; 16]));
     let add = |invoice| Command::AddInvoice(Box::new(new_invoice(invoice, InvoiceKind::Stored, 1000)));
     assert_eq!(world.run_as(id, add(1)), Reply::InvoiceAdded { add_index: 1 });
@@ -51,7 +51,7 @@ fn a_request_repeated_changes_nothing_and_gets_the_first_reply() {
 #[test]
 fn cancelling_an_open_or_accepted_invoice_fails_its_set_for_good() {
     for amount in [400, 1000] {
-        let mut world = World::new(1);
+        let mut world = MachineHarness::new(1);
         world.hold(1, part(1, 0, amount, 1000));
         assert_eq!(world.cancel(1, CancelScope::Invoice), Reply::Done);
         assert_eq!(
@@ -62,13 +62,13 @@ fn cancelling_an_open_or_accepted_invoice_fails_its_set_for_good() {
         assert_eq!(details(world.judge(1, offer(1, 1))), DetailsCause::Canceled);
         assert_eq!(world.cancel(1, CancelScope::Invoice), Reply::Done);
         world.pass(3_700_000);
-        assert_eq!(world.state_of(1), InvoiceState::Canceled, "terminal states absorb");
+        assert_eq!(world.state_of(1), InvoiceState::Canceled, "a terminal state never changes");
     }
 }
 
 #[test]
 fn nothing_is_cancelled_after_the_decision() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     let set_id = world.invoice(1).set.as_ref().unwrap().id;
     world.settle(1);
@@ -82,7 +82,7 @@ fn nothing_is_cancelled_after_the_decision() {
 
 #[test]
 fn an_expired_invoice_cannot_be_cancelled() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.add(1, InvoiceKind::Stored, 1000);
     world.pass(3_600_000);
     assert_eq!(world.cancel(1, CancelScope::Invoice), wrong(InvoiceState::Expired));
@@ -91,7 +91,7 @@ fn an_expired_invoice_cannot_be_cancelled() {
 
 #[test]
 fn cancelling_a_set_leaves_the_invoice_payable() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let unknown = rejected(Rejection::UnknownSet(hash(1)));
     world.hold(1, part(1, 0, 400, 1000));
     assert_eq!(world.cancel(1, CancelScope::Set(Some(SetId([1; 32])))), unknown);
@@ -107,7 +107,7 @@ fn cancelling_a_set_leaves_the_invoice_payable() {
 
 #[test]
 fn a_tombstone_refuses_htlcs_of_an_unseen_invoice() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     assert_eq!(world.cancel(1, unseen(1)), Reply::Done);
     assert_eq!(world.cancel(1, unseen(1)), Reply::Done);
     assert_eq!(details(world.judge(1, offer(1, 0))), DetailsCause::Canceled);
@@ -117,7 +117,7 @@ fn a_tombstone_refuses_htlcs_of_an_unseen_invoice() {
 
 #[test]
 fn cancelling_as_unseen_what_was_seen_cancels_the_invoice() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     assert_eq!(world.cancel(1, unseen(1)), Reply::Done);
     assert_eq!((world.state_of(1), world.fail_of(1, 0)), (InvoiceState::Canceled, DetailsCause::Canceled));
@@ -127,7 +127,7 @@ fn cancelling_as_unseen_what_was_seen_cancels_the_invoice() {
 
 #[test]
 fn invoices_are_counted_by_state() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.add(1, InvoiceKind::Stored, 1000);
     world.add(2, InvoiceKind::Stored, 1000);
     world.hold(1, offer(3, 0));

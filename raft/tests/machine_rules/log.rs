@@ -12,7 +12,7 @@ fn tick(time_ms: u64) -> Envelope {
 
 #[test]
 fn an_entry_of_an_unknown_format_stops_the_replica_and_changes_nothing() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let before = world.state.clone();
     let newer = Envelope { format: COMMAND_FORMAT + 1, ..tick(NOW) };
     assert_eq!(world.try_apply(Some(newer)), Err(FatalApply::UnknownFormat { found: COMMAND_FORMAT + 1 }));
@@ -21,7 +21,7 @@ fn an_entry_of_an_unknown_format_stops_the_replica_and_changes_nothing() {
 
 #[test]
 fn an_entry_out_of_order_stops_the_replica() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let applied = world.state.applied();
     for found in [applied, LogPosition { term: applied.term - 1, index: applied.index + 1 }] {
         let result = world.state.apply(found, None, &EmptyArchive);
@@ -35,7 +35,7 @@ fn an_entry_out_of_order_stops_the_replica() {
 
 #[test]
 fn time_never_runs_back() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.time_ms += 1000;
     world.run(Command::Tick);
     world.time_ms -= 5000;
@@ -45,7 +45,7 @@ fn time_never_runs_back() {
 
 #[test]
 fn the_chain_hash_covers_every_entry() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let mut hashes = vec![world.state.chain_hash()];
     world.run(Command::Tick);
     hashes.push(world.state.chain_hash());
@@ -61,7 +61,7 @@ fn the_chain_hash_covers_every_entry() {
 
 #[test]
 fn replicas_with_different_replies_or_events_never_agree_again() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let mut other = world.clone();
     world.hold(1, offer(1, 0));
     other.hold(1, part(1, 0, 999, 1000));
@@ -73,7 +73,7 @@ fn replicas_with_different_replies_or_events_never_agree_again() {
 
 #[test]
 fn events_have_no_gap_and_are_read_from_any_number() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     for invoice in 1..=4 {
         world.hold(1, offer(invoice, u64::from(invoice)));
         world.settle(invoice);
@@ -88,7 +88,7 @@ fn events_have_no_gap_and_are_read_from_any_number() {
 
 #[test]
 fn events_carry_the_state_after_the_change() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     world.cancel(1, CancelScope::Invoice);
     let states: Vec<_> = world.state.events_after(0).map(|event| event.state).collect();
@@ -98,7 +98,7 @@ fn events_carry_the_state_after_the_change() {
 
 #[test]
 fn a_snapshot_is_the_state() {
-    let mut world = World::new(3);
+    let mut world = MachineHarness::new(3);
     world.hold(1, part(1, 0, 400, 1000));
     world.hold(2, offer(2, 0));
     world.hold(3, offer(3, 0));
@@ -121,7 +121,7 @@ fn a_snapshot_is_the_state() {
 
 #[test]
 fn a_damaged_cut_or_newer_snapshot_is_refused() {
-    let bytes = World::new(1).state.encode_snapshot();
+    let bytes = MachineHarness::new(1).state.encode_snapshot();
     for at in [0, 5, bytes.len() / 2, bytes.len() - 1] {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1;
@@ -148,7 +148,7 @@ fn a_damaged_cut_or_newer_snapshot_is_refused() {
 
 #[test]
 fn a_newer_snapshot_says_which_version_reads_it() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.run(Command::raise_feature_level());
     let mut bytes = world.state.encode_snapshot();
     bytes.truncate(bytes.len() - 4);
@@ -163,7 +163,7 @@ fn a_newer_snapshot_says_which_version_reads_it() {
 
 #[test]
 fn unusable_settings_are_refused() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     for settings in [
         Settings { parts_per_set_max: 0, ..Settings::default() },
         Settings { held_per_channel_max: 0, ..Settings::default() },
@@ -177,7 +177,7 @@ fn unusable_settings_are_refused() {
 
 #[test]
 fn changed_settings_apply_to_sets_under_way() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 400, 1000));
     world.hold(1, offer(2, 1));
     let settings = Settings { mpp_timeout_ms: 5000, auto_settle: true, ..Settings::default() };
@@ -190,7 +190,7 @@ fn changed_settings_apply_to_sets_under_way() {
 #[test]
 fn only_a_gap_of_more_than_five_seconds_gives_grace() {
     for (gap_ms, grace_until_ms) in [(GAP_MS, 0), (GAP_MS + 1, NOW + GAP_MS + 1 + GAP_GRACE_MS)] {
-        let mut world = World::new(1);
+        let mut world = MachineHarness::new(1);
         world.time_ms += gap_ms;
         world.run(Command::Tick);
         assert_eq!(world.state.grace_until_ms(), grace_until_ms);
@@ -199,7 +199,7 @@ fn only_a_gap_of_more_than_five_seconds_gives_grace() {
 
 #[test]
 fn apply_says_whom_to_wake() {
-    let mut world = World::new(2);
+    let mut world = MachineHarness::new(2);
     world.hold(1, part(1, 0, 400, 1000));
     world.hold(2, part(1, 0, 600, 1000));
     let time_ms = world.time_ms;
@@ -218,7 +218,7 @@ fn apply_says_whom_to_wake() {
 
 #[test]
 fn a_retired_replica_is_remembered_from_level_2_on() {
-    let mut world = World::new(0);
+    let mut world = MachineHarness::new(0);
     world.run(Command::raise_feature_level());
     assert_eq!(world.run(Command::RetireReplica { replica: 3 }), Reply::Done);
     assert_eq!(world.run(Command::RetireReplica { replica: 3 }), Reply::Done);

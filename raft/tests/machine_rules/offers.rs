@@ -9,12 +9,12 @@ use mux_raft::types::*;
 fn cause_of(change: impl FnOnce(&mut HtlcOffer)) -> DetailsCause {
     let mut offer = offer(1, 0);
     change(&mut offer);
-    details(World::new(1).judge(1, offer))
+    details(MachineHarness::new(1).judge(1, offer))
 }
 
 #[test]
 fn an_offer_proposed_again_after_an_unknown_outcome_is_counted_once() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.hold(1, part(1, 0, 500, 1000));
     world.hold(1, part(1, 0, 500, 1000));
     assert_eq!(world.invoice(1).set.as_ref().unwrap().sum_msat, Msat(500));
@@ -25,14 +25,14 @@ fn an_offer_proposed_again_after_an_unknown_outcome_is_counted_once() {
 
 #[test]
 fn the_same_key_twice_in_one_entry_is_counted_once() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     let replies = world.offers_in(1, 1, vec![part(1, 0, 500, 1000), part(1, 0, 500, 1000)]);
     assert_eq!(replies, [OfferReply::Held, OfferReply::Held]);
 }
 
 #[test]
 fn a_settled_htlc_is_settled_again_after_policy_and_settings_changed() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.judge(1, offer(1, 0));
     let policy = FrontNodePolicy { scid: 99, fee_base_msat: 9000, fee_ppm: 9, cltv_delta: 1000 };
     world.run(Command::PutFrontNode { node: node(1), alias: "n".into(), policy });
@@ -46,7 +46,7 @@ fn a_settled_htlc_is_settled_again_after_policy_and_settings_changed() {
 
 #[test]
 fn a_known_key_with_another_hash_keeps_its_record() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 500, 1000));
     world.hold(1, part(2, 0, 500, 1000));
     assert_eq!(world.state.htlc(&key(1, 0)).unwrap().hash, hash(1));
@@ -62,7 +62,7 @@ fn an_htlc_seen_first_on_chain_never_joins() {
 
 #[test]
 fn an_undecided_htlc_offered_on_chain_fails_its_set() {
-    let mut world = World::new(2);
+    let mut world = MachineHarness::new(2);
     world.hold(1, part(1, 0, 500, 1000));
     world.hold(2, part(1, 0, 500, 1000));
     assert_eq!(world.state_of(1), InvoiceState::Accepted);
@@ -74,7 +74,7 @@ fn an_undecided_htlc_offered_on_chain_fails_its_set() {
 
 #[test]
 fn failed_and_settled_htlcs_keep_their_verdicts_on_chain() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.judge(1, offer(1, 0));
     let failed = world.judge(1, offer(1, 1));
     assert_eq!(details(failed), DetailsCause::AlreadyPaid);
@@ -85,7 +85,7 @@ fn failed_and_settled_htlcs_keep_their_verdicts_on_chain() {
 
 #[test]
 fn without_a_height_nothing_is_accepted() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.up(1, 1, 50);
     world.silence(HEIGHT_FRESH_MS + 1000);
     assert_eq!(temporary(world.judge(1, offer(1, 0))), TemporaryCause::NoHeight);
@@ -105,17 +105,17 @@ fn too_few_blocks_are_refused_at_the_boundary() {
     let mut enough = offer(1, 0);
     enough.incoming_expiry = incoming;
     enough.auto_fail_height = incoming - 19;
-    World::new(1).hold(1, enough);
+    MachineHarness::new(1).hold(1, enough);
     let outgoing = HEIGHT + 80 - 3;
     assert_eq!(cause_of(|offer| offer.outgoing_expiry = outgoing - 1), DetailsCause::TooSoon);
     let mut enough = offer(1, 0);
     enough.outgoing_expiry = outgoing;
-    World::new(1).hold(1, enough);
+    MachineHarness::new(1).hold(1, enough);
 }
 
 #[test]
 fn failures_carry_the_height_they_were_judged_by() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let verdict = world.judge(1, of_kind(InvoiceKind::Stored, offer(1, 0)));
     let cause = DetailsCause::UnknownInvoice;
     assert_eq!(verdict, Verdict::Fail(FailReason::IncorrectDetails { height: HEIGHT, cause }));
@@ -130,7 +130,7 @@ fn unknown_stored_and_hold_invoices_are_refused() {
 
 #[test]
 fn the_first_htlc_creates_a_stateless_invoice_and_others_must_match() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 500, 1000));
     assert_eq!((world.invoice(1).add_index, world.invoice(1).payment_request.as_str()), (1, ""));
     let mut other_terms = part(1, 1, 500, 1000);
@@ -144,7 +144,7 @@ fn the_first_htlc_creates_a_stateless_invoice_and_others_must_match() {
 
 #[test]
 fn two_replicas_offering_first_parts_create_one_stateless_invoice() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 500, 1000));
     assert_eq!(world.judge(2, part(1, 0, 500, 1000)), Verdict::Settle);
     assert_eq!(world.state.invoices_after(0).count(), 1);
@@ -153,7 +153,7 @@ fn two_replicas_offering_first_parts_create_one_stateless_invoice() {
 
 #[test]
 fn a_stored_invoice_of_the_hash_wins_over_a_stateless_offer() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.add(1, InvoiceKind::Stored, 5000);
     let mut stateless = offer(1, 0);
     stateless.secret = secret(77);
@@ -164,7 +164,7 @@ fn a_stored_invoice_of_the_hash_wins_over_a_stateless_offer() {
 #[test]
 fn expired_invoices_are_refused_by_log_time() {
     assert_eq!(cause_of(|offer| offer.terms.expires_at_ms = NOW), DetailsCause::Expired);
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.add(1, InvoiceKind::Stored, 1000);
     world.pass(3_600_000);
     assert_eq!(world.state_of(1), InvoiceState::Expired);
@@ -173,7 +173,7 @@ fn expired_invoices_are_refused_by_log_time() {
 
 #[test]
 fn htlcs_beyond_the_accepted_set_are_failed() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     assert_eq!(details(world.judge(1, offer(1, 1))), DetailsCause::AlreadyPaid);
     world.settle(1);
@@ -187,8 +187,8 @@ fn total_is_between_the_amount_and_twice_it() {
     let wrong = DetailsCause::WrongTotal;
     assert_eq!(cause_of(|offer| offer.total_msat = Msat(999)), wrong);
     assert_eq!(cause_of(|offer| offer.total_msat = Msat(2001)), wrong);
-    World::new(1).hold(1, part(1, 0, 1000, 2000));
-    World::new(1).hold(1, part(1, 0, 2000, 2000));
+    MachineHarness::new(1).hold(1, part(1, 0, 1000, 2000));
+    MachineHarness::new(1).hold(1, part(1, 0, 2000, 2000));
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn a_zero_amount_invoice_takes_the_payers_total() {
         offer.terms.amount_msat = Msat::ZERO;
         offer
     };
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     assert_eq!(details(world.judge(1, zero(part(1, 0, 5, 0)))), DetailsCause::WrongTotal);
     world.hold(1, zero(part(1, 1, 300, 900)));
     assert_eq!(details(world.judge(1, zero(part(1, 2, 1501, 900)))), DetailsCause::TooMuch);
@@ -207,7 +207,7 @@ fn a_zero_amount_invoice_takes_the_payers_total() {
 
 #[test]
 fn a_part_with_another_total_fails_alone() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 500, 1000));
     assert_eq!(details(world.judge(1, part(1, 1, 500, 1001))), DetailsCause::WrongTotal);
     world.hold(1, part(1, 2, 500, 1000));
@@ -217,7 +217,7 @@ fn a_part_with_another_total_fails_alone() {
 
 #[test]
 fn a_part_that_would_exceed_twice_the_amount_fails_alone() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 999, 1000));
     assert_eq!(details(world.judge(1, part(1, 1, 1002, 1000))), DetailsCause::TooMuch);
     world.hold(1, part(1, 2, 1001, 1000));
@@ -227,7 +227,7 @@ fn a_part_that_would_exceed_twice_the_amount_fails_alone() {
 #[test]
 fn amounts_near_the_end_of_the_range_neither_wrap_nor_panic() {
     assert_eq!(cause_of(|offer| offer.total_msat = Msat(u64::MAX)), DetailsCause::WrongTotal);
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let huge = |htlc_id, amount| {
         let mut offer = part(1, htlc_id, amount, u64::MAX);
         offer.terms.amount_msat = Msat(u64::MAX - 1);
@@ -253,7 +253,7 @@ fn a_part_of_nothing_or_not_backed_by_its_htlc_is_refused() {
 
 #[test]
 fn a_set_has_a_limited_number_of_parts() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let settings = Settings { parts_per_set_max: 2, auto_settle: false, ..Settings::default() };
     world.run(Command::Configure(settings));
     world.hold(1, part(1, 0, 100, 1000));
@@ -263,7 +263,7 @@ fn a_set_has_a_limited_number_of_parts() {
 
 #[test]
 fn a_channel_holds_a_limited_number_of_undecided_htlcs() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.run(Command::Configure(Settings { held_per_channel_max: 2, ..Settings::default() }));
     world.hold(1, part(1, 0, 100, 1000));
     world.hold(1, part(2, 1, 100, 1000));
@@ -278,7 +278,7 @@ fn a_channel_holds_a_limited_number_of_undecided_htlcs() {
 
 #[test]
 fn an_entry_carries_a_limited_number_of_offers_and_finals() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let offers = (0..17).map(|htlc_id| part(1, htlc_id, 1, 1000)).collect();
     let reply = world.run(Command::OfferHtlcs { node: node(1), session: 1, offers });
     assert!(matches!(reply, Reply::Rejected(Rejection::Invalid(_))));

@@ -7,14 +7,14 @@ use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 use mux_raft::types::*;
 
-fn raised(nodes: u8) -> World {
-    let mut world = World::auto(nodes);
+fn raised(nodes: u8) -> MachineHarness {
+    let mut world = MachineHarness::auto(nodes);
     world.run(Command::raise_feature_level());
     world
 }
 
 /// Advances time while all links keep reporting, but the nodes in `numbers` report no height.
-fn blind(world: &mut World, numbers: &[u8], ms: LogTimeMs) {
+fn blind(world: &mut MachineHarness, numbers: &[u8], ms: LogTimeMs) {
     let end_ms = world.time_ms + ms;
     let fronts: Vec<_> = world.state.front_nodes().map(|front| front.node.0[0]).collect();
     while world.time_ms < end_ms {
@@ -35,7 +35,7 @@ fn due(invoice: u8, htlc_id: u64, deadline: BlockHeight) -> HtlcOffer {
     offer
 }
 
-fn obstacle(world: &World, invoice: u8) -> Option<ObstacleCause> {
+fn obstacle(world: &MachineHarness, invoice: u8) -> Option<ObstacleCause> {
     let report = world.state.gate_report(&hash(invoice)).unwrap();
     report.obstacles.first().map(|obstacle| obstacle.cause)
 }
@@ -75,7 +75,7 @@ fn a_single_node_that_knows_less_does_not_turn_back_the_height() {
     world.report(1, height);
     blind(&mut world, &[1], 75_000);
     assert_eq!(world.verdict(1, 1), None);
-    assert_eq!(obstacle(&world, 1), Some(ObstacleCause::Deadline), "blocks do not vanish");
+    assert_eq!(obstacle(&world, 1), Some(ObstacleCause::Deadline), "the height never decreases");
     assert_eq!(world.settle(1), GATE_CLOSED);
     blind(&mut world, &[1, 2], 75_000);
     world.hold(2, due(2, 2, height));
@@ -130,7 +130,7 @@ fn an_implausible_node_is_judged_by_the_others() {
         world.hold(1, part(1, 0, 500, 1000));
         world.report(1, height);
         assert!(world.state.front_node(&node(1)).unwrap().height_flagged);
-        assert_eq!(world.verdict(1, 0), None, "what it holds does not fail by its height");
+        assert_eq!(world.verdict(1, 0), None, "a flagged node's height does not fail its HTLCs");
         assert_eq!(world.judge(1, part(1, 1, 500, 1000)), Verdict::Settle);
         assert_eq!(world.judge(1, due(2, 2, HEIGHT + 7)), Verdict::Settle);
         assert_eq!(details(world.judge(1, due(3, 3, HEIGHT + 5))), DetailsCause::TooSoon);
@@ -145,10 +145,14 @@ fn an_implausible_height_stays_so_when_its_node_falls_silent() {
     world.report(1, HEIGHT + 10_000);
     for silent in [&[1][..], &[1, 2, 3]] {
         blind(&mut world, silent, 120_000);
-        assert_eq!(world.verdict(1, 1), None, "what it holds does not fail by its height");
+        assert_eq!(world.verdict(1, 1), None, "a flagged node's height does not fail its HTLCs");
     }
     blind(&mut world, &[1], 5_000);
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT), "nor is a channel closed by it");
+    assert_eq!(
+        world.state.height_for(&node(1)),
+        Some(HEIGHT),
+        "a flagged node's height does not trigger a force-close"
+    );
     world.report(1, HEIGHT + 1);
     assert!(!world.state.front_node(&node(1)).unwrap().height_flagged);
 }
@@ -184,7 +188,7 @@ fn sets_fail_only_by_a_height_that_was_reached() {
 
 #[test]
 fn before_level_4_want_of_a_height_refuses_and_links_know_it() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.report_with(1, Some(HEIGHT), false, &[]);
     assert!(!world.state.can_judge(&node(1)));
     assert_eq!(temporary(world.judge(1, offer(1, 1))), TemporaryCause::NoHeight);

@@ -9,7 +9,7 @@ use mux_raft::machine::model::*;
 /// Returns a state with 30 invoices. Every third one is canceled and therefore archived, and invoices 10 and 11 are
 /// paid.
 fn many() -> StateCell {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.run(Command::raise_feature_level());
     for invoice in 1..=30 {
         world.add(invoice, InvoiceKind::Stored, 1000);

@@ -8,7 +8,7 @@ use mux_raft::types::*;
 
 #[test]
 fn single_part_auto_settled_payment_takes_one_entry() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     assert_eq!(world.judge(1, offer(1, 0)), Verdict::Settle);
     let invoice = world.invoice(1);
     assert_eq!((invoice.state, invoice.add_index, invoice.decision_index), (InvoiceState::Settling, 1, 1));
@@ -34,7 +34,7 @@ fn single_part_auto_settled_payment_takes_one_entry() {
 
 #[test]
 fn parts_through_two_nodes_are_settled_at_once() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 400, 1000));
     assert_eq!(world.state_of(1), InvoiceState::Open);
     assert_eq!(world.judge(2, part(1, 0, 600, 1000)), Verdict::Settle);
@@ -47,7 +47,7 @@ fn parts_through_two_nodes_are_settled_at_once() {
 
 #[test]
 fn application_settles_an_accepted_set() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.add(1, InvoiceKind::Stored, 1000);
     world.hold(1, of_kind(InvoiceKind::Stored, offer(1, 0)));
     assert_eq!(world.state_of(1), InvoiceState::Accepted);

@@ -6,14 +6,14 @@ use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
 
-fn obstacles(world: &World, invoice: u8) -> Vec<ObstacleCause> {
+fn obstacles(world: &MachineHarness, invoice: u8) -> Vec<ObstacleCause> {
     let report = world.state.gate_report(&hash(invoice)).unwrap();
     report.obstacles.iter().map(|obstacle| obstacle.cause).collect()
 }
 
 #[test]
 fn stale_heights_allow_no_decision() {
-    let mut world = World::new(2);
+    let mut world = MachineHarness::new(2);
     world.run(Command::Configure(Settings { accept_timeout_ms: 600_000, ..world.state.settings().clone() }));
     world.hold(1, offer(1, 0));
     for _ in 0..61 {
@@ -32,7 +32,7 @@ fn stale_heights_allow_no_decision() {
 #[test]
 fn the_last_block_before_the_deadline_still_decides() {
     let deadline = EXPIRY - 22 - 6;
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     assert_eq!(world.state.settle_deadline_height(&hash(1)), Some(deadline));
     world.report(1, deadline - 1);
@@ -42,7 +42,7 @@ fn the_last_block_before_the_deadline_still_decides() {
 #[test]
 fn an_undecided_set_is_failed_at_its_first_deadline() {
     for complete in [false, true] {
-        let mut world = World::new(2);
+        let mut world = MachineHarness::new(2);
         let mut earlier = part(1, 0, 500, 1000);
         (earlier.incoming_expiry, earlier.auto_fail_height) = (EXPIRY - 10, EXPIRY - 29);
         world.hold(1, earlier);
@@ -59,7 +59,7 @@ fn an_undecided_set_is_failed_at_its_first_deadline() {
 
 #[test]
 fn deadline_is_judged_by_the_higher_of_own_and_median_height() {
-    let mut world = World::new(3);
+    let mut world = MachineHarness::new(3);
     world.hold(1, offer(1, 0));
     let deadline = EXPIRY - 22 - 6;
     world.report(2, deadline);
@@ -71,7 +71,7 @@ fn deadline_is_judged_by_the_higher_of_own_and_median_height() {
 
 #[test]
 fn an_inactive_channel_closes_the_gate_of_sets_with_more_parts() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.report_with(1, None, true, &[7]);
     assert_eq!(world.judge(1, offer(1, 0)), Verdict::Settle, "a single part risks nothing");
     world.hold(1, part(2, 1, 500, 1000));
@@ -83,7 +83,7 @@ fn an_inactive_channel_closes_the_gate_of_sets_with_more_parts() {
 
 #[test]
 fn auto_settle_whose_gate_stays_closed_fails_as_temporary() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 500, 1000));
     world.down(1);
     world.hold(2, part(1, 0, 500, 1000));
@@ -97,7 +97,7 @@ fn auto_settle_whose_gate_stays_closed_fails_as_temporary() {
 
 #[test]
 fn a_set_no_application_settles_in_time_fails() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     world.pass(60_000);
     assert_eq!(world.fail_of(1, 0), DetailsCause::AcceptTimeout);
@@ -105,7 +105,7 @@ fn a_set_no_application_settles_in_time_fails() {
 
 #[test]
 fn an_unmet_intent_fails_as_temporary() {
-    let mut world = World::new(2);
+    let mut world = MachineHarness::new(2);
     world.hold(1, offer(1, 0));
     world.down(1);
     assert_eq!(world.settle_with(1, None, None, true), GATE_CLOSED);
@@ -115,7 +115,7 @@ fn an_unmet_intent_fails_as_temporary() {
 
 #[test]
 fn hold_invoices_wait_until_their_block_deadline() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.add(1, InvoiceKind::Hold, 1000);
     world.hold(1, of_kind(InvoiceKind::Hold, offer(1, 0)));
     world.pass(1_800_000);
@@ -126,7 +126,7 @@ fn hold_invoices_wait_until_their_block_deadline() {
 
 #[test]
 fn an_incomplete_set_times_out_from_its_first_part() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 400, 1000));
     world.pass(30_000);
     world.hold(1, part(1, 1, 400, 1000));
@@ -139,7 +139,7 @@ fn an_incomplete_set_times_out_from_its_first_part() {
 
 #[test]
 fn a_retry_pays_after_a_failed_first_attempt() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.hold(1, part(1, 0, 400, 1000));
     world.pass(60_000);
     assert_eq!((world.state_of(1), world.invoice(1).attempt), (InvoiceState::Open, 1));
@@ -153,7 +153,7 @@ fn a_retry_pays_after_a_failed_first_attempt() {
 
 #[test]
 fn a_gap_without_quorum_gives_timers_grace_but_not_deadlines() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, part(1, 0, 400, 1000));
     world.hold(1, offer(2, 1));
     world.time_ms += 600_000;
@@ -161,7 +161,7 @@ fn a_gap_without_quorum_gives_timers_grace_but_not_deadlines() {
     assert_eq!((world.verdict(1, 0), world.verdict(1, 1)), (None, None));
     world.report(1, HEIGHT);
     world.hold(1, part(1, 2, 600, 1000));
-    assert_eq!(world.settle(1), decided(1), "what came late because of us is not failed");
+    assert_eq!(world.settle(1), decided(1), "a part that the cluster itself delayed is not failed");
     world.pass(9_999);
     assert_eq!(world.verdict(1, 1), None);
     world.pass(1);
@@ -174,7 +174,7 @@ fn a_gap_without_quorum_gives_timers_grace_but_not_deadlines() {
 
 #[test]
 fn a_long_quorum_loss_with_a_lost_part_never_decides() {
-    let mut world = World::new(2);
+    let mut world = MachineHarness::new(2);
     world.hold(1, part(1, 0, 500, 1000));
     world.hold(2, part(1, 0, 500, 1000));
     assert_eq!(world.state_of(1), InvoiceState::Accepted);
@@ -194,7 +194,7 @@ fn a_long_quorum_loss_with_a_lost_part_never_decides() {
 
 #[test]
 fn expiry_fails_incomplete_sets_and_spares_accepted_ones() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.run(Command::Configure(Settings {
         mpp_timeout_ms: 7_200_000,
         accept_timeout_ms: 7_200_000,
@@ -217,7 +217,7 @@ fn expiry_fails_incomplete_sets_and_spares_accepted_ones() {
 #[test]
 fn set_id_is_the_hash_of_the_sorted_keys() {
     use sha2::{Digest as _, Sha256};
-    let mut world = World::new(2);
+    let mut world = MachineHarness::new(2);
     world.hold(2, part(1, 5, 500, 1000));
     world.hold(1, part(1, 300, 500, 1000));
     let mut bytes = Vec::new();

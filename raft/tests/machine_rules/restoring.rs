@@ -9,28 +9,28 @@ use mux_raft::machine::restoring::{DifferenceKind, Restored};
 use mux_raft::types::*;
 
 /// Restores the state from its own backup as a new cluster, half an hour later. The links are not up yet.
-fn restore(world: &mut World) {
+fn restore(world: &mut MachineHarness) {
     let before = world.state.chain_hash();
     world.state.begin_anew();
-    assert_ne!(world.state.chain_hash(), before, "never taken for the old cluster");
+    assert_ne!(world.state.chain_hash(), before, "the hash differs from the old cluster's");
     world.term += 1;
     world.time_ms += 3_600_000 / 2;
     world.next_term();
     world.run(Command::Tick);
 }
 
-fn connect(world: &mut World, number: u8) {
+fn connect(world: &mut MachineHarness, number: u8) {
     world.assign(number, 1);
     world.up(number, 1, number + 100);
     world.report(number, HEIGHT);
 }
 
-fn restored(world: &World) -> &Restored {
+fn restored(world: &MachineHarness) -> &Restored {
     world.state.restored().unwrap()
 }
 
-fn raised(nodes: u8) -> World {
-    let mut world = World::auto(nodes);
+fn raised(nodes: u8) -> MachineHarness {
+    let mut world = MachineHarness::auto(nodes);
     world.run(Command::raise_feature_level());
     world
 }
@@ -49,7 +49,7 @@ fn nothing_in_doubt_means_nothing_to_wait_for() {
 
 #[test]
 fn before_level_4_nothing_is_decided_and_nothing_fails_while_any_htlc_is_in_doubt() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.run(Command::raise_feature_level_to(3));
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);
@@ -61,7 +61,7 @@ fn before_level_4_nothing_is_decided_and_nothing_fails_while_any_htlc_is_in_doub
     let cancel = world.cancel(1, CancelScope::Invoice);
     assert!(matches!(cancel, Reply::Rejected(Rejection::Invalid(_))), "another part may have been settled");
     world.pass(200_000);
-    assert_eq!(world.verdict(1, 1), None, "its set is far beyond its time");
+    assert_eq!(world.verdict(1, 1), None, "the set is long past its timeout");
     assert_eq!(world.verdict(2, 1), None);
 }
 
@@ -89,7 +89,7 @@ fn a_part_that_lnd_settled_proves_the_decision_for_the_rest() {
     connect(&mut world, 1);
     assert_eq!(world.offer(1, part(1, 2, 300, 1000)), OfferReply::Held);
     world.end(1, 1, FinalOutcome::Settled);
-    assert_eq!(world.verdict(1, 2), Some(Verdict::Settle), "its preimage is out");
+    assert_eq!(world.verdict(1, 2), Some(Verdict::Settle), "the preimage is revealed");
     assert_eq!(restored(&world).differences.len(), 1);
     assert_eq!(restored(&world).differences[0].kind, DifferenceKind::SettledSince);
     assert!(world.alarms.is_empty(), "the decision was taken, only the backup does not know it");
@@ -125,7 +125,7 @@ fn a_proved_set_waits_for_parts_at_nodes_that_were_not_heard_from_yet() {
     world.pass(60_000);
     assert_eq!(world.state_of(1), InvoiceState::Settling);
     connect(&mut world, 2);
-    assert_eq!(world.judge(2, part(1, 7, 600, 1000)), Verdict::Settle, "the preimage is out");
+    assert_eq!(world.judge(2, part(1, 7, 600, 1000)), Verdict::Settle, "the preimage is revealed");
     world.end(2, 7, FinalOutcome::Settled);
     assert_eq!(world.find(1).state, InvoiceState::Settled);
 }
@@ -236,7 +236,7 @@ fn a_removal_does_not_fail_a_set_whose_other_parts_may_have_been_settled() {
     connect(&mut world, 3);
     assert_eq!(world.offer(3, part(1, 1, 100, 1000)), OfferReply::Held);
     world.run(Command::RemoveFrontNode { node: node(1), force: true });
-    assert_eq!(world.verdict(3, 1), None, "node 2 has not said how its part ended");
+    assert_eq!(world.verdict(3, 1), None, "node 2 has not reported its part's resolution");
     let mut proved = world.clone();
     connect(&mut proved, 2);
     proved.end(2, 1, FinalOutcome::Settled);
@@ -335,7 +335,7 @@ fn an_operator_may_end_the_waiting() {
 
 #[test]
 fn what_goes_on_chain_unknown_to_the_backup_is_told_until_its_end_is_known() {
-    let keys = |world: &World| -> Vec<u64> {
+    let keys = |world: &MachineHarness| -> Vec<u64> {
         world.state.refused_on_chain_since_restoration().map(|htlc| htlc.key.htlc_id).collect()
     };
     let mut world = raised(1);
@@ -368,10 +368,10 @@ fn what_was_open_can_be_voided_and_says_so() {
     assert_eq!(world.void_open(), 2);
     assert_ne!(world.state.chain_hash(), hash_before);
     assert_eq!(world.last_events(2), [EventKind::Voided, EventKind::Voided]);
-    let states = |world: &World| [1, 2, 3, 4].map(|invoice| world.find(invoice).state);
+    let states = |world: &MachineHarness| [1, 2, 3, 4].map(|invoice| world.find(invoice).state);
     let expected =
         [InvoiceState::Canceled, InvoiceState::Open, InvoiceState::Settling, InvoiceState::Canceled];
-    assert_eq!(states(&world), expected, "what HTLCs pay is left to LND's word");
+    assert_eq!(states(&world), expected, "invoices with HTLCs wait for LND's reports");
     assert_eq!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap(), world.state);
     world.term += 1;
     world.next_term();
@@ -379,8 +379,12 @@ fn what_was_open_can_be_voided_and_says_so() {
     assert_eq!(states(&world), expected, "also from the archive");
     connect(&mut world, 1);
     world.end(1, 2, FinalOutcome::Failed);
-    assert_eq!(details(world.judge(1, stored(1, 7, 1000))), DetailsCause::Canceled, "nobody pays it again");
-    let mut kept = World { state: before, ..world.clone() };
+    assert_eq!(
+        details(world.judge(1, stored(1, 7, 1000))),
+        DetailsCause::Canceled,
+        "the invoice cannot be paid again"
+    );
+    let mut kept = MachineHarness { state: before, ..world.clone() };
     kept.state.begin_anew();
     assert_eq!(kept.state.feature_level(), COMMAND_FORMAT);
     assert_eq!(kept.state_of(1), InvoiceState::Open, "only if it is asked for");
@@ -388,12 +392,12 @@ fn what_was_open_can_be_voided_and_says_so() {
 
 #[test]
 fn voiding_needs_the_level_whose_event_it_leaves() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.add(1, InvoiceKind::Stored, 1000);
     world.state.begin_anew();
     assert_eq!(world.state.feature_level(), 2);
     assert_eq!((world.state.void_open(), world.state.feature_level()), (1, 3));
-    let mut empty = World::auto(1);
+    let mut empty = MachineHarness::auto(1);
     empty.state.begin_anew();
     assert_eq!((empty.state.void_open(), empty.state.feature_level()), (0, 2), "nothing to say");
 }

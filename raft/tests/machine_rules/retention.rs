@@ -5,8 +5,8 @@ use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 
 /// Returns a state with a canceled set at node 1, whose HTLC is not final.
-fn failed() -> World {
-    let mut world = World::new(1);
+fn failed() -> MachineHarness {
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     world.cancel(1, CancelScope::Set(None));
     world
@@ -45,7 +45,7 @@ fn a_fail_that_is_not_final_outlives_its_session() {
 
 #[test]
 fn a_settle_is_kept_for_ever() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.judge(1, offer(1, 0));
     world.end(1, 0, FinalOutcome::Settled);
     world.up(1, 1, 50);
@@ -56,7 +56,7 @@ fn a_settle_is_kept_for_ever() {
 
 #[test]
 fn a_tombstone_outlives_its_invoice() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let scope = CancelScope::Unseen { terms: terms(InvoiceKind::Stateless, 1000), secret: secret(1) };
     world.cancel(1, scope);
     world.pass(3_600_000);
@@ -72,7 +72,7 @@ fn unresolved_htlcs_are_all_that_are_not_final() {
     world.hold(1, offer(2, 1));
     world.hold(1, offer(3, 2));
     world.settle(3);
-    let unresolved = |world: &World| -> Vec<u64> {
+    let unresolved = |world: &MachineHarness| -> Vec<u64> {
         world.state.unresolved_htlcs(&node(1)).map(|htlc| htlc.key.htlc_id).collect()
     };
     assert_eq!(unresolved(&world), [0, 1, 2]);

@@ -7,14 +7,14 @@ use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 use mux_raft::types::{ReplicaId, SessionId};
 
-fn obstacle(world: &World, invoice: u8) -> Option<ObstacleCause> {
+fn obstacle(world: &MachineHarness, invoice: u8) -> Option<ObstacleCause> {
     let report = world.state.gate_report(&hash(invoice)).unwrap();
     report.obstacles.first().map(|obstacle| obstacle.cause)
 }
 
 /// Returns a state with an accepted set of one part at node 1.
-fn accepted() -> World {
-    let mut world = World::new(2);
+fn accepted() -> MachineHarness {
+    let mut world = MachineHarness::new(2);
     world.hold(1, offer(1, 0));
     assert_eq!(obstacle(&world, 1), None);
     world
@@ -22,17 +22,17 @@ fn accepted() -> World {
 
 #[test]
 fn a_stream_keeps_its_session_and_a_new_stream_gets_a_new_one() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     assert_eq!(world.up(1, 1, 1), Reply::Session(1));
     assert_eq!(world.up(1, 1, 50), Reply::Session(2));
     assert_eq!(world.up(1, 1, 50), Reply::Session(2));
     world.down(1);
-    assert_eq!(world.up(1, 1, 50), Reply::Session(3), "after a down the HTLCs must be offered again");
+    assert_eq!(world.up(1, 1, 50), Reply::Session(3), "after LinkDown, LND must replay the HTLCs");
 }
 
 #[test]
 fn up_counts_only_from_the_assigned_owner() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     assert_eq!(world.up(1, 2, 50), rejected(Rejection::NotAssigned));
     assert_eq!(world.session(1), 1);
     let unknown = Command::LinkUp { node: node(9), replica: 1, stream: RequestId([0; 16]) };
@@ -58,17 +58,17 @@ fn late_up_and_offers_of_a_former_owner_change_nothing() {
     assert_eq!(world.state.htlc(&key(1, 1)), None);
     assert_eq!(world.state.event_sequence(), before.event_sequence());
     world.hold(1, offer(1, 0));
-    assert_eq!(world.settle(1), decided(1), "offered again under the present session");
+    assert_eq!(world.settle(1), decided(1), "replayed in the current session");
 }
 
 #[test]
 fn late_repeat_of_a_former_up_does_not_end_the_live_session() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     assert_eq!(world.up(1, 1, 50), Reply::Session(2));
     assert_eq!(world.up(1, 1, 1), rejected(Rejection::StaleSession));
     assert_eq!(world.session(1), 2);
     world.silence(4000);
-    assert_eq!(world.up(1, 1, 1), Reply::Session(3), "nobody speaks for session 2");
+    assert_eq!(world.up(1, 1, 1), Reply::Session(3), "no replica reports for session 2");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_new_term_makes_sessions_unconfirmed_until_reported() {
 
 #[test]
 fn auto_settle_waits_for_confirmation_in_the_new_term() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 500, 1000));
     world.next_term();
     world.report(2, HEIGHT);
@@ -121,7 +121,7 @@ fn link_down_ends_only_its_own_session() {
 
 #[test]
 fn a_part_lost_without_word_is_not_settled_because_it_is_not_offered_again() {
-    let mut world = World::auto(2);
+    let mut world = MachineHarness::auto(2);
     world.hold(1, part(1, 0, 500, 1000));
     world.up(1, 1, 50);
     world.hold(2, part(1, 0, 500, 1000));
@@ -133,7 +133,7 @@ fn a_part_lost_without_word_is_not_settled_because_it_is_not_offered_again() {
 
 #[test]
 fn stale_offers_get_recorded_verdicts_and_nothing_else() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.judge(1, offer(1, 0));
     world.up(1, 1, 50);
     let replies = world.offers_in(1, 1, vec![offer(1, 0), offer(2, 1)]);
@@ -142,7 +142,7 @@ fn stale_offers_get_recorded_verdicts_and_nothing_else() {
 
 #[test]
 fn a_policy_scid_stands_for_one_policy_of_one_node() {
-    let mut world = World::new(2);
+    let mut world = MachineHarness::new(2);
     let put = |scid, fee_base_msat| Command::PutFrontNode {
         node: node(1),
         alias: "n1".into(),
@@ -159,14 +159,14 @@ fn a_policy_scid_stands_for_one_policy_of_one_node() {
     assert_eq!((front.policy.scid, front.former_policies.len()), (1, 1));
 }
 
-fn claim(world: &mut World, replica: ReplicaId, stream: u8, replaces: SessionId) -> Reply {
+fn claim(world: &mut MachineHarness, replica: ReplicaId, stream: u8, replaces: SessionId) -> Reply {
     let stream = RequestId([stream; 16]);
     world.run(Command::ClaimLink { node: node(1), replica, stream, replaces })
 }
 
 #[test]
 fn who_holds_the_stream_claims_the_link_unless_somebody_had_it_since() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let former = world.session(1);
     assert_eq!(claim(&mut world, 2, 40, former), Reply::Session(former + 1));
     let front = world.state.front_node(&node(1)).unwrap();
@@ -179,7 +179,7 @@ fn who_holds_the_stream_claims_the_link_unless_somebody_had_it_since() {
 
 #[test]
 fn a_late_claim_takes_nothing_back_from_who_was_assigned_meanwhile() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     let former = world.session(1);
     world.assign(1, 3);
     world.up(1, 3, 30);

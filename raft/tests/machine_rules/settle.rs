@@ -6,8 +6,8 @@ use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 use mux_raft::types::*;
 
-fn hold_accepted() -> World {
-    let mut world = World::new(1);
+fn hold_accepted() -> MachineHarness {
+    let mut world = MachineHarness::new(1);
     world.add(1, InvoiceKind::Hold, 1000);
     world.hold(1, of_kind(InvoiceKind::Hold, offer(1, 0)));
     world
@@ -15,7 +15,7 @@ fn hold_accepted() -> World {
 
 #[test]
 fn only_an_accepted_set_is_settled() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     assert_eq!(world.settle(1), rejected(Rejection::UnknownInvoice(hash(1))));
     world.add(1, InvoiceKind::Stored, 1000);
     assert_eq!(world.settle(1), rejected(Rejection::WrongState(InvoiceState::Open)));
@@ -30,12 +30,12 @@ fn only_an_accepted_set_is_settled() {
     assert_eq!(world.settle_with(1, set_id, None, false), decided(1));
     world.end(1, 0, FinalOutcome::Settled);
     world.end(1, 1, FinalOutcome::Settled);
-    assert_eq!(world.settle_with(1, set_id, None, false), decided(1), "the same number for ever");
+    assert_eq!(world.settle_with(1, set_id, None, false), decided(1), "the decision index never changes");
 }
 
 #[test]
 fn an_intent_decides_by_itself_when_the_gate_opens() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     world.silence(4000);
     assert_eq!(world.settle_with(1, None, None, true), GATE_CLOSED);
@@ -46,7 +46,7 @@ fn an_intent_decides_by_itself_when_the_gate_opens() {
 
 #[test]
 fn without_an_intent_an_opening_gate_decides_nothing() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     world.silence(4000);
     assert_eq!(world.settle(1), GATE_CLOSED);
@@ -58,7 +58,7 @@ fn without_an_intent_an_opening_gate_decides_nothing() {
 #[test]
 fn cancel_wins_over_an_undecided_intent() {
     for scope in [CancelScope::Invoice, CancelScope::Set(None)] {
-        let mut world = World::new(1);
+        let mut world = MachineHarness::new(1);
         world.hold(1, offer(1, 0));
         world.silence(4000);
         world.settle_with(1, None, None, true);
@@ -72,7 +72,7 @@ fn cancel_wins_over_an_undecided_intent() {
 
 #[test]
 fn cancel_racing_settle_is_decided_by_the_log() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     world.hold(1, offer(1, 0));
     let mut other = world.clone();
     assert_eq!(world.settle(1), decided(1));
@@ -93,7 +93,10 @@ fn a_hold_invoice_needs_its_own_preimage() {
     assert_eq!(world.settle_with(1, None, Some(preimage(1)), false), decided(1));
     assert_eq!(world.invoice(1).preimage, Some(preimage(1)));
     world.hold(1, offer(2, 1));
-    assert!(wrong(world.settle_with(2, None, Some(preimage(2)), false)), "ours are derived");
+    assert!(
+        wrong(world.settle_with(2, None, Some(preimage(2)), false)),
+        "the cluster derives its own preimages"
+    );
 }
 
 #[test]
@@ -111,7 +114,7 @@ fn a_cancelled_intents_preimage_is_forgotten() {
     let mut world = hold_accepted();
     world.silence(4000);
     world.settle_with(1, None, Some(preimage(1)), true);
-    let kept = |world: &World| {
+    let kept = |world: &MachineHarness| {
         let bytes = world.state.encode_snapshot();
         bytes.windows(32).any(|window| *window == preimage(1).0)
     };
@@ -123,7 +126,7 @@ fn a_cancelled_intents_preimage_is_forgotten() {
 
 #[test]
 fn hold_invoices_are_never_settled_automatically() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.add(1, InvoiceKind::Hold, 1000);
     world.hold(1, of_kind(InvoiceKind::Hold, offer(1, 0)));
     world.pass(5000);
@@ -132,7 +135,7 @@ fn hold_invoices_are_never_settled_automatically() {
 
 #[test]
 fn decision_numbers_have_no_gap() {
-    let mut world = World::new(1);
+    let mut world = MachineHarness::new(1);
     for invoice in 1..=3 {
         world.hold(1, offer(invoice, u64::from(invoice)));
     }

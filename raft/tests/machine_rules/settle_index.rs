@@ -5,14 +5,14 @@ use mux_raft::machine::State;
 use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 
-fn pay(world: &mut World, invoice: u8) {
+fn pay(world: &mut MachineHarness, invoice: u8) {
     world.add(invoice, InvoiceKind::Stored, 1000);
     assert_eq!(world.judge(1, of_kind(InvoiceKind::Stored, offer(invoice, invoice.into()))), Verdict::Settle);
 }
 
 #[test]
 fn each_invoice_gets_one_index_across_changes_of_the_setting() {
-    let mut world = World::auto(1);
+    let mut world = MachineHarness::auto(1);
     world.run(Command::raise_feature_level());
     pay(&mut world, 1);
     pay(&mut world, 2);

@@ -7,14 +7,14 @@ use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 use mux_raft::machine::reply::*;
 
-fn at_level(level: u16) -> World {
-    let mut world = World::auto(1);
+fn at_level(level: u16) -> MachineHarness {
+    let mut world = MachineHarness::auto(1);
     assert_eq!(world.run(Command::raise_feature_level_to(level)), Reply::Done);
     world
 }
 
 /// Returns a state with the open invoices 1 to `count`.
-fn with_open(level: u16, count: u8) -> World {
+fn with_open(level: u16, count: u8) -> MachineHarness {
     let mut world = at_level(level);
     for invoice in 1..=count {
         let added = world.add(invoice, InvoiceKind::Stored, 1000);
@@ -27,11 +27,11 @@ fn stored(invoice: u8, htlc_id: u64) -> HtlcOffer {
     of_kind(InvoiceKind::Stored, offer(invoice, htlc_id))
 }
 
-fn is_in_memory(world: &World, invoice: u8) -> bool {
+fn is_in_memory(world: &MachineHarness, invoice: u8) -> bool {
     world.state.invoice(&hash(invoice)).is_some()
 }
 
-fn count(world: &World, state: InvoiceState) -> u64 {
+fn count(world: &MachineHarness, state: InvoiceState) -> u64 {
     world.state.invoice_counts().get(&state).copied().unwrap_or(0)
 }
 

@@ -96,7 +96,7 @@ pub fn temporary(verdict: Verdict) -> TemporaryCause {
 
 /// The state machine under test, with its term, its clock and every applied entry.
 #[derive(Clone)]
-pub struct World {
+pub struct MachineHarness {
     pub state: State,
     pub term: u64,
     pub time_ms: LogTimeMs,
@@ -105,7 +105,7 @@ pub struct World {
     pub archive: Arc<MemoryArchive>,
 }
 
-impl World {
+impl MachineHarness {
     /// Creates front nodes 1..=nodes, each with a live session 1 and a tip at [`HEIGHT`]. Auto-settle is off.
     pub fn new(nodes: u8) -> Self {
         let state = State::default();
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// Advances time in steps too short to count as a gap, while all sessions keep reporting their last heights.
+    /// Advances time in steps shorter than `GAP_MS`, while all link owners keep reporting their last heights.
     pub fn pass(&mut self, ms: LogTimeMs) {
         let end_ms = self.time_ms + ms;
         let step_ms = if ms > 100_000 { GAP_MS } else { 1000 };
@@ -261,7 +261,7 @@ impl World {
         self.run(Command::AddInvoice(Box::new(new_invoice(invoice, kind, amount_msat))))
     }
 
-    /// Adds an invoice with its (sealed) preimage, whose payment waits up to a day for the application.
+    /// Adds an invoice with a caller-supplied preimage. Its payment waits up to a day for the application.
     pub fn add_waiting(&mut self, invoice: u8) {
         self.run(Command::Configure(Settings {
             auto_settle: false,

@@ -80,7 +80,7 @@ async fn a_new_replica_gets_the_archive_of_the_others_and_answers_from_it() {
     cluster.converged().await;
     assert_eq!(tip(&cluster, 4), tip(&cluster, leader));
     assert_eq!(fetched(&cluster, 4), all);
-    assert!((1..=3).all(|id| fetched(&cluster, id) == 0), "the founders made theirs themselves");
+    assert!((1..=3).all(|id| fetched(&cluster, id) == 0), "the initial members built their own archives");
     let archives = [4, leader].map(|id| cluster.replica(id).state().archive().end().unwrap());
     assert_eq!(archives[0], archives[1]);
     assert_eq!(listed(&cluster, 4), listed(&cluster, leader));
@@ -112,9 +112,9 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_was_also_after_a_restart() 
     let replica = Arc::clone(&cluster.running[&4]);
     // The join cannot complete while the transfer is stalled.
     let joining = async { tokio::time::timeout(WAIT_TIMEOUT, join(&cluster, leader)).await.ok() };
-    let cutting = eventually("some of it is here", || replica.archive_records_fetched() > 0);
+    let cutting = eventually("some records have arrived", || replica.archive_records_fetched() > 0);
     tokio::select! {
-        _ = joining => panic!("it was not held"),
+        _ = joining => panic!("the transfer did not stall"),
         () = cutting => {}
     }
     drop(replica);
@@ -128,7 +128,7 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_was_also_after_a_restart() 
     assert_eq!(listed(&cluster, 4), Vec::new());
     cluster.stop(4).await;
     cluster.start_one(4).await;
-    assert_eq!(end(&cluster, 4), here, "what is here stays");
+    assert_eq!(end(&cluster, 4), here, "fetched records are kept");
     cluster.partitions.heal();
     join(&cluster, leader).await;
     cluster.commit(leader).await;
@@ -193,7 +193,10 @@ async fn a_replica_that_lags_fetches_only_what_it_lacks() {
     assert!(had >= 500);
     pay(&cluster, leader, 500..1_500).await;
     let all = only_in_snapshots(&cluster, others.iter().copied()).await;
-    assert!(others.iter().all(|id| cluster.status(*id).purged > log_end), "the log has not what it lacks");
+    assert!(
+        others.iter().all(|id| cluster.status(*id).purged > log_end),
+        "the log no longer has the entries that the replica lacks"
+    );
     cluster.start_one(lagging).await;
     cluster.commit(lagging).await;
     cluster.converged().await;
@@ -212,13 +215,14 @@ async fn what_is_forgotten_leaves_the_disk_and_who_comes_later_starts_after_it()
     for clock in cluster.clocks.values() {
         clock.set_offset_ms(4 * HOUR_MS);
     }
-    eventually("it is forgotten", || first() >= 1_200).await;
+    eventually("the records are pruned", || first() >= 1_200).await;
     let leader = cluster.leader().await;
     // Records are deleted from disk only after the next snapshot.
     add_and_cancel(&cluster, leader, 600..700, 100).await;
     for id in 1..=3 {
         let archive = Arc::clone(cluster.replica(id).state().archive());
-        eventually("it is deleted", || archive.record(0).is_err() && archive.record(500).is_err()).await;
+        eventually("the records are deleted", || archive.record(0).is_err() && archive.record(500).is_err())
+            .await;
     }
     assert!(listed(&cluster, leader).iter().all(|found| found.invoice.add_index > 600));
     cluster.start_one(4).await;

@@ -85,7 +85,7 @@ async fn a_backup_is_of_one_entry_whatever_is_committed_archived_and_snapshot_wh
     let (mut bytes, mut pieces) = (Vec::new(), 0);
     for frame in frames {
         bytes.extend(frame.unwrap());
-        assert!(pieces < 50, "it follows what comes and has no end");
+        assert!(pieces < 50, "the backup never ends because it includes new records");
         // Between chunks, add and cancel new invoices, cancel some that are open in the backup, and sometimes take a
         // snapshot.
         let new = 1_000 + pieces * 5;
@@ -106,7 +106,7 @@ async fn a_backup_is_of_one_entry_whatever_is_committed_archived_and_snapshot_wh
     let summary = inspect(&backup).unwrap();
     assert_eq!((summary.header.at, summary.header.state_hash), (at, state.chain_hash()));
     assert_eq!((summary.records, &summary.header.archive), (700, state.archive_tip()));
-    assert!(summary.state == state.for_backup(), "another state than at entry {}", at.index);
+    assert!(summary.state == state.for_backup(), "the state differs from that at entry {}", at.index);
 
     cluster.stop(1).await;
     let restoration = restore(&mut cluster, backup, false);
@@ -114,7 +114,7 @@ async fn a_backup_is_of_one_entry_whatever_is_committed_archived_and_snapshot_wh
     cluster.start_one(1).await;
     cluster.leader().await;
     let cell = cluster.replica(1).state();
-    assert!(listed(&cluster, 1) == invoices, "other invoices than at entry {}", at.index);
+    assert!(listed(&cluster, 1) == invoices, "the invoices differ from those at entry {}", at.index);
     assert!(cell.list_events(0, usize::MAX).unwrap() == events);
     for (number, record) in (0..).zip(&records) {
         assert!(cell.archive().record(number).unwrap() == *record, "record {number}");
@@ -135,11 +135,11 @@ async fn a_backup_from_which_retention_deletes_says_so_and_the_next_one_is_whole
     let bytes: Vec<u8> = frames.by_ref().take(4).flat_map(Result::unwrap).collect();
 
     cluster.clocks[&1].set_offset_ms(4 * HOUR_MS);
-    eventually("it is forgotten", || tip(&cluster, 1).first >= 600).await;
+    eventually("the records are pruned", || tip(&cluster, 1).first >= 600).await;
     add_and_cancel(&cluster, 1, 400..450, 100).await;
     only_in_snapshots(&cluster, [1]).await;
     let archive = cluster.replica(1).state().archive();
-    eventually("it is deleted", || archive.record(590).is_err()).await;
+    eventually("the records are deleted", || archive.record(590).is_err()).await;
 
     let error = frames.next().unwrap().unwrap_err().to_string();
     assert!(error.starts_with("archive: record ") && error.ends_with(" is missing"), "{error}");

@@ -38,7 +38,7 @@ async fn by_an_order_any_majority_founds_the_cluster_and_the_rest_joins_later() 
     cluster.configs.get_mut(&3).unwrap().founding = BootstrapPolicy::default();
     cluster.start_one(2).await;
     waits(&cluster, 2, "replica 1 and 3 does not answer").await;
-    assert!(!is_founded(&cluster), "one of three founds nothing");
+    assert!(!is_founded(&cluster), "one replica of three does not bootstrap a cluster");
     cluster.start_one(3).await;
     cluster.leader().await;
     cluster.commit(3).await;

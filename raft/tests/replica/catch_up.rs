@@ -11,8 +11,8 @@ use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::types::{LogIndex, ReplicaId};
 use std::time::{Duration, Instant};
 
-/// Sends a vote request without a vote, and returns the error message. A replica that may vote reports a malformed
-/// request; any other reports why it cannot vote.
+/// Sends a vote request with an empty `vote` field, and returns the error message. A replica that may vote reports a
+/// malformed request; any other replica reports why it cannot vote.
 pub(crate) async fn turned_away(cluster: &Cluster, id: ReplicaId) -> String {
     // Use an id whose data directory the replica cannot know.
     let (stranger, name) = (99, "replica-99.mux".to_owned());
@@ -75,7 +75,7 @@ async fn one_that_votes_late(tail: usize) -> (Cluster, LogIndex) {
 /// A replica that is promoted before it may vote could leave the cluster without a majority after the leader fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_becomes_a_voter_only_when_it_may_vote() {
-    // The tail must be long, because a leader appends five entries per second on its own.
+    // Many uncommitted entries are needed, because the next leader appends five entries per second on its own.
     let tail = 400;
     let (mut cluster, upto) = one_that_votes_late(tail).await;
     let leader = cluster.leader_among(&[2, 3]).await;

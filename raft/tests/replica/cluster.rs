@@ -347,7 +347,7 @@ impl Cluster {
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < WAIT_TIMEOUT, "never: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting until: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

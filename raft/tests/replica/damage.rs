@@ -24,7 +24,9 @@ async fn refusal(cluster: &mut Cluster, id: ReplicaId) -> String {
         Err(error @ StartError::Storage(_)) => error.to_string(),
         Err(error) => panic!("not a failure of the disk: {error}"),
         Ok(replica) => {
-            let reason = tokio::time::timeout(WAIT_TIMEOUT, replica.stopped()).await.expect("it goes on");
+            let reason = tokio::time::timeout(WAIT_TIMEOUT, replica.stopped())
+                .await
+                .expect("the replica kept running");
             replica.shutdown().await;
             reason
         }

@@ -23,7 +23,7 @@ async fn start() -> Cluster {
         cluster.start_one(id).await;
     }
     cluster.leader().await;
-    eventually("the log takes names, and knows who is there", || {
+    eventually("the cluster supports desired members and has recorded all stores", || {
         cluster.running.values().all(|replica| {
             replica.state().read(|state| {
                 state.feature_level() >= level::WANTED && (1..=3).all(|id| state.store_of(id).is_some())
@@ -70,7 +70,7 @@ async fn supervise(cluster: &mut Cluster, what: &str, come_about: impl Fn(&Clust
             cluster.stop(seat).await;
             cluster.start_one(seat).await;
         }
-        assert!(started.elapsed() < WAIT_TIMEOUT * 2, "never: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT * 2, "timed out waiting until: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -98,17 +98,17 @@ async fn what_a_removed_replica_has_left_is_set_aside_when_its_name_is_wanted_ag
     eventually("the fourth votes", || voters(&cluster, 4) == [1, 2, 3, 4]).await;
     invoices::add(&cluster, 4, 1, 10).await.unwrap();
     change(&cluster, 1, MemberChange::Remove { id: 4, force: false }).await;
-    eventually("it notices", || cluster.status(4).removed.is_some()).await;
+    eventually("the replica detects its removal", || cluster.status(4).removed.is_some()).await;
     cluster.stop(4).await;
     // Restarted before it is a desired member again, the replica reports its removal instead of waiting.
     cluster.start_one(4).await;
-    eventually("it notices again", || cluster.status(4).removed.is_some()).await;
-    assert!(!cluster.replica(4).starts_anew(), "nobody wants it");
+    eventually("the replica detects its removal again", || cluster.status(4).removed.is_some()).await;
+    assert!(!cluster.replica(4).starts_anew(), "the replica is not a desired member");
     cluster.stop(4).await;
 
     change(&cluster, 2, want(&[1, 2, 3, 4])).await;
     cluster.start_one(4).await;
-    supervise(&mut cluster, "another one votes in its place", |cluster| {
+    supervise(&mut cluster, "a new replica votes in the member slot", |cluster| {
         voters(cluster, 4).iter().any(|id| *id > 1_000)
     })
     .await;

@@ -76,7 +76,7 @@ fn a_snapshot_directory_that_becomes_read_only_stops_the_replica_and_costs_nothi
 async fn child() {
     let Ok(case) = std::env::var(CASE_VARIABLE) else { return };
     let (case, directory) = case.split_once(' ').unwrap();
-    let mut disk = Disk::start(directory, case == "io-error").await;
+    let mut disk = SmallDiskReplica::start(directory, case == "io-error").await;
     match case {
         "io-error" => {
             let acknowledged = disk.add_some(0, 20).await;
@@ -136,14 +136,14 @@ impl MemoryDevice {
 }
 
 /// A replica with one directory on its own small file system.
-struct Disk {
+struct SmallDiskReplica {
     cluster: Cluster,
     path: PathBuf,
     /// The backing device of the file system, or `None` for a tmpfs.
     medium: Option<MemoryDevice>,
 }
 
-impl Disk {
+impl SmallDiskReplica {
     async fn start(directory: &str, on_a_disk: bool) -> Self {
         let mut cluster = Cluster::prepare(1);
         let config = cluster.configs.get_mut(&1).unwrap();
@@ -217,9 +217,10 @@ impl Disk {
                 acknowledged += 1;
             }
         };
-        tokio::time::timeout(WAIT_TIMEOUT * 2, adding).await.expect("it never stops");
+        tokio::time::timeout(WAIT_TIMEOUT * 2, adding).await.expect("the replica did not stop");
         let stopped = self.cluster.replica(1).stopped();
-        let reason = tokio::time::timeout(WAIT_TIMEOUT, stopped).await.expect("it says nothing");
+        let reason =
+            tokio::time::timeout(WAIT_TIMEOUT, stopped).await.expect("the replica reported no stop reason");
         self.is_told(&reason, fault);
         let refused = self.cluster.propose(1).await;
         assert!(matches!(refused, Err(ProposeError::Fatal(_))), "{refused:?}");

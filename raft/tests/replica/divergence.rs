@@ -85,7 +85,7 @@ fn differs(metrics: &PrometheusHandle, peer: u64) -> Option<f64> {
 }
 
 async fn stops(cluster: &Cluster, id: u64) -> String {
-    tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(id).stopped()).await.expect("it goes on")
+    tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(id).stopped()).await.expect("the replica kept running")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -216,7 +216,7 @@ async fn the_alarm_about_a_replica_that_differs_ends_when_it_is_removed() {
     let leader = cluster.leader().await;
     let remove = MemberChange::Remove { id: follower, force: false };
     cluster.replica(leader).change_members(remove).await.unwrap();
-    eventually("nobody differs", || differs(&metrics, follower) == Some(0.0)).await;
+    eventually("no replica has diverged", || differs(&metrics, follower) == Some(0.0)).await;
 }
 
 /// At a level without an archive, the hash covers only replies and events.
@@ -238,7 +238,7 @@ async fn an_invoice_that_differs_on_the_leader_is_found_by_what_it_answers_and_t
     cancel(&cluster, leader, 1).await.unwrap();
     let reason = stops(&cluster, leader).await;
     assert!(reason.contains("that of a majority") && reason.contains("under a new id"), "{reason}");
-    assert_eq!(lines.with(TOLD_TO_STOP), Vec::<String>::new(), "it is nobody else's fault");
+    assert_eq!(lines.with(TOLD_TO_STOP), Vec::<String>::new(), "no other replica is blamed");
     let stopped = lines.with(STOPS);
     assert!(stopped.len() == 1 && stopped[0].contains(&reason), "{stopped:?}");
     cluster.stop(leader).await;

@@ -71,7 +71,7 @@ async fn a_partitioned_replica_does_not_depose_the_leader_when_it_returns() {
     eventually("the isolated follower knows that it is alone", || !cluster.status(follower).quorum).await;
     // Wait for several election timeouts. Without pre-vote, the follower's term would grow in this time.
     tokio::time::sleep(timing().election_max * 4).await;
-    assert_eq!(cluster.status(follower).term, term, "it asks before it runs");
+    assert_eq!(cluster.status(follower).term, term, "pre-vote keeps the term from growing");
     cluster.partitions.heal();
     let committed = cluster.commit(follower).await;
     assert_eq!(committed.at.term, term);
@@ -93,7 +93,8 @@ async fn a_read_barrier_at_a_follower_waits_for_what_was_committed_before() {
     }
 }
 
-/// Concurrent barriers share ReadIndex requests, but a barrier must not share one that was sent before it was called.
+/// Concurrent read barriers (linearizable reads) share ReadIndex requests, but a barrier must not use a request that
+/// was sent before the barrier was called.
 #[tokio::test(flavor = "multi_thread")]
 async fn of_many_read_barriers_at_once_each_waits_for_what_was_committed_before_it() {
     let cluster = Cluster::start(3).await;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 /// Opens stores whose syncs can be blocked or made to fail. Clones share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct FaultInjector {
-    state: Arc<(Mutex<State>, Condvar)>,
+    state: Arc<(Mutex<FaultState>, Condvar)>,
 }
 
 #[derive(Default)]
-struct State {
+struct FaultState {
     held: bool,
     waiting: bool,
     failing: bool,

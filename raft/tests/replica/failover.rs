@@ -30,7 +30,7 @@ async fn failover(cluster: &mut Cluster, threads: tokio::runtime::Runtime) -> Du
     took
 }
 
-/// `simulated::failover` checks the duration, in simulated time.
+/// Checks only that the failover happens. `simulated::failover` checks its duration, in simulated time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_process_dies_is_replaced() {
     let mut cluster = Cluster::prepare(3);
@@ -41,6 +41,7 @@ async fn a_leader_whose_process_dies_is_replaced() {
     eventually("it is gone", || gone.borrow().contains(&3)).await;
 }
 
+/// Measures the failover time. Run manually:
 /// `cargo test --release -p mux-raft --test replica -- --ignored --nocapture how_long`
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]

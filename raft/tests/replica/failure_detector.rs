@@ -1,7 +1,8 @@
 use crate::cluster::{Cluster, eventually};
 use mux_raft::consensus::Consensus as _;
 
-/// `simulated::failure_detector` checks the duration, in simulated time.
+/// Checks only that the failure is detected. `simulated::failure_detector` checks how long that takes, in simulated
+/// time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_whose_process_dies_is_detected() {
     let mut cluster = Cluster::prepare(3);

@@ -147,7 +147,7 @@ async fn known_to_all(cluster: &Cluster) {
 /// Waits until a replica stops, and returns the reason.
 pub(crate) async fn stops(replica: &Replica) -> String {
     // Some replicas find out only at their next identity check, which runs every 10 s.
-    tokio::time::timeout(WAIT_TIMEOUT * 2, replica.stopped()).await.expect("it goes on")
+    tokio::time::timeout(WAIT_TIMEOUT * 2, replica.stopped()).await.expect("the replica kept running")
 }
 
 pub(crate) fn copy(from: &Path, to: &Path) {
@@ -308,7 +308,7 @@ async fn a_stale_copy_that_is_refused_does_no_harm_to_the_replica_itself() {
     let reason = stops(&copy).await;
     assert!(!reason.contains("two processes"), "{reason}");
     copy.shutdown().await;
-    // Keep running for longer than the last message of a previous process may be delayed.
+    // Keep running until any delayed message from a previous process would have arrived.
     let until = std::time::Instant::now() + std::time::Duration::from_secs(8);
     while std::time::Instant::now() < until {
         cluster.commit(victim).await;

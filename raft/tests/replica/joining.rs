@@ -25,7 +25,7 @@ async fn a_new_replica_finds_a_leader_that_its_configuration_does_not_name() {
         cluster.status(5).members.get(&5).is_some_and(|member| member.voter)
     })
     .await;
-    assert!(cluster.status(4).leads, "and no founder had to lead for it");
+    assert!(cluster.status(4).leads, "no initial member had to become the leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,7 +39,7 @@ async fn a_replica_that_lost_its_disk_stops_and_says_why() {
     cluster.start_one(lost).await;
     let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(lost).stopped()).await.unwrap();
     assert!(reason.contains("must join under a new id"), "{reason}");
-    assert_eq!(cluster.status(leader).fatal, None, "the leader is not impressed");
+    assert_eq!(cluster.status(leader).fatal, None, "the leader is not disrupted");
     cluster.commit(leader).await;
 }
 

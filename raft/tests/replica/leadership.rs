@@ -23,7 +23,7 @@ async fn leadership_moves_to_the_voter_that_was_asked_for() {
     eventually("all know it", || (1..=3).all(|id| cluster.status(id).leader == Some(anybody))).await;
     let bystander = (1..=3).find(|id| *id != anybody).unwrap();
     let next = cluster.replica(bystander).transfer_leader(Some(bystander)).await.unwrap();
-    assert_eq!(next, bystander, "any replica passes the wish on");
+    assert_eq!(next, bystander, "any replica forwards the transfer request");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +118,7 @@ async fn a_leader_clock_five_hours_ahead_moves_no_timer_and_costs_it_the_lead() 
         }
     })
     .await
-    .expect("it hands over");
+    .expect("the leader transfers leadership");
     cluster.commit(leader).await;
     assert!(log_time() - before < JUMP_MS);
 }
@@ -142,7 +142,7 @@ async fn a_leader_clock_hours_behind_never_turns_log_time_back_and_costs_it_the_
         }
     })
     .await
-    .expect("it hands over");
+    .expect("the leader transfers leadership");
     cluster.commit(leader).await;
     assert!(log_time() >= last && log_time() - before < JUMP_MS);
 }

@@ -51,7 +51,7 @@ pub(crate) async fn comes_back(cluster: &mut Cluster, seat: ReplicaId) -> Replic
     let id = is_given_an_id(cluster, seat).await;
     cluster.stop(seat).await;
     cluster.start_one(seat).await;
-    eventually("it votes in place of its former self", || {
+    eventually("the replica votes in its former member slot", || {
         cluster.running.values().all(|replica| {
             let members = replica.status().borrow().members.clone();
             members.get(&id).is_some_and(|member| member.voter) && !members.contains_key(&former)
@@ -72,7 +72,8 @@ async fn a_replica_with_a_name_comes_back_with_an_empty_disk_again_and_again() {
     let third = comes_back(&mut cluster, 3).await;
     assert!(third > second);
     cluster.stop(1).await;
-    eventually("those that came back lead", || [2, 3].iter().any(|seat| cluster.status(*seat).leads)).await;
+    eventually("a rejoined replica is the leader", || [2, 3].iter().any(|seat| cluster.status(*seat).leads))
+        .await;
     assert!(cluster.commit(2).await.at.index > committed);
     cluster.start_one(1).await;
     cluster.leader().await;
@@ -96,7 +97,7 @@ async fn a_disk_that_is_lost_again_before_its_replica_votes_is_no_hindrance() {
     assert!(second > first);
     cluster.stop(2).await;
     cluster.start_one(2).await;
-    eventually("it is let in", || cluster.status(1).members.contains_key(&second)).await;
+    eventually("the replica is admitted", || cluster.status(1).members.contains_key(&second)).await;
     // The disk is lost once more, usually before the replica has caught up.
     cluster.partitions.isolate(second, [1, 3]);
     let third = comes_back(&mut cluster, 2).await;

@@ -41,7 +41,7 @@ async fn a_replica_that_lags_behind_the_purged_log_catches_up_by_snapshot() {
     cluster.start_one(lagging).await;
     cluster.commit(lagging).await;
     // The status is updated shortly after the snapshot is installed.
-    eventually("it came by snapshot", || cluster.status(lagging).snapshot > behind).await;
+    eventually("the replica caught up from a snapshot", || cluster.status(lagging).snapshot > behind).await;
     cluster.converged().await;
     eventually("one snapshot is kept", || snapshot_files(&cluster, lagging).len() == 1).await;
 }
@@ -126,8 +126,8 @@ async fn a_replica_that_holds_a_part_learns_by_snapshot_alone_that_it_is_settled
     let sent = cluster.status(next).snapshot;
     cluster.partitions.heal();
     let settled = watch.wait_for(|_| held() == Some(Some(Verdict::Settle)));
-    tokio::time::timeout(WAIT_TIMEOUT, settled).await.expect("no wake-up brought the verdict").unwrap();
-    eventually("it came by snapshot", || cluster.status(lagging).snapshot >= sent).await;
+    tokio::time::timeout(WAIT_TIMEOUT, settled).await.expect("no wake-up delivered the decision").unwrap();
+    eventually("the replica caught up from a snapshot", || cluster.status(lagging).snapshot >= sent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,7 +142,7 @@ async fn a_restart_goes_on_from_snapshot_and_log_to_the_same_state() {
         }
     }
     eventually("a snapshot", || cluster.status(1).snapshot > 100).await;
-    // Only the leader's ticks can still be appended. Stop the replica to fix its position.
+    // Only the leader's ticks can still be appended. Stop the replica so that its log position no longer changes.
     let replica = cluster.running.remove(&1).unwrap();
     replica.shutdown().await;
     let before = replica.state().read(|state| (state.applied(), state.chain_hash()));

@@ -21,7 +21,7 @@ async fn a_new_cluster_reaches_the_highest_level_by_itself() {
     let cluster = Cluster::start(3).await;
     cluster.leader().await;
     eventually("the level rises", || (1..=3).all(|id| level(&cluster, id) == COMMAND_FORMAT)).await;
-    eventually("and all know who runs what", || {
+    eventually("all replicas know each other's versions", || {
         (1..=3).all(|id| {
             let status = cluster.status(id);
             status.feature_level == COMMAND_FORMAT
@@ -71,7 +71,7 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
     refused(&cluster).await;
     // Wait for several rounds of the leader's version polling.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    assert!((1..=3).all(|id| level(&cluster, id) == 1), "it works on at level 1");
+    assert!((1..=3).all(|id| level(&cluster, id) == 1), "the cluster keeps working at level 1");
     cluster.commit(other).await;
     // The level does not rise while the old replica is down either, because it may return with the same version.
     cluster.stop(2).await;
@@ -175,5 +175,5 @@ async fn a_replica_that_is_too_old_is_not_added_either_while_the_level_rises() {
             return;
         }
     }
-    panic!("it was never early enough");
+    panic!("the level always rose before the disk was blocked");
 }

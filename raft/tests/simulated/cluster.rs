@@ -248,7 +248,7 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(WAIT_TIMEOUT, same).await.expect("they differ")
+        timeout(WAIT_TIMEOUT, same).await.expect("the replicas did not converge")
     }
 }
 
@@ -256,7 +256,7 @@ impl Cluster {
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < WAIT_TIMEOUT, "never: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting until: {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }

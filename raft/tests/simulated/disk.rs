@@ -10,11 +10,11 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(crate) struct MemoryDisk {
     id: [u8; 16],
-    content: Arc<Mutex<Content>>,
+    content: Arc<Mutex<DiskContents>>,
 }
 
 #[derive(Debug, Default)]
-struct Content {
+struct DiskContents {
     records: BTreeMap<u64, Record>,
     marks: BTreeMap<Mark, Vec<u8>>,
     unsynced: bool,

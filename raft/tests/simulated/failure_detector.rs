@@ -29,11 +29,12 @@ fn a_replica_whose_process_dies_is_gone_at_once_and_back_when_it_runs_again() {
         assert!(dies.elapsed() <= Duration::from_millis(1), "{:?}", dies.elapsed());
         ended.await;
         sleep(CONNECT_TIME).await;
-        assert_eq!([gone(&cluster, 1), gone(&cluster, 2)], [[3], [3]], "as long as it is away");
+        assert_eq!([gone(&cluster, 1), gone(&cluster, 2)], [[3], [3]], "as long as the replica is down");
         cluster.start_one(3).await;
         eventually("it is back", || [1, 2].iter().all(|id| gone(&cluster, *id).is_empty())).await;
         cluster.stop(3).await;
-        eventually("one that ends in order is gone then", || gone(&cluster, 1) == [3]).await;
+        eventually("a replica that shuts down gracefully is detected as down", || gone(&cluster, 1) == [3])
+            .await;
         cluster.stop_all().await;
     });
 }
@@ -72,15 +73,15 @@ fn nobody_is_missed_who_was_never_there_or_whose_program_is_too_old_to_stay() {
         sleep(CONNECT_TIME).await;
         cluster.kill(3).await;
         sleep(CONNECT_TIME).await;
-        assert_eq!(gone(&cluster, 1), [0_u64; 0], "an old program does not stay");
+        assert_eq!(gone(&cluster, 1), [0_u64; 0], "an old version opens no heartbeat stream");
         cluster.wires.set_old(3, &address, false);
         cluster.start_one(3).await;
         sleep(CONNECT_TIME).await;
         cluster.kill(3).await;
-        assert_eq!(gone(&cluster, 1), [3], "a new one does");
+        assert_eq!(gone(&cluster, 1), [3], "a new version opens a heartbeat stream");
         cluster.wires.set_old(3, &address, true);
         cluster.start_one(3).await;
-        eventually("an old program is there again", || gone(&cluster, 1).is_empty()).await;
+        eventually("the old version is running again", || gone(&cluster, 1).is_empty()).await;
         cluster.stop_all().await;
     });
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-/// The points that only an on-disk archive reaches.
+/// The fault injection points that only an on-disk archive reaches.
 const OF_A_DISK: [&str; 3] = ["archive.write", "archive.written", "archive.delete"];
 
 #[test]

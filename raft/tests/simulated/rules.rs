@@ -38,7 +38,10 @@ fn three_replicas_on_one_thread_commit_what_leader_and_follower_propose() {
         assert!(index > 1_000);
         assert_eq!(threads_of_a_replica(), Vec::<String>::new());
         cluster.stop_all().await;
-        assert!(cluster.disks.values().all(|disk| !disk.is_unsynced()), "an orderly end syncs all");
+        assert!(
+            cluster.disks.values().all(|disk| !disk.is_unsynced()),
+            "a graceful shutdown syncs all writes"
+        );
     });
     assert!(took > Duration::from_millis(300), "an election and a thousand commands take time: {took:?}");
     assert!(took < Duration::from_secs(20), "{took:?}");
@@ -153,11 +156,7 @@ fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
                 }
             }
             let made = cluster.status(leaving).snapshot;
-            assert_eq!(
-                cluster.status(joining).snapshot,
-                made,
-                "there is a newer one, which names who is there"
-            );
+            assert_eq!(cluster.status(joining).snapshot, made, "a newer snapshot lists the current members");
             cluster.stop(leaving).await;
             cluster.members.remove(&leaving);
         }
@@ -197,8 +196,10 @@ fn the_whole_cluster_comes_back_after_all_were_stopped() {
         cluster.start_all().await;
         // The replicas agree immediately on the entries known to be committed, so wait for the new leader's first
         // entry.
-        eventually("they go on", || cluster.running.keys().all(|id| cluster.status(*id).applied > before.0))
-            .await;
+        eventually("the replicas apply new entries", || {
+            cluster.running.keys().all(|id| cluster.status(*id).applied > before.0)
+        })
+        .await;
         cluster.converged().await;
         cluster.stop_all().await;
     });
@@ -217,7 +218,7 @@ fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_
         cluster.at_the_highest_level().await;
         let leader = cluster.leader().await;
         let known = |id: u64| cluster.running[&leader].state().read(|state| state.store_of(id).is_some());
-        eventually("the log knows whose the disks are", || (1..=3).all(known)).await;
+        eventually("the Raft log has recorded all store ids", || (1..=3).all(known)).await;
         let [lost, other] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
         cluster.kill(lost).await;
         cluster.disks.insert(lost, MemoryDisk::new(9));
@@ -258,7 +259,7 @@ pub(crate) async fn come_back_by_snapshot() {
     .await;
     cluster.start_one(lagging).await;
     cluster.converged().await;
-    eventually("it came by snapshot", || cluster.status(lagging).snapshot > behind).await;
+    eventually("the replica caught up from a snapshot", || cluster.status(lagging).snapshot > behind).await;
     assert!(cluster.running[&lagging].archive_records_fetched() >= 100, "with the archive");
     let ends = [lagging, leader].map(|id| cluster.running[&id].cell().archive().end().unwrap());
     assert_eq!(ends[0], ends[1]);

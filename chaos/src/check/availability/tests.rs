@@ -1,5 +1,5 @@
 use super::*;
-use crate::ledger::{ExcludedRoute, PartRecord, PaymentOrder};
+use crate::ledger::{ExcludedRoute, PartRecord, PaymentSpec};
 use mux_proto::lndsim::v1::{ClientAnswer, HtlcFailure, Outcome};
 use mux_raft::types::PaymentHash;
 
@@ -13,7 +13,7 @@ fn failure(code: u16) -> PartFailure {
 
 /// Creates a payment that runs from 10 s to 12 s, with one part through each of these nodes.
 fn payment(end: PaymentOutcome, over: &[NodePubkey]) -> PaymentRecord {
-    let order = PaymentOrder {
+    let order = PaymentSpec {
         label: "test".into(),
         hash: HASH,
         total_msat: 1,

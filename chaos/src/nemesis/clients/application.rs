@@ -13,8 +13,8 @@ const AT_A_TIME: usize = 64;
 /// Maximum delay before the application handles an HTLC set.
 const THINKS_MAX: Duration = Duration::from_secs(3);
 
-/// Handles accepted HTLC sets until the channel closes. With auto-settle on, it still calls settle or cancel for
-/// invoices in the history, and the cluster must either refuse the call or agree with it.
+/// Handles accepted HTLC sets until `accepted` is closed. With auto-settle on, it still calls settle or cancel for
+/// invoices whose calls are recorded. The cluster must then either refuse the call or reach the same result.
 pub(crate) async fn run(clients: Clients, mut accepted: mpsc::Receiver<PaymentHash>, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut dealt = JoinSet::new();
@@ -32,7 +32,7 @@ pub(crate) async fn run(clients: Clients, mut accepted: mpsc::Receiver<PaymentHa
 
 async fn deal_with(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
     let known = clients.known.lock().contains(&hash);
-    // Always settle invoices outside the history, because their payers expect that.
+    // Always settle invoices whose calls are not recorded, because their payers expect success.
     let deed = if known && rng.random_bool(0.15) { InvoiceAction::Cancel } else { InvoiceAction::Settle };
     if known && rng.random_bool(clients.overlooks) {
         return;

@@ -1,11 +1,11 @@
 //! Registers a webhook and chooses the faults that its receiver applies to deliveries.
 
-use super::roster::Roster;
+use super::roster::ReplicaList;
 use crate::receiver::{DeliveryFault, Receiver};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 
-/// Percentages of deliveries that the receiver rejects and delays.
+/// Percentage of deliveries that the receiver rejects, and percentage that it delays.
 const BUSY: u32 = 5;
 const SLOW: u32 = 3;
 
@@ -27,7 +27,11 @@ pub(crate) struct RegisteredWebhook {
 }
 
 /// Registers a webhook, retrying at random replicas until it succeeds.
-pub(crate) async fn register(roster: &Roster, receiver: &Receiver, mut rng: StdRng) -> RegisteredWebhook {
+pub(crate) async fn register(
+    roster: &ReplicaList,
+    receiver: &Receiver,
+    mut rng: StdRng,
+) -> RegisteredWebhook {
     let mut attempt = 0_u64;
     loop {
         attempt += 1;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 /// The replica list that all clients share. It includes replicas that are down.
 #[derive(Clone, Default)]
-pub(crate) struct Roster {
+pub(crate) struct ReplicaList {
     clients: Arc<RwLock<Vec<(u64, ReplicaClient)>>>,
 }
 
-impl Roster {
+impl ReplicaList {
     /// Creates a list of the given replicas.
     pub(crate) fn of(clients: Vec<(u64, ReplicaClient)>) -> Self {
         Self { clients: Arc::new(RwLock::new(clients)) }

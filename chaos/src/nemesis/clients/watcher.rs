@@ -1,7 +1,7 @@
 //! Event subscribers. Each subscribes at a random replica. When its stream breaks or stalls, it resumes at another
 //! replica after the last event that it received.
 
-use super::roster::Roster;
+use super::roster::ReplicaList;
 use crate::{
     check::{events::ReceivedEvent, webhooks},
     receiver::InvoiceChange,
@@ -27,7 +27,7 @@ const LEAVE_AFTER_MAX: u32 = 400;
 const ACCEPTED: usize = 256;
 
 /// An event subscriber. Dropping it stops its task.
-pub(crate) struct Watcher {
+pub(crate) struct EventSubscriber {
     name: String,
     /// Whether the subscriber requested all events from the first one.
     from_start: bool,
@@ -36,12 +36,12 @@ pub(crate) struct Watcher {
     _task: AbortOnDropHandle<()>,
 }
 
-impl Watcher {
+impl EventSubscriber {
     /// Subscribes after the event `before`, or from the first event. The returned receiver yields the payment hash of
     /// every accepted HTLC set.
     pub(crate) fn start(
         name: &str,
-        roster: Roster,
+        roster: ReplicaList,
         before: Option<ReceivedEvent>,
         seed: u64,
     ) -> (Self, mpsc::Receiver<PaymentHash>) {
@@ -83,14 +83,14 @@ impl Watcher {
         self.seen.lock().clone()
     }
 
-    /// Returns the invoice changes. They cover at least the events that an earlier call of [`Watcher::seen`] returned.
+    /// Returns the invoice changes. They cover at least the events that an earlier call of [`EventSubscriber::seen`] returned.
     pub(crate) fn changes(&self) -> Vec<InvoiceChange> {
         self.changes.lock().clone()
     }
 }
 
 #[cfg(test)]
-impl Watcher {
+impl EventSubscriber {
     /// Creates a subscriber that has received these events and receives no more.
     pub(crate) fn having(name: &str, seen: Vec<ReceivedEvent>) -> Self {
         let task = AbortOnDropHandle::new(tokio::spawn(std::future::pending()));
@@ -100,7 +100,7 @@ impl Watcher {
 }
 
 struct WatcherTask {
-    roster: Roster,
+    roster: ReplicaList,
     rng: StdRng,
     seen: Arc<Mutex<Vec<ReceivedEvent>>>,
     changes: Arc<Mutex<Vec<InvoiceChange>>>,
@@ -128,7 +128,7 @@ impl WatcherTask {
     }
 
     async fn note(&mut self, event: SubscribeEventsResponse) {
-        // The checker verifies the order later.
+        // The order of events is not checked here, but after the round.
         self.last = event.sequence;
         // Record the change first, so that a subscriber resuming after the last recorded event misses no change.
         self.changes.lock().extend(webhooks::change(&event));
@@ -136,7 +136,7 @@ impl WatcherTask {
         if event.kind() == EventKind::Accepted
             && let Ok(hash) = PaymentHash::try_from(event.hash.as_ref())
         {
-            // Only the application's subscriber has a receiver for this channel.
+            // The send fails for every subscriber except the one that feeds the application.
             let _ = self.accepted.send(hash).await;
         }
     }

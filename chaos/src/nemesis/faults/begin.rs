@@ -1,8 +1,8 @@
 //! Starts each kind of fault.
 
 use super::{
-    Kind,
-    engine::{ActiveFault, FaultEngine, FaultRecord, LOOK_EVERY, RestartStep, Stage},
+    FaultKind,
+    engine::{ActiveFault, FaultEngine, FaultRecord, FaultState, LOOK_EVERY, RestartStep},
     isolated::FaultTarget,
     lnd,
     replacement::Replacement,
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     cluster::{ClusterError, Host},
     ledger::unix_ms,
-    nemesis::net::{Condition, Direction, both},
+    nemesis::net::{Direction, NetworkCondition, both},
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -19,11 +19,12 @@ use tokio::time::Instant;
 /// Range of one-way delays, in milliseconds. The longest round trip is close to an election timeout.
 const DELAY_MS: std::ops::Range<u64> = 10..140;
 
-/// Clock offsets, in milliseconds, both within and far beyond the step that the log clock accepts without a majority.
+/// Wall-clock offsets, in milliseconds. Some are within the largest jump of log time that is accepted without
+/// confirmation by a majority, and some are far beyond it.
 const SKEWS_MS: [i64; 6] = [-600_000, -40_000, -5_000, 5_000, 40_000, 600_000];
 
 /// A started fault's description, target and state, or `None` if the fault is not possible now.
-pub(super) type StartedFault = Option<(String, FaultTarget, Stage)>;
+pub(super) type StartedFault = Option<(String, FaultTarget, FaultState)>;
 
 impl FaultEngine {
     /// Starts a fault. Returns `false` if it is not possible now.
@@ -35,7 +36,7 @@ impl FaultEngine {
             return Ok(false);
         };
         self.progress.say(format!("{}: {what}", planned.kind.name()));
-        let lies_behind = matches!(stage, Stage::Dead(ref ids) if ids.is_empty());
+        let lies_behind = matches!(stage, FaultState::Dead(ref ids) if ids.is_empty());
         let ended_ms = if lies_behind { unix_ms() } else { 0 };
         let concerns = standing.concerned(target);
         let hits = (0..self.cluster.lnds.len()).filter(|lnd| target.is_lnd(*lnd)).collect();
@@ -50,23 +51,25 @@ impl FaultEngine {
 
     async fn try_begin(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         match planned.kind {
-            Kind::Kill | Kind::Pause => self.stop_one(planned).await,
-            Kind::Rolling => Ok(self.roll(planned.kind)),
-            Kind::OtherVersion => Ok(self.change_version(planned).await),
-            Kind::Partition | Kind::OneWay | Kind::MinorityLeader => self.part(planned).await,
-            Kind::LndCut | Kind::Delay | Kind::HalfOpen | Kind::Reset => self.disturb(planned).await,
-            Kind::FullDisk => self.fill(),
-            Kind::SlowDisk => self.slow(planned).await,
-            Kind::SkewedClock => self.skew(planned).await,
-            Kind::Outage => self.kill_all().await,
-            Kind::Replace => self.begin_replacing(planned).await,
-            Kind::LndRestart
-            | Kind::LndKill
-            | Kind::StreamCut
-            | Kind::ReplayStorm
-            | Kind::LostSettle
-            | Kind::ForceClose
-            | Kind::Block => self.hit_lnd(planned).await,
+            FaultKind::Kill | FaultKind::Pause => self.stop_one(planned).await,
+            FaultKind::Rolling => Ok(self.roll(planned.kind)),
+            FaultKind::OtherVersion => Ok(self.change_version(planned).await),
+            FaultKind::Partition | FaultKind::OneWay | FaultKind::MinorityLeader => self.part(planned).await,
+            FaultKind::LndCut | FaultKind::Delay | FaultKind::HalfOpen | FaultKind::Reset => {
+                self.disturb(planned).await
+            }
+            FaultKind::FullDisk => self.fill(),
+            FaultKind::SlowDisk => self.slow(planned).await,
+            FaultKind::SkewedClock => self.skew(planned).await,
+            FaultKind::Outage => self.kill_all().await,
+            FaultKind::Replace => self.begin_replacing(planned).await,
+            FaultKind::LndRestart
+            | FaultKind::LndKill
+            | FaultKind::StreamCut
+            | FaultKind::ReplayStorm
+            | FaultKind::LostSettle
+            | FaultKind::ForceClose
+            | FaultKind::Block => self.hit_lnd(planned).await,
         }
     }
 
@@ -74,16 +77,21 @@ impl FaultEngine {
         let Some((id, name)) = self.chosen(planned.chance, true).await else { return Ok(None) };
         let Some(at) = self.place(id) else { return Ok(None) };
         let process = &mut self.cluster.replicas[at].process;
-        if planned.kind == Kind::Kill {
+        if planned.kind == FaultKind::Kill {
             process.kill().await?;
-            let stage = Stage::Dead(vec![id]);
+            let stage = FaultState::Dead(vec![id]);
             return Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), stage)));
         }
         process.pause()?;
-        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), Stage::Paused(id))))
+        Ok(Some((
+            format!("{name}, for {:?}", planned.lasts),
+            FaultTarget::Replica(id),
+            FaultState::Paused(id),
+        )))
     }
 
-    /// Chooses a replica. Returns its id and its name, with a marker if it is the leader.
+    /// Chooses the replica that a fault will target. Returns its id and its name, which is marked if the replica is the
+    /// leader.
     async fn chosen(&mut self, chance: u64, costs: bool) -> Option<(u64, String)> {
         self.chosen_but(chance, costs, &[]).await
     }
@@ -97,39 +105,39 @@ impl FaultEngine {
         Some((id, if leads { format!("{name} (leader)") } else { name.clone() }))
     }
 
-    pub(super) fn is_going_on(&self, kinds: &[Kind]) -> bool {
+    pub(super) fn is_going_on(&self, kinds: &[FaultKind]) -> bool {
         self.active.iter().any(|active| kinds.contains(&active.planned.kind))
     }
 
-    fn roll(&mut self, kind: Kind) -> StartedFault {
-        if self.is_going_on(&[kind, Kind::Replace, Kind::OtherVersion]) {
+    fn roll(&mut self, kind: FaultKind) -> StartedFault {
+        if self.is_going_on(&[kind, FaultKind::Replace, FaultKind::OtherVersion]) {
             return None;
         }
         let all = self.cluster.replicas.iter().map(|replica| replica.id).collect();
-        let stage = Stage::Cycle { left: all, at: RestartStep::Between };
+        let stage = FaultState::Cycle { left: all, at: RestartStep::Between };
         Some(("all replicas, one at a time".into(), FaultTarget::All, stage))
     }
 
     async fn part(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
-        let chance = if planned.kind == Kind::MinorityLeader { 0 } else { planned.chance };
+        let chance = if planned.kind == FaultKind::MinorityLeader { 0 } else { planned.chance };
         let Some((id, name)) = self.chosen(chance, true).await else { return Ok(None) };
         let leads = name.ends_with("(leader)");
-        if planned.kind == Kind::MinorityLeader && !leads {
+        if planned.kind == FaultKind::MinorityLeader && !leads {
             return Ok(None);
         }
         let own = Host::Replica(id);
         let mut others = self.others(id);
-        if planned.kind == Kind::Partition {
+        if planned.kind == FaultKind::Partition {
             others.extend(self.lnds());
         }
         let (ways, how): (Vec<Direction>, _) = match (planned.kind, planned.chance % 2) {
-            (Kind::OneWay, 0) => (others.iter().map(|other| (own, *other)).collect(), "cannot send"),
-            (Kind::OneWay, _) => (others.iter().map(|other| (*other, own)).collect(), "cannot receive"),
+            (FaultKind::OneWay, 0) => (others.iter().map(|other| (own, *other)).collect(), "cannot send"),
+            (FaultKind::OneWay, _) => (others.iter().map(|other| (*other, own)).collect(), "cannot receive"),
             _ => (others.iter().flat_map(|other| both(own, *other)).collect(), "is isolated"),
         };
-        self.net.impose(planned.number, ways, Condition::Severed)?;
+        self.net.impose(planned.number, ways, NetworkCondition::Severed)?;
         let what = format!("{name} {how}, for {:?}", planned.lasts);
-        Ok(Some((what, FaultTarget::Replica(id), Stage::Network(Some(id)))))
+        Ok(Some((what, FaultTarget::Replica(id), FaultState::Network(Some(id)))))
     }
 
     fn others(&self, id: u64) -> Vec<Host> {
@@ -145,7 +153,7 @@ impl FaultEngine {
     /// quorum.
     async fn disturb(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let chance = planned.chance;
-        let costs = !matches!(planned.kind, Kind::LndCut | Kind::Delay);
+        let costs = !matches!(planned.kind, FaultKind::LndCut | FaultKind::Delay);
         let Some((id, name)) = self.chosen(chance, costs).await else { return Ok(None) };
         let own = Host::Replica(id);
         let lnds = self.lnds();
@@ -155,16 +163,21 @@ impl FaultEngine {
         let all = || everybody.iter().flat_map(|other| both(own, *other)).collect::<Vec<_>>();
         let mut target = FaultTarget::Replica(id);
         let (ways, wire, out, how) = match planned.kind {
-            Kind::LndCut => {
+            FaultKind::LndCut => {
                 target = FaultTarget::Link { replica: id, lnd: lnd_at };
-                (both(own, lnd).to_vec(), Condition::Severed, None, format!("and {lnd} are partitioned"))
+                (
+                    both(own, lnd).to_vec(),
+                    NetworkCondition::Severed,
+                    None,
+                    format!("and {lnd} are partitioned"),
+                )
             }
-            Kind::Delay => {
+            FaultKind::Delay => {
                 let delay_ms = DELAY_MS.start + chance % (DELAY_MS.end - DELAY_MS.start);
                 let delay = Duration::from_millis(delay_ms);
-                (all(), Condition::Delayed(delay), None, format!("has {delay:?} of added latency"))
+                (all(), NetworkCondition::Delayed(delay), None, format!("has {delay:?} of added latency"))
             }
-            Kind::HalfOpen => {
+            FaultKind::HalfOpen => {
                 let other = everybody[usize::try_from(chance / 8).unwrap_or(0) % everybody.len()];
                 let way = if chance.is_multiple_of(2) { (own, other) } else { (other, own) };
                 let out = matches!(other, Host::Replica(_)).then_some(id);
@@ -173,15 +186,15 @@ impl FaultEngine {
                 }
                 (
                     vec![way],
-                    Condition::Stalled,
+                    NetworkCondition::Stalled,
                     out,
                     format!("and {other}: no traffic from {} to {}", way.0, way.1),
                 )
             }
-            _ => (all(), Condition::Cut, Some(id), "has all connections reset".to_owned()),
+            _ => (all(), NetworkCondition::Cut, Some(id), "has all connections reset".to_owned()),
         };
         self.net.impose(planned.number, ways, wire)?;
-        Ok(Some((format!("{name} {how}, for {:?}", planned.lasts), target, Stage::Network(out))))
+        Ok(Some((format!("{name} {how}, for {:?}", planned.lasts), target, FaultState::Network(out))))
     }
 
     fn fill(&mut self) -> Result<StartedFault, ClusterError> {
@@ -190,7 +203,7 @@ impl FaultEngine {
         let Some((id, at)) = id.and_then(|id| Some((id, self.place(id)?))) else { return Ok(None) };
         let log_from = std::fs::metadata(self.cluster.replicas[at].process.log())?.len();
         self.net.fill(id, true)?;
-        let stage = Stage::Full { id, mended: false, log_from };
+        let stage = FaultState::Full { id, mended: false, log_from };
         Ok(Some((format!("replica-{id}"), FaultTarget::Replica(id), stage)))
     }
 
@@ -200,7 +213,7 @@ impl FaultEngine {
         let Some((id, name)) = chosen else { return Ok(None) };
         let (Some(slow), Some(at)) = (&self.toolbox.slow, self.place(id)) else { return Ok(None) };
         slow.impose(planned.number, self.cluster.replicas[at].process.pid())?;
-        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), Stage::Slow)))
+        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), FaultState::Slow)))
     }
 
     async fn skew(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
@@ -210,15 +223,19 @@ impl FaultEngine {
         let Some((id, name)) = self.chosen_but(planned.chance, true, &others).await else { return Ok(None) };
         let at = usize::try_from(planned.chance / 3).unwrap_or(0) % SKEWS_MS.len();
         self.restart_with_offset(id, SKEWS_MS[at]).await?;
-        Ok(Some((format!("{name}, by {} ms", SKEWS_MS[at]), FaultTarget::Replica(id), Stage::Skewed(id))))
+        Ok(Some((
+            format!("{name}, by {} ms", SKEWS_MS[at]),
+            FaultTarget::Replica(id),
+            FaultState::Skewed(id),
+        )))
     }
 
     async fn kill_all(&mut self) -> Result<StartedFault, ClusterError> {
-        if self.is_going_on(&[Kind::Replace]) {
+        if self.is_going_on(&[FaultKind::Replace]) {
             return Ok(None);
         }
         let free = self.free();
-        // The other replicas are already impaired. An outage needs a working majority to kill.
+        // Skip this fault if other faults already impair so many replicas that no majority works.
         if free.len() * 2 <= self.cluster.replicas.len() {
             return Ok(None);
         }
@@ -227,11 +244,11 @@ impl FaultEngine {
                 self.cluster.replicas[at].process.kill().await?;
             }
         }
-        Ok(Some((format!("replicas {free:?}"), FaultTarget::All, Stage::Dead(free))))
+        Ok(Some((format!("replicas {free:?}"), FaultTarget::All, FaultState::Dead(free))))
     }
 
     async fn begin_replacing(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
-        if self.is_going_on(&[Kind::Rolling, Kind::Replace, Kind::OtherVersion]) {
+        if self.is_going_on(&[FaultKind::Rolling, FaultKind::Replace, FaultKind::OtherVersion]) {
             return Ok(None);
         }
         let id = self.next_id;
@@ -240,27 +257,27 @@ impl FaultEngine {
         // Clients may call the new replica immediately. It has no state yet and must report that.
         self.roster.set(&self.cluster);
         let replacing = Replacement::begin(id, address, planned.chance, &self.roster);
-        Ok(Some((format!("adding replica-{id}"), FaultTarget::All, Stage::Replacement(replacing))))
+        Ok(Some((format!("adding replica-{id}"), FaultTarget::All, FaultState::Replacement(replacing))))
     }
 
     async fn hit_lnd(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let at = usize::try_from(planned.chance).unwrap_or(usize::MAX) % self.cluster.lnds.len();
         let alias = self.cluster.lnds[at].alias.clone();
-        let over = Stage::Dead(Vec::new());
-        if planned.kind == Kind::LndKill {
+        let over = FaultState::Dead(Vec::new());
+        if planned.kind == FaultKind::LndKill {
             self.cluster.restart_lnd(at).await?;
             return Ok(Some((alias, FaultTarget::Lnd(at), over)));
         }
         let lnd = &self.cluster.lnds[at];
         let done = match planned.kind {
-            Kind::LndRestart => lnd::restart(lnd, planned.chance).await,
-            Kind::StreamCut => lnd::cut_streams(lnd, planned.chance).await,
-            Kind::ReplayStorm => lnd::storm(lnd).await,
-            Kind::LostSettle => lnd::hold_answers(lnd, planned.chance).await,
-            Kind::ForceClose => lnd::force_close(lnd, planned.chance).await,
+            FaultKind::LndRestart => lnd::restart(lnd, planned.chance).await,
+            FaultKind::StreamCut => lnd::cut_streams(lnd, planned.chance).await,
+            FaultKind::ReplayStorm => lnd::storm(lnd).await,
+            FaultKind::LostSettle => lnd::hold_answers(lnd, planned.chance).await,
+            FaultKind::ForceClose => lnd::force_close(lnd, planned.chance).await,
             _ => lnd::mine(&self.cluster.lnds, 1).await,
         };
-        let stage = if planned.kind == Kind::LostSettle { Stage::Limited(at) } else { over };
+        let stage = if planned.kind == FaultKind::LostSettle { FaultState::Limited(at) } else { over };
         Ok(done.map(|what| (format!("{alias}{what}"), FaultTarget::Lnd(at), stage)))
     }
 }

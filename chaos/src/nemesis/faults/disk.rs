@@ -124,7 +124,10 @@ mod tests {
         let said = said_since(file.path(), before.len() as u64);
         assert_eq!(said, "cannot go on: the state differs\n");
         assert!(!is_to_blame(&said) && is_to_blame(&said_since(file.path(), 0)));
-        assert!(!is_to_blame(&said_since(Path::new("there is none"), 0)), "nothing said is no reason");
+        assert!(
+            !is_to_blame(&said_since(Path::new("there is none"), 0)),
+            "a missing log does not indicate a full disk"
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Starts faults, advances them, and ends them.
 
 use super::{
-    Kind,
+    FaultKind,
     disk::SlowDisk,
     replacement::Replacement,
     schedule::PlannedFault,
@@ -10,7 +10,7 @@ use super::{
 use crate::{
     cluster::{Cluster, ClusterError},
     ledger::{check::Violation, unix_ms},
-    nemesis::{clients::roster::Roster, net::Net},
+    nemesis::{clients::roster::ReplicaList, net::Net},
     progress::ProgressLog,
 };
 use serde::Serialize;
@@ -28,7 +28,7 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Timeout for a replica's graceful shutdown: `shutdown.grace_secs` plus a margin for a busy machine.
 const GRACE_MAX: Duration = Duration::from_secs(30);
 
-/// How long after space is freed a replica may still exit because of the full disk.
+/// Time after disk space is freed during which a replica's exit is still attributed to the full disk.
 const FULL_NOTICED: Duration = Duration::from_secs(2);
 
 /// Timeout for all active faults to end, including membership changes.
@@ -43,14 +43,14 @@ pub(crate) struct FaultRecord {
     /// Sequence number of the fault in the run.
     pub(crate) number: u64,
     /// The kind of fault.
-    pub(crate) kind: Kind,
+    pub(crate) kind: FaultKind,
     /// Description of the target and the effect.
     pub(crate) what: String,
     /// Start time, in Unix milliseconds.
     pub(crate) began_ms: u64,
     /// End time, in Unix milliseconds, or 0 while the fault is active.
     pub(crate) ended_ms: u64,
-    /// Indexes of the LND nodes whose payers the fault affects. Empty if other faults were active when it started.
+    /// Indexes of the LND nodes at which this fault delays payments. Empty if other faults were active when it started.
     pub(crate) concerns: BTreeSet<usize>,
     /// Indexes of the LND nodes that the fault targets directly, or all of them if it targets all replicas.
     pub(crate) hits: BTreeSet<usize>,
@@ -67,7 +67,7 @@ pub(crate) struct FaultResources {
 
 /// The state of an active fault: what remains to be done or undone.
 #[derive(Debug)]
-pub(super) enum Stage {
+pub(super) enum FaultState {
     /// Killed replicas that must be restarted.
     Dead(Vec<u64>),
     /// A paused replica that must be resumed.
@@ -104,15 +104,15 @@ pub(super) enum RestartStep {
 #[derive(Debug)]
 pub(super) struct ActiveFault {
     pub(super) planned: PlannedFault,
-    /// When the fault is next advanced.
+    /// The time of the fault's next step.
     pub(super) due: Instant,
-    pub(super) stage: Stage,
+    pub(super) stage: FaultState,
 }
 
 /// The fault injector. It owns the cluster and tracks the active faults.
 pub(crate) struct FaultEngine {
     pub(super) net: Arc<Net>,
-    pub(super) roster: Roster,
+    pub(super) roster: ReplicaList,
     pub(super) toolbox: FaultResources,
     pub(super) progress: ProgressLog,
     pub(super) active: Vec<ActiveFault>,
@@ -122,13 +122,13 @@ pub(crate) struct FaultEngine {
     pub(crate) upgrade: UpgradePhase,
     /// Time spent with mixed versions. See [`FaultEngine::mixed_versions`].
     pub(super) side_by_side: MixedVersionTimer,
-    /// Faults that are due but not yet possible.
+    /// Faults that are due, but whose preconditions do not hold yet.
     waiting: VecDeque<PlannedFault>,
     /// All faults so far.
     pub(crate) happened: Vec<FaultRecord>,
     /// Number of skipped faults per kind. A fault is skipped if another of its kind is still waiting, or if it is an
     /// isolated fault that is not possible at its turn.
-    pub(crate) skipped: BTreeMap<Kind, u64>,
+    pub(crate) skipped: BTreeMap<FaultKind, u64>,
     /// Misbehavior that no injected fault explains.
     pub(crate) violations: Vec<Violation>,
     /// The cluster's processes. Declared last so that it is dropped last, because other fields have mounts in its
@@ -141,7 +141,7 @@ impl FaultEngine {
     pub(crate) fn new(
         cluster: Cluster,
         net: Arc<Net>,
-        roster: Roster,
+        roster: ReplicaList,
         toolbox: FaultResources,
         progress: ProgressLog,
     ) -> Self {
@@ -252,7 +252,8 @@ impl FaultEngine {
             let Some(at) = self.active.iter().position(|active| active.planned.number == number) else {
                 continue;
             };
-            // The other faults stay in the list, which determines the replicas that must not be stopped.
+            // Take out only this fault. The others stay in the list, because it determines which replicas must not be
+            // stopped.
             let mut active = self.active.remove(at);
             if self.advance(&mut active).await? {
                 self.active.push(active);
@@ -267,20 +268,20 @@ impl FaultEngine {
     async fn advance(&mut self, active: &mut ActiveFault) -> Result<bool, ClusterError> {
         let number = active.planned.number;
         match &mut active.stage {
-            Stage::Dead(ids) => {
+            FaultState::Dead(ids) => {
                 for id in std::mem::take(ids) {
                     self.start(id)?;
                 }
                 Ok(false)
             }
-            Stage::Paused(id) => {
+            FaultState::Paused(id) => {
                 if let Some(at) = self.place(*id) {
                     self.cluster.replicas[at].process.resume()?;
                 }
                 Ok(false)
             }
-            Stage::Network(_) => self.net.lift(number).map(|()| false).map_err(ClusterError::from),
-            Stage::Full { id, mended, log_from } => {
+            FaultState::Network(_) => self.net.lift(number).map(|()| false).map_err(ClusterError::from),
+            FaultState::Full { id, mended, log_from } => {
                 let (id, log_from) = (*id, *log_from);
                 self.net.fill(id, false)?;
                 let Some(at) = self.place(id) else { return Ok(false) };
@@ -295,26 +296,26 @@ impl FaultEngine {
                 }
                 Ok(false)
             }
-            Stage::Slow => {
+            FaultState::Slow => {
                 if let Some(slow) = &self.toolbox.slow {
                     slow.lift(number)?;
                 }
                 Ok(false)
             }
-            Stage::Skewed(id) => {
+            FaultState::Skewed(id) => {
                 let id = *id;
                 self.restart_with_offset(id, 0).await?;
                 Ok(false)
             }
-            Stage::Limited(at) => {
+            FaultState::Limited(at) => {
                 super::lnd::lose_answers(&self.cluster.lnds[*at]).await;
                 Ok(false)
             }
-            Stage::Cycle { left, at } => {
+            FaultState::Cycle { left, at } => {
                 active.due = Instant::now() + LOOK_EVERY;
                 self.cycle(left, at).await
             }
-            Stage::Replacement(replacing) => {
+            FaultState::Replacement(replacing) => {
                 active.due = Instant::now() + LOOK_EVERY;
                 self.replace(replacing).await
             }
@@ -427,10 +428,10 @@ impl FaultEngine {
         let mut excused = BTreeSet::new();
         for active in &self.active {
             match &active.stage {
-                Stage::Dead(ids) => excused.extend(ids.iter().copied()),
-                Stage::Full { id, .. } => excused.extend([*id]),
-                Stage::Cycle { at: RestartStep::Ending(id, _), .. } => excused.extend([*id]),
-                Stage::Replacement(replacing) => excused.extend(replacing.leaves()),
+                FaultState::Dead(ids) => excused.extend(ids.iter().copied()),
+                FaultState::Full { id, .. } => excused.extend([*id]),
+                FaultState::Cycle { at: RestartStep::Ending(id, _), .. } => excused.extend([*id]),
+                FaultState::Replacement(replacing) => excused.extend(replacing.leaves()),
                 _ => {}
             }
         }

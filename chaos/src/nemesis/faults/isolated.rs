@@ -58,15 +58,15 @@ impl ClusterRoles {
     }
 }
 
-/// Returns whether every probe has settled a payment since the fault's after-effects ended.
+/// Returns whether the probe payer of every LND node has settled a payment since the fault's after-effects ended.
 fn is_recovered(beats: &[Vec<u64>], ended_ms: u64, now_ms: u64) -> bool {
     let from_ms = ended_ms.saturating_add(AFTEREFFECT_MS);
     now_ms > from_ms && beats.iter().all(|beats| beats.last().is_some_and(|last| *last > from_ms))
 }
 
 impl FaultEngine {
-    /// Returns the current roles, or none while a fault is active: downtime could not be attributed to the next fault
-    /// anyway, and the affected replica may not respond.
+    /// Returns the current leader and link owners. While a fault is active, returns empty roles instead: downtime could
+    /// not be attributed to the next fault anyway, and the affected replica may not respond.
     pub(super) async fn standing(&mut self) -> ClusterRoles {
         if !self.active.is_empty() {
             return ClusterRoles::default();
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(concerned(FaultTarget::Lnd(1)), [1]);
         assert_eq!(concerned(FaultTarget::Link { replica: 1, lnd: 0 }), [0]);
         assert_eq!(concerned(FaultTarget::Link { replica: 1, lnd: 1 }), [] as [usize; 0]);
-        assert!(ClusterRoles::default().concerned(FaultTarget::All).is_empty(), "nobody looked");
+        assert!(ClusterRoles::default().concerned(FaultTarget::All).is_empty(), "the roles are unknown");
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
         let felt = 10_000 + AFTEREFFECT_MS;
         assert!(is_recovered(&beats(felt + 1, felt + 2), 10_000, felt + 3));
         assert!(!is_recovered(&beats(felt + 1, felt), 10_000, felt + 3));
-        assert!(!is_recovered(&[Vec::new()], 10_000, felt + 3), "nobody could pay yet");
-        assert!(!is_recovered(&[], 10_000, felt), "still felt");
+        assert!(!is_recovered(&[Vec::new()], 10_000, felt + 3), "no payment has settled yet");
+        assert!(!is_recovered(&[], 10_000, felt), "the after-effects have not ended");
     }
 }

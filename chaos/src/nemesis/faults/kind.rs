@@ -5,10 +5,10 @@ use serde::Serialize;
 /// One kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Kind {
+pub(crate) enum FaultKind {
     /// A replica is killed with SIGKILL and restarted later.
     Kill,
-    /// A replica is paused with SIGSTOP for longer than an election and a lease, then resumed.
+    /// A replica is paused with SIGSTOP for long enough to lose its leadership and links, then resumed.
     Pause,
     /// All replicas are restarted with SIGTERM, one at a time.
     Rolling,
@@ -57,7 +57,7 @@ pub(crate) enum Kind {
     OtherVersion,
 }
 
-impl Kind {
+impl FaultKind {
     /// All fault kinds.
     pub(crate) const ALL: [Self; 23] = [
         Self::Kill,
@@ -123,7 +123,8 @@ impl Kind {
     pub(crate) fn lasts_ms(self) -> (u64, u64) {
         match self {
             Self::Kill => (200, 5_000),
-            // Longer than the longest election timeout, and than the 3 s within which a link owner must make contact.
+            // Up to 8 s, which exceeds both the longest election timeout and the 3 s after which a silent link owner
+            // loses its links.
             Self::Pause => (1_000, 8_000),
             Self::Partition | Self::OneWay | Self::MinorityLeader | Self::LndCut => (1_500, 9_000),
             Self::Delay | Self::HalfOpen | Self::SlowDisk => (2_000, 8_000),
@@ -144,7 +145,7 @@ impl Kind {
         }
     }
 
-    /// Returns whether this kind can delay payments, which makes its downtime worth measuring.
+    /// Returns whether this kind of fault can delay payments. Downtime is measured only for such kinds.
     pub(crate) fn disturbs(self) -> bool {
         self != Self::Block
     }
@@ -183,7 +184,7 @@ impl Kind {
         }
     }
 
-    /// Returns whether this kind needs namespaces, because it mounts a file system.
+    /// Returns whether this kind of fault needs a private mount namespace, because it mounts a file system.
     pub(crate) fn needs_zones(self) -> bool {
         self == Self::FullDisk
     }

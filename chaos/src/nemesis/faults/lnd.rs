@@ -46,7 +46,8 @@ pub(super) async fn storm(lnd: &Lnd) -> FaultDetails {
     Some(String::new())
 }
 
-/// Stops HTLC resolutions in the node's mailbox, or after they are sent to the peer but before they are signed.
+/// Makes the node withhold HTLC resolutions, either in its mailbox or after sending them to the peer but before signing
+/// a commitment.
 pub(super) async fn hold_answers(lnd: &Lnd, chance: u64) -> FaultDetails {
     let limit = if chance.is_multiple_of(2) { Stage::Mailbox } else { Stage::Sent };
     let request = SetStageLimitRequest { chan_id: 0, limit: limit.into(), release_after_ms: 0 };
@@ -54,7 +55,7 @@ pub(super) async fn hold_answers(lnd: &Lnd, chance: u64) -> FaultDetails {
     Some(format!(", resolutions stop at {}", limit.as_str_name()))
 }
 
-/// Undoes [`hold_answers`] after a restart that loses the withheld resolutions.
+/// Restarts the node so that it loses the withheld resolutions, and undoes [`hold_answers`].
 pub(super) async fn lose_answers(lnd: &Lnd) {
     let request = RestartRequest { phases: Vec::new(), graceful: false, peers_stay_offline: false };
     // A node that is down has already lost the resolutions. Its control API still works.
@@ -91,5 +92,5 @@ pub(crate) async fn mine(lnds: &[Lnd], blocks: u32) -> FaultDetails {
     for lnd in lnds {
         lnd.control().set_height(SetHeightRequest { height: height + blocks }).await.ok()?;
     }
-    Some(format!(" and all others, height {}", height + blocks))
+    Some(format!(" and all other nodes, new height {}", height + blocks))
 }

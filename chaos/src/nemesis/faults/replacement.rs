@@ -1,7 +1,7 @@
 //! Replaces a member as an operator would: adds a new replica, then removes an old one.
 
 use super::engine::FaultEngine;
-use crate::{cluster::ClusterError, nemesis::clients::roster::Roster};
+use crate::{cluster::ClusterError, nemesis::clients::roster::ReplicaList};
 use rand::{SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ const END_MAX: Duration = Duration::from_secs(60);
 
 /// The current step of a replacement.
 #[derive(Debug)]
-enum Step {
+enum ReplacementStep {
     /// The new replica catches up with the Raft log and becomes a voter.
     Adding(AbortOnDropHandle<()>),
     /// The old replica is being removed.
@@ -32,12 +32,12 @@ enum Step {
 pub(super) struct Replacement {
     new: u64,
     chance: u64,
-    step: Step,
+    step: ReplacementStep,
 }
 
 impl Replacement {
     /// Starts adding the new replica, which listens at `address`.
-    pub(super) fn begin(new: u64, address: String, chance: u64, roster: &Roster) -> Self {
+    pub(super) fn begin(new: u64, address: String, chance: u64, roster: &ReplicaList) -> Self {
         let roster = roster.clone();
         let adding = tokio::spawn(async move {
             let mut rng = StdRng::seed_from_u64(chance);
@@ -46,14 +46,14 @@ impl Replacement {
                 tokio::time::sleep(TRY_AGAIN).await;
             }
         });
-        Self { new, chance, step: Step::Adding(AbortOnDropHandle::new(adding)) }
+        Self { new, chance, step: ReplacementStep::Adding(AbortOnDropHandle::new(adding)) }
     }
 
     /// Returns the replica that is being removed, which is allowed to exit.
     pub(super) fn leaves(&self) -> Option<u64> {
         match self.step {
-            Step::Adding(_) => None,
-            Step::Removing(id, _) | Step::Ending(id, _) => Some(id),
+            ReplacementStep::Adding(_) => None,
+            ReplacementStep::Removing(id, _) | ReplacementStep::Ending(id, _) => Some(id),
         }
     }
 }
@@ -62,7 +62,7 @@ impl FaultEngine {
     /// Advances the replacement by one step. Returns `false` when it is complete.
     pub(super) async fn replace(&mut self, replacing: &mut Replacement) -> Result<bool, ClusterError> {
         match &replacing.step {
-            Step::Adding(adding) => {
+            ReplacementStep::Adding(adding) => {
                 if !adding.is_finished() {
                     return Ok(true);
                 }
@@ -73,16 +73,16 @@ impl FaultEngine {
                 let id = others[usize::try_from(replacing.chance).unwrap_or(0) % others.len()];
                 self.progress.say(format!("replica-{} is a voter; removing replica-{id}", replacing.new));
                 let removing = self.remove(id, replacing.chance);
-                replacing.step = Step::Removing(id, removing);
+                replacing.step = ReplacementStep::Removing(id, removing);
                 Ok(true)
             }
-            Step::Removing(id, removing) => {
+            ReplacementStep::Removing(id, removing) => {
                 if removing.is_finished() {
-                    replacing.step = Step::Ending(*id, Instant::now());
+                    replacing.step = ReplacementStep::Ending(*id, Instant::now());
                 }
                 Ok(true)
             }
-            Step::Ending(id, since) => {
+            ReplacementStep::Ending(id, since) => {
                 let (id, since) = (*id, *since);
                 let Some(at) = self.place(id) else { return Ok(false) };
                 let runs = self.cluster.replicas[at].process.is_running();

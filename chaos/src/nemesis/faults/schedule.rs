@@ -1,6 +1,6 @@
 //! Derives the order and timing of faults from the seed.
 
-use super::Kind;
+use super::FaultKind;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub(crate) struct PlannedFault {
     /// Sequence number of the fault in the run, starting at 1.
     pub(crate) number: u64,
     /// The kind of fault.
-    pub(crate) kind: Kind,
+    pub(crate) kind: FaultKind,
     /// Delay after the previous fault.
     pub(crate) after: Duration,
     /// Duration of the fault.
@@ -22,7 +22,8 @@ pub(crate) struct PlannedFault {
     pub(crate) chance: u64,
 }
 
-/// Seed mask that gives isolated faults their own random stream, independent of the number of overlapping faults.
+/// Mask applied to the seed, so that isolated faults have their own random sequence, which does not depend on the
+/// number of overlapping faults.
 const ALONE: u64 = 0xa10e;
 
 /// An endless sequence of faults. Isolated faults come from a separate sequence.
@@ -34,14 +35,14 @@ pub(crate) struct FaultSchedule {
 
 /// A shuffled sequence in which each kind occurs once before any kind repeats.
 struct ShuffledKinds {
-    kinds: Vec<Kind>,
-    left: Vec<Kind>,
+    kinds: Vec<FaultKind>,
+    left: Vec<FaultKind>,
     rng: StdRng,
 }
 
 impl FaultSchedule {
     /// Creates a schedule of the given kinds, of which there must be at least one.
-    pub(crate) fn new(kinds: Vec<Kind>, seed: u64) -> Self {
+    pub(crate) fn new(kinds: Vec<FaultKind>, seed: u64) -> Self {
         // A fault that cannot delay payments does not need to run in isolation.
         let disturbing = kinds.iter().copied().filter(|kind| kind.disturbs()).collect();
         Self {
@@ -67,7 +68,7 @@ impl FaultSchedule {
 }
 
 impl ShuffledKinds {
-    fn new(kinds: Vec<Kind>, seed: u64) -> Self {
+    fn new(kinds: Vec<FaultKind>, seed: u64) -> Self {
         Self { kinds, left: Vec::new(), rng: StdRng::seed_from_u64(seed) }
     }
 
@@ -96,14 +97,17 @@ mod tests {
     #[test]
     fn the_same_seed_gives_the_same_faults_and_every_kind_comes_before_any_comes_again() {
         let next_fault = |seed| {
-            let mut schedule = FaultSchedule::new(Kind::ALL.to_vec(), seed);
-            (0..3 * Kind::ALL.len()).map(|_| schedule.next_fault().unwrap()).collect::<Vec<_>>()
+            let mut schedule = FaultSchedule::new(FaultKind::ALL.to_vec(), seed);
+            (0..3 * FaultKind::ALL.len()).map(|_| schedule.next_fault().unwrap()).collect::<Vec<_>>()
         };
         let faults = next_fault(7);
         assert_eq!(faults, next_fault(7));
         assert_ne!(faults, next_fault(8));
-        for round in faults.chunks(Kind::ALL.len()) {
-            assert_eq!(round.iter().map(|fault| fault.kind).collect::<BTreeSet<_>>().len(), Kind::ALL.len());
+        for round in faults.chunks(FaultKind::ALL.len()) {
+            assert_eq!(
+                round.iter().map(|fault| fault.kind).collect::<BTreeSet<_>>().len(),
+                FaultKind::ALL.len()
+            );
         }
         assert_eq!(FaultSchedule::new(Vec::new(), 1).next_fault(), None);
     }
@@ -111,25 +115,26 @@ mod tests {
     #[test]
     fn those_that_come_alone_are_the_same_however_many_of_the_others_came_before() {
         let alone = |others: usize| {
-            let mut schedule = FaultSchedule::new(Kind::ALL.to_vec(), 7);
+            let mut schedule = FaultSchedule::new(FaultKind::ALL.to_vec(), 7);
             let before: Vec<_> = (0..others).map(|_| schedule.next_fault().unwrap().number).collect();
-            let dealt: Vec<_> = (0..Kind::ALL.len() - 1).map(|_| schedule.next_isolated().unwrap()).collect();
+            let dealt: Vec<_> =
+                (0..FaultKind::ALL.len() - 1).map(|_| schedule.next_isolated().unwrap()).collect();
             assert!(
                 dealt.iter().all(|planned| !before.contains(&planned.number)),
-                "numbers are of one fault"
+                "fault numbers are unique"
             );
             dealt.into_iter().map(|planned| PlannedFault { number: 0, ..planned }).collect::<Vec<_>>()
         };
         assert_eq!(alone(0), alone(5));
         let kinds: BTreeSet<_> = alone(0).iter().map(|planned| planned.kind).collect();
-        assert!(kinds.len() == Kind::ALL.len() - 1 && !kinds.contains(&Kind::Block), "{kinds:?}");
-        assert_eq!(FaultSchedule::new(vec![Kind::Block], 1).next_isolated(), None);
+        assert!(kinds.len() == FaultKind::ALL.len() - 1 && !kinds.contains(&FaultKind::Block), "{kinds:?}");
+        assert_eq!(FaultSchedule::new(vec![FaultKind::Block], 1).next_isolated(), None);
     }
 
     #[test]
     fn every_kind_is_found_by_its_name() {
-        for kind in Kind::ALL {
-            assert_eq!(Kind::named(kind.name()), Some(kind));
+        for kind in FaultKind::ALL {
+            assert_eq!(FaultKind::named(kind.name()), Some(kind));
             assert_eq!(serde_json::to_value(kind).unwrap(), kind.name());
         }
     }

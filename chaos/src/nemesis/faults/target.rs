@@ -1,20 +1,23 @@
 //! Chooses the replicas that a fault may target.
 
-use super::engine::{ActiveFault, FaultEngine, RestartStep, Stage};
+use super::engine::{ActiveFault, FaultEngine, FaultState, RestartStep};
 use std::collections::BTreeSet;
 
-/// Returns the replicas whose process an active fault controls.
+/// Returns the replicas whose process an active fault has killed or paused, or will restart or stop.
 fn controlled(active: &[ActiveFault]) -> BTreeSet<u64> {
     let mut held = BTreeSet::new();
     for one in active {
         match &one.stage {
-            Stage::Dead(ids) => held.extend(ids.iter().copied()),
-            Stage::Paused(id) | Stage::Full { id, .. } | Stage::Skewed(id) => held.extend([*id]),
-            Stage::Cycle { at: RestartStep::Ending(id, _) | RestartStep::Starting(id), .. } => {
+            FaultState::Dead(ids) => held.extend(ids.iter().copied()),
+            FaultState::Paused(id) | FaultState::Full { id, .. } | FaultState::Skewed(id) => {
+                held.extend([*id])
+            }
+            FaultState::Cycle { at: RestartStep::Ending(id, _) | RestartStep::Starting(id), .. } => {
                 held.extend([*id]);
             }
-            Stage::Replacement(replacing) => held.extend(replacing.leaves()),
-            Stage::Network(_) | Stage::Slow | Stage::Limited(_) | Stage::Cycle { .. } => {}
+            FaultState::Replacement(replacing) => held.extend(replacing.leaves()),
+            FaultState::Network(_) | FaultState::Slow | FaultState::Limited(_) | FaultState::Cycle { .. } => {
+            }
         }
     }
     held
@@ -24,7 +27,7 @@ fn controlled(active: &[ActiveFault]) -> BTreeSet<u64> {
 fn impaired(active: &[ActiveFault]) -> BTreeSet<u64> {
     let mut impaired = controlled(active);
     impaired.extend(active.iter().filter_map(|one| match &one.stage {
-        Stage::Network(out) => *out,
+        FaultState::Network(out) => *out,
         _ => None,
     }));
     impaired
@@ -92,11 +95,11 @@ impl FaultEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::faults::{Kind, schedule::PlannedFault};
+    use crate::nemesis::faults::{FaultKind, schedule::PlannedFault};
     use std::time::Duration;
     use tokio::time::Instant;
 
-    fn going_on(kind: Kind, stage: Stage) -> ActiveFault {
+    fn going_on(kind: FaultKind, stage: FaultState) -> ActiveFault {
         let planned =
             PlannedFault { number: 1, kind, after: Duration::ZERO, lasts: Duration::ZERO, chance: 0 };
         ActiveFault { planned, due: Instant::now(), stage }
@@ -106,16 +109,16 @@ mod tests {
     fn a_rolling_restart_leaves_a_replica_alone_that_another_fault_has_in_its_hands() {
         let now = Instant::now();
         let stages = [
-            Stage::Dead(vec![2]),
-            Stage::Paused(2),
-            Stage::Full { id: 2, mended: true, log_from: 0 },
-            Stage::Skewed(2),
-            Stage::Cycle { left: [1].into(), at: RestartStep::Ending(2, now) },
-            Stage::Cycle { left: [1].into(), at: RestartStep::Starting(2) },
+            FaultState::Dead(vec![2]),
+            FaultState::Paused(2),
+            FaultState::Full { id: 2, mended: true, log_from: 0 },
+            FaultState::Skewed(2),
+            FaultState::Cycle { left: [1].into(), at: RestartStep::Ending(2, now) },
+            FaultState::Cycle { left: [1].into(), at: RestartStep::Starting(2) },
         ];
         for stage in stages {
-            let active = [going_on(Kind::Kill, stage)];
-            assert!(is_spare(&active, 3, 2), "it is lost already, {active:?}");
+            let active = [going_on(FaultKind::Kill, stage)];
+            assert!(is_spare(&active, 3, 2), "the replica is already impaired, {active:?}");
             assert!(!may_end(&active, 3, 2), "{active:?}");
             assert!(!may_end(&active, 3, 1) && may_end(&active, 5, 1), "{active:?}");
         }
@@ -123,9 +126,9 @@ mod tests {
 
     #[test]
     fn one_that_is_only_out_of_touch_may_be_ended_and_no_second_one_of_three() {
-        let active = [going_on(Kind::Partition, Stage::Network(Some(2)))];
+        let active = [going_on(FaultKind::Partition, FaultState::Network(Some(2)))];
         assert!(may_end(&active, 3, 2) && !may_end(&active, 3, 1));
         assert!(may_end(&[], 3, 1));
-        assert!(may_end(&[going_on(Kind::Delay, Stage::Network(None))], 3, 1));
+        assert!(may_end(&[going_on(FaultKind::Delay, FaultState::Network(None))], 3, 1));
     }
 }

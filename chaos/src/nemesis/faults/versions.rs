@@ -2,9 +2,9 @@
 
 use super::{
     begin::StartedFault,
-    engine::{FaultEngine, RestartStep, Stage},
+    engine::{FaultEngine, FaultState, RestartStep},
     isolated::FaultTarget,
-    kind::Kind,
+    kind::FaultKind,
     schedule::PlannedFault,
 };
 use crate::cluster::Replica;
@@ -31,7 +31,7 @@ pub(crate) enum UpgradePhase {
 }
 
 impl UpgradePhase {
-    /// Returns the phase after `over` of a run that lasts `whole`. Each phase takes half of the run.
+    /// Returns the upgrade phase when `over` has elapsed in a run of length `whole`. Each phase takes half of the run.
     pub(crate) fn at(over: Duration, whole: Duration) -> Self {
         if over * 2 < whole { Self::Mixed } else { Self::Completes }
     }
@@ -101,7 +101,7 @@ impl FaultEngine {
 
     /// Restarts one replica with the other version.
     pub(super) async fn change_version(&mut self, planned: PlannedFault) -> StartedFault {
-        if self.is_going_on(&[Kind::Rolling, Kind::Replace, Kind::OtherVersion]) {
+        if self.is_going_on(&[FaultKind::Rolling, FaultKind::Replace, FaultKind::OtherVersion]) {
             return None;
         }
         let (old, upgrade) = (self.old(), self.upgrade);
@@ -127,7 +127,11 @@ impl FaultEngine {
             }
         };
         let what = format!("{} switches to {version}", replica.name);
-        Some((what, FaultTarget::Replica(id), Stage::Cycle { left: [id].into(), at: RestartStep::Between }))
+        Some((
+            what,
+            FaultTarget::Replica(id),
+            FaultState::Cycle { left: [id].into(), at: RestartStep::Between },
+        ))
     }
 }
 
@@ -139,9 +143,9 @@ mod tests {
     fn one_that_is_old_stays_and_when_none_is_left_none_becomes_old() {
         let next = |is_old, old| next(UpgradePhase::Mixed, is_old, old);
         assert_eq!(next(true, 3), Some(TargetVersion::New));
-        assert_eq!(next(true, 1), None, "the level would rise");
+        assert_eq!(next(true, 1), None, "the feature level would rise");
         assert_eq!(next(false, 1), Some(TargetVersion::Old));
-        assert_eq!(next(false, 0), None, "the level may have risen, whoever says what");
+        assert_eq!(next(false, 0), None, "the feature level may already have risen");
     }
 
     #[test]
@@ -163,15 +167,11 @@ mod tests {
         assert_eq!(UpgradePhase::Mixed.removable(&two, 2), [1, 2, 3]);
         let one = [(2, true), (3, false), (4, false)];
         assert_eq!(UpgradePhase::Mixed.removable(&one, 1), [3, 4]);
-        assert_eq!(
-            UpgradePhase::Mixed.removable(&one[..1], 1),
-            [0; 0],
-            "somebody else, when one may be removed"
-        );
+        assert_eq!(UpgradePhase::Mixed.removable(&one[..1], 1), [0; 0], "the last old replica must stay");
         assert_eq!(UpgradePhase::Completes.removable(&one, 1), [2]);
         let none = [(3, false), (4, false)];
         for upgrade in [UpgradePhase::Mixed, UpgradePhase::Completes] {
-            assert_eq!(upgrade.removable(&none, 0), [3, 4], "of a cluster of one version");
+            assert_eq!(upgrade.removable(&none, 0), [3, 4], "all replicas run the same version");
         }
     }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// The condition of one direction between two processes, ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Condition {
+pub(crate) enum NetworkCondition {
     /// All traffic passes.
     #[default]
     Open,
@@ -30,12 +30,12 @@ pub(crate) fn both(one: Host, other: Host) -> [Direction; 2] {
 /// The network conditions that the active faults impose. All other directions are open.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkFaults {
-    by_fault: BTreeMap<u64, (Vec<Direction>, Condition)>,
+    by_fault: BTreeMap<u64, (Vec<Direction>, NetworkCondition)>,
 }
 
 impl NetworkFaults {
     /// Adds a fault's condition for the given directions.
-    pub(crate) fn impose(&mut self, fault: u64, ways: Vec<Direction>, wire: Condition) {
+    pub(crate) fn impose(&mut self, fault: u64, ways: Vec<Direction>, wire: NetworkCondition) {
         self.by_fault.insert(fault, (ways, wire));
     }
 
@@ -45,7 +45,7 @@ impl NetworkFaults {
     }
 
     /// Returns the worst condition of each affected direction.
-    pub(crate) fn state(&self) -> BTreeMap<Direction, Condition> {
+    pub(crate) fn state(&self) -> BTreeMap<Direction, NetworkCondition> {
         let mut worst = BTreeMap::new();
         for (ways, wire) in self.by_fault.values() {
             for way in ways {
@@ -65,12 +65,12 @@ mod tests {
     fn the_worst_of_all_faults_counts_and_ends_with_its_fault() {
         let (a, b) = (Host::Replica(1), Host::Lnd(1));
         let mut wires = NetworkFaults::default();
-        wires.impose(1, both(a, b).to_vec(), Condition::Delayed(Duration::from_millis(5)));
-        wires.impose(2, vec![(a, b)], Condition::Severed);
-        assert_eq!(wires.state()[&(a, b)], Condition::Severed);
-        assert_eq!(wires.state()[&(b, a)], Condition::Delayed(Duration::from_millis(5)));
+        wires.impose(1, both(a, b).to_vec(), NetworkCondition::Delayed(Duration::from_millis(5)));
+        wires.impose(2, vec![(a, b)], NetworkCondition::Severed);
+        assert_eq!(wires.state()[&(a, b)], NetworkCondition::Severed);
+        assert_eq!(wires.state()[&(b, a)], NetworkCondition::Delayed(Duration::from_millis(5)));
         wires.lift(2);
-        assert_eq!(wires.state()[&(a, b)], Condition::Delayed(Duration::from_millis(5)));
+        assert_eq!(wires.state()[&(a, b)], NetworkCondition::Delayed(Duration::from_millis(5)));
         wires.lift(1);
         assert!(wires.state().is_empty());
     }

@@ -2,7 +2,7 @@
 //!
 //! `tc netem` is not used because many kernels on test machines lack it.
 
-use super::conditions::{Condition, Direction};
+use super::conditions::{Direction, NetworkCondition};
 use crate::cluster::Host;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
@@ -27,7 +27,7 @@ const CHUNKS: usize = 64;
 const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
 
 /// The condition of each direction. Directions without an entry are open.
-pub(crate) type ConditionMap = BTreeMap<Direction, Condition>;
+pub(crate) type ConditionMap = BTreeMap<Direction, NetworkCondition>;
 
 /// Identifies the process that a connection comes from.
 pub(crate) trait CallerLookup: Send + Sync {
@@ -96,8 +96,9 @@ async fn relay(
     let source = ends.sources.source(peer);
     let there = source.map(|source| (source, ends.host));
     let back = source.map(|source| (ends.host, source));
-    let is_cut =
-        |state: &ConditionMap| wire(state, there) == Condition::Cut || wire(state, back) == Condition::Cut;
+    let is_cut = |state: &ConditionMap| {
+        wire(state, there) == NetworkCondition::Cut || wire(state, back) == NetworkCondition::Cut
+    };
     if is_cut(&state.borrow()) {
         return;
     }
@@ -113,13 +114,13 @@ async fn relay(
     }
 }
 
-fn wire(state: &ConditionMap, way: Option<Direction>) -> Condition {
+fn wire(state: &ConditionMap, way: Option<Direction>) -> NetworkCondition {
     way.and_then(|way| state.get(&way).copied()).unwrap_or_default()
 }
 
 /// Returns whether the relay must hold back data in this condition.
-fn is_shut(wire: Condition) -> bool {
-    matches!(wire, Condition::Stalled | Condition::Severed)
+fn is_shut(wire: NetworkCondition) -> bool {
+    matches!(wire, NetworkCondition::Stalled | NetworkCondition::Severed)
 }
 
 async fn pump(
@@ -134,7 +135,7 @@ async fn pump(
         let mut chunk = vec![0; CHUNK];
         while let Ok(length @ 1..) = from.read(&mut chunk).await {
             let delay = match wire(&delays.borrow(), way) {
-                Condition::Delayed(delay) => delay,
+                NetworkCondition::Delayed(delay) => delay,
                 _ => Duration::ZERO,
             };
             if sender.send((Instant::now() + delay, chunk[..length].to_vec())).await.is_err() {
@@ -209,12 +210,15 @@ mod tests {
         assert!(answered(&mut stream, SOON).await);
         assert_eq!(arrived.recv().await, Some(1));
 
-        set.send_replace(ConditionMap::from([((CALLED, CALLER), Condition::Stalled)]));
+        set.send_replace(ConditionMap::from([((CALLED, CALLER), NetworkCondition::Stalled)]));
         stream.write_u8(2).await.unwrap();
-        assert_eq!(arrived.recv().await, Some(2), "the way there is open");
-        assert!(!answered(&mut stream, Duration::from_millis(100)).await, "the way back is not");
-        set.send_replace(ConditionMap::from([((CALLER, CALLED), Condition::Severed)]));
-        assert!(answered(&mut stream, SOON).await, "what was held back comes when it opens");
+        assert_eq!(arrived.recv().await, Some(2), "the direction to the server is open");
+        assert!(
+            !answered(&mut stream, Duration::from_millis(100)).await,
+            "the direction to the client is blocked"
+        );
+        set.send_replace(ConditionMap::from([((CALLER, CALLED), NetworkCondition::Severed)]));
+        assert!(answered(&mut stream, SOON).await, "held data arrives once the direction is open");
         stream.write_u8(3).await.unwrap();
         assert!(tokio::time::timeout(Duration::from_millis(100), arrived.recv()).await.is_err());
         set.send_replace(ConditionMap::new());
@@ -222,17 +226,18 @@ mod tests {
         assert!(answered(&mut stream, SOON).await);
 
         let late = Duration::from_millis(200);
-        set.send_replace(ConditionMap::from([((CALLER, CALLED), Condition::Delayed(late))]));
+        set.send_replace(ConditionMap::from([((CALLER, CALLED), NetworkCondition::Delayed(late))]));
         let began = Instant::now();
         stream.write_u8(4).await.unwrap();
         assert!(answered(&mut stream, SOON).await);
         assert!(began.elapsed() >= late);
 
-        set.send_replace(ConditionMap::from([((CALLED, CALLER), Condition::Cut)]));
-        let ended = tokio::time::timeout(SOON, stream.read_u8()).await.expect("the connection ends");
+        set.send_replace(ConditionMap::from([((CALLED, CALLER), NetworkCondition::Cut)]));
+        let ended = tokio::time::timeout(SOON, stream.read_u8()).await.expect("the connection is closed");
         assert!(ended.is_err());
         let mut refused = TcpStream::connect(relay.address()).await.unwrap();
-        let ended = tokio::time::timeout(SOON, refused.read_u8()).await.expect("and no other is served");
+        let ended =
+            tokio::time::timeout(SOON, refused.read_u8()).await.expect("a new connection is closed too");
         assert!(ended.is_err());
     }
 }

@@ -5,7 +5,7 @@
 //! disappears with the last process, however it exits. A partition is a routing rule that silently drops packets from
 //! one address to another, in one direction or both.
 
-use super::conditions::{Condition, Direction};
+use super::conditions::{Direction, NetworkCondition};
 use crate::cluster::{Host, Placement};
 use std::{
     collections::BTreeSet,
@@ -101,10 +101,10 @@ impl Zones {
     /// Drops packets in exactly the directions that `state` marks as severed.
     pub(super) fn sever<'a>(
         &mut self,
-        state: impl Iterator<Item = (&'a Direction, &'a Condition)>,
+        state: impl Iterator<Item = (&'a Direction, &'a NetworkCondition)>,
     ) -> std::io::Result<()> {
         let wanted: BTreeSet<Direction> =
-            state.filter(|(_, wire)| **wire == Condition::Severed).map(|(way, _)| *way).collect();
+            state.filter(|(_, wire)| **wire == NetworkCondition::Severed).map(|(way, _)| *way).collect();
         let mut lines = Vec::new();
         for (verb, ways) in
             [("del", self.severed.difference(&wanted)), ("add", wanted.difference(&self.severed))]

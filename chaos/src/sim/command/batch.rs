@@ -15,14 +15,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use summary::{JsonSummary, SeedViolation};
 
-/// The number of seeds from which all required conditions must be reached. Smaller runs do not count as a full test.
+/// The minimum number of seeds in a batch that must reach all required coverage conditions. Smaller batches do not
+/// count as a full test.
 const SEEDS_THAT_COUNT: u64 = 200;
-/// The number of seeds from which rare conditions must be reached too.
+/// The minimum number of seeds in a batch that must also reach the rare coverage conditions.
 const SEEDS_FOR_RARE: u64 = 1_000;
 
 /// The totals over all seeds.
 #[derive(Debug, Default)]
-struct Totals {
+struct BatchTotals {
     coverage: Coverage,
     faults: BTreeMap<FaultKind, u64>,
     points: BTreeMap<String, u64>,
@@ -40,7 +41,7 @@ struct Totals {
     ways: availability::AvailabilityCounts,
 }
 
-impl Totals {
+impl BatchTotals {
     /// Returns the conditions, fault points and fault kinds at this requirement level that were never reached.
     fn missing(&self, need: Requirement) -> Vec<String> {
         let conditions = self.coverage.missing(need).into_iter().map(|condition| condition.text().to_owned());
@@ -56,7 +57,7 @@ impl Totals {
 pub(super) fn run(args: &SimulateArgs) -> ExitCode {
     // Record the commit first, because a different one may be checked out by the end of the run.
     drop(Provenance::here());
-    let (sum, next, started) = (Mutex::new(Totals::default()), AtomicU64::new(0), Instant::now());
+    let (sum, next, started) = (Mutex::new(BatchTotals::default()), AtomicU64::new(0), Instant::now());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.unwrap_or(cores).max(1) {
@@ -101,7 +102,7 @@ fn add(
     args: &SimulateArgs,
     seed: u64,
     (result, kept): (Result<SeedReport, String>, Option<String>),
-    sum: &mut Totals,
+    sum: &mut BatchTotals,
 ) {
     sum.seeds += 1;
     let problems = match result {
@@ -171,7 +172,8 @@ fn write_trace(dir: &Path, seed: u64, trace: &str) -> std::io::Result<PathBuf> {
     Ok(path)
 }
 
-/// The exit code for a run without violations that missed required coverage. The nemesis uses the same code.
+/// The exit code for a run that found no violations but missed required coverage. The `nemesis` program uses the same
+/// code.
 const DOES_NOT_COUNT: u8 = 5;
 
 fn tell_payments(paid: &PaymentCounts) {
@@ -188,7 +190,7 @@ fn tell_payments(paid: &PaymentCounts) {
     );
 }
 
-fn tell(args: &SimulateArgs, sum: &Totals, took: Duration) -> ExitCode {
+fn tell(args: &SimulateArgs, sum: &BatchTotals, took: Duration) -> ExitCode {
     println!("\n{} seeds of {} s with faults, {} failed", sum.seeds, args.each().as_secs(), sum.failed);
     println!(
         "simulated {:.2} h in {:.1} s: {:.0} times real time per core (by CPU time)",
@@ -197,7 +199,7 @@ fn tell(args: &SimulateArgs, sum: &Totals, took: Duration) -> ExitCode {
         to_f64(sum.simulated_ms) / to_f64(sum.cpu_ms.max(1))
     );
     println!(
-        "{} terms with a leader, {} entries, {} acknowledged; longest recovery time {} ms",
+        "{} terms with a leader, {} log entries, {} acknowledged proposals; longest recovery time {} ms",
         sum.terms,
         sum.entries,
         sum.acknowledged,
@@ -253,7 +255,7 @@ mod tests {
     fn the_summary_lists_recovery_times_and_missing_fault_points() {
         let line: CommandLine = clap::Parser::parse_from(["simulate", "--seeds", "300"]);
         let healed_ms = vec![(1, 70), (5, 900), (4, 900), (2, 30)];
-        let sum = Totals { seeds: 300, healed_ms, ..Totals::default() };
+        let sum = BatchTotals { seeds: 300, healed_ms, ..BatchTotals::default() };
         let json = serde_json::to_value(JsonSummary::new(&line.args, &sum, true)).unwrap();
         assert_eq!(json["healed_ms"], serde_json::json!([30, 70, 900, 900]));
         assert_eq!(json["slowest_heal"], serde_json::json!({"seed": 4, "seconds": 0.9}));
@@ -264,7 +266,7 @@ mod tests {
     #[test]
     fn a_kind_of_fault_that_never_happened_is_missing_in_many_seeds() {
         let kinds = FaultKind::ALL.into_iter().filter(|kind| *kind != FaultKind::LndFails);
-        let sum = Totals { faults: kinds.map(|kind| (kind, 1)).collect(), ..Totals::default() };
+        let sum = BatchTotals { faults: kinds.map(|kind| (kind, 1)).collect(), ..BatchTotals::default() };
         let faults = |need| {
             sum.missing(need).into_iter().filter(|text| text.starts_with("the fault ")).collect::<Vec<_>>()
         };

@@ -19,7 +19,8 @@ pub struct SeedProcess {
     pub time: Duration,
     /// Whether to print the event trace.
     pub trace: bool,
-    /// The mutant to enable, see [`mux_raft::mutant`]. Requires a program built with mutants.
+    /// The deliberate bug to enable for mutation testing; see [`mux_raft::mutant`]. Requires a program built with
+    /// mutants.
     pub mutant: Option<&'static str>,
     /// Whether to report the seed as failed regardless of the result.
     pub doctored: bool,
@@ -71,7 +72,7 @@ impl SeedProcess {
 
     /// Reruns a seed that produced no report, and writes its standard error to `errors`.
     pub(crate) fn capture_stderr(&self, errors: std::fs::File) {
-        // The caller already knows that this run produces no report.
+        // Ignore the error: the caller already knows that this seed fails, and only wants its standard error.
         let _ = self.run_to_end(errors.into());
     }
 

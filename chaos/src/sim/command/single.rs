@@ -1,5 +1,5 @@
 use crate::sim::swarm::RunConfig;
-use crate::sim::world::{Outcome, World};
+use crate::sim::world::{RunOutcome, World};
 use crate::sim::{entropy, panics, random};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -19,7 +19,7 @@ const MEMORY: &str = "/dev/shm";
 /// The report that a child process prints for its seed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SeedReport {
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: RunOutcome,
     /// The CPU time in milliseconds, which does not depend on other load on the machine.
     pub(crate) cpu_ms: u64,
 }

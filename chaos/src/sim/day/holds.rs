@@ -27,7 +27,8 @@ pub(super) struct HeldPayment {
     pub(super) front: usize,
     htlc_id: u64,
     preimage: Preimage,
-    /// The cluster has had the preimage from the start, so the settlement preconditions apply.
+    /// Whether the cluster has known the preimage since the invoice was created. If so, the settlement preconditions
+    /// apply.
     pub(super) is_preimage_given: bool,
     secret: PaymentSecret,
     pub(super) expiry: BlockHeight,

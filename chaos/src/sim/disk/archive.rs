@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub(super) struct ArchiveDisk {
     cluster: Option<[u8; 32]>,
     steps: Vec<ArchiveOperation>,
-    /// The number of steps that are guaranteed to be durable.
+    /// The number of operations that are guaranteed to be durable.
     synced: usize,
 }
 
@@ -29,8 +29,8 @@ enum ArchiveOperation {
 }
 
 impl ArchiveDisk {
-    /// Drops some of the unsynced steps. The archive is written asynchronously, so a kill loses data just as a power
-    /// cut does.
+    /// Drops some of the unsynced operations. The archive is written asynchronously, so a kill loses data just as a
+    /// power cut does.
     pub(super) fn process_ended(&mut self, rng: &mut StdRng) {
         let kept = rng.random_range(self.synced..=self.steps.len());
         self.steps.truncate(kept);
@@ -71,7 +71,8 @@ impl OpenArchive for ArchiveOpener {
 }
 
 impl ArchiveOpener {
-    /// Opens the archive for the current process. No latch is needed, because nothing fails in the background.
+    /// Opens the archive for the current process. The simulated archive never fails in the background, so it needs no
+    /// latch to report such failures.
     pub(super) fn archive_of(&self, cluster_id: &[u8; 32]) -> Result<Arc<dyn Archive>, ArchiveOpenError> {
         let unusable = |reason: String| ArchiveOpenError::Unusable(reason);
         let mut state = self.0.state();

@@ -12,7 +12,7 @@ use std::time::Duration;
 #[derive(Debug, Default)]
 pub(super) struct LogDisk {
     owner: Option<(Identity, [u8; 16])>,
-    synced: Content,
+    synced: LogContents,
     /// The batches written since the last sync.
     unsynced: Vec<Vec<Change>>,
     /// The events since the last call to `take_news`.
@@ -31,7 +31,7 @@ pub enum LogEvent {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Content {
+struct LogContents {
     records: BTreeMap<u64, Record>,
     marks: BTreeMap<Mark, Vec<u8>>,
 }
@@ -47,7 +47,7 @@ pub struct UnsyncedWrites {
     pub torn: bool,
 }
 
-impl Content {
+impl LogContents {
     fn apply(&mut self, changes: &[Change]) {
         for change in changes {
             match change.clone() {

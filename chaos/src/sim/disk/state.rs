@@ -184,7 +184,7 @@ impl DiskState {
     /// Returns the reason why this process cannot write, if any.
     pub(super) fn failure(&self, incarnation: u64) -> Option<String> {
         if incarnation != self.incarnation {
-            return Some("the process has ended".into());
+            return Some("the process has exited".into());
         }
         self.mood.error().map(str::to_owned)
     }

@@ -60,7 +60,7 @@ pub struct LndHost {
     journal: MemoryJournal,
     node: NodePubkey,
     macaroon: Vec<u8>,
-    /// Whether a standby process waits at a second address. The two swap roles at every start.
+    /// Whether a standby LND waits at a second address. The active node and the standby swap addresses at every start.
     standby: bool,
     proxied: bool,
     seen: SeenForwards,

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
-/// The queue between a node and its channel peers: their requests and the outcomes of their HTLCs. It outlives the
+/// The queue that carries requests from channel peers to an LND node, and HTLC outcomes back to them. It outlives the
 /// node's processes. Clones share the same queue.
 #[derive(Clone, Default)]
 pub struct PeerQueue {

@@ -47,7 +47,7 @@ impl ForceCloseMonitor {
                 self.calls.insert(call);
             }
             Content::Data(bytes) if self.calls.remove(&call) => {
-                // A call without `force` only probes the permission.
+                // Replicas call `CloseChannel` without `force` only to test their macaroon's permissions.
                 let closes = |bytes| CloseChannelRequest::decode(bytes).is_ok_and(|request| request.force);
                 if messages(bytes).any(closes) && !self.owners.contains(&(from, to)) {
                     self.by_strangers.push((from, to));
@@ -97,6 +97,6 @@ mod tests {
             closes.see((by, lnd), &packet(connection, says(force)));
         }
         assert_eq!(closes.take_by_strangers(), [(other, lnd)]);
-        assert_eq!(closes.take_by_strangers(), [], "told once");
+        assert_eq!(closes.take_by_strangers(), [], "each close is reported only once");
     }
 }

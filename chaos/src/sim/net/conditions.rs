@@ -17,8 +17,8 @@ pub struct Conditions {
     pub duplicate: f64,
     /// The probability that a response is lost and its connection breaks, so the caller does not know the outcome.
     pub lose: f64,
-    /// The probability that a request strays: the caller loses the connection immediately and may retry on another,
-    /// while the original request arrives much later.
+    /// The probability of a stray request, which arrives long after its caller lost the connection. The caller may
+    /// retry on another connection in the meantime.
     pub stray: f64,
     /// The additional delay of a stray request, in milliseconds.
     pub stray_ms: RangeInclusive<u64>,

@@ -5,7 +5,7 @@ use crate::sim::time::SimTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The number of tracked streams at which those without packets in flight are pruned.
+/// When a connection tracks this many streams, it forgets those that have no packets in flight.
 const STREAMS_REMEMBERED: usize = 64;
 
 /// The network's state for one connection.
@@ -55,8 +55,8 @@ impl Connection {
         self.open[end.index()] = false;
     }
 
-    /// Returns a packet's arrival time, given its independent arrival time `alone`. A packet never overtakes an earlier
-    /// one on its stream, and packets sent at the same time arrive together.
+    /// Returns a packet's arrival time. `alone` is the time at which it would arrive if there were no other packets. A
+    /// packet never overtakes an earlier one on its stream, and packets sent at the same time arrive together.
     pub(super) fn arrival(
         &mut self,
         (to, stream): (End, StreamId),

@@ -46,7 +46,7 @@ pub(super) struct InterceptorMonitor {
 
 #[derive(Clone, Copy, Debug)]
 struct HeldForward {
-    /// The time for which the replica has been able to answer.
+    /// The total time during which the replica could have responded but did not.
     waited: Duration,
     longest: Duration,
 }
@@ -305,13 +305,13 @@ mod tests {
         assert_eq!(answers.take_fails(), []);
         let hash = PaymentHash(Sha256::digest([7; 32]).into());
         assert_eq!(answers.take_settles(), [SentSettle { by: replica, hash }]);
-        assert_eq!(answers.take_settles(), [], "told once");
+        assert_eq!(answers.take_settles(), [], "each settle is reported only once");
         assert_eq!(answers.take_resumes(), [replica]);
-        assert_eq!(answers.take_resumes(), [], "told once");
+        assert_eq!(answers.take_resumes(), [], "each resume is reported only once");
         answers.see((replica, lnd), at(20), &packet(1, End::Server, says(&[Resume, Fail, Settle, Fail])));
         let expected = SentFail { by: replica, at: lnd, htlc: (4, 5), opened: at(10), waited: None };
         assert_eq!(answers.take_fails(), [expected, expected]);
-        assert_eq!(answers.take_fails(), [], "told once");
+        assert_eq!(answers.take_fails(), [], "each fail is reported only once");
         answers.see((replica, lnd), at(30), &packet(1, End::Server, opens(INTERCEPTOR)));
         answers.see((replica, lnd), at(31), &packet(1, End::Server, says(&[Fail])));
         assert_eq!(answers.take_fails(), [SentFail { opened: at(30), ..expected }]);
@@ -340,11 +340,15 @@ mod tests {
         answers.see((replica, lnd), at(95), &fails());
         answers.see((replica, lnd), at(96), &fails());
         let waited: Vec<_> = answers.take_fails().iter().map(|sent| sent.waited).collect();
-        assert_eq!(waited, [Some(Duration::from_millis(70)), None], "answered once");
+        assert_eq!(
+            waited,
+            [Some(Duration::from_millis(70)), None],
+            "only the first response has a waiting time"
+        );
         answers.hear(at(100), &offer);
         answers.see((replica, lnd), at(110), &packet(1, End::Server, opens(INTERCEPTOR)));
         answers.see((replica, lnd), at(120), &fails());
-        assert_eq!(answers.take_fails()[0].waited, None, "offered on an earlier stream");
+        assert_eq!(answers.take_fails()[0].waited, None, "the HTLC was delivered on an earlier stream");
     }
 
     #[test]
@@ -360,7 +364,7 @@ mod tests {
             answers
         };
         let mut answers = opened_before(Duration::ZERO);
-        assert_eq!(answers.wait(KEPT_AT_FIRST_MAX, |_| Some(true)), [], "it may be an old one");
+        assert_eq!(answers.wait(KEPT_AT_FIRST_MAX, |_| Some(true)), [], "the HTLC may be a replay");
         assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), [(4, 0)]);
         let begin = || {
             let mut answers = opened_before(AT_FIRST);
@@ -368,9 +372,13 @@ mod tests {
             answers
         };
         let mut answers = begin();
-        assert_eq!(answers.wait(KEPT_MAX, |_| Some(false)), [], "it stands still");
+        assert_eq!(
+            answers.wait(KEPT_MAX, |_| Some(false)),
+            [],
+            "time does not count while the replica cannot respond"
+        );
         assert_eq!(answers.wait(Duration::from_millis(2), |_| Some(true)), [(4, 0)]);
-        assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), [], "told once");
+        assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), [], "each HTLC is reported only once");
 
         let mut answers = begin();
         assert_eq!(answers.wait(Duration::ZERO, |_| None), [], "the connection is gone");
@@ -379,7 +387,11 @@ mod tests {
         let lets_pass = |htlc_id| framed([answer(ResolveHoldForwardAction::Resume, htlc_id)]);
         let mut answers = begin();
         answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, lets_pass(5)));
-        assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), [(4, 0)], "it let another one pass");
+        assert_eq!(
+            answers.wait(KEPT_MAX, |_| Some(true)),
+            [(4, 0)],
+            "the replica resumed only the other HTLC"
+        );
         answers = begin();
         answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, lets_pass(0)));
         assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), []);

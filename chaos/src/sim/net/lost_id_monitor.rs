@@ -102,13 +102,16 @@ mod tests {
     fn a_host_that_lost_an_id_neither_speaks_nor_votes_under_it() {
         let (vote, standing) = (format!("{RAFT}Vote"), format!("{REPLICAS}LeaderGateway/Standing"));
         let mut speakers = LostIdMonitor::default();
-        assert!(call(&mut speakers, &vote, (1, 2)).is_empty(), "nobody has lost anything");
+        assert!(call(&mut speakers, &vote, (1, 2)).is_empty(), "no replica has lost its disk yet");
         speakers.silence(HostId(1), 1);
         assert_eq!(call(&mut speakers, &standing, (1, 2)).len(), 1);
-        assert!(call(&mut speakers, &standing, (0, 2)).is_empty(), "it asks as nobody");
-        assert!(call(&mut speakers, &vote, (1_001, 2)).is_empty(), "it is another one");
+        assert!(call(&mut speakers, &standing, (0, 2)).is_empty(), "the request carries no replica ID");
+        assert!(call(&mut speakers, &vote, (1_001, 2)).is_empty(), "the replica uses a new ID");
         speakers.silence(HostId(2), 2);
-        assert!(call(&mut speakers, &standing, (3, 2)).is_empty(), "it may say that it is there");
+        assert!(
+            call(&mut speakers, &standing, (3, 2)).is_empty(),
+            "the replica may respond to calls that are not Raft calls"
+        );
         assert_eq!(
             call(&mut speakers, &vote, (3, 2)),
             ["replica 2 responded under its old ID after losing its disk"]

@@ -54,7 +54,7 @@ struct Inner {
     trace: Trace,
     standard: Conditions,
     /// The state of each direction, keyed by (from, to).
-    links: BTreeMap<(HostId, HostId), Link>,
+    links: BTreeMap<(HostId, HostId), DirectedLink>,
     hosts: BTreeMap<HostId, HostState>,
     addresses: BTreeMap<Arc<str>, HostId>,
     connections: BTreeMap<ConnectionId, Connection>,
@@ -71,7 +71,7 @@ struct Inner {
 
 /// One direction between two hosts.
 #[derive(Debug, Default)]
-struct Link {
+struct DirectedLink {
     conditions: Option<Conditions>,
     /// Whether traffic is blocked. Packets are queued, because TCP would keep retransmitting them.
     held: bool,
@@ -231,7 +231,7 @@ impl Network {
         (machine.up, machine.paused, machine.off) = (true, false, false);
         // The new process does not know the old connections, so they are reset.
         for (id, end) in inner.ends_at(host) {
-            inner.tell_lost(id, end.other(), now, "reset: unknown connection");
+            inner.tell_lost(id, end.other(), now, "reset by peer: unknown connection");
         }
     }
 
@@ -444,7 +444,7 @@ impl Inner {
                 connection.close(end);
             }
             if how == CrashKind::Killed {
-                self.tell_lost(id, end.other(), self.now, "reset: the process has ended");
+                self.tell_lost(id, end.other(), self.now, "reset by peer: the process exited");
             }
         }
     }
@@ -489,7 +489,12 @@ impl Inner {
                         self.send(host, at, answer);
                     }
                     Content::Lost(_) => {}
-                    _ => self.tell_lost(packet.connection, packet.to.other(), at, "reset: nobody is there"),
+                    _ => self.tell_lost(
+                        packet.connection,
+                        packet.to.other(),
+                        at,
+                        "reset by peer: the process is not running",
+                    ),
                 }
             }
         }

@@ -31,7 +31,8 @@ impl RaftNet {
 }
 
 impl Net for RaftNet {
-    /// Creates a channel. Each lane is requested once, so each gets its own connection.
+    /// Creates a channel. The replica calls this once per traffic class (`Lane`), so each class gets its own
+    /// connection.
     fn channel(&self, _target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
         Ok(PeerChannel::new(SimChannel::new(self.port.clone(), address, ChannelSettings::REPLICAS)))
     }

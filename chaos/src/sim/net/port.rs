@@ -25,19 +25,19 @@ pub type AdmitHook = Arc<dyn Fn(HostId, &mut http::Extensions) + Send + Sync>;
 /// A host's network endpoint, which lives as long as its process. Clones share the same endpoint.
 #[derive(Clone)]
 pub struct Port {
-    shared: Arc<Shared>,
+    shared: Arc<PortInner>,
 }
 
-struct Shared {
+struct PortInner {
     host: HostId,
     network: Network,
     clock: HostClock,
-    state: Mutex<State>,
+    state: Mutex<PortState>,
     cut: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
+struct PortState {
     listeners: BTreeMap<Arc<str>, Listener>,
     /// The outgoing connections that are being established.
     connecting: BTreeMap<ConnectionId, oneshot::Sender<bool>>,
@@ -69,7 +69,7 @@ impl fmt::Debug for Port {
 impl Port {
     pub(in crate::sim) fn new(host: HostId, network: Network, clock: HostClock) -> Self {
         let (state, cut) = (Mutex::default(), AtomicBool::new(false));
-        Self { shared: Arc::new(Shared { host, network, clock, state, cut }) }
+        Self { shared: Arc::new(PortInner { host, network, clock, state, cut }) }
     }
 
     /// Serves `routes` at this address, which must be registered with the network.
@@ -85,7 +85,7 @@ impl Port {
         };
         let taken: Vec<ConnectionId> = self.shared.state.lock().taken.iter().filter_map(at_it).collect();
         for id in taken {
-            self.lost(id, End::Server, "the server has ended");
+            self.lost(id, End::Server, "the server stopped listening");
             self.shared.network.close(id, End::Server, self.now());
         }
     }

@@ -30,8 +30,8 @@ const PATIENCE: RetryPolicy = RetryPolicy {
     give_up_after: WITHIN,
 };
 
-/// Pays one invoice from each replica through this node, retrying until each is settled. The work counts as in flight
-/// from this call on, before the future is polled.
+/// Pays one invoice from each replica through this node, and retries until each is settled. These payments count as in
+/// flight as soon as this function is called, even before the future is polled.
 pub(super) fn pay(
     payments: Payments,
     replicas: Vec<ReplicaClient>,
@@ -65,8 +65,8 @@ pub(super) fn pay(
     }
 }
 
-/// Makes further payments with the payers from the fault phase, which remember earlier failures. The availability check
-/// evaluates these together with all other payments.
+/// Makes further payments with the payers from the fault phase, whose mission control still holds earlier failures. The
+/// availability check evaluates these together with all other payments.
 pub(super) fn pay_again(
     payments: Payments,
     replica: ReplicaClient,

@@ -2,8 +2,8 @@ use super::Payments;
 use super::runner::PaymentRunner;
 use super::{after_recovery, replica_views};
 use crate::cluster::ReplicaClient;
-use crate::nemesis::clients::watcher::Watcher;
-use crate::nemesis::clients::{Clients, application, roster::Roster};
+use crate::nemesis::clients::watcher::EventSubscriber;
+use crate::nemesis::clients::{Clients, application, roster::ReplicaList};
 use crate::payer::{FrontPeer, Payer, RetryPolicy};
 use crate::sim::host::{Host, HostId};
 use crate::sim::net::{ChannelSettings, KeepAlive, Network, Port, SimChannel};
@@ -36,7 +36,8 @@ const OVERLOOKS: f64 = 0.2;
 /// The delay before retrying a failed call.
 const TRY_AGAIN: Duration = Duration::from_millis(200);
 
-/// The number of payers. With several, one that remembers a rejection does not stop all payments.
+/// The number of payers. There are several, so that payments continue when one payer's mission control has penalized
+/// the front nodes.
 const PAYERS: usize = 8;
 
 /// The maximum number of payments in flight.
@@ -76,7 +77,7 @@ impl PaymentsHost {
         self.host.step(now, until);
     }
 
-    /// Repeats a call at one replica after the other until it returns a value, or the receiver is dropped.
+    /// Retries a call on each replica in turn, until it returns a value or the receiver is dropped.
     pub fn retry<T: Send + 'static, F: Future<Output = Option<T>> + Send>(
         &self,
         attempt: impl Fn(ReplicaClient) -> F + Send + 'static,
@@ -147,11 +148,11 @@ impl PaymentsProcess {
         let seed = shared.seed;
         let api = |(id, address): &(u64, String)| (*id, client(&port, address));
         let clients: Vec<(u64, ReplicaClient)> = self.replicas.iter().map(api).collect();
-        let roster = Roster::of(clients);
+        let roster = ReplicaList::of(clients);
         let mut rng = random::stream(seed, "payments");
         configure(&roster, shared.plan.auto_settle, &mut rng).await;
-        let (first, accepted) = Watcher::start("application", roster.clone(), None, rng.random());
-        let (second, _) = Watcher::start("subscriber", roster.clone(), None, rng.random());
+        let (first, accepted) = EventSubscriber::start("application", roster.clone(), None, rng.random());
+        let (second, _) = EventSubscriber::start("subscriber", roster.clone(), None, rng.random());
         shared.watchers.lock().extend([first, second]);
         let hook = shared.hook.clone();
         tokio::spawn(hook.run(port.clone(), roster.clone(), random::stream(seed, "webhook")));
@@ -182,7 +183,7 @@ impl PaymentsProcess {
 }
 
 /// Updates the cluster's settings at any replica, retrying until there is a leader.
-async fn configure(roster: &Roster, auto_settle: bool, rng: &mut StdRng) {
+async fn configure(roster: &ReplicaList, auto_settle: bool, rng: &mut StdRng) {
     let settings = Settings {
         auto_settle: Some(auto_settle),
         mpp_timeout_ms: Some(MPP_TIMEOUT_MS),

@@ -1,4 +1,4 @@
-use crate::payer::Deviation;
+use crate::payer::PaymentDefect;
 use crate::sim::swarm::PaymentMix;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -18,8 +18,8 @@ pub enum PaymentKind {
     Twice,
     /// A second payment of an invoice that is already paid.
     Again,
-    /// A payment that deviates from the invoice.
-    Probe(Deviation),
+    /// An invalid payment that does not match its invoice, such as a probe.
+    Probe(PaymentDefect),
     /// A payment of an expired invoice.
     Expired,
     /// A payment whose invoice is cancelled while it is in flight.
@@ -32,15 +32,15 @@ pub enum PaymentKind {
     Given(usize),
 }
 
-const PROBES: [Deviation; 8] = [
-    Deviation::UnknownHash,
-    Deviation::WrongSecret,
-    Deviation::TooLittle,
-    Deviation::TooMuch,
-    Deviation::Underfunded,
-    Deviation::TooSoon,
-    Deviation::Canceled,
-    Deviation::Incomplete,
+const PROBES: [PaymentDefect; 8] = [
+    PaymentDefect::UnknownHash,
+    PaymentDefect::WrongSecret,
+    PaymentDefect::TooLittle,
+    PaymentDefect::TooMuch,
+    PaymentDefect::Underfunded,
+    PaymentDefect::TooSoon,
+    PaymentDefect::Canceled,
+    PaymentDefect::Incomplete,
 ];
 
 impl PaymentKind {
@@ -56,7 +56,7 @@ impl PaymentKind {
             (mix.overpaid, Self::Overpaid),
             (mix.duplicate, again),
             (mix.probe, Self::Probe(PROBES[rng.random_range(0..PROBES.len())])),
-            (mix.abandoned, Self::Probe(Deviation::Incomplete)),
+            (mix.abandoned, Self::Probe(PaymentDefect::Incomplete)),
             (mix.expired, Self::Expired),
             (mix.cancelled, Self::Canceled),
             (mix.forward, Self::Forward),

@@ -4,7 +4,7 @@ use crate::check::invoice::{Action, Outcome};
 use crate::ledger::check::HOLD_LABEL;
 use crate::ledger::{Expectation, PaymentOutcome};
 use crate::nemesis::clients::{Clients, InvoiceAction};
-use crate::payer::{Deviation, Payer, PaymentPlan};
+use crate::payer::{Payer, PaymentDefect, PaymentPlan};
 use crate::sim::lnd;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState, add_invoice_request::What};
 use mux_raft::types::PaymentHash;
@@ -149,22 +149,22 @@ impl PaymentRunner {
             PaymentKind::Again => {
                 let Ok(first) = self.payer.pay(&plan("paid once", 1)).await else { return };
                 let paid = self.payer.ledger().payment(first).ends == [PaymentOutcome::Settled];
-                let mut again = plan("paid again", 1).deviating(Deviation::AlreadyPaid);
+                let mut again = plan("paid again", 1).deviating(PaymentDefect::AlreadyPaid);
                 // If the first payment did not settle, the second one may.
                 again.expect = (!paid).then_some(Expectation::Any);
                 self.pay(&again).await;
             }
             PaymentKind::Probe(deviation) => {
-                let parts = if deviation == Deviation::Incomplete { 3 } else { 1 };
+                let parts = if deviation == PaymentDefect::Incomplete { 3 } else { 1 };
                 let mut bad = plan("probe", parts).deviating(deviation);
-                if deviation == Deviation::Incomplete {
+                if deviation == PaymentDefect::Incomplete {
                     // A block deadline or an LND node may fail the HTLCs before the MPP timeout does.
                     bad.expect = Some(Expectation::Fail);
                 }
-                if deviation == Deviation::TooSoon && self.payments.shared.plan.blocks_jump {
+                if deviation == PaymentDefect::TooSoon && self.payments.shared.plan.blocks_jump {
                     bad.expect = Some(Expectation::Any);
                 }
-                if deviation == Deviation::Canceled
+                if deviation == PaymentDefect::Canceled
                     && !self.clients.insist(hash, InvoiceAction::Cancel, rng).await
                 {
                     bad.expect = Some(Expectation::Any);
@@ -173,7 +173,7 @@ impl PaymentRunner {
             }
             PaymentKind::Expired => {
                 let certain = self.passes(invoice.expires_at_ms, rng).await;
-                let mut late = plan("expired", 1).deviating(Deviation::Expired);
+                let mut late = plan("expired", 1).deviating(PaymentDefect::Expired);
                 late.expect = (!certain).then_some(Expectation::Any);
                 self.pay(&late).await;
             }

@@ -2,7 +2,7 @@
 
 use crate::check::webhooks::{self, Changes};
 use crate::nemesis::clients::hook::{self, RegisteredWebhook};
-use crate::nemesis::clients::roster::Roster;
+use crate::nemesis::clients::roster::ReplicaList;
 use crate::receiver::{DeliveryFault, Receiver};
 use crate::sim::net::Port;
 use parking_lot::Mutex;
@@ -33,7 +33,7 @@ impl WebhookReceiver {
     }
 
     /// Starts listening and registers the webhook, retrying until that succeeds.
-    pub(super) async fn run(self, port: Port, roster: Roster, rng: StdRng) {
+    pub(super) async fn run(self, port: Port, roster: ReplicaList, rng: StdRng) {
         port.listen(&RECEIVER.to_string(), Routes::from(self.receiver.router()), Arc::new(|_, _| ()));
         let registered = hook::register(&roster, &self.receiver, rng).await;
         *self.registered.lock() = Some(registered);
@@ -44,7 +44,7 @@ impl WebhookReceiver {
         self.receiver.notes().repeated
     }
 
-    /// Returns the missing and invalid deliveries up to event `newest`. Returns nothing before the webhook is
+    /// Returns the missing and invalid deliveries up to event `newest`. The list is empty until the webhook is
     /// registered.
     pub(super) fn faults(&self, happened: &Changes, newest: u64) -> Vec<String> {
         let Some(registered) = *self.registered.lock() else { return Vec::new() };

@@ -148,8 +148,8 @@ impl FaultKind {
         Self::HostilePeer,
     ];
 
-    /// Returns whether the kind is drawn from a separate random stream. New kinds are, so that existing seeds without
-    /// them produce the same runs.
+    /// Returns whether this kind is drawn from a separate random stream. Newly added kinds use that stream, so that
+    /// existing seeds that do not enable them still produce the same runs.
     pub(super) const fn is_late(self) -> bool {
         matches!(
             self,

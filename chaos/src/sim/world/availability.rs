@@ -12,9 +12,9 @@ use mux_raft::types::NodePubkey;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The time limit for the cluster to acquire an available node's stream, at the default pace. It covers an election and
-/// then assignments, at most one per second, to replicas that cannot take the link. `takeovers` checks the stricter
-/// limit for a healthy cluster.
+/// The time limit for the cluster to acquire an available node's stream, with the default timers. It allows for an
+/// election, and for the leader to first assign the link to replicas that cannot take it (at most one per second).
+/// `takeovers` checks the stricter limit for a healthy cluster.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// The availability history of the front nodes.
@@ -46,7 +46,8 @@ impl World {
     pub(super) fn sample_availability(&mut self) {
         let majority = self.working_majority();
         self.look_at_succession(&majority);
-        // If a working replica was lost, its successor gets the full takeover time again.
+        // If a replica dropped out of the working majority, restart the takeover time limit for the replica that takes
+        // its links.
         let lost_one = self.ways.worked.iter().any(|host| !majority.contains(host));
         self.ways.worked.clone_from(&majority);
         let unix_ms = HostClock::wall_at(self.now);

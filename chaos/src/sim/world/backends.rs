@@ -19,7 +19,7 @@ const UNSEEN_MAX: u32 = 5;
 /// The longest time between a payer's height query and its payment.
 const PAYS_WITHIN: Duration = Duration::from_secs(1);
 
-/// The time within which everything that waited for a channel list has continued.
+/// The time within which replicas process their waiting HTLCs after LND answers `ListChannels` again.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(5);
 
 /// The LND nodes that have a stalled chain backend or do not list their channels.
@@ -131,7 +131,11 @@ impl World {
             self.lnds[at].command(Command::SetChainView(view));
         }
         let blocks = self.faults.rng().random_range(1_000..=5_000);
-        self.trace.event(self.now, crate::sim::trace::WORLD, format_args!("{blocks} blocks at once"));
+        self.trace.event(
+            self.now,
+            crate::sim::trace::WORLD,
+            format_args!("{blocks} blocks are mined at once"),
+        );
         let nodes: Vec<_> = self.lnds.iter().map(LndHost::node).collect();
         nodes.into_iter().for_each(|node| self.ways.mark_unavailable_until(node, self.now + PAYS_WITHIN));
         self.find_blocks(blocks);

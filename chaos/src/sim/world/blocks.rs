@@ -20,12 +20,12 @@ use std::time::Duration;
 pub(super) const DECIDED_LONG_AGO: Duration = Duration::from_secs(4);
 const THEN_A_BLOCK_EVERY: Duration = Duration::from_secs(12);
 
-/// The block interval during a burst. Nothing is decided for a node that has been silent for 3 s, so the cluster's view
-/// of its height lags by less than the safety margin before LND's auto-fail height.
+/// The block interval during a burst. The cluster decides nothing for a node that has been silent for 3 s. At this
+/// interval, the blocks mined in those 3 s stay within the safety margin before LND's auto-fail height.
 pub(super) const STORM_EVERY: Duration = Duration::from_millis(400);
 
-/// An entry that stays unapplied in a Raft log for this long is treated as a possible decision. It would be based on
-/// the height known when it was proposed, so its safety margin is already being used up.
+/// A Raft log entry that stays unapplied for this long is treated as a possible settle decision. Such a decision uses
+/// the height at which it was proposed, so every new block reduces its safety margin.
 const MAYBE_DECIDED: Duration = Duration::from_secs(1);
 
 /// The chain jumps to at most this many blocks before the earliest expiry and continues in a burst. The cluster fails
@@ -154,7 +154,7 @@ impl World {
         self.trace.event(
             self.now,
             trace::WORLD,
-            format_args!("the chain loses {replaced} blocks: its height is {height}"),
+            format_args!("reorg removes {replaced} blocks; the height is now {height}"),
         );
         self.show_height();
         if at_once {
@@ -178,7 +178,7 @@ impl World {
         if left > LAST {
             self.find_blocks(left - LAST);
         }
-        self.trace.event(self.now, trace::WORLD, format_args!("blocks come up to height {first}"));
+        self.trace.event(self.now, trace::WORLD, format_args!("blocks are mined up to height {first}"));
         self.blocks.storm(LAST);
         true
     }

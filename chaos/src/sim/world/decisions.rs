@@ -30,12 +30,12 @@ fn amount(state: &State, event: &Event) -> Option<String> {
     let (asked, announced) =
         (invoice.terms.amount_msat, invoice.set.as_ref().map(|set| set.total_msat).unwrap_or_default());
     (!fits(*amount_msat, asked, announced)).then(|| {
-        format!("invoice {} was settled with {amount_msat}, but asks for {asked} and the payer announced {announced}", event.hash)
+        format!("invoice {} was settled with {amount_msat}, but its amount is {asked} and the payer's MPP total is {announced}", event.hash)
     })
 }
 
-/// Returns whether `amount` may settle an invoice for `asked` (0 means any amount) when the payer announced the total
-/// `announced`.
+/// Returns whether `amount` may settle an invoice. `asked` is the invoice amount (0 means any amount), and `announced`
+/// is the payer's MPP total.
 fn fits(amount: Msat, asked: Msat, announced: Msat) -> bool {
     let enough = amount.0 > 0 && amount >= asked.max(announced);
     enough && (asked.0 == 0 || amount.0 <= asked.0.saturating_mul(2))

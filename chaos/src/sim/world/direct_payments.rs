@@ -29,7 +29,8 @@ pub(super) fn is_own(htlc: &HtlcEntry) -> bool {
 impl World {
     /// Pays each node periodically, in runs in which HTLCs are locked in together.
     pub(super) fn pay_nodes_in_time(&self) {
-        // These payments would land on the hostile payers' channels, and make LND close them by itself.
+        // Skip the swap phase, in which scheduled mining is off. These payments would use the hostile payers' channels
+        // and cause LND to force-close them.
         if self.blocks.is_stopped || !self.swarm.lnds.locks_together() || !self.now.is_multiple_of(EVERY) {
             return;
         }

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// The fault points that only an archive on a real disk reaches.
 const OF_A_DISK: [&str; 3] = ["archive.write", "archive.written", "archive.delete"];
-/// The fault points that every busy replica reaches regularly. The others are rarer because they need a snapshot or
-/// more.
+/// The fault points that every busy replica reaches regularly. The others are reached only during rarer operations,
+/// such as snapshots.
 const COMMON: [&str; 12] = [
     "answer.given",
     "answer.worded",
@@ -165,7 +165,7 @@ impl World {
                 self.now,
                 self.hosts[at].column(),
                 format_args!(
-                    "dies at {name}; of {} unsynced batches {} are lost",
+                    "crashes at {name}; unsynced batches: {} written, {} lost",
                     remains.unsynced, remains.lost
                 ),
             );
@@ -201,7 +201,7 @@ mod tests {
         let deadline = world.now + SOON;
         let mut dying: Option<(usize, Arc<Replica>)> = None;
         while world.points.counts.is_empty() {
-            assert!(world.now < deadline && world.watch.is_fine(), "nobody died: {world:?}");
+            assert!(world.now < deadline && world.watch.is_fine(), "no replica crashed: {world:?}");
             if dying.is_none()
                 && let Some(leader) = world.leader()
                 && let Some(seen) = world.hosts[leader].replica()
@@ -213,8 +213,12 @@ mod tests {
             world.tick();
         }
         let (at, replica) = dying.unwrap();
-        assert!(!world.hosts[at].is_up(), "it is buried");
+        assert!(!world.hosts[at].is_up(), "the crashed process should have been removed");
         let applied = replica.state().read(|state| state.applied().index);
-        assert_eq!(world.watch.entries(), applied, "what it applied last was not looked at");
+        assert_eq!(
+            world.watch.entries(),
+            applied,
+            "the checker missed the last entries that the crashed replica applied"
+        );
     }
 }

@@ -27,7 +27,8 @@ pub(super) struct Faults {
     ends: BTreeMap<(SimTime, u64), FaultEnd>,
     count: u64,
     counts: BTreeMap<FaultKind, u64>,
-    /// The hosts with a disk fault that justifies a stop, each with the time at which the fault ended, if it has.
+    /// The hosts whose replica may stop because of a disk fault, each with the time at which the fault ended, if it
+    /// has.
     blamed: BTreeMap<HostId, (Condition, Option<SimTime>)>,
     /// The leaders in a minority partition for which no successor has been seen yet.
     cut_off: Vec<IsolatedLeader>,
@@ -71,8 +72,8 @@ impl Faults {
         self.counts.clone()
     }
 
-    /// Returns the coverage condition if a disk fault justifies a replica's stop: the fault is active or has just
-    /// ended, and `reason` contains a disk error.
+    /// If a disk fault explains why a replica stopped, returns the coverage condition for it. The fault must be active
+    /// or have just ended, and `reason` must contain a disk error.
     pub(super) fn blame_disk(&self, now: SimTime, host: HostId, reason: &str) -> Option<Condition> {
         let (condition, until) = self.blamed.get(&host)?;
         let named =
@@ -216,7 +217,7 @@ impl World {
                 self.trace.event(
                     self.now,
                     trace::WORLD,
-                    format_args!("{} directions pass again", links.len()),
+                    format_args!("unblocks {} network directions", links.len()),
                 );
                 for (from, to) in links {
                     self.network.release(*from, *to);
@@ -225,7 +226,7 @@ impl World {
             }
             FaultEnd::Resume(at) => {
                 if self.hosts[*at].is_paused() {
-                    self.trace.event(self.now, self.hosts[*at].column(), format_args!("goes on"));
+                    self.trace.event(self.now, self.hosts[*at].column(), format_args!("resumes"));
                     self.hosts[*at].pause(false);
                 }
             }
@@ -284,7 +285,7 @@ impl World {
     }
 
     pub(super) fn hold(&mut self, links: Vec<(HostId, HostId)>, what: &str) -> bool {
-        self.trace.event(self.now, trace::WORLD, format_args!("{what}: {links:?} do not pass"));
+        self.trace.event(self.now, trace::WORLD, format_args!("{what}: blocks traffic on {links:?}"));
         for (from, to) in &links {
             self.network.hold(*from, *to);
         }
@@ -322,7 +323,7 @@ impl World {
         } else {
             hosts.iter().skip(1).map(|to| (hosts[0], *to)).collect()
         };
-        self.hold(links, "one way")
+        self.hold(links, "one-way partition")
     }
 
     fn cut_off_leader(&mut self) -> bool {
@@ -331,7 +332,7 @@ impl World {
         let others = self.host_ids().into_iter().filter(|host| *host != leader);
         let links: Vec<_> = others.flat_map(|other| [(leader, other), (other, leader)]).collect();
         self.cuts_off(at, links.clone());
-        self.hold(links, "the leader is cut off")
+        self.hold(links, "leader isolated")
     }
 
     /// Records that a leader is in the minority until these directions are unblocked.
@@ -365,7 +366,7 @@ impl World {
             return false;
         };
         let time = self.faults.time(50..=8_000);
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("stands still for {time:?}"));
+        self.trace.event(self.now, self.hosts[at].column(), format_args!("pauses for {time:?}"));
         self.coverage.met_times(condition, u64::from(time > self.swarm.timing().election_max));
         self.hosts[at].pause(true);
         self.faults.ends_in(self.now, time, FaultEnd::Resume(at));
@@ -397,7 +398,7 @@ impl World {
         self.trace.event(
             self.now,
             trace::WORLD,
-            format_args!("{broken} connections break: {one:?}, {other:?}"),
+            format_args!("resets {broken} connections between {one:?} and {other:?}"),
         );
         self.coverage.met_times(Condition::ConnectionsBroken, u64::from(broken > 0));
         broken > 0
@@ -411,7 +412,7 @@ impl World {
         self.trace.event(
             self.now,
             trace::WORLD,
-            format_args!("slow: {one:?} to {other:?}, {:?} ms", slow.delay_ms),
+            format_args!("delays messages from {one:?} to {other:?} by {:?} ms", slow.delay_ms),
         );
         self.network.set_conditions(one, other, Some(slow));
         self.coverage.met(Condition::SlowLink);

@@ -62,7 +62,7 @@ impl World {
                 self.find_blocks(blocks);
             }
         }
-        self.trace.event(self.now, trace::WORLD, format_args!("is at rest"));
+        self.trace.event(self.now, trace::WORLD, format_args!("the cluster is idle"));
         let (paid, nodes) = (self.payments.paid_afresh(), self.lnds.len());
         if paid < nodes {
             let why = self.payments.problems();
@@ -165,7 +165,8 @@ impl World {
         forgotten && blocks_alone_end(&open)
     }
 
-    /// A hold invoice that lost all its parts stays ACCEPTED until its block deadline.
+    /// Returns whether no payment is in flight but a hold invoice is still ACCEPTED. A hold invoice that lost all its
+    /// parts stays ACCEPTED until its block deadline.
     fn only_lost_holds_are_left(&self) -> bool {
         let has_hold = |state: &State| state.accepted_sets().any(|invoice| state.is_committed(&invoice.hash));
         self.payments.under_way() == 0 && self.ahead().is_some_and(|seen| seen.replica.state().read(has_hold))
@@ -201,7 +202,7 @@ impl World {
                 return None;
             }
         };
-        self.trace.event(self.now, trace::WORLD, format_args!("has the books"));
+        self.trace.event(self.now, trace::WORLD, format_args!("read the invoices from all replicas"));
         self.converge_again()?;
         self.compare_states();
         self.replay_everything();
@@ -267,7 +268,7 @@ impl World {
                         self.now,
                         trace::WORLD,
                         format_args!(
-                            "{} {chan_id}/{htlc_id} of {added_unix_ms}: {stage:?}, offered {offers} times, {answers:?}, {end:?}",
+                            "{} {chan_id}/{htlc_id} added at {added_unix_ms}: {stage:?}, delivered {offers} times, {answers:?}, {end:?}",
                             lnd.alias
                         ),
                     );

@@ -35,8 +35,8 @@ impl World {
         }
     }
 
-    /// Returns whether the HTLC is a ghost. It is not if the replica's state lacks its final resolution, because the
-    /// replica then repeats the recorded decision immediately.
+    /// Returns whether the HTLC is a ghost. An HTLC does not count as one while the replica's state lacks its final
+    /// resolution, because the replica then repeats the recorded decision immediately.
     fn is_ghost(&self, sent: &SentHtlc) -> bool {
         let (chan_id, htlc_id) = sent.htlc;
         let Some(lnd) = self.lnd_at(sent.by) else { return false };

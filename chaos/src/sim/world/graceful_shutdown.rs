@@ -40,7 +40,8 @@ struct StoppingReplica {
 pub(super) type Leader = Option<(ReplicaId, u64)>;
 
 impl StoppingReplica {
-    /// Records the remaining links. Returns true if one established leader moved several links without a pause.
+    /// Records the links that the replica still owns. Returns true on a violation: the same leader moved several links
+    /// without a pause.
     fn keeps(&mut self, now: SimTime, links: BTreeSet<NodePubkey>, leader: Leader) -> bool {
         let given = self.links.difference(&links).count();
         self.links = links;
@@ -72,7 +73,7 @@ impl World {
         self.trace.event(
             self.now,
             self.hosts[at].column(),
-            format_args!("leaves, with {} links", links.len()),
+            format_args!("begins graceful shutdown with {} links", links.len()),
         );
         self.coverage.met_times(Condition::LeftWithLinks, u64::from(links.len() > 1));
         self.hosts[at].leave();
@@ -151,7 +152,7 @@ mod tests {
                     leaver.keeps(SimTime::from_ms(1_000 + ms), links(numbers), leader)
                 };
                 assert!(!keeps(left), "{left:?}");
-                assert_eq!(keeps(next), wrong, "{left:?} {next:?}, who leads since {since}");
+                assert_eq!(keeps(next), wrong, "{left:?} {next:?}, leader since {since}");
             }
         }
     }

@@ -169,10 +169,10 @@ impl InvariantChecker {
             }
             if known.snapshot > before.last_log_index && before.last_log_index > 0 {
                 coverage.met(Condition::SnapshotInstalled);
-                trace.event(now, column, format_args!("has installed a snapshot of {}", known.snapshot));
+                trace.event(now, column, format_args!("installed a snapshot at index {}", known.snapshot));
             }
             if known.led != before.led {
-                let what = if known.led { "leads" } else { "leads no more" };
+                let what = if known.led { "leads" } else { "steps down" };
                 trace.event(now, column, format_args!("{what}, term {}", known.term));
             }
             self.replicas[at] = known;

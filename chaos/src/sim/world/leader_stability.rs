@@ -6,7 +6,8 @@ use crate::sim::swarm::QUICK_SYNC_MS;
 use crate::sim::time::SimTime;
 use std::time::Duration;
 
-/// How long the cluster must have been healthy before an election is a violation. Earlier faults can still cause one.
+/// An election counts as a violation only if the cluster has been healthy for this long, because a recent fault can
+/// still cause one.
 const CALM: Duration = Duration::from_secs(4);
 
 /// The last observed leader, and the time since which the cluster has been healthy.

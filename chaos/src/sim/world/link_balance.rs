@@ -90,11 +90,11 @@ mod tests {
         assert_eq!(look(10, one, [1, 1, 2]), None);
         assert_eq!(look(28, one, [1, 1, 2]), None);
         assert_eq!(look(29, one, [1, 1, 2]), Some(at(10)));
-        assert_eq!(look(30, other, [1, 1, 2]), None, "he has just begun");
-        assert_eq!(look(50, other, [1, 3, 3]), None, "one was moved, and another must be");
+        assert_eq!(look(30, other, [1, 1, 2]), None, "a new leader restarts the timer");
+        assert_eq!(look(50, other, [1, 3, 3]), None, "a link move restarts the timer");
         assert_eq!(look(60, None, [1, 3, 3]), None);
-        assert_eq!(look(70, other, [1, 3, 3]), None, "something was wrong meanwhile");
+        assert_eq!(look(70, other, [1, 3, 3]), None, "an unhealthy period restarts the timer");
         assert_eq!(look(71, other, [1, 2, 3]), None);
-        assert_eq!(look(99, other, [1, 2, 3]), None, "they are even");
+        assert_eq!(look(99, other, [1, 2, 3]), None, "the links are balanced");
     }
 }

@@ -23,14 +23,14 @@ const TROUBLE_TOLD_AFTER: Duration = Duration::from_secs(5);
 
 /// The links in a replica's state at the previous check.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Links {
+pub(super) struct LinksSnapshot {
     applied: LogIndex,
     term: u64,
-    links: Vec<Link>,
+    links: Vec<ObservedLink>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Link {
+struct ObservedLink {
     node: NodePubkey,
     /// The ID of the latest session. Session IDs only increase.
     last_session: SessionId,
@@ -43,7 +43,7 @@ struct Session {
     heard_at_ms: LogTimeMs,
 }
 
-impl Link {
+impl ObservedLink {
     fn of(front: &FrontNode) -> Self {
         let session = front.session.as_ref().map(|session| Session {
             confirmed_term: session.confirmed_term,
@@ -53,7 +53,7 @@ impl Link {
     }
 }
 
-impl Links {
+impl LinksSnapshot {
     /// Returns the applied index at which the links were recorded.
     pub(super) const fn applied(&self) -> LogIndex {
         self.applied
@@ -67,11 +67,12 @@ impl Links {
         }
         (self.applied, self.term) = (applied.index, applied.term);
         self.links.clear();
-        self.links.extend(state.all_front_nodes().map(Link::of));
+        self.links.extend(state.all_front_nodes().map(ObservedLink::of));
     }
 
-    /// Returns why a node's link did not permit a decision at this log time. It reports only problems present both
-    /// before and after the decision. Session IDs and log time only increase, so such a problem existed throughout.
+    /// Returns why a node's link did not permit a decision at this log time. Only problems that existed both before and
+    /// after the decision are reported. Session IDs and log time only increase, so such a problem also existed during
+    /// the decision.
     fn wrong(&self, after: &Self, node: NodePubkey, time_ms: LogTimeMs) -> Option<&'static str> {
         let link = self.links.iter().find(|link| link.node == node)?;
         if self.applied == 0 || !after.links.contains(link) {
@@ -102,7 +103,7 @@ pub(super) struct LinkFindings {
 }
 
 /// Checks the links of HTLC sets that were completed or decided, and updates `links` to this state.
-pub(super) fn look_at_gates(links: &mut Links, state: &State, news: &[Event]) -> LinkFindings {
+pub(super) fn look_at_gates(links: &mut LinksSnapshot, state: &State, news: &[Event]) -> LinkFindings {
     let mut gates = LinkFindings::default();
     let concerns =
         |event: &Event| matches!(event.kind, EventKind::Accepted { .. } | EventKind::Settling { .. });
@@ -124,8 +125,8 @@ pub(super) fn look_at_gates(links: &mut Links, state: &State, news: &[Event]) ->
             gates.met.extend(waits.then_some(Condition::WaitedForLink));
             continue;
         }
-        // A hold invoice is decided regardless of its links. Its preimage is stored in plain form, whereas a preimage
-        // given at creation is sealed.
+        // A hold invoice is decided regardless of its links. It can be recognized by its unencrypted preimage: a
+        // preimage supplied at invoice creation is stored encrypted.
         let preimage = state.invoice(&event.hash).and_then(|invoice| invoice.preimage.as_ref());
         if state.feature_level() >= COMMITMENTS
             && preimage.is_some_and(|one| one.payment_hash() == event.hash)
@@ -221,7 +222,8 @@ impl World {
             let mut forwards = entries.filter(|(_, entry)| {
                 entry.outgoing_requested_chan_id == FORWARD_CHANNEL && entry.r#final.is_none()
             });
-            // The replica may wait for LND's channel list, which omits closing channels. A replay may already be resolved.
+            // Allow two exceptions: the replica may be waiting for LND's channel list, which omits closing channels,
+            // and a replayed HTLC may already be resolved.
             let is_overdue = forwards.any(|(at, entry)| {
                 entry.offers == 1
                     && entry.closing_unix_ms == 0
@@ -244,7 +246,7 @@ impl World {
         let up = self.hosts.iter().map(ReplicaHost::is_up);
         for (links, up) in self.settlements.links.iter_mut().zip(up) {
             if !up {
-                *links = Links::default();
+                *links = LinksSnapshot::default();
             }
         }
     }
@@ -257,9 +259,9 @@ mod tests {
     const NODE: NodePubkey = NodePubkey([2; 33]);
     const OTHER: NodePubkey = NodePubkey([3; 33]);
 
-    fn links(term: u64, last_session: SessionId, session: Option<(u64, LogTimeMs)>) -> Links {
+    fn links(term: u64, last_session: SessionId, session: Option<(u64, LogTimeMs)>) -> LinksSnapshot {
         let session = session.map(|(confirmed_term, heard_at_ms)| Session { confirmed_term, heard_at_ms });
-        Links { applied: 9, term, links: vec![Link { node: NODE, last_session, session }] }
+        LinksSnapshot { applied: 9, term, links: vec![ObservedLink { node: NODE, last_session, session }] }
     }
 
     #[test]
@@ -279,9 +281,13 @@ mod tests {
         ] {
             let found = before.wrong(&after, NODE, time_ms);
             assert_eq!(found.is_some(), wrong, "{before:?} {after:?} at {time_ms}: {found:?}");
-            assert_eq!(before.wrong(&after, OTHER, time_ms), None, "nothing is known of it");
+            assert_eq!(before.wrong(&after, OTHER, time_ms), None, "an unknown node is not checked");
         }
-        let unknown = Links { applied: 0, ..links(4, 7, None) };
-        assert_eq!(unknown.wrong(&links(4, 7, None), NODE, 13_000), None, "a process that has just begun");
+        let unknown = LinksSnapshot { applied: 0, ..links(4, 7, None) };
+        assert_eq!(
+            unknown.wrong(&links(4, 7, None), NODE, 13_000),
+            None,
+            "a newly started replica is not checked"
+        );
     }
 }

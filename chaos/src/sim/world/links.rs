@@ -43,7 +43,7 @@ impl World {
             self.trace.event(
                 self.now,
                 crate::sim::trace::WORLD,
-                format_args!("the link of {} is replica {owner}'s", node.short()),
+                format_args!("the link of {} is now owned by replica {owner}", node.short()),
             );
             if before.is_some() && in_flight {
                 self.coverage.met(Condition::LinkMoved);

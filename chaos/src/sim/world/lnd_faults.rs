@@ -28,9 +28,9 @@ const NOTICES_STALL: Duration = Duration::from_secs(15);
 /// The number of times that peers reconnect in a reconnect storm.
 const FLAPS: usize = 3;
 
-/// The number of blocks before expiry at which the simulation makes LND fail an HTLC. This is one block before LND's
-/// own auto-fail (19) and eight after the cluster's last chance to decide (28), which is more than a burst mines before
-/// a replica sees the blocks.
+/// The number of blocks before expiry at which the simulation makes LND fail an HTLC. LND's own auto-fail comes one
+/// block later, at 19. The cluster's last chance to decide is at 28, and a burst mines fewer than those eight blocks
+/// before a replica sees them.
 const LAST_BLOCKS: u32 = 20;
 
 /// A scheduled step that continues or ends a fault of the LND node with this index.
@@ -168,7 +168,7 @@ impl World {
             LndFaultStep::ReleaseForwards(at) => self.release_forwards(at),
             LndFaultStep::Resume(at) => {
                 if self.lnds[at].is_paused() {
-                    self.trace.event(self.now, self.lnds[at].column(), format_args!("goes on"));
+                    self.trace.event(self.now, self.lnds[at].column(), format_args!("resumes"));
                     self.lnds[at].pause(false);
                 }
             }
@@ -204,7 +204,11 @@ impl World {
                     // Retry later, because the node would restart with the fault still active.
                     return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Tell(at));
                 }
-                self.trace.event(self.now, self.lnds[at].column(), format_args!("tells how HTLCs end"));
+                self.trace.event(
+                    self.now,
+                    self.lnds[at].column(),
+                    format_args!("sends final HTLC events again"),
+                );
                 self.lnds[at].command(Command::DropFinalEvents(DropFinalEventsRequest { drop: false }));
                 let now_ms = HostClock::wall_at(self.now);
                 for silence in self.silences.0.iter_mut().filter(|one| one.at == at) {
@@ -213,7 +217,7 @@ impl World {
             }
             LndFaultStep::Forget(at) => {
                 let Some(node) = self.lnds[at].running() else {
-                    // Retry later, because the node would restart with the stage limit still set.
+                    // Retry later, because the node would restart with the fault still active.
                     return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Forget(at));
                 };
                 let closed = self.faults.rng.random_bool(0.4) && self.force_close(at, &node);
@@ -308,7 +312,8 @@ impl World {
         true
     }
 
-    /// Stops responses in the node's memory, or unsigned at the peer. A restart or a force-close then discards them.
+    /// Stalls interceptor responses before they are committed: in the node's memory, or unsigned at the peer. A restart
+    /// or a force-close then discards them.
     fn lose_answers(&mut self, at: usize) -> bool {
         let limit = if self.faults.rng.random_bool(0.5) { Stage::Mailbox } else { Stage::Sent };
         self.limit(at, limit);
@@ -390,7 +395,7 @@ impl World {
         }
         let htlc = &held[self.faults.rng.random_range(0..held.len())];
         let (chan_id, htlc_id) = (htlc.chan_id, htlc.htlc_id);
-        let what = format_args!("fails HTLC {htlc_id} of {chan_id} by itself, a block early");
+        let what = format_args!("auto-fails HTLC {htlc_id} on channel {chan_id} one block early");
         self.trace.event(self.now, self.lnds[at].column(), what);
         self.coverage.met(Condition::FailedEarly);
         self.lnds[at].command(Command::FailHtlc(FailHtlcRequest { chan_id, htlc_id }));
@@ -426,7 +431,7 @@ impl World {
             _ => vec![(lnd, replica), (replica, lnd)],
         };
         self.coverage.met_times(Condition::OwnerCutOff, u64::from(is_owner));
-        self.hold(links, "cut off from LND")
+        self.hold(links, "replica partitioned from LND")
     }
 }
 

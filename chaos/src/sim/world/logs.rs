@@ -29,7 +29,7 @@ type Voters = Vec<BTreeSet<ReplicaId>>;
 #[derive(Debug, Default)]
 pub(super) struct LogChecker {
     disks: Vec<LogView>,
-    /// The last contents of wiped disks, whose acknowledgements may still have counted.
+    /// The last contents of wiped disks. Their acknowledgements may have counted toward a quorum before the wipe.
     lost: Vec<LogView>,
     /// Every entry that was ever durable on any disk, with the term of its predecessor if known.
     entries: BTreeMap<(LogIndex, u64), (Bytes, Option<u64>)>,
@@ -182,9 +182,10 @@ impl LogChecker {
             return Err(format!("{} differs from its copy in another log", words(at)));
         }
         match (*term_before, before) {
-            (Some(theirs), Some(here)) if theirs != here => {
-                Err(format!("{} follows term {here} here, but term {theirs} in another log", words(at)))
-            }
+            (Some(theirs), Some(here)) if theirs != here => Err(format!(
+                "{} follows an entry of term {here} in this log, but an entry of term {theirs} in another log",
+                words(at)
+            )),
             (None, Some(here)) => {
                 *term_before = Some(here);
                 Ok(())
@@ -249,7 +250,7 @@ impl LogChecker {
         }
         match self.committed_at(at.index) {
             Some(term) if term != at.term => Err(format!(
-                "replica {id} reports {} as committed, but others committed one of term {term}",
+                "replica {id} reports {} as committed, but the committed entry at that index has term {term}",
                 words(at)
             )),
             _ => Ok(()),

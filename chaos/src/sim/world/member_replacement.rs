@@ -90,8 +90,11 @@ enum ReplacementStep {
 
 type ResultSlot = Arc<Mutex<Option<Result<(), String>>>>;
 
-/// Returns whether `reason` is a justified stop after a disk loss. `at_once`: the replica has just started with an
-/// empty disk. `was_taken_back`: it did so earlier and was accepted as new. `lost`: its previous stores.
+/// Returns whether `reason` is an expected stop reason after a disk loss.
+///
+/// * `at_once`: the replica has just started with an empty disk.
+/// * `was_taken_back`: it started with an empty disk earlier and was accepted as a new member.
+/// * `lost`: the IDs of its previous stores.
 fn tells_of_lost_disk(reason: &str, at_once: bool, was_taken_back: bool, lost: &[StoreId]) -> bool {
     if let Some((_, bound)) = reason.split_once(REFUSED_BOUND) {
         let had = lost.iter().any(|store| bound.starts_with(&format!("{};", store.short())));
@@ -127,7 +130,7 @@ impl ReplacementQueue {
 impl World {
     /// Wipes a random replica's disk and starts its replacement.
     pub(super) fn wipe_one(&mut self) -> bool {
-        // A replica that has not received the log yet cannot make up for one that loses it.
+        // Wipe a disk only if all replicas have caught up. Otherwise committed entries could be lost.
         if !self.replacing.queue.is_empty() || self.leader().is_none() || !self.watch.all_may_vote() {
             return false;
         }
@@ -175,7 +178,7 @@ impl World {
         for at in leaving {
             let (old, new, next_try) = (self.hosts[at].id(), self.next_id(), self.now);
             let step = ReplacementStep::Leave;
-            self.trace.event(self.now, self.hosts[at].column(), format_args!("is to be removed"));
+            self.trace.event(self.now, self.hosts[at].column(), format_args!("is scheduled for removal"));
             let begun = Replacement::begin(at, (old, new), step, next_try);
             self.replacing.queue.push_back(Replacement { was_removed: true, ..begun });
         }
@@ -219,7 +222,7 @@ impl World {
     }
 
     fn begin_as(&mut self, at: usize, new: ReplicaId) {
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("is to join as replica {new}"));
+        self.trace.event(self.now, self.hosts[at].column(), format_args!("will rejoin as replica {new}"));
         self.hosts[at].become_another(new);
         self.faults.starts_again(self.now, at);
     }
@@ -289,7 +292,7 @@ impl World {
                 self.trace.event(
                     self.now,
                     self.hosts[now.at].column(),
-                    format_args!("{id}: {:?} is done", now.step),
+                    format_args!("replica {id}: membership step {:?} completed", now.step),
                 );
                 now.step = match now.step {
                     ReplacementStep::Leave | ReplacementStep::Linger => {

@@ -1,5 +1,5 @@
 use crate::check::availability;
-use crate::sim::coverage::Counts;
+use crate::sim::coverage::CoverageCounts;
 use crate::sim::net::Traffic;
 use crate::sim::payments::Payments;
 use crate::sim::swarm::FaultKind;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct RunOutcome {
     /// The run's seed.
     pub seed: u64,
     /// The hash of the trace. It is identical for the same seed, duration and binary.
@@ -36,7 +36,7 @@ pub struct Outcome {
     /// The number of replica crashes at each fault point.
     pub points: BTreeMap<String, u64>,
     /// The coverage conditions that were reached.
-    pub coverage: Counts,
+    pub coverage: CoverageCounts,
     /// A description of each violation.
     pub violations: Vec<String>,
 }
@@ -51,7 +51,7 @@ pub struct PaymentCounts {
     pub settled: u64,
     /// Payments that failed, whether expected or not.
     pub failed: u64,
-    /// The valid payments among `failed`. They lost a sale but no funds.
+    /// The valid payments among `failed`. These are availability failures; no funds were lost.
     pub failed_unintended: u64,
     /// Payments with both settled and failed parts, because LND lost part of a decided HTLC set.
     pub partial: u64,
@@ -103,7 +103,7 @@ impl PaymentCounts {
     }
 }
 
-/// Counts of the background load's proposals by outcome.
+/// The number of the background load's proposals, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposalCounts {
     /// Proposals that were acknowledged.
@@ -119,7 +119,7 @@ pub struct ProposalCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::{Expectation, FailureSource, PartFailure, PaymentOrder, PaymentOutcome};
+    use crate::ledger::{Expectation, FailureSource, PartFailure, PaymentOutcome, PaymentSpec};
     use crate::sim::swarm::RunConfig;
     use mux_raft::types::PaymentHash;
 
@@ -129,14 +129,7 @@ mod tests {
         let begin = |expect, foreign| {
             let hash = PaymentHash([1; 32]);
             let label = String::new();
-            payments.ledger().begin(PaymentOrder {
-                label,
-                hash,
-                total_msat: 1,
-                expect,
-                stored: true,
-                foreign,
-            })
+            payments.ledger().begin(PaymentSpec { label, hash, total_msat: 1, expect, stored: true, foreign })
         };
         let failed = || {
             PaymentOutcome::Failed(PartFailure {

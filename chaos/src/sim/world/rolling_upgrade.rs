@@ -41,7 +41,7 @@ impl World {
         if self.hosts[at].is_up() {
             self.end_process(at, CrashKind::Killed);
         }
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("gets the new version"));
+        self.trace.event(self.now, self.hosts[at].column(), format_args!("is upgraded to the new version"));
         self.hosts[at].set_feature_level_max(COMMAND_FORMAT);
         self.faults.starts_again(self.now, at);
     }

@@ -9,7 +9,7 @@ const QUIET_AT_FIRST: Duration = Duration::from_millis(1_500);
 
 /// The next start time of each enabled fault.
 #[derive(Debug)]
-pub(super) struct Schedule {
+pub(super) struct FaultSchedule {
     rng: StdRng,
     next: Vec<ScheduledFault>,
 }
@@ -21,7 +21,7 @@ struct ScheduledFault {
     at: SimTime,
 }
 
-impl Schedule {
+impl FaultSchedule {
     pub(super) fn new(swarm: &RunConfig) -> Self {
         let mut rng = random::stream(swarm.seed, "schedule");
         let next = swarm.faults.iter().map(|(kind, mean_ms)| {

@@ -2,7 +2,7 @@
 //! receive.
 
 use super::direct_payments::is_own;
-use super::link_guarantees::{LinkFindings, Links, look_at_gates};
+use super::link_guarantees::{LinkFindings, LinksSnapshot, look_at_gates};
 use super::set_timeouts::SetTimeouts;
 use super::{World, decisions};
 use crate::ledger::{LndView, PaymentOutcome, PaymentRecord};
@@ -16,7 +16,8 @@ use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-/// The time in milliseconds within which a proposed HTLC is applied, if ever. After that, its session has expired.
+/// The longest time between an HTLC's proposal and its application, in milliseconds. A later proposal has no effect,
+/// because its session has expired.
 const PROPOSED_WITHIN_MS: u64 = 3_000;
 
 /// The HTLC sets and decisions observed so far.
@@ -41,7 +42,7 @@ pub(super) struct Settlements {
     /// The number of HTLC outcomes already checked, by node.
     outcomes: Vec<usize>,
     /// The links at the previous check, by replica.
-    pub(super) links: Vec<Links>,
+    pub(super) links: Vec<LinksSnapshot>,
     patience: SetTimeouts,
 }
 
@@ -244,7 +245,7 @@ impl World {
     /// Checks the newly applied events and the outcomes that payers received.
     pub(super) fn look_at_settlements(&mut self) {
         let (mut wrong, mut complete, mut joined) = (Vec::new(), Vec::new(), Vec::new());
-        self.settlements.links.resize_with(self.hosts.len(), Links::default);
+        self.settlements.links.resize_with(self.hosts.len(), LinksSnapshot::default);
         self.clear_links_of_down_replicas();
         for (at, host) in self.hosts.iter_mut().enumerate() {
             let column = host.column();

@@ -24,11 +24,11 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(3);
 /// The stale-tail fault in progress, if any.
 #[derive(Debug, Default)]
 pub(super) struct StaleTail {
-    current: Option<Tail>,
+    current: Option<StaleTailProgress>,
 }
 
 #[derive(Debug)]
-struct Tail {
+struct StaleTailProgress {
     /// The index of the former leader.
     at: usize,
     /// The term in which it was the leader.
@@ -76,11 +76,11 @@ impl World {
         self.trace.event(
             self.now,
             trace::WORLD,
-            format_args!("the leader is cut off with {proposals} proposals"),
+            format_args!("the leader is isolated with {proposals} uncommitted proposals"),
         );
         links.iter().for_each(|(from, to)| self.network.hold(*from, *to));
         let until = self.now + ELECTED_WITHIN;
-        self.tail.current = Some(Tail { at, term, links, step: TailStep::CutOff, until });
+        self.tail.current = Some(StaleTailProgress { at, term, links, step: TailStep::CutOff, until });
         true
     }
 
@@ -107,7 +107,7 @@ impl World {
                 if self.hosts.iter().any(elected) {
                     self.let_pass(&tail);
                     let column = self.hosts[tail.at].column();
-                    self.trace.event(self.now, column, format_args!("comes back with entries up to {end}"));
+                    self.trace.event(self.now, column, format_args!("reconnects with entries up to {end}"));
                     (tail.step, tail.until) = (TailStep::Back { end }, self.now + REPLACED_WITHIN);
                 }
             }
@@ -117,7 +117,7 @@ impl World {
                 self.trace.event(
                     self.now,
                     column,
-                    format_args!("has entries up to {end} instead of {before}"),
+                    format_args!("log truncated from index {before} to {end}"),
                 );
                 // Crash now, or after the replica has acknowledged some of the replacement entries.
                 let wait = self.faults.time(0..=60);
@@ -135,7 +135,7 @@ impl World {
         self.tail.current = Some(tail);
     }
 
-    fn let_pass(&self, tail: &Tail) {
+    fn let_pass(&self, tail: &StaleTailProgress) {
         if tail.step == TailStep::CutOff {
             tail.links.iter().for_each(|(from, to)| self.network.release(*from, *to));
         }
@@ -171,7 +171,7 @@ impl World {
         self.trace.event(
             self.now,
             self.hosts[owner].column(),
-            format_args!("hears from the leader after {:?} ms", slow.delay_ms),
+            format_args!("messages from the leader are delayed by {:?} ms", slow.delay_ms),
         );
         self.network.set_conditions(from, to, Some(slow));
         let (breaks, ends) = (self.faults.time(200..=800), self.faults.time(3_500..=5_000));

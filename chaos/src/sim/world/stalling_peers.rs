@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 /// The chain jumps to this many blocks before the earliest expiry, which is still too early for the cluster to fail any
 /// HTLC.
 const SAFE: u32 = 45;
-/// After the jump, blocks are mined one at a time until this many are left. LND itself acts when 16 are left, and the
-/// cluster must act [`MARGIN`] blocks earlier.
+/// After the jump, blocks are mined one at a time until this many remain before the expiry. LND force-closes when 16
+/// remain, and the cluster must force-close [`MARGIN`] blocks earlier.
 const LEFT: u32 = 27;
 /// `links.rescue_margin_blocks` in runs with this fault.
 pub(super) const MARGIN: u32 = 12;
@@ -110,7 +110,11 @@ impl World {
         for chan_id in gone {
             self.stranding.channels.remove(&chan_id);
             if self.stranding.closed.insert(chan_id) {
-                self.trace.event(self.now, self.lnds[at].column(), format_args!("closes {chan_id}: rescued"));
+                self.trace.event(
+                    self.now,
+                    self.lnds[at].column(),
+                    format_args!("protective force-close of channel {chan_id}"),
+                );
                 self.coverage.met(Condition::Rescued);
                 self.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
             }

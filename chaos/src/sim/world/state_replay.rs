@@ -142,11 +142,11 @@ mod tests {
         let same = [(1, after(5, 1, 5_000)), (2, after(4, 1, 5_000)), (3, after(5, 1, 5_000))];
         assert_eq!(told(&same), Vec::<String>::new());
         let differ = "the states of replicas 1 and 3 differ after entry 5";
-        assert_eq!(told(&[same[0], same[1], (3, after(5, 1, 5_001))]), [differ], "another time");
+        assert_eq!(told(&[same[0], same[1], (3, after(5, 1, 5_001))]), [differ], "the log time differs");
         assert_eq!(
             told(&[same[0], same[1], (3, after(5, 2, 5_000))]),
             [differ],
-            "another request is remembered"
+            "the stored request ID differs"
         );
     }
 }

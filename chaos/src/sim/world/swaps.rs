@@ -1,13 +1,15 @@
-//! Hostile payers against a swap service, which pays out as soon as its hold invoice is ACCEPTED.
+//! Simulates hostile payers that attack a swap service, which pays out as soon as its hold invoice is ACCEPTED.
 //!
-//! This phase follows the random faults, because it must control the chain: each payer acts at the block that hurts most.
-//! LND nodes restart, leaders are killed and the operator changes `margin_blocks` in between, but everything is back
-//! before the next block.
+//! This phase runs after the random faults, because it must control the chain: each payer acts at the height that is
+//! worst for the service. Between blocks, LND nodes restart, leaders are killed and the operator changes
+//! `margin_blocks`, but everything recovers before the next block.
 //!
-//! The invariant: a settle before the reported deadline collects every part that is not dust. The exception is a fee
-//! spike in which LND's claims do not confirm: the invoice must then end PARTIAL, whatever LND records.
+//! The invariant: if the service settles before the reported deadline, LND collects every part that is not dust. The
+//! exception is a fee spike in which LND's claims do not confirm. The invoice must then end as PARTIAL, regardless of
+//! what LND records.
 //!
-//! * `tactics`: what the payers do. `service`: the application, which uses only LND's API.
+//! * `tactics`: the payers' attacks.
+//! * `service`: the application, which uses only LND's API.
 
 mod service;
 mod tactics;
@@ -27,38 +29,38 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tactics::Part;
+use tactics::SwapPart;
 
-/// The share of seeds with this phase.
+/// The fraction of seeds that run the swap phase.
 const SHARE: f64 = 0.4;
 const SWAPS: usize = 4;
 
-/// The share of these phases in which no claim confirms.
+/// The fraction of swap phases with a fee spike, in which no on-chain claim confirms.
 const FEE_SPIKE_SHARE: f64 = 0.2;
 
-/// The time that the cluster gets to act on a block after it has seen it, at the usual pace.
+/// The time that the cluster has to react to a block after seeing it, with the default timers.
 const REACTION: Duration = Duration::from_secs(1);
 
-/// The limit for any single wait.
+/// The timeout for each wait in the swap phase.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Blocks come one at a time within this distance of the HTLCs' expiry.
+/// Blocks are mined one at a time once the HTLCs are this many blocks from expiry.
 const LAST_BLOCKS: BlockHeight = 26;
 
-/// Blocks after the expiry by which every on-chain claim is final.
+/// The number of blocks after the expiry by which every on-chain claim is final.
 const AFTERMATH: BlockHeight = 12;
 
 /// A paid hold invoice.
 struct Swap {
     preimage: Preimage,
-    parts: Vec<Part>,
+    parts: Vec<SwapPart>,
 }
 
 /// An action scheduled for a block height.
-enum Step {
+enum SwapAction {
     /// The service settles this swap.
     Settle(usize),
-    /// A peer of this LND node acts, or the node restarts.
+    /// Sends a command to this LND node, to make one of its peers act or to restart it.
     Lnd(usize, Box<Command>),
     KillLeader,
     /// All replicas restart, and forget which channels LND has listed.
@@ -66,17 +68,17 @@ enum Step {
     SetMargin(BlockHeight),
 }
 
-/// The steps of each height, in order.
+/// The actions scheduled for each block height, in order.
 #[derive(Default)]
-struct Script(BTreeMap<BlockHeight, Vec<Step>>);
+struct SwapSchedule(BTreeMap<BlockHeight, Vec<SwapAction>>);
 
-impl Script {
-    fn add(&mut self, height: BlockHeight, step: Step) {
+impl SwapSchedule {
+    fn add(&mut self, height: BlockHeight, step: SwapAction) {
         self.0.entry(height).or_default().push(step);
     }
 
     fn restart(&mut self, height: BlockHeight, lnd: usize) {
-        self.add(height, Step::Lnd(lnd, Box::new(Command::Restart(RestartRequest::default()))));
+        self.add(height, SwapAction::Lnd(lnd, Box::new(Command::Restart(RestartRequest::default()))));
     }
 }
 
@@ -86,7 +88,7 @@ impl World {
         if !rng.random_bool(SHARE) {
             return;
         }
-        self.trace.event(self.now, trace::WORLD, format_args!("hostile payers begin"));
+        self.trace.event(self.now, trace::WORLD, format_args!("the swap phase with hostile payers starts"));
         self.blocks.is_stopped = true;
         if let Err(violation) = self.play_swaps(&mut rng)
             && self.watch.is_fine()
@@ -99,7 +101,7 @@ impl World {
         self.set_margin(*[1, 6, 6, 30, 144].choose(rng).expect("the list is not empty"))?;
         self.wait_until_ready()?;
         let start = self.chain.height();
-        let (mut script, mut swaps) = (Script::default(), Vec::new());
+        let (mut script, mut swaps) = (SwapSchedule::default(), Vec::new());
         for number in 0..SWAPS {
             let preimage = Preimage(rng.random());
             let invoice = self.add_hold_invoice(&preimage)?;
@@ -107,21 +109,21 @@ impl World {
             let last = self.wait_for_deadline(&preimage)? - 1;
             let settle_at = if rng.random_bool(0.5) { last } else { rng.random_range(start..=last) };
             parts.iter().for_each(|part| part.before_settle(&mut script, start..=settle_at, rng));
-            script.add(settle_at, Step::Settle(number));
+            script.add(settle_at, SwapAction::Settle(number));
             parts.iter().for_each(|part| part.after_settle(&mut script, settle_at, rng));
             swaps.push(Swap { preimage, parts });
         }
         let expiry = swaps.iter().flat_map(|swap| &swap.parts).map(|part| part.expiry).max().unwrap_or(start);
-        script.add(start, Step::SetMargin(rng.random_range(1..=144)));
-        script.add(expiry - rng.random_range(14..=LAST_BLOCKS), Step::KillLeader);
+        script.add(start, SwapAction::SetMargin(rng.random_range(1..=144)));
+        script.add(expiry - rng.random_range(14..=LAST_BLOCKS), SwapAction::KillLeader);
         if rng.random_bool(0.5) {
-            script.add(expiry - LAST_BLOCKS, Step::RestartCluster);
+            script.add(expiry - LAST_BLOCKS, SwapAction::RestartCluster);
         }
         script.restart(expiry - rng.random_range(14..=LAST_BLOCKS), rng.random_range(0..self.lnds.len()));
         if rng.random_bool(FEE_SPIKE_SHARE) {
             for lnd in 0..self.lnds.len() {
                 let view = SetChainViewRequest { claims_stuck: Some(true), ..SetChainViewRequest::default() };
-                script.add(start, Step::Lnd(lnd, Box::new(Command::SetChainView(view))));
+                script.add(start, SwapAction::Lnd(lnd, Box::new(Command::SetChainView(view))));
             }
         }
         for height in (expiry - LAST_BLOCKS..expiry - 6).chain([expiry, expiry + AFTERMATH]) {
@@ -138,18 +140,18 @@ impl World {
         swaps.iter().try_for_each(|swap| self.check_collected(swap))
     }
 
-    fn take_step(&mut self, step: Step, swaps: &[Swap]) -> Result<(), String> {
+    fn take_step(&mut self, step: SwapAction, swaps: &[Swap]) -> Result<(), String> {
         match step {
-            Step::Settle(number) => self.settle_swap(&swaps[number])?,
-            Step::SetMargin(blocks) => self.set_margin(blocks)?,
-            Step::KillLeader => drop(self.kill_leader()),
-            Step::RestartCluster => {
+            SwapAction::Settle(number) => self.settle_swap(&swaps[number])?,
+            SwapAction::SetMargin(blocks) => self.set_margin(blocks)?,
+            SwapAction::KillLeader => drop(self.kill_leader()),
+            SwapAction::RestartCluster => {
                 let running: Vec<_> = (0..self.hosts.len()).filter(|at| self.hosts[*at].is_up()).collect();
                 running.iter().for_each(|at| self.end_process(*at, CrashKind::Killed));
                 self.expects_no_takeovers();
                 running.iter().for_each(|at| self.start(*at));
             }
-            Step::Lnd(at, command) => {
+            SwapAction::Lnd(at, command) => {
                 let height = self.chain.height();
                 self.trace.event(self.now, self.lnds[at].column(), format_args!("at {height}: {command:?}"));
                 self.lnds[at].command(*command);
@@ -165,7 +167,9 @@ impl World {
             let htlc = self.lnds[part.lnd].running().and_then(|node| node.htlc(part.chan_id, part.htlc_id));
             let htlc = htlc.ok_or_else(|| format!("LND has no record of the HTLC {part:?}"))?;
             if !htlc.node_paid && !htlc.dust && !htlc.outbid {
-                return Err(format!("a hold invoice was settled in time, and its payer got {part:?} back"));
+                return Err(format!(
+                    "a hold invoice was settled in time, but {part:?} was refunded to its payer"
+                ));
             }
             is_whole &= htlc.node_paid;
             let on_chain = htlc.r#final.is_some_and(|end| end.settled && !end.offchain);
@@ -209,6 +213,6 @@ impl World {
             }
             self.go_on(LOOK);
         }
-        Err(format!("hostile payers: timed out after {TIMEOUT:?} waiting for {what}"))
+        Err(format!("swap phase: timed out after {TIMEOUT:?} waiting for {what}"))
     }
 }

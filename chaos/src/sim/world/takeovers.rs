@@ -12,7 +12,8 @@ use muxd::link::LinkPhase;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long the cluster must have been healthy for a standby replica to be connected and waiting.
+/// The cluster must have been healthy for this long before the check assumes that a standby replica is connected and
+/// waiting.
 const CALM: Duration = Duration::from_secs(4);
 
 /// The time limit for a stream to be without a client during a planned move.

@@ -4,8 +4,8 @@ use crate::sim::host::HostClock;
 use crate::sim::time::SimTime;
 use mux_raft::types::LogTimeMs;
 
-/// The largest difference at which clocks agree, in milliseconds. The clock that log time follows may be this far ahead
-/// of the rest of its majority.
+/// Two clocks count as agreeing if they differ by at most this many milliseconds. Log time may therefore follow a clock
+/// that is this far ahead of the rest of the majority.
 const AGREE_MS: i64 = 10_000;
 /// Log time slews toward a nearby clock by at most 1/`SLEW` of the elapsed time.
 const SLEW: u64 = 20;

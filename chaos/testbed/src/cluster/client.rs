@@ -24,7 +24,7 @@ use tonic::{
 };
 use tower::ServiceExt as _;
 
-/// Longer than a replica's own write timeout, so that the caller sees the replica's error.
+/// Timeout for an API call. Longer than a replica's own write timeout, so that the caller sees the replica's error.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Timeout for calls that a replica answers from local state.

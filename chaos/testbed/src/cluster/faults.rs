@@ -1,5 +1,5 @@
-//! Injects random faults within the limits of the guarantees: at most a minority of replicas at a time, and any number
-//! of LND nodes.
+//! Injects random faults that the cluster must tolerate: they affect at most a minority of replicas at a time, and any
+//! number of LND nodes.
 
 use super::{Cluster, ClusterError, RelayState};
 use crate::payer::PeerError;
@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 pub type FaultCounts = BTreeMap<&'static str, u64>;
 
 /// A fault injector. The seed determines the kind, target and timing of each fault.
-pub struct Faults {
+pub struct RandomFaultInjector {
     rng: StdRng,
     counts: FaultCounts,
     /// The faulty replica's index, its recovery time, and whether it is paused rather than killed.
@@ -25,7 +25,7 @@ pub struct Faults {
     way: Option<(usize, usize, Instant)>,
 }
 
-impl Faults {
+impl RandomFaultInjector {
     /// Creates an injector with no active faults.
     #[must_use]
     pub fn new(seed: u64) -> Self {

@@ -29,7 +29,7 @@ pub struct Lnd {
     pub node: NodePubkey,
     /// The TLS address of LND's gRPC services.
     pub grpc: SocketAddr,
-    /// The address at which replicas reach LND's gRPC services.
+    /// The address that replicas dial to reach LND's gRPC services. It differs from `grpc` if the traffic is relayed.
     pub reached: SocketAddr,
     /// The plaintext address of the control API.
     pub control_address: SocketAddr,

@@ -1,6 +1,6 @@
 //! Runs a `muxd proxy` next to an LND node.
 
-use super::successor::{STANDBY, Successor, TAKEOVER};
+use super::successor::{STANDBY, SuccessorProcess, TAKEOVER};
 use super::{ClusterError, Executable, Placement, Process, ProcessError, fetch, ports, until};
 use rustix::process::Signal;
 use std::{
@@ -25,8 +25,8 @@ pub struct ProxyProcess {
     /// The child process that this harness started.
     pub process: Process,
     /// The process that has taken over from `process`, if any.
-    successor: Option<Successor>,
-    /// The waiting process, after [`Self::restart_as_peers`].
+    successor: Option<SuccessorProcess>,
+    /// The second `--standby peer` process, which waits to take over. Set by [`Self::restart_as_peers`].
     peer: Option<Process>,
     /// The path of the configuration file.
     pub config: PathBuf,
@@ -96,7 +96,7 @@ impl ProxyProcess {
     /// Returns the pid of the active process.
     #[must_use]
     pub fn pid(&self) -> u32 {
-        self.successor.as_ref().map_or_else(|| self.process.pid(), Successor::pid)
+        self.successor.as_ref().map_or_else(|| self.process.pid(), SuccessorProcess::pid)
     }
 
     /// Triggers a hot restart, as after an upgrade, and waits until the new process has taken over.
@@ -124,8 +124,8 @@ impl ProxyProcess {
         Ok(ready.await?)
     }
 
-    /// Waits for a standby, sends SIGKILL to the active process, and waits until the standby has taken over. A killed peer is
-    /// then restarted, as the kubelet would do.
+    /// Waits for a standby, sends SIGKILL to the active process, and waits until the standby has taken over. With
+    /// `--standby peer`, it then restarts the killed process, as the kubelet would.
     ///
     /// # Errors
     /// One of the waits takes longer than `within`.
@@ -153,7 +153,8 @@ impl ProxyProcess {
         self.wait_for_standby(within).await
     }
 
-    /// Starts the second peer once `self.process` holds the slot, so that their roles are known.
+    /// Starts the second `--standby peer` process once `self.process` holds LND's interceptor slot, so that the second
+    /// one is always the standby.
     async fn start_peer(&mut self, within: Duration) -> Result<(), ClusterError> {
         let active = until("a peer holds the slot", within, || async {
             let page = String::from_utf8(fetch(self.metrics, "/metrics").await.ok()?).ok()?;
@@ -166,7 +167,9 @@ impl ProxyProcess {
 
     /// Sends SIGKILL to the standby, if there is one.
     pub fn kill_standby(&self) {
-        if let Some(standby) = Successor::named_in(self.process.log(), STANDBY, self.pid(), &self.config) {
+        if let Some(standby) =
+            SuccessorProcess::named_in(self.process.log(), STANDBY, self.pid(), &self.config)
+        {
             standby.signal(Signal::KILL);
         }
     }
@@ -198,8 +201,8 @@ impl ProxyProcess {
     async fn follow_takeover(&mut self, within: Duration) -> Result<(), ClusterError> {
         let before = self.pid();
         let next = until("another proxy has taken over", within, || async {
-            Successor::named_in(self.process.log(), TAKEOVER, before, &self.config)
-                .filter(Successor::is_running)
+            SuccessorProcess::named_in(self.process.log(), TAKEOVER, before, &self.config)
+                .filter(SuccessorProcess::is_running)
         });
         let next = next.await?;
         if let Some(former) = &self.successor {

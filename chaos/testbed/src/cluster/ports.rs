@@ -8,13 +8,13 @@ use std::io::{Error, ErrorKind, Result};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 
-/// Below the ephemeral range, so that no outgoing connection takes one.
+/// The ports to allocate from. They are below the ephemeral range, so that no outgoing connection takes one.
 const PORTS: Range<u16> = 12_000..32_000;
 const BLOCK_SIZE: u16 = 100;
 
-static POOL: Mutex<Pool> = Mutex::new(Pool { reservations: Vec::new(), unused: 0..0 });
+static POOL: Mutex<PortPool> = Mutex::new(PortPool { reservations: Vec::new(), unused: 0..0 });
 
-struct Pool {
+struct PortPool {
     reservations: Vec<TcpListener>,
     unused: Range<u16>,
 }
@@ -28,7 +28,7 @@ pub fn free(count: usize) -> Result<Vec<SocketAddr>> {
     (0..count).map(|_| pool.take()).collect()
 }
 
-impl Pool {
+impl PortPool {
     fn take(&mut self) -> Result<SocketAddr> {
         loop {
             if let Some(listener) = self.unused.find_map(listen) {

@@ -221,7 +221,8 @@ impl Process {
         }
     }
 
-    /// Sends a signal. The pid cannot be reused until the child is reaped, so the signal cannot hit another process.
+    /// Sends a signal to the child. The pid cannot be reused until the child is reaped, so the signal cannot hit
+    /// another process.
     fn signal(&mut self, signal: Signal) -> Result<(), ProcessError> {
         if !self.is_running() {
             return Err(ProcessError::NotRunning(self.name.clone()));

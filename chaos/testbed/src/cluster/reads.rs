@@ -115,7 +115,7 @@ fn lack(status: &Result<GetStatusResponse, CallError>, fronts: usize) -> Option<
         return Some("no leader".into());
     }
     if status.front_nodes.len() < fronts {
-        return Some(format!("{} of {fronts} front nodes known", status.front_nodes.len()));
+        return Some(format!("the replica knows only {} of {fronts} front nodes", status.front_nodes.len()));
     }
     status.front_nodes.iter().find_map(|front| {
         let ready = front.assigned_replica != 0 && front.session_confirmed && front.block_height > 0;

@@ -133,7 +133,7 @@ mod tests {
         proxy.set(RelayState::Cut);
         let mut rest = Vec::new();
         let end = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut rest)).await;
-        assert!(end.is_ok(), "the connection ends");
+        assert!(end.is_ok(), "the connection should have closed");
         let mut refused = TcpStream::connect(proxy.address()).await.unwrap();
         assert!(!answers(&mut refused, Duration::from_secs(5)).await);
     }

@@ -68,11 +68,11 @@ pub trait Site: fmt::Debug + Send + Sync {
     /// The data directory cannot be created.
     fn prepare(&self, host: Host, data_dir: &Path) -> std::io::Result<()>;
 
-    /// Notifies the site that a process has started or restarted.
+    /// Called after a process has started or restarted.
     fn started(&self, host: Host, pid: u32);
 }
 
-/// A site where all processes connect directly on loopback.
+/// The default [`Site`]: all processes connect directly on loopback.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Loopback;
 

@@ -4,19 +4,19 @@
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 
-/// Logged, with the id of the new active process, after a reload or a takeover.
+/// The text that a proxy logs, with the pid of the new active process, after a reload or a takeover.
 pub(super) const TAKEOVER: &str = "has taken over";
 
-/// Logged by a standby, with its id.
+/// The text that a standby proxy logs, with its pid.
 pub(super) const STANDBY: &str = "waiting as the standby";
 
 /// A handle to a proxy process that another proxy started. Dropping it kills the process.
-pub(super) struct Successor {
+pub(super) struct SuccessorProcess {
     pid: i32,
     config: PathBuf,
 }
 
-impl Successor {
+impl SuccessorProcess {
     /// Finds the process whose pid is in the last log line that contains `text`. Returns `None` if that pid is
     /// `before`.
     pub(super) fn named_in(log: &Path, text: &str, before: u32, config: &Path) -> Option<Self> {
@@ -33,7 +33,8 @@ impl Successor {
         self.pid.unsigned_abs()
     }
 
-    /// Checks the command line: it is empty if the process has exited, and different if the pid was reused.
+    /// Returns whether the process is still running, based on its command line. The command line is empty if the
+    /// process has exited, and different if the pid was reused.
     pub(super) fn is_running(&self) -> bool {
         let line = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         let config = self.config.as_os_str().as_encoded_bytes();
@@ -48,7 +49,7 @@ impl Successor {
     }
 }
 
-impl Drop for Successor {
+impl Drop for SuccessorProcess {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
     }

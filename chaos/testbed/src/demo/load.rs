@@ -5,7 +5,7 @@ use super::DemoError;
 use crate::{
     cluster::{Cluster, ClusterError, Merchant, ReplicaClient, until},
     ledger::{Expectation, Ledger, PaymentOutcome},
-    payer::{Deviation, FrontPeer, Payer, PaymentPlan, RetryPolicy},
+    payer::{FrontPeer, Payer, PaymentDefect, PaymentPlan, RetryPolicy},
 };
 use mux_proto::{
     lndsim::v1::OpenChannelRequest,
@@ -33,7 +33,7 @@ const INSIST_EVERY: Duration = Duration::from_millis(20);
 
 /// One payment of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Job {
+pub enum LoadJob {
     /// A valid payment.
     Pay {
         /// Whether the invoice is stored rather than stateless.
@@ -44,12 +44,12 @@ pub enum Job {
         parts: usize,
     },
     /// A deliberately invalid payment.
-    Cheat(Deviation),
+    Cheat(PaymentDefect),
     /// A forwarded HTLC that is not for the virtual node.
     Forward,
 }
 
-/// Maps sequence numbers to jobs so that every stretch of the load contains all kinds of payments.
+/// Maps sequence numbers to jobs so that the kinds of payments are spread evenly over the run.
 #[derive(Clone, Copy, Debug)]
 pub struct JobMix {
     /// Whether to leave out invalid payments.
@@ -57,22 +57,22 @@ pub struct JobMix {
 }
 
 impl JobMix {
-    const CHEATS: [Deviation; 9] = [
-        Deviation::WrongSecret,
-        Deviation::TooLittle,
-        Deviation::UnknownHash,
-        Deviation::Expired,
-        Deviation::AlreadyPaid,
-        Deviation::Canceled,
-        Deviation::Underfunded,
-        Deviation::TooMuch,
-        Deviation::TooSoon,
+    const CHEATS: [PaymentDefect; 9] = [
+        PaymentDefect::WrongSecret,
+        PaymentDefect::TooLittle,
+        PaymentDefect::UnknownHash,
+        PaymentDefect::Expired,
+        PaymentDefect::AlreadyPaid,
+        PaymentDefect::Canceled,
+        PaymentDefect::Underfunded,
+        PaymentDefect::TooMuch,
+        PaymentDefect::TooSoon,
     ];
 
     /// Returns the job with this sequence number.
     #[must_use]
-    pub fn job(self, number: usize) -> Job {
-        let pay = |stored, open_amount, parts| Job::Pay { stored, open_amount, parts };
+    pub fn job(self, number: usize) -> LoadJob {
+        let pay = |stored, open_amount, parts| LoadJob::Pay { stored, open_amount, parts };
         match number % 10 {
             0 | 6 => pay(true, false, 2),
             1 => pay(true, false, 1),
@@ -80,7 +80,7 @@ impl JobMix {
             3 => pay(true, false, 4),
             4 => pay(true, true, 2),
             5 => pay(false, false, 3),
-            7 if !self.honest => Job::Cheat(Self::CHEATS[number / 10 % Self::CHEATS.len()]),
+            7 if !self.honest => LoadJob::Cheat(Self::CHEATS[number / 10 % Self::CHEATS.len()]),
             8 => pay(false, true, 1),
             _ => pay(true, false, 1),
         }
@@ -131,7 +131,7 @@ impl Load {
         })
     }
 
-    /// Makes the load come from this many LND-like payers, each of which remembers failed routes.
+    /// Sends the payments from this many payers with mission control, which avoid failed routes as LND does.
     #[must_use]
     pub fn remembering(self, payers: usize) -> Self {
         Self { payer: self.payer.remembering(payers), ..self }
@@ -147,11 +147,11 @@ impl Load {
     ///
     /// # Errors
     /// [`DemoError`] if no invoice could be created. A failed payment is not an error.
-    pub async fn run(&self, job: Job) -> Result<(), DemoError> {
+    pub async fn run(&self, job: LoadJob) -> Result<(), DemoError> {
         match job {
-            Job::Pay { stored, open_amount, parts } => self.pay(stored, open_amount, parts).await,
-            Job::Cheat(deviation) => self.cheat(deviation).await,
-            Job::Forward => {
+            LoadJob::Pay { stored, open_amount, parts } => self.pay(stored, open_amount, parts).await,
+            LoadJob::Cheat(deviation) => self.cheat(deviation).await,
+            LoadJob::Forward => {
                 let peer = self.rng.lock().random_range(0..self.forward_channels.len());
                 self.forward_through(peer).await;
                 Ok(())
@@ -222,23 +222,24 @@ impl Load {
         Ok(())
     }
 
-    async fn cheat(&self, deviation: Deviation) -> Result<(), DemoError> {
+    async fn cheat(&self, deviation: PaymentDefect) -> Result<(), DemoError> {
         let invoice = match deviation {
-            Deviation::Expired => self.short_lived_invoice().await?,
+            PaymentDefect::Expired => self.short_lived_invoice().await?,
             _ => self.invoice(self.amount(), true, 0).await?,
         };
         let honest = PaymentPlan::new("paid once", invoice.payment_request.clone(), 1);
         let mut expect = None;
         match deviation {
-            Deviation::Expired => self.wait_log_time(invoice.expires_at_ms).await?,
-            Deviation::AlreadyPaid => {
+            PaymentDefect::Expired => self.wait_log_time(invoice.expires_at_ms).await?,
+            PaymentDefect::AlreadyPaid => {
                 let first = self.payer.pay(&honest).await?;
-                // If the first payment did not succeed in time, the second one is allowed to.
+                // If the first payment did not succeed in time, the invoice is still unpaid, so the second payment may
+                // succeed.
                 if self.payer.ledger().payment(first).ends != [PaymentOutcome::Settled] {
                     expect = Some(Expectation::Any);
                 }
             }
-            Deviation::Canceled => self.cancel(&invoice).await?,
+            PaymentDefect::Canceled => self.cancel(&invoice).await?,
             _ => {}
         }
         let mut plan = PaymentPlan::new(format!("bad: {deviation:?}"), invoice.payment_request, 1);

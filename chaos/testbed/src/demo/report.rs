@@ -1,6 +1,6 @@
 //! The demo's final output: a summary table and an optional JSON line.
 
-use super::{Outcome, percentile};
+use super::{DemoResult, percentile};
 use crate::{cluster::Cluster, progress::ProgressLog};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use muxd::macaroon::Standard;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 const SHOWN_MAX: usize = 20;
 
 /// Prints the summary.
-pub(super) fn summary(progress: &ProgressLog, outcome: &Outcome, cluster: &Cluster, files_stay: bool) {
+pub(super) fn summary(progress: &ProgressLog, outcome: &DemoResult, cluster: &Cluster, files_stay: bool) {
     let totals = &outcome.totals;
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
@@ -59,7 +59,7 @@ pub(super) fn summary(progress: &ProgressLog, outcome: &Outcome, cluster: &Clust
 }
 
 /// Builds the output of `--json`.
-pub(super) fn json(outcome: &Outcome, endpoints: Option<Value>) -> Value {
+pub(super) fn json(outcome: &DemoResult, endpoints: Option<Value>) -> Value {
     let totals = &outcome.totals;
     let times = &outcome.failover_ms;
     let mut line = json!({

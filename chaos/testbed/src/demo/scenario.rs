@@ -1,9 +1,9 @@
 //! The steps of the demo: pay without faults, kill the leader, kill a link owner, and check the ledger.
 
 use super::{
-    DemoError, DemoOptions, Outcome,
+    DemoError, DemoOptions, DemoResult,
     failover::{Kill, failover_ms},
-    load::{Job, JobMix, Load},
+    load::{JobMix, Load, LoadJob},
 };
 use crate::{
     cluster::Cluster,
@@ -35,7 +35,7 @@ pub(super) async fn run(
     cluster: &mut Cluster,
     options: &DemoOptions,
     progress: &ProgressLog,
-) -> Result<Outcome, DemoError> {
+) -> Result<DemoResult, DemoError> {
     print_roles(cluster, progress).await;
     let ledger = Arc::new(Ledger::default());
     let load = Load::new(cluster, ledger.clone(), RetryPolicy::default(), options.seed).await?;
@@ -44,8 +44,8 @@ pub(super) async fn run(
         let third = options.payments / 3;
         progress.say("Paying stored and stateless invoices in one to four parts through both nodes. Some payments are deliberately invalid.");
         scenario.pay_without_faults(third).await?;
-        scenario.without(Victim::Leader, third).await?;
-        scenario.without(Victim::LinkOwner, options.payments - 2 * third).await?;
+        scenario.without(KillTarget::Leader, third).await?;
+        scenario.without(KillTarget::LinkOwner, options.payments - 2 * third).await?;
     }
     scenario.check_ledger().await
 }
@@ -71,7 +71,7 @@ async fn print_roles(cluster: &mut Cluster, progress: &ProgressLog) {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Victim {
+enum KillTarget {
     Leader,
     LinkOwner,
 }
@@ -96,7 +96,7 @@ impl Scenario<'_> {
     }
 
     /// Sends a batch of payments, kills a replica after the first quarter, and restarts it at the end.
-    async fn without(&mut self, victim: Victim, payments: usize) -> Result<(), DemoError> {
+    async fn without(&mut self, victim: KillTarget, payments: usize) -> Result<(), DemoError> {
         let Some((at, kill)) = self.choose(victim).await else {
             return Err(DemoError::Missing(format!("cannot kill a replica: none has the role {victim:?}")));
         };
@@ -115,8 +115,8 @@ impl Scenario<'_> {
             kill.role,
             running.len()
         ));
-        // Measure only where a payment waits. Elsewhere the result would be the next payment's arrival time, not the
-        // recovery time.
+        // Measure failover only at front nodes where a payment is waiting. At other nodes the result would be the next
+        // payment's arrival time, not the recovery time.
         let concerned = invoices.iter().map(|(front, _)| *front).collect();
         let kill = Kill { unix_ms: unix_ms(), concerned, ..kill };
         self.cluster.replicas[at].process.kill().await.map_err(crate::cluster::ClusterError::from)?;
@@ -147,12 +147,12 @@ impl Scenario<'_> {
         while left > 0 {
             let job = JobMix { honest: false }.job(self.next);
             // Paying an invoice twice counts as two payments.
-            let cost = if job == Job::Cheat(crate::payer::Deviation::AlreadyPaid) { 2 } else { 1 };
+            let cost = if job == LoadJob::Cheat(crate::payer::PaymentDefect::AlreadyPaid) { 2 } else { 1 };
             let job = if cost > left { JobMix { honest: true }.job(self.next) } else { job };
             left -= cost.min(left);
             if self.next.is_multiple_of(5) {
                 let load = self.load.clone();
-                running.spawn(async move { load.run(Job::Forward).await });
+                running.spawn(async move { load.run(LoadJob::Forward).await });
             }
             self.next += 1;
             let load = self.load.clone();
@@ -166,7 +166,7 @@ impl Scenario<'_> {
         }
     }
 
-    async fn choose(&mut self, victim: Victim) -> Option<(usize, Kill)> {
+    async fn choose(&mut self, victim: KillTarget) -> Option<(usize, Kill)> {
         let leader = self.cluster.leader().await?;
         let nodes: Vec<(String, NodePubkey)> =
             self.cluster.lnds.iter().map(|lnd| (lnd.alias.clone(), lnd.node)).collect();
@@ -177,9 +177,9 @@ impl Scenario<'_> {
             }
         }
         let at = match victim {
-            Victim::Leader => leader,
+            KillTarget::Leader => leader,
             // Prefer a follower, to measure the loss of a link without an election.
-            Victim::LinkOwner => {
+            KillTarget::LinkOwner => {
                 let owners = || (0..owned.len()).filter(|at| !owned[*at].is_empty());
                 owners().find(|at| *at != leader).or_else(|| owners().next())?
             }
@@ -235,7 +235,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    async fn check_ledger(self) -> Result<Outcome, DemoError> {
+    async fn check_ledger(self) -> Result<DemoResult, DemoError> {
         self.progress.say(
             "Checking the ledger: comparing the records of the payers, the LND nodes and every replica.",
         );
@@ -253,7 +253,7 @@ impl Scenario<'_> {
         let refused = htlcs.filter(|htlc| htlc.unheld_ms.is_some()).count();
         let mut violations = check(&payments, &view);
         violations.extend(self.cluster.look_for_leaks().await?.violations);
-        Ok(Outcome {
+        Ok(DemoResult {
             totals: self.ledger.totals(),
             kills: self.kills,
             failover_ms: times,

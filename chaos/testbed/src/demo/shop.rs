@@ -17,7 +17,7 @@ use tokio::{
 
 const AMOUNT_MSAT: u64 = 21_000;
 
-/// Number of LND-like payers. Each avoids recently failed routes.
+/// Number of payers. Each has its own mission control, so it avoids routes that failed recently.
 const PAYERS: usize = 100;
 
 /// A payment that takes longer than this many milliseconds is reported as slow.

@@ -16,12 +16,13 @@ use mux_raft::types::PaymentHash;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Maximum delay in milliseconds until the cluster learns that LND resolved an HTLC. A link polls after 2 s of silence
-/// and waits 5 s for the response, and an owner's last contact stays valid for 3 s (`muxd::link`, `SESSION_FRESH_MS`).
+/// Maximum delay in milliseconds until the cluster learns that LND resolved an HTLC. A link polls LND after 2 s of
+/// silence and waits 5 s for the response. The cluster also trusts a link owner's last contact for 3 s (`muxd::link`,
+/// `SESSION_FRESH_MS`).
 const NEWS_LATE_MAX_MS: u64 = 10_000;
 
-/// Maximum delay in milliseconds between a decision and its SETTLE reaching LND. Covers moving the link and the longest
-/// nemesis fault (12 s).
+/// Maximum delay in milliseconds between a decision and its SETTLE reaching LND. Covers a link move and the longest
+/// fault that the `nemesis` fault injector causes (12 s).
 const ANSWER_LATE_MAX_MS: u64 = 20_000;
 
 /// Maximum difference in milliseconds between log time and the LND nodes' clock. A leader's clock may be skewed by 5 s.
@@ -153,11 +154,13 @@ fn is_forgotten(htlc: &HtlcEntry) -> bool {
 }
 
 /// Returns whether a dust HTLC's channel closed while its SETTLE, or the decision itself, was in flight. LND accepts no
-/// resolution after that.
+/// resolution after the close.
 ///
-/// The exception covers only dust. An HTLC with an output is replayed on chain and must be settled there, and off chain
-/// LND fails an HTLC only so close to its expiry that the cluster no longer decides on it. The close and the decision
-/// must also be near in time: within `NEWS_LATE_MAX_MS` if the close came first, and `ANSWER_LATE_MAX_MS` otherwise.
+/// This excuses only the loss of dust. LND replays a larger HTLC on chain, where the cluster must settle it. Off chain,
+/// LND fails an HTLC only when it is so close to expiry that the cluster would no longer decide to settle it.
+///
+/// The close and the decision must also be near in time: within `NEWS_LATE_MAX_MS` if the close came first, and
+/// `ANSWER_LATE_MAX_MS` otherwise.
 fn is_lost_under_way(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
     let end = htlc.r#final.filter(|end| htlc.lost_as_dust && !end.settled);
     // LND either rejects a late SETTLE, or accepts it for an already resolved HTLC that it still holds.
@@ -165,7 +168,8 @@ fn is_lost_under_way(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
         let late = end.is_some_and(|end| answer.unix_ms >= end.unix_ms);
         answer.action == "SETTLE" && (late || !answer.error.is_empty())
     };
-    // Log time can stall for a long time, and no HTLC is decided before LND received it.
+    // Log time can stall and make the decision look too early. The decision cannot precede the HTLC's arrival at LND,
+    // so use the later time.
     let decided_ms = decided.seen_decided_ms.max(htlc.added_unix_ms);
     let waited_ms = htlc.closing_unix_ms.saturating_sub(decided_ms);
     end.is_some()

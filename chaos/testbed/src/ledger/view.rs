@@ -98,7 +98,7 @@ pub struct HtlcView {
     pub chan_id: u64,
     /// The HTLC's index in that channel.
     pub htlc_id: u64,
-    /// `held`, `settle` or the reason of the failure.
+    /// The cluster's decision: `held`, `settle`, or the reason for failing the HTLC.
     pub verdict: String,
     /// The final resolution.
     pub final_state: String,

@@ -1,13 +1,13 @@
-//! The node as a state machine: `handle(input, now) -> outputs`.
+//! The simulated LND node as a state machine: `handle(input, now) -> outputs`.
 //!
 //! It is pure and synchronous. Time is passed with each input and randomness comes from a seed, so it is deterministic
 //! and can run under a simulated clock and network. It has three parts:
 //!
-//! * persistent state, rebuilt from [`Record`]s: flags, chain, channels, HTLCs, final resolutions, the witness
-//!   cache, and the simulation's own ledger;
+//! * persistent state, rebuilt from [`Record`]s: flags, chain, channels, HTLCs, final resolutions, the witness cache,
+//!   and the simulation's own ledger;
 //! * volatile state: the mailbox, the held set, the interceptor slot and the event loop's queue;
-//! * LND's event loop (`switch`), which runs one step at a time. A client that stops reading blocks it,
-//!   including auto-fails and resolutions (htlcswitch/interceptable_switch.go).
+//! * LND's event loop (`switch`), which runs one step at a time. A client that stops reading blocks it, including
+//!   auto-fails and resolutions (htlcswitch/interceptable_switch.go).
 
 mod add;
 mod answer;
@@ -70,7 +70,7 @@ struct Database {
     /// Forwarding packages, keyed by channel and the index of their first HTLC.
     packages: BTreeMap<(u64, u64), Package>,
     witness: BTreeMap<PaymentHash, Preimage>,
-    /// Hashes whose preimage is in an invoice of this node.
+    /// Payment hashes of the node's own invoices, whose preimages it knows.
     invoices: BTreeSet<PaymentHash>,
     outcomes: Vec<Outcome>,
     complaints: Vec<String>,

@@ -18,8 +18,8 @@ pub enum Action {
     GiveUp,
 }
 
-/// Returns how a forgiving payer reacts. It retries after `mpp_timeout`, and tries another hint after a temporary
-/// failure of an intermediate node. Any other failure is final.
+/// Returns how a payer without mission control reacts. It retries after `mpp_timeout`, and tries another hint after a
+/// temporary failure of an intermediate node. Any other failure is final.
 #[must_use]
 pub fn action(failure: &PartFailure) -> Action {
     match failure.source {

@@ -1,5 +1,5 @@
 //! Sends HTLCs that a front node forwards over a real channel. They are not for the virtual node, so the cluster must
-//! resume them in any state.
+//! always resume them.
 
 use super::{
     HtlcOutcome, NewHtlc, Payer, PeerError,
@@ -7,7 +7,7 @@ use super::{
     part,
 };
 use crate::ledger::{
-    Expectation, FailureSource, PartFailure, PartOutcome, PartRecord, PaymentId, PaymentOrder, PaymentOutcome,
+    Expectation, FailureSource, PartFailure, PartOutcome, PartRecord, PaymentId, PaymentOutcome, PaymentSpec,
 };
 use mux_raft::types::{PaymentHash, Preimage};
 use rand::RngCore as _;
@@ -26,7 +26,7 @@ pub(super) async fn pay(payer: &Payer, peer: usize, outgoing_chan_id: u64, amoun
         rng.fill_bytes(&mut onion[1..]);
     }
     let hash = Preimage(preimage).payment_hash();
-    let id = payer.ledger.begin(PaymentOrder {
+    let id = payer.ledger.begin(PaymentSpec {
         label: "not for us".into(),
         hash,
         total_msat: amount_msat,

@@ -1,9 +1,9 @@
 //! A model of LND's mission control: `routing/` in LND 0.21, with default settings.
 //!
-//! It is pure: the caller passes the time since an arbitrary origin. A failure is recorded for a node pair and a
-//! minimum amount, and decays with a half-life of one hour. A route with a success probability below 1% is not tried,
-//! so one failure excludes it for minutes. The payer is a direct peer of the front nodes, so a route consists of its
-//! own channel and the hop from the route hint.
+//! It does no I/O and reads no clock: the caller passes the time since an arbitrary origin. A failure is recorded for a
+//! node pair and a minimum amount, and decays with a half-life of one hour. A route with a success probability below 1%
+//! is not tried, so one failure excludes it for minutes. The payer is a direct peer of the front nodes, so a route
+//! consists of its own channel and the hop from the route hint.
 
 use super::bolt4;
 use crate::ledger::{FailureSource, PartFailure, PartOutcome};
@@ -124,7 +124,7 @@ impl MissionControl {
                 // The HTLC was resolved on chain in the payer's own channel. `processPaymentOutcomeSelf` records
                 // nothing for that.
                 FailureSource::Upstream => RetryDecision::TryOn,
-                // `processPaymentOutcomeUnknown`.
+                // Mirrors LND's `processPaymentOutcomeUnknown`.
                 FailureSource::Unreadable => {
                     self.pair_failed(now, own_channel(way));
                     self.pair_failed(now, last_hop(way));
@@ -134,7 +134,7 @@ impl MissionControl {
         }
     }
 
-    /// `processPaymentOutcomeFinal`.
+    /// Records a failure from the payee, like LND's `processPaymentOutcomeFinal`.
     fn payee_failed(&mut self, now: Duration, way: &CandidateRoute, code: u16) -> RetryDecision {
         match code {
             bolt4::MPP_TIMEOUT => {
@@ -162,7 +162,7 @@ impl MissionControl {
         }
     }
 
-    /// `processPaymentOutcomeIntermediate`, for the first hop of two.
+    /// Records a failure from the front node, the first of two hops, like LND's `processPaymentOutcomeIntermediate`.
     fn front_node_failed(&mut self, now: Duration, way: &CandidateRoute, code: u16) {
         let may_be_outdated = matches!(
             code,
@@ -205,7 +205,7 @@ impl MissionControl {
         self.worked(last_hop(way), way.amount_msat);
     }
 
-    /// `setLastPairResult` (missioncontrol_state.go), for a success.
+    /// Records a success for a node pair, like LND's `setLastPairResult` (missioncontrol_state.go).
     fn worked(&mut self, pair: Pair, amount_msat: u64) {
         let known = self.pairs.entry(pair).or_default();
         known.success_msat = known.success_msat.max(amount_msat);
@@ -214,7 +214,7 @@ impl MissionControl {
         }
     }
 
-    /// `setLastPairResult`, for a failure. An amount of 0 means that any amount fails.
+    /// Records a failure for a node pair, like LND's `setLastPairResult`. An amount of 0 means that any amount fails.
     fn failed(&mut self, now: Duration, pair: Pair, amount_msat: u64) {
         let known = self.pairs.entry(pair).or_default();
         let soon = known.failed.is_some_and(|failed| now.saturating_sub(failed) < RELAX_AFTER);
@@ -228,13 +228,13 @@ impl MissionControl {
         }
     }
 
-    /// `failPair`: both directions, any amount.
+    /// Penalizes a node pair in both directions and for any amount, like LND's `failPair`.
     fn pair_failed(&mut self, now: Duration, (from, to): Pair) {
         self.failed(now, (from, to), 0);
         self.failed(now, (to, from), 0);
     }
 
-    /// `setAllFail` (missioncontrol_state.go).
+    /// Penalizes all pairs of a node, like LND's `setAllFail` (missioncontrol_state.go).
     fn node_failed(&mut self, now: Duration, node: Vertex) {
         for ((from, to), known) in &mut self.pairs {
             if *from == node || *to == node {
@@ -243,7 +243,8 @@ impl MissionControl {
         }
     }
 
-    /// `requestSecondChance` (missioncontrol_state.go): the payer may have used an outdated channel policy.
+    /// Returns whether to retry without a penalty, because the payer may have used an outdated channel policy
+    /// (`requestSecondChance`, missioncontrol_state.go).
     fn gets_second_chance(&mut self, now: Duration, pair: Pair) -> bool {
         let last = self.second_chances.get(&pair);
         let granted = last.is_none_or(|last| now.saturating_sub(*last) > SECOND_CHANCE_AFTER);
@@ -253,13 +254,14 @@ impl MissionControl {
         granted
     }
 
-    /// `LocalPairProbability` (probability_apriori.go).
+    /// Returns the success probability of the payer's own channel to a front node (`LocalPairProbability`,
+    /// probability_apriori.go).
     fn local_chance(&self, now: Duration, front: Vertex) -> f64 {
         recovered(self.pairs.get(&(Vertex::Payer, front)), now, u64::MAX, PROVEN)
     }
 
-    /// `PairProbability` (probability_apriori.go). LND does not know a hint's capacity, and assumes one so large that
-    /// it has no effect (`fakeHopHintCapacity`, pathfind.go).
+    /// Returns the success probability of a node pair (`PairProbability`, probability_apriori.go). LND does not know a
+    /// hint's capacity, and assumes one so large that it has no effect (`fakeHopHintCapacity`, pathfind.go).
     fn pair_chance(&self, now: Duration, (from, to): Pair, amount_msat: u64, apriori_weight: f64) -> f64 {
         let apriori_factor = 1.0 / (1.0 - apriori_weight) - 1.0;
         let (mut sum, mut weights) = (UNTRIED * apriori_factor, apriori_factor);
@@ -275,7 +277,8 @@ impl MissionControl {
     }
 }
 
-/// `calculateProbability` (probability_apriori.go).
+/// Returns a pair's success probability given its last result, whose penalty decays over time (`calculateProbability`,
+/// probability_apriori.go).
 fn recovered(known: Option<&PairResult>, now: Duration, amount_msat: u64, of_node: f64) -> f64 {
     let Some(known) = known else { return of_node };
     if amount_msat <= known.success_msat {
@@ -287,7 +290,8 @@ fn recovered(known: Option<&PairResult>, now: Duration, amount_msat: u64, of_nod
     }
 }
 
-/// `getWeight` (probability_apriori.go): starts at 1 and halves with every half-life.
+/// Returns the weight of a result of this age, which starts at 1 and halves with every half-life (`getWeight`,
+/// probability_apriori.go).
 fn freshness(age: Duration) -> f64 {
     (-age.as_secs_f64() / PENALTY_HALF_LIFE.as_secs_f64()).exp2()
 }

@@ -130,7 +130,7 @@ pub fn build(hop: &Hop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
     .map_err(|error| OnionError::Build(format!("{error:?}")))?;
     let layer =
         take_layer_off(&packet, &SharedSecret::new(&front, &session_key).secret_bytes(), &terms.hash)?;
-    let order = ForwardOrder::parse(&layer.payload)?;
+    let order = ForwardPayload::parse(&layer.payload)?;
     Ok(BuiltOnion {
         packet: layer.next_packet,
         incoming_amount_msat,
@@ -292,13 +292,13 @@ fn truncated_u64(bytes: &[u8]) -> u64 {
 
 /// The payload of a forwarding hop: TLV types 2, 4 and 6 of BOLT 4.
 #[derive(Default)]
-struct ForwardOrder {
+struct ForwardPayload {
     amount_msat: u64,
     expiry: BlockHeight,
     scid: u64,
 }
 
-impl ForwardOrder {
+impl ForwardPayload {
     fn parse(mut payload: &[u8]) -> Result<Self, OnionError> {
         let mut order = Self::default();
         while !payload.is_empty() {

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 use tokio::sync::oneshot;
 
-enum Slot {
+enum OutcomeEntry {
     Ended(HtlcOutcome),
     Awaited(oneshot::Sender<HtlcOutcome>),
 }
@@ -15,7 +15,7 @@ enum Slot {
 /// The HTLC outcomes of one node. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct OutcomeRegistry {
-    slots: Arc<Mutex<HashMap<HtlcKey, Slot>>>,
+    slots: Arc<Mutex<HashMap<HtlcKey, OutcomeEntry>>>,
 }
 
 impl OutcomeRegistry {
@@ -25,16 +25,16 @@ impl OutcomeRegistry {
         let Some(ended) = read(outcome) else { return };
         let mut slots = self.slots.lock();
         match slots.remove(&key) {
-            Some(Slot::Awaited(waiting)) => {
+            Some(OutcomeEntry::Awaited(waiting)) => {
                 // The payer may have timed out and dropped the receiver.
                 let _ = waiting.send(ended.clone());
-                slots.insert(key, Slot::Ended(ended));
+                slots.insert(key, OutcomeEntry::Ended(ended));
             }
-            Some(first @ Slot::Ended(_)) => {
+            Some(first @ OutcomeEntry::Ended(_)) => {
                 slots.insert(key, first);
             }
             None => {
-                slots.insert(key, Slot::Ended(ended));
+                slots.insert(key, OutcomeEntry::Ended(ended));
             }
         }
     }
@@ -43,11 +43,11 @@ impl OutcomeRegistry {
     pub async fn of(&self, key: HtlcKey) -> HtlcOutcome {
         let ended = {
             let mut slots = self.slots.lock();
-            if let Some(Slot::Ended(outcome)) = slots.get(&key) {
+            if let Some(OutcomeEntry::Ended(outcome)) = slots.get(&key) {
                 return outcome.clone();
             }
             let (sender, receiver) = oneshot::channel();
-            slots.insert(key, Slot::Awaited(sender));
+            slots.insert(key, OutcomeEntry::Awaited(sender));
             receiver
         };
         match ended.await {

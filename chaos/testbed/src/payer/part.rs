@@ -1,6 +1,6 @@
 //! Sends one part of a payment: builds the onion, locks in the HTLC, and waits for and decodes the outcome.
 
-use super::{HtlcOutcome, NewHtlc, Payer, PeerError, failure, onion, plan::Route, wallet::Wallet};
+use super::{HtlcOutcome, NewHtlc, Payer, PeerError, failure, onion, plan::PaymentParams, wallet::Wallet};
 use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PartRecord, PaymentId};
 use mux_raft::types::{PaymentHash, Preimage};
 use std::{
@@ -11,14 +11,14 @@ use std::{
 
 /// The state shared by all attempts of a payment.
 pub(super) struct PaymentContext {
-    pub(super) route: Route,
-    /// The paying wallet, if the payer remembers failures.
+    pub(super) route: PaymentParams,
+    /// The paying wallet, if the payer uses mission control.
     pub(super) wallet: Option<Wallet>,
     /// Set once no more attempts may be sent.
     pub(super) closed: AtomicBool,
 }
 
-/// A piece of the amount that still has to be sent.
+/// A share of the payment amount that still has to be sent as one HTLC.
 #[derive(Clone, Debug)]
 pub(super) struct PaymentPiece {
     pub(super) amount_msat: u64,
@@ -27,7 +27,7 @@ pub(super) struct PaymentPiece {
     pub(super) hint: usize,
     /// The delay before sending.
     pub(super) wait: Duration,
-    /// The error for each hint whose node has not accepted this piece since it was last sent.
+    /// The errors of the front nodes that did not accept this piece since it was last sent, by route hint index.
     pub(super) closed: BTreeMap<usize, String>,
 }
 
@@ -37,7 +37,7 @@ pub(super) enum Attempt {
     NotTaken(PeerError),
     /// The payer has no usable route left.
     NoWay(Vec<ExcludedRoute>),
-    /// The payment was closed before the attempt was sent.
+    /// The payment stopped sending attempts before this one was sent.
     Withdrawn,
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn send(
 async fn try_send(
     payer: &Payer,
     id: PaymentId,
-    route: &Route,
+    route: &PaymentParams,
     piece: &PaymentPiece,
 ) -> Result<PartOutcome, PeerError> {
     let hint = &route.hints[piece.hint];

@@ -4,7 +4,7 @@ use super::{
     INCORRECT_DETAILS, MPP_TIMEOUT, Payer,
     invoice::{Hint, InvoiceError, PayableInvoice},
 };
-use crate::ledger::{Expectation, PaymentOrder};
+use crate::ledger::{Expectation, PaymentSpec};
 use mux_raft::types::{NodePubkey, PaymentHash, PaymentSecret};
 use rand::{Rng as _, RngCore};
 use std::time::Duration;
@@ -15,7 +15,7 @@ const FINAL_CLTV_RESERVE: u32 = 3;
 
 /// A deliberate error in a payment. Every variant except `None` must make the payment fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deviation {
+pub enum PaymentDefect {
     /// A valid payment.
     None,
     /// Uses the wrong payment secret.
@@ -40,7 +40,7 @@ pub enum Deviation {
     Incomplete,
 }
 
-impl Deviation {
+impl PaymentDefect {
     /// Returns the expected outcome on a correct cluster.
     #[must_use]
     pub fn expectation(self) -> Expectation {
@@ -72,7 +72,7 @@ pub struct PaymentPlan {
     /// Initial number of HTLCs.
     pub parts: usize,
     /// The deliberate error, if any.
-    pub deviation: Deviation,
+    pub deviation: PaymentDefect,
     /// The expected outcome. `None` derives it from `deviation`.
     pub expect: Option<Expectation>,
     /// Whether the cluster acknowledged the invoice as stored.
@@ -92,7 +92,7 @@ impl PaymentPlan {
             payment_request: payment_request.into(),
             amount_msat: None,
             parts,
-            deviation: Deviation::None,
+            deviation: PaymentDefect::None,
             expect: None,
             stored: true,
             only_through: None,
@@ -116,7 +116,7 @@ impl PaymentPlan {
 
     /// Adds a deliberate error to the payment.
     #[must_use]
-    pub fn deviating(mut self, deviation: Deviation) -> Self {
+    pub fn deviating(mut self, deviation: PaymentDefect) -> Self {
         self.deviation = deviation;
         self
     }
@@ -146,10 +146,10 @@ impl PaymentPlan {
         self.only_through.is_none_or(|front| front == hint.front) && payer.peer_of(hint.front).is_some()
     }
 
-    pub(super) fn prepare(&self, payer: &Payer) -> Result<(PaymentOrder, Route), PlanError> {
+    pub(super) fn prepare(&self, payer: &Payer) -> Result<(PaymentSpec, PaymentParams), PlanError> {
         let invoice = PayableInvoice::parse(&self.payment_request)?;
         let asked = self.amount_msat.or(invoice.amount_msat).ok_or(PlanError::NoAmount)?;
-        let mut route = Route {
+        let mut route = PaymentParams {
             hash: invoice.hash,
             secret: invoice.secret.clone(),
             payee: invoice.payee,
@@ -166,32 +166,32 @@ impl PaymentPlan {
         }
         let mut rng = payer.rng.lock();
         match self.deviation {
-            Deviation::WrongSecret => route.secret = PaymentSecret(rng.random()),
-            Deviation::UnknownHash => route.hash = PaymentHash(rng.random()),
-            Deviation::TooLittle => route.total_msat = asked / 2,
-            Deviation::TooMuch => route.total_msat = asked.saturating_mul(2).saturating_add(1),
-            Deviation::TooSoon => route.final_cltv = 1,
-            Deviation::Underfunded => route.underfunded = true,
-            Deviation::None
-            | Deviation::Expired
-            | Deviation::AlreadyPaid
-            | Deviation::Canceled
-            | Deviation::Incomplete => {}
+            PaymentDefect::WrongSecret => route.secret = PaymentSecret(rng.random()),
+            PaymentDefect::UnknownHash => route.hash = PaymentHash(rng.random()),
+            PaymentDefect::TooLittle => route.total_msat = asked / 2,
+            PaymentDefect::TooMuch => route.total_msat = asked.saturating_mul(2).saturating_add(1),
+            PaymentDefect::TooSoon => route.final_cltv = 1,
+            PaymentDefect::Underfunded => route.underfunded = true,
+            PaymentDefect::None
+            | PaymentDefect::Expired
+            | PaymentDefect::AlreadyPaid
+            | PaymentDefect::Canceled
+            | PaymentDefect::Incomplete => {}
         }
         if route.total_msat == 0 {
             return Err(PlanError::NoAmount);
         }
         let parts = if invoice.multi_part { self.parts.max(1) } else { 1 };
         route.amounts = split(route.total_msat, parts, &mut *rng);
-        if self.deviation == Deviation::Incomplete {
+        if self.deviation == PaymentDefect::Incomplete {
             route.amounts.pop();
         }
-        let order = PaymentOrder {
+        let order = PaymentSpec {
             label: self.label.clone(),
             hash: route.hash,
             total_msat: route.total_msat,
             expect: self.expect.unwrap_or_else(|| self.deviation.expectation()),
-            stored: self.stored && self.deviation != Deviation::UnknownHash,
+            stored: self.stored && self.deviation != PaymentDefect::UnknownHash,
             foreign: false,
         };
         Ok((order, route))
@@ -214,7 +214,7 @@ pub enum PlanError {
 
 /// The parameters shared by all parts of a payment, and the amount of each part.
 #[derive(Clone, Debug)]
-pub(super) struct Route {
+pub(super) struct PaymentParams {
     pub(super) hash: PaymentHash,
     pub(super) secret: PaymentSecret,
     pub(super) payee: NodePubkey,

@@ -1,4 +1,4 @@
-//! Tests of payers that remember failures, against scripted front nodes.
+//! Tests of payers with mission control, against scripted front nodes.
 
 use super::tests::{ScriptedPeer, invoice, payer, temporary};
 use super::*;

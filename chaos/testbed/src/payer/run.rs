@@ -5,7 +5,7 @@ use super::{
     failure::{self, Action},
     mission_control::RetryDecision,
     part::{self, Attempt, PaymentContext, PaymentPiece},
-    plan::Route,
+    plan::PaymentParams,
 };
 use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PaymentId, PaymentOutcome};
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
@@ -37,7 +37,7 @@ pub(super) struct PaymentRun<'a> {
 }
 
 impl<'a> PaymentRun<'a> {
-    pub(super) fn new(payer: &'a Payer, id: PaymentId, route: Route) -> Self {
+    pub(super) fn new(payer: &'a Payer, id: PaymentId, route: PaymentParams) -> Self {
         let wallet =
             payer.crowd.as_ref().map(|crowd| crowd.member(payer.rng.lock().random_range(0..usize::MAX)));
         Self {
@@ -147,7 +147,7 @@ impl<'a> PaymentRun<'a> {
         }]
     }
 
-    /// Returns the delay before a retry. A remembering payer retries immediately, as LND does.
+    /// Returns the delay before a retry. A payer with mission control retries immediately, as LND does.
     fn pause(&self, attempts: u32) -> Duration {
         if self.shared.wallet.is_some() {
             return Duration::ZERO;
@@ -156,7 +156,7 @@ impl<'a> PaymentRun<'a> {
         patience.backoff.saturating_mul(1 << (attempts - 1).min(10)).min(patience.backoff_max)
     }
 
-    /// Records the outcome in the wallet and returns the next action, or `None` for a forgiving payer.
+    /// Records the outcome in the wallet and returns the next action, or `None` for a payer without mission control.
     fn remember(&self, piece: &PaymentPiece, end: &PartOutcome) -> Option<Action> {
         let wallet = self.shared.wallet.as_ref()?;
         let next = wallet.learn(&self.shared.route, piece, end, self.payer.ledger.now_unix_ms());

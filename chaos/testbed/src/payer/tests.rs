@@ -190,11 +190,11 @@ async fn deviating_payers_say_what_must_happen() {
     let text = invoice(Some(10_000), &[1]);
     let prepare =
         |deviation| PaymentPlan::new("bad", text.clone(), 1).deviating(deviation).prepare(&payer).unwrap();
-    let (order, route) = prepare(Deviation::TooLittle);
+    let (order, route) = prepare(PaymentDefect::TooLittle);
     assert_eq!((order.expect, route.total_msat), (Expectation::FailWith(INCORRECT_DETAILS), 5_000));
-    let (_, honest) = prepare(Deviation::None);
-    let (_, wrong) = prepare(Deviation::WrongSecret);
+    let (_, honest) = prepare(PaymentDefect::None);
+    let (_, wrong) = prepare(PaymentDefect::WrongSecret);
     assert!(wrong.secret != honest.secret && wrong.hash == honest.hash);
-    let (probe, unknown) = prepare(Deviation::UnknownHash);
+    let (probe, unknown) = prepare(PaymentDefect::UnknownHash);
     assert!(unknown.hash != honest.hash && !probe.stored);
 }

@@ -1,11 +1,11 @@
-//! A pool of wallets that each remember their own payment results, as separate LND nodes would.
+//! A pool of wallets that each have their own mission control, as separate LND nodes would.
 //!
 //! Each payment uses one wallet. A wallet that has no route left is replaced by a fresh one. Otherwise a minute of
 //! faults would leave no wallet able to pay.
 
 use super::mission_control::{CandidateRoute, MissionControl, RetryDecision};
 use super::part::PaymentPiece;
-use super::plan::Route;
+use super::plan::PaymentParams;
 use crate::ledger::{ExcludedRoute, ExclusionReason, PartOutcome};
 use mux_raft::types::NodePubkey;
 use parking_lot::Mutex;
@@ -56,7 +56,7 @@ impl Default for PaymentHistory {
 }
 
 impl PaymentHistory {
-    fn cost(&self, route: &Route, piece: &PaymentPiece, hint: usize) -> Option<f64> {
+    fn cost(&self, route: &PaymentParams, piece: &PaymentPiece, hint: usize) -> Option<f64> {
         let way = way(route, piece.amount_msat, hint).filter(|_| !piece.closed.contains_key(&hint))?;
         self.control.cost(self.began.elapsed(), &way)
     }
@@ -65,7 +65,7 @@ impl PaymentHistory {
 impl Wallet {
     /// Chooses the route hint for a piece. The first attempt uses the planned hint, as if no other channel had enough
     /// liquidity. Retries use the route with the lowest probability-weighted cost.
-    pub(super) fn choose(&self, route: &Route, piece: &PaymentPiece) -> Option<usize> {
+    pub(super) fn choose(&self, route: &PaymentParams, piece: &PaymentPiece) -> Option<usize> {
         let memory = self.0.lock();
         let cost = |hint| memory.cost(route, piece, hint);
         if piece.attempt == 1 && cost(piece.hint).is_some() {
@@ -79,7 +79,7 @@ impl Wallet {
     /// Records the outcome of a piece.
     pub(super) fn learn(
         &self,
-        route: &Route,
+        route: &PaymentParams,
         piece: &PaymentPiece,
         end: &PartOutcome,
         unix_ms: u64,
@@ -95,7 +95,7 @@ impl Wallet {
     }
 
     /// Returns the reason why each route is excluded for a piece.
-    pub(super) fn closed_ways(&self, route: &Route, piece: &PaymentPiece) -> Vec<ExcludedRoute> {
+    pub(super) fn closed_ways(&self, route: &PaymentParams, piece: &PaymentPiece) -> Vec<ExcludedRoute> {
         let memory = self.0.lock();
         let why = |hint: usize, front| {
             let now = piece.closed.get(&hint).cloned().map(ExclusionReason::Unavailable);
@@ -106,7 +106,7 @@ impl Wallet {
     }
 }
 
-fn way(route: &Route, amount_msat: u64, hint: usize) -> Option<CandidateRoute> {
+fn way(route: &PaymentParams, amount_msat: u64, hint: usize) -> Option<CandidateRoute> {
     let hint = &route.hints[hint];
     Some(CandidateRoute {
         front: hint.front,

@@ -5,8 +5,8 @@
 //! keep the cluster's files.
 
 use mux_testbed::{
-    cluster::{Cluster, ClusterOptions, Executable, Faults},
-    demo::{Job, JobMix, Load},
+    cluster::{Cluster, ClusterOptions, Executable, RandomFaultInjector},
+    demo::{JobMix, Load, LoadJob},
     ledger::{Expectation, Ledger, PaymentOutcome, PaymentRecord, check::check},
     payer::RetryPolicy,
 };
@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 /// Number of concurrent payments.
 const PAYERS: usize = 6;
 
-/// Pause between two payments of one payer. Keeps two cores busy without overloading them.
+/// Pause between two payments of one payer. The resulting load keeps two CPU cores busy without overloading them.
 const PAUSE: Duration = Duration::from_millis(30);
 
 /// Timeout for all payments to resolve after the last fault.
@@ -51,7 +51,8 @@ async fn chaos_leaves_every_payment_with_one_end_and_the_books_in_agreement() {
     for _ in 0..PAYERS {
         payers.spawn(pay(load.clone(), next.clone(), over.clone()));
     }
-    let faults = Faults::new(seed).run(&mut cluster, Duration::from_secs(seconds)).await.unwrap();
+    let faults =
+        RandomFaultInjector::new(seed).run(&mut cluster, Duration::from_secs(seconds)).await.unwrap();
     over.store(true, Ordering::Relaxed);
     while let Some(ended) = payers.join_next().await {
         ended.unwrap();
@@ -98,7 +99,8 @@ fn tell_durations(payments: &[PaymentRecord]) {
 async fn pay(load: Load, next: Arc<AtomicUsize>, over: Arc<AtomicBool>) {
     while !over.load(Ordering::Relaxed) {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        let job = if number.is_multiple_of(7) { Job::Forward } else { JobMix { honest: false }.job(number) };
+        let job =
+            if number.is_multiple_of(7) { LoadJob::Forward } else { JobMix { honest: false }.job(number) };
         // Creating the invoice can fail while the cluster has no quorum. That does not count as a payment.
         if let Err(error) = load.run(job).await {
             println!("not paid: {error}");

@@ -155,8 +155,8 @@ async fn a_forced_removal_refuses_the_payment_that_waits_there_as_a_whole() {
     world.check_ledger().await;
 }
 
-/// Adds carol. Waits until the link is healthy, the feature level lets a removal fail HTLC sets, and every replica
-/// monitors carol's certificate.
+/// Adds the front node carol. Waits until its link is healthy, every replica monitors its certificate, and the feature
+/// level is high enough that removing a node fails its HTLC sets.
 async fn carol_joins(world: &mut TestCluster) {
     let (address, carol) = (world.cluster.lnds[CAROL].grpc.to_string(), world.cluster.lnds[CAROL].node);
     until("carol is added", SOON, || async { add(world, &address, &[]).await.ok() }).await.unwrap();

@@ -111,7 +111,7 @@ async fn a_drain_that_runs_out_of_time_says_what_is_left_ends_and_loses_nothing(
         "{said:?}"
     );
     let status = world.cluster.replicas[leader].process.ended(SOON).await.unwrap();
-    // A replica that overruns the timeout it logged exits with 70.
+    // A replica exits with code 70 if its shutdown takes longer than the timeout that it logged.
     assert!(status.success(), "{status}");
     let log = world.log(leader);
     assert!(log.contains(&format!("grace_ms={}", SHORT * 1_000)), "{log}");

@@ -449,7 +449,7 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
     let from_next = if next == one { from_one } else { from_two };
     let gauges = [(differs(id(leader)), 1.0), (OUTVOTED.into(), 0.0)];
     world.tells(next, from_next, &[WRONG, &named(&[leader])], &gauges).await;
-    // Log time steps only when a majority of the clocks agree, as documented.
+    // Log time jumps forward only when a majority of the replicas' clocks agree.
     world.tells(next, from_next, &["log time stepped forward"], &[]).await;
 
     world.step("all clocks agree again");

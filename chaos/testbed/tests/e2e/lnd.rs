@@ -87,8 +87,8 @@ async fn dust_that_goes_on_chain_is_not_settled_afterwards_and_told_if_it_was_be
     world.check_ledger().await;
 }
 
-/// Pauses the link owner while a dust HTLC is lost. The settle request must wait for the owner, whose first report is
-/// that the HTLC is gone.
+/// Pauses the link owner while a dust HTLC is lost. The request to settle must wait until the owner resumes and reports
+/// that the HTLC is lost.
 async fn stood_still(world: &mut TestCluster) {
     let (hash, paying) = dust(world).await;
     let alice = world.cluster.lnds[ALICE].node;
@@ -185,7 +185,7 @@ async fn claim_and_timeout(world: &mut TestCluster) {
             world.pay_settled(PaymentPlan::new("claimed on chain", text, 1).only_through(alice)).await;
         close(world, record.parts[0].chan_id).await;
         world.wait_htlc(ALICE, hash, |htlc| htlc.answers.iter().any(|answer| answer.on_chain)).await;
-        // In one step, so that the cluster sees LND's record only after the expiry.
+        // Mine all blocks at once, so that the cluster sees LND's resolution only after the HTLC has expired.
         world.mine(BLOCKS_TO_EXPIRY).await;
         world.wait_htlc(ALICE, hash, |htlc| htlc.r#final.is_some_and(|end| end.settled)).await;
         reopen(world).await;
@@ -200,7 +200,7 @@ async fn undecided_on_chain(world: &mut TestCluster) {
     let alice = world.cluster.lnds[ALICE].node;
     let (text, hash) = world.invoice(600_000_000).await;
     let mut half = PaymentPlan::new("half, then on chain", text, 2).only_through(alice);
-    half.deviation = mux_testbed::payer::Deviation::Incomplete;
+    half.deviation = mux_testbed::payer::PaymentDefect::Incomplete;
     half.expect = Some(mux_testbed::ledger::Expectation::Fail);
     let paying = world.begin(half);
     let held = world.wait_htlc(ALICE, hash, |htlc| htlc.offers > 0).await;

@@ -10,9 +10,9 @@ use mux_proto::mux::v1::{
 };
 use mux_testbed::{
     cluster::{fetch, until},
-    demo::Job,
+    demo::LoadJob,
     ledger::Expectation,
-    payer::{Deviation, PaymentPlan},
+    payer::{PaymentDefect, PaymentPlan},
 };
 use muxd::telemetry::{CATALOGUE, Kind};
 use opentelemetry_proto::tonic::{
@@ -239,21 +239,21 @@ async fn a_traced_wish_to_settle_is_followed_to_its_decision_and_to_the_htlcs() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn at_the_most_talkative_level_no_secret_is_told() {
-    // Enable every level that is compiled in, including the libraries' logs.
+    // Enable every log level that is compiled in, including the libraries' logs.
     let filter = "trace,openraft=debug,sled=debug".to_owned();
     let mut world =
         TestCluster::start(|options| options.settings.push(("log.filter".into(), format!("{filter:?}"))))
             .await;
     world.step("payments that settle, stored and stateless");
     for stored in [true, false] {
-        world.load.run(Job::Pay { stored, open_amount: false, parts: 2 }).await.unwrap();
+        world.load.run(LoadJob::Pay { stored, open_amount: false, parts: 2 }).await.unwrap();
     }
     world.step("an invoice that is cancelled, and payments that fail");
     let (text, hash) = world.invoice(70_000).await;
     world.cluster.replicas[1].client.cancel(hash, "").await.unwrap();
     world.pay(PaymentPlan::new("cancelled", text, 1).expecting(Expectation::Any)).await;
-    world.load.run(Job::Cheat(Deviation::WrongSecret)).await.unwrap();
-    world.load.run(Job::Cheat(Deviation::AlreadyPaid)).await.unwrap();
+    world.load.run(LoadJob::Cheat(PaymentDefect::WrongSecret)).await.unwrap();
+    world.load.run(LoadJob::Cheat(PaymentDefect::AlreadyPaid)).await.unwrap();
 
     world.step("every replica wrote debug output, and it contains no secret");
     for at in 0..3 {

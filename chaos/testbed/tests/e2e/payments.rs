@@ -3,9 +3,9 @@
 use crate::support::{ALICE, BOB, TestCluster};
 use mux_proto::mux::v1::InvoiceState;
 use mux_testbed::{
-    demo::Job,
+    demo::LoadJob,
     ledger::{Expectation, FailureSource, PartFailure, PaymentOutcome, PaymentRecord},
-    payer::{Deviation, FrontPeer as _, INCORRECT_DETAILS, MPP_TIMEOUT, PaymentPlan, RetryPolicy},
+    payer::{FrontPeer as _, INCORRECT_DETAILS, MPP_TIMEOUT, PaymentDefect, PaymentPlan, RetryPolicy},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,7 +26,7 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
     for stored in [true, false] {
         for open_amount in [true, false] {
             for parts in [1, 3] {
-                world.load.run(Job::Pay { stored, open_amount, parts }).await.unwrap();
+                world.load.run(LoadJob::Pay { stored, open_amount, parts }).await.unwrap();
             }
         }
     }
@@ -38,24 +38,29 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
 
     world.step("forwarded HTLCs are resumed");
     for _ in 0..5 {
-        world.load.run(Job::Forward).await.unwrap();
+        world.load.run(LoadJob::Forward).await.unwrap();
     }
 
     world.step("invalid payments all get the same failure, with amount and height");
     for deviation in [
-        Deviation::WrongSecret,
-        Deviation::UnknownHash,
-        Deviation::TooLittle,
-        Deviation::TooMuch,
-        Deviation::TooSoon,
+        PaymentDefect::WrongSecret,
+        PaymentDefect::UnknownHash,
+        PaymentDefect::TooLittle,
+        PaymentDefect::TooMuch,
+        PaymentDefect::TooSoon,
     ] {
         let (text, _) = world.invoice(100_000).await;
         let record =
             world.pay(PaymentPlan::new(format!("{deviation:?}"), text, 1).deviating(deviation)).await;
         assert_eq!(failure(&record), &incorrect_details(&world, &record).await, "{deviation:?}");
     }
-    for cheat in [Deviation::Expired, Deviation::AlreadyPaid, Deviation::Canceled, Deviation::Underfunded] {
-        world.load.run(Job::Cheat(cheat)).await.unwrap();
+    for cheat in [
+        PaymentDefect::Expired,
+        PaymentDefect::AlreadyPaid,
+        PaymentDefect::Canceled,
+        PaymentDefect::Underfunded,
+    ] {
+        world.load.run(LoadJob::Cheat(cheat)).await.unwrap();
         let record = world.ledger.snapshot().pop().unwrap();
         assert_eq!(failure(&record).source, FailureSource::VirtualNode, "{cheat:?} {record:?}");
     }
@@ -64,7 +69,7 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
     world.cluster.replicas[0].client.set_mpp_timeout(1_500).await.unwrap();
     let (text, hash) = world.invoice(100_000).await;
     let once = RetryPolicy { attempts_per_part: 1, ..RetryPolicy::default() };
-    let plan = PaymentPlan::new("incomplete", text.clone(), 2).deviating(Deviation::Incomplete);
+    let plan = PaymentPlan::new("incomplete", text.clone(), 2).deviating(PaymentDefect::Incomplete);
     let id = world.load.payer().with_patience(once).pay(&plan).await.unwrap();
     let record = world.ledger.payment(id);
     assert_eq!((failure(&record).code, failure(&record).source), (MPP_TIMEOUT, FailureSource::VirtualNode));

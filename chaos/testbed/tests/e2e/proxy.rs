@@ -4,7 +4,7 @@ use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments
 use mux_testbed::cluster::{fetch, until};
 use muxd::keys::is_virtual_scid;
 
-/// Number of completed payments that shows that the cluster is making progress.
+/// Number of payments that must complete to show that the cluster is making progress.
 const SOME: usize = 4;
 
 async fn owner(world: &mut TestCluster, lnd: usize) -> usize {

@@ -183,7 +183,7 @@ async fn half_open(world: &mut TestCluster) {
     world.cluster.wait_ready(SOON).await.unwrap();
 }
 
-/// Restarts the link owner while the answer is in LND's mailbox. LND does not replay the HTLC, although it is not
+/// Restarts the link owner while its SETTLE is in LND's mailbox. LND does not replay the HTLC, although the HTLC is not
 /// final.
 async fn replay_of_nothing(world: &mut TestCluster) {
     world.limit(ALICE, Stage::Mailbox).await;
@@ -200,7 +200,8 @@ async fn replay_of_nothing(world: &mut TestCluster) {
     })
     .await
     .unwrap();
-    // Once the new link owner has resumed this forwarded HTLC, it would also have answered a replay of the earlier one.
+    // LND delivers this new forward after any replay. Once the new link owner has resumed it, the owner has also
+    // answered all replays.
     let resumed = resumed(world).await;
     let load = world.load.clone();
     let forward = tokio::spawn(async move { load.forward_through(ALICE).await });

@@ -18,7 +18,7 @@ const ROUNDS: Duration = Duration::from_millis(2_500);
 /// Timeout for replicas to learn each other's versions. Allows for several unanswered queries.
 const KNOWN_WITHIN: Duration = Duration::from_secs(60);
 
-/// Number of completed payments that shows that the cluster is making progress.
+/// Number of payments that must complete to show that the cluster is making progress.
 const SOME: usize = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

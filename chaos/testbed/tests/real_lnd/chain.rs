@@ -120,7 +120,7 @@ fn launch(
         "--simnet".to_owned(),
         "--nodnsseed".to_owned(),
         "--nostalldetect".to_owned(),
-        // The other btcd requests transactions that LND has just replaced, which counts as misbehavior.
+        // Without this flag, btcd bans the other btcd for requesting transactions that LND has just replaced.
         "--nobanning".to_owned(),
         "--trickleinterval=50ms".to_owned(),
         "--txindex".to_owned(),

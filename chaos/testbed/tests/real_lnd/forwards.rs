@@ -1,4 +1,5 @@
-//! One incoming HTLC causes at most one outgoing HTLC: payer → alice (the front node) → carol's hold invoice.
+//! Tests that one incoming HTLC causes at most one outgoing HTLC. The route is payer → alice (the front node) → carol's
+//! hold invoice.
 
 use super::{Firewall, Lnd, Network, Payment, Programs, SendPayment, TIMEOUT, rpc};
 use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
@@ -10,8 +11,8 @@ use mux_testbed::cluster::until;
 use prost::Message;
 use tokio::task::JoinHandle;
 
-/// Lines in LND's log, because no RPC shows these steps: a link passes a new HTLC to the switch, a link replays an
-/// HTLC, and the switch receives a resumed HTLC.
+/// Texts to search for in LND's log, because no RPC shows these steps: a link passes a new HTLC to the switch, a link
+/// replays an HTLC, and the switch receives a resumed HTLC.
 const DELIVERED: &str = "packets to switch: reforward=false";
 const REPLAYED: &str = "packets to switch: reforward=true";
 const RESUMED: &str = "Committing fresh circuits";
@@ -66,7 +67,8 @@ struct ForwardingTest {
 }
 
 impl ForwardingTest {
-    /// Starts the network. Alice gets the policy under which LND's fee check is easiest to pass.
+    /// Starts the network, and gives alice the most permissive fee policy, so that LND's fee check rejects as few
+    /// forwards as possible.
     async fn start(is_proxied: bool) -> Self {
         let network =
             Network::start(&Programs::find().unwrap(), &["payer", "carol"], &["alice"], is_proxied).await;
@@ -178,7 +180,7 @@ impl ForwardingTest {
         self.attach_firewall().await;
     }
 
-    /// The payer causes a replay and then withholds its revocation while carol settles.
+    /// Makes LND replay a forward by reconnecting the payer, which then withholds its revocation while carol settles.
     async fn replay_and_stall(&mut self, value_msat: i64, with_restart: bool) {
         self.network.step(&format!("replay of {value_msat} msat; interceptor restart: {with_restart}"));
         let (preimage, payment) = self.pay(value_msat).await;

@@ -1,4 +1,4 @@
-//! Payments to hold invoices, whose payers stop, return and force-close.
+//! Helpers for hold invoice payments in which the payer goes offline, comes back or force-closes.
 
 use super::rpc::{EmptyMessage, PaymentStatus};
 use super::{Lnd, Network, Payment, SendPayment, TIMEOUT};
@@ -13,7 +13,8 @@ use std::time::Duration;
 /// The amount of each hold invoice: enough to pay for its claim on chain.
 pub const HELD_MSAT: u64 = 400_000_000;
 
-/// The cluster's final CLTV delta plus that of its route hint, so that both kinds of invoice have HTLCs with the same expiry.
+/// The final CLTV delta for LND's own hold invoices. It equals the cluster's final delta plus that of its route hint,
+/// so that HTLCs for both kinds of invoice expire at the same height.
 const LND_CLTV_DELTA: u64 = 160;
 
 /// The time that nodes get to publish their transactions after a block.

@@ -1,7 +1,8 @@
-//! The cluster collects an accepted hold invoice whatever the payer does, just as LND collects its own.
+//! Tests that the cluster receives the money for an accepted hold invoice whatever the payer does, just as LND does for
+//! its own.
 //!
-//! The reference is a hold invoice of the front node itself, whose payer behaves in the same way. That payer has a
-//! separate channel, so that a force-close by LND cannot save the cluster's HTLCs.
+//! For comparison, the tests also pay a hold invoice of the front node itself, whose payer behaves in the same way.
+//! That payer has a separate channel, so that a force-close by LND cannot save the cluster's HTLCs.
 
 use crate::network::{HELD_MSAT, HoldInvoice, Network, Payee, Programs, SendPayment, TIMEOUT};
 use mux_proto::lndapi::lnrpc::{
@@ -153,8 +154,8 @@ async fn application_settles_13_blocks_before_the_reported_expiry() {
     network.end().await;
 }
 
-/// After a restart, LND renumbers the unanswered HTLCs of a forwarding package. It does not replay one that takes the number of a
-/// payment to the node itself (`processRemoteAdds` in htlcswitch/link.go).
+/// After a restart, LND renumbers the unanswered HTLCs of a forwarding package. It does not replay an HTLC whose new
+/// index belonged to a payment to the node's own invoice (`processRemoteAdds` in htlcswitch/link.go).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn front_node_does_not_replay_a_part_after_its_restart() {

@@ -1,4 +1,5 @@
-//! SETTLED means that the front node has the money, even where LND's own report does not prove it.
+//! Tests that the cluster reports SETTLED only if the front node has the money, including cases where LND's own report
+//! does not prove that.
 
 use crate::network::{
     CSV_DELAY, HELD_MSAT, HoldInvoice, Network, PERMISSIONS, Payee, Programs, SendPayment, TIMEOUT, invoice,
@@ -136,7 +137,8 @@ async fn a_claim_is_unconfirmed_until_the_macaroon_permits_reading_blocks() {
     network.end().await;
 }
 
-/// Stock LND passes the record to the interceptor. It credits the sender only on a channel that `tapd` opened.
+/// Custom record 65544 marks a no-op HTLC, and stock LND passes it to the interceptor. On a channel that `tapd` opened,
+/// settling such an HTLC returns the amount to the sender.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn a_no_op_htlc_is_not_a_payment() {

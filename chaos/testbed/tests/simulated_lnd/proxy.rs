@@ -308,7 +308,7 @@ async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
         let page = fetch(proxy.http(), "/readyz").await.unwrap();
         let page = String::from_utf8(page).unwrap();
         assert!(page.starts_with("HTTP/1.1 200"), "{page}");
-        if page.contains("not for the cluster") {
+        if page.contains("replicas cannot use this LND") {
             break page;
         }
         sleep(Duration::from_millis(5)).await;

@@ -62,7 +62,7 @@ pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Awaits a future, and fails the test if it times out.
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, what).await.expect("it takes too long")
+    timeout(PATIENCE, what).await.expect("the future timed out")
 }
 
 /// An in-memory network that maps addresses to services. Clones share the same network.
@@ -168,10 +168,10 @@ impl Clock for TokioClock {
 
 /// In-memory storage for a Raft log. Clones share the same content.
 #[derive(Clone, Default)]
-pub struct MemoryLog(Arc<Mutex<Content>>);
+pub struct MemoryLog(Arc<Mutex<LogContents>>);
 
 #[derive(Default)]
-struct Content {
+struct LogContents {
     records: BTreeMap<u64, Record>,
     marks: BTreeMap<Mark, Vec<u8>>,
 }

@@ -4,7 +4,7 @@ use super::{give_up, refuse};
 use clap::Args;
 use metrics_exporter_prometheus::PrometheusHandle;
 use muxd_proxy::{
-    FILES_OF_LND, HandoverChannel, Parent, Proxy, ProxyConfig, StandbyMode, become_active, hand_over,
+    FILES_OF_LND, HandoverChannel, ParentProcess, Proxy, ProxyConfig, StandbyMode, become_active, hand_over,
     own_command, serve_liveness, supervise,
 };
 use muxd_replica::config::{ConfigError, Problem};
@@ -61,7 +61,8 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
             Err(error) => refuse(&error.to_string()),
         };
     }
-    // A core dump would contain LND's TLS key and delay the takeover, and systemd ignores SuccessExitStatus after one.
+    // Disable core dumps. A dump would contain LND's TLS key and delay the standby's takeover, and systemd ignores
+    // SuccessExitStatus for a process that dumped core.
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         eprintln!("warning: cannot disable core dumps, which would contain LND's TLS key: {error}");
     }
@@ -106,7 +107,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), StartError> {
     let metrics = telemetry::install_metrics()?;
     let mut hangup = shutdown::on_hangup()?;
     let _liveness = args.livez_listen.map(serve_liveness).transpose()?;
-    let parent = Parent::from_environment();
+    let parent = ParentProcess::from_environment();
     let proxy = match HandoverChannel::to_predecessor()? {
         Some(line) => Some(Proxy::start(&config, metrics.clone(), Some(line)).await?),
         None => tokio::select! {
@@ -132,7 +133,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Re-executes the program on SIGHUP to reload a standby peer, which has no state to hand over.
+/// On SIGHUP, reloads a `--standby peer` process by re-executing the program. A standby has no state to hand over.
 async fn reload_peer(args: &ProxyArgs, hangup: &mut Signal) -> Infallible {
     loop {
         hangup.recv().await;

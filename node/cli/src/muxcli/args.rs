@@ -235,7 +235,8 @@ pub struct WantArgs {
     /// Remove replicas even if the cluster would then tolerate no further failure.
     #[arg(long)]
     pub force: bool,
-    /// The muxd.toml that was in effect before this deployment, for tools that run this command before every change.
+    /// The muxd.toml that was in effect before this deployment. For deployment tools that run this command before every
+    /// change.
     ///
     /// If the file does not exist, there is no cluster yet and the command does nothing. If all replicas in the file
     /// are still desired, no member is removed. If the desired replicas are exactly those in the file, an unreachable
@@ -324,7 +325,8 @@ pub struct SettingsArgs {
     /// Retention period for finished invoices: a number of days, a duration such as "12 weeks", or "forever".
     #[arg(long, value_name = "DAYS|forever", value_parser = parse_keep)]
     pub keep_finished: Option<Retention>,
-    /// Report SETTLED on LND's API at the settle decision, as LND does (true), or at the final resolution (false).
+    /// When the LND-compatible API reports an invoice as SETTLED: as soon as the cluster decides to settle, as LND does
+    /// (true), or only when the HTLCs are final (false).
     #[arg(long, value_name = "BOOL", value_parser = switch)]
     pub lnd_settled_at_decision: Option<bool>,
 }

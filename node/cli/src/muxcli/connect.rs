@@ -21,7 +21,7 @@ use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
-/// Timeout for connecting to one replica, including the handshake. The listener may be another service that never
+/// Timeout for connecting to one replica, including the handshake. The address may belong to another service that never
 /// responds.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -280,8 +280,8 @@ fn certificate(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(text_file::pem(&read("--tls-cert", path)?).into_owned())
 }
 
-/// Returns how to verify the local replica. A certificate that is not self-signed is pinned, because the issuer's
-/// certificate is not available and the certificate may not cover the local address.
+/// Returns how to verify the local replica's TLS certificate. A certificate that is not self-signed is pinned, because
+/// the issuer's certificate is not available and the certificate may not cover the local address.
 fn own_certificate(path: &Path) -> Result<CertificateTrust, Failure> {
     let pem = certificate(path)?;
     let issued = x509_parser::pem::parse_x509_pem(&pem).is_ok_and(|(_, first)| {

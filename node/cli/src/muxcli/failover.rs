@@ -1,4 +1,4 @@
-//! The policy for retrying a failed call on the next replica. It uses no clock and no network.
+//! The policy for retrying a failed call on the next replica. This module does no I/O and does not read the clock.
 //!
 //! Each replica is tried once. If the outcome of a call is unknown and the call is idempotent, it is retried in further
 //! rounds until a replica gives a definite response or the timeout expires.

@@ -96,7 +96,7 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
     let mut listed =
         if as_json { PagedList::json("invoices") } else { PagedList::table(&header, "No invoices.") };
     let (mut left, mut after) = (args.limit, args.after);
-    // A short page does not mean that the list is complete.
+    // A page with fewer invoices than requested does not mean that the list is complete.
     while left > 0 {
         let request = proto::ListInvoicesRequest {
             after_add_index: after,

@@ -150,7 +150,7 @@ mod tests {
         let least = code.width() + 4;
         let why = draw(TEXT, room(least - 1)).unwrap_err();
         assert!(why.contains(&format!("needs {least} columns but this terminal has {}", least - 1)), "{why}");
-        assert!(draw(TEXT, None).is_ok(), "no terminal: there is room for anything");
+        assert!(draw(TEXT, None).is_ok(), "without a terminal, the width is unlimited");
         assert!(draw(&"L".repeat(5_000), None).unwrap_err().contains("exceed the capacity"));
     }
 

@@ -74,8 +74,8 @@ async fn subscribe(
     let call = client.stream(request.clone());
     let answer = client.invoices().subscribe_events(call).await.map_err(failure)?;
     let after = answer.metadata().get(AFTER_SEQUENCE).and_then(|after| after.to_str().ok()?.parse().ok());
-    // An older replica does not report the position, so reconnects start from the present until the first event
-    // arrives.
+    // An older replica does not report the start position. Until the first event arrives, a reconnect then subscribes
+    // to new events only.
     if let Some(after) = after.filter(|_| request.from_now) {
         output::note(&format!("muxcli: showing events after sequence number {after}"));
         request.after_sequence = after;

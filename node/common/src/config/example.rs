@@ -1,4 +1,4 @@
-//! Reads the commented example file, which lists every key.
+//! Parses the example configuration file, which lists every key.
 
 use super::Toml;
 use figment::providers::Format as _;
@@ -8,7 +8,7 @@ use figment::{Figment, Profile, Provider as _};
 /// Parses a commented example file into a dictionary that has a value for every key.
 pub fn example_of(example: &str) -> Dict {
     let data = Figment::from(Toml::string(&in_full(example))).data();
-    let data = data.expect("the example is TOML, a test reads it");
+    let data = data.expect("a test checks that the example file is valid TOML");
     data.get(&Profile::Default).cloned().unwrap_or_default()
 }
 

@@ -18,12 +18,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Remaining validity of a certificate, in seconds, below which a warning is reported.
+/// A certificate that expires within this many seconds causes a warning.
 const ENDS_SOON_S: i64 = 30 * 86_400;
 
 const DAY_S: i64 = 86_400;
 
-/// The remedy for a path that [`is_in_tilde`] detects.
+/// The suggested fix for a path that contains an unexpanded `~` (see [`is_in_tilde`]).
 pub const TILDE_REMEDY: &str = "write the full path: only a shell expands ~ to the home directory";
 
 /// Returns whether `path` contains an unexpanded `~`, which was probably meant as the home directory.
@@ -83,8 +83,8 @@ impl FileChecker {
         None
     }
 
-    /// Reads a certificate and its private key, and checks that they match. Each argument is a configuration key and
-    /// its path.
+    /// Reads a certificate and its private key, and checks that they match. `cert` and `key` each hold the name of a
+    /// setting and the file path that it is set to.
     pub fn key_pair(&mut self, cert: (&str, &PathBuf), key: (&str, &PathBuf)) -> Option<CertificateChain> {
         let chain = self.certificates(cert.0, cert.1);
         let secret = self.secret(key.0, key.1);

@@ -19,7 +19,7 @@ const KEY_LENGTH_MAX: usize = 24;
 
 /// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ValueSource {
     /// The key is not set, so the default applies.
     Default,
     /// The configuration file.
@@ -30,7 +30,7 @@ pub enum Origin {
     Flag(String),
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ValueSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
@@ -42,12 +42,12 @@ impl fmt::Display for Origin {
 }
 
 /// The configuration sources. Flags override the environment, which overrides the file.
-pub struct Layers {
+pub struct ConfigSources {
     file: PathBuf,
     figment: Figment,
 }
 
-impl Layers {
+impl ConfigSources {
     /// Reads the file (`section.key = value`), the environment and the flags (`section.key=value`, as TOML values or
     /// bare text). Also returns a problem for each malformed flag.
     ///
@@ -82,7 +82,7 @@ impl Layers {
                 }
                 None => {
                     let problem =
-                        Problem::new(given, "--set without a value", "write --set section.key=value");
+                        Problem::new(given, "the --set flag has no value", "write --set section.key=value");
                     problems.push(problem);
                 }
             }
@@ -103,22 +103,22 @@ impl Layers {
     }
 
     /// Returns the source of `section.key`. A list element has the same source as its list.
-    pub fn origin(&self, key: &str) -> Origin {
+    pub fn origin(&self, key: &str) -> ValueSource {
         let key = key.split_once('[').map_or(key, |(list, _)| list);
-        let Some(metadata) = self.figment.find_metadata(key) else { return Origin::Default };
+        let Some(metadata) = self.figment.find_metadata(key) else { return ValueSource::Default };
         if metadata.name.contains("environment") {
-            Origin::Environment(variable(key))
+            ValueSource::Environment(variable(key))
         } else if metadata.name.starts_with("TOML") {
-            Origin::File
+            ValueSource::File
         } else {
-            Origin::Flag(key.to_owned())
+            ValueSource::Flag(key.to_owned())
         }
     }
 
     /// Describes where the operator can change `key`: the file, an environment variable or a flag.
     pub fn place(&self, key: &str) -> String {
         match self.origin(key) {
-            Origin::Default | Origin::File => self.file.display().to_string(),
+            ValueSource::Default | ValueSource::File => self.file.display().to_string(),
             other => other.to_string(),
         }
     }
@@ -157,8 +157,8 @@ fn remedy_at(text: &str, at: usize) -> String {
     }
 }
 
-/// Reports environment variables that are ignored, but look like a misspelling of the variable for one of `keys`
-/// (`section.key`).
+/// Reports environment variables that have no effect because their name looks misspelled. `keys` lists the valid
+/// configuration keys, as `section.key`.
 pub fn misnamed(variables: impl Iterator<Item = String>, keys: &[String]) -> Vec<Problem> {
     let letters = |name: &str| name.replace(['_', '.'], "").to_uppercase();
     let is_read =
@@ -168,7 +168,7 @@ pub fn misnamed(variables: impl Iterator<Item = String>, keys: &[String]) -> Vec
         if let Some(key) = keys.iter().find(|key| letters(&variable(key)) == letters(&name)) {
             let mut problem =
                 Problem::new(key, "the variable is ignored", format!("rename it to {}", variable(key)));
-            problem.place = Origin::Environment(name).to_string();
+            problem.place = ValueSource::Environment(name).to_string();
             found.push(problem);
         }
     }

@@ -1,6 +1,6 @@
 //! Errors and warnings about a configuration.
 
-use super::Layers;
+use super::ConfigSources;
 use crate::input::mask;
 use std::fmt;
 use std::path::PathBuf;
@@ -25,14 +25,15 @@ pub struct Problem {
     pub wrong: String,
     /// The suggested fix.
     pub remedy: String,
-    /// Whether earlier versions accepted this value. If so, a replica that already runs with it may keep running.
+    /// Whether earlier versions of `muxd` accepted this value. If so, a replica that already uses the value may keep
+    /// running.
     pub was_taken: bool,
     /// Whether the problem is a missing file.
     pub is_missing: bool,
 }
 
 impl Problem {
-    /// Creates a problem, and masks any secret in the three texts.
+    /// Creates a problem, and masks any secret in `key`, `wrong` and `remedy`.
     pub fn new(key: impl Into<String>, wrong: impl Into<String>, remedy: impl Into<String>) -> Self {
         let [key, wrong, remedy] = [key.into(), wrong.into(), remedy.into()].map(|text| mask::message(&text));
         Self { place: String::new(), key, wrong, remedy, was_taken: false, is_missing: false }
@@ -76,7 +77,7 @@ pub fn is_below(key: &str, other: &str) -> bool {
 }
 
 /// Sets the `place` of each problem to the source of its key.
-pub fn placed(mut problems: Vec<Problem>, layers: &Layers) -> Vec<Problem> {
+pub fn placed(mut problems: Vec<Problem>, layers: &ConfigSources) -> Vec<Problem> {
     for problem in &mut problems {
         problem.place = mask::message(&layers.place(&problem.key));
     }

@@ -20,25 +20,25 @@ const MISTAKES_MAX: usize = 100;
 /// serde's description of the boolean type.
 const A_SWITCH: &str = "a boolean";
 
-/// The text that separates the cause from the remedy in the errors of the input parsers.
+/// The separator between the cause and the suggested fix in error messages from [`crate::input`].
 const REMEDY: &str = ": write ";
 
 /// Deserializes a configuration section by section, and collects the errors.
-pub struct Reader<'a> {
+pub struct ConfigReader<'a> {
     /// A valid value for every key.
     pub example: &'a Dict,
     problems: Vec<Problem>,
     replaced: BTreeSet<String>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ConfigReader<'a> {
     /// Creates a reader that replaces invalid values with those in `example`.
     pub fn new(example: &'a Dict) -> Self {
         Self { example, problems: Vec::new(), replaced: BTreeSet::new() }
     }
 
-    /// Reports the unread keys in `left` as unknown. Returns all problems, and the keys whose values were replaced by
-    /// the example's.
+    /// Reports the keys in `left`, which no section consumed, as unknown. Returns all problems, and the keys whose
+    /// invalid values were replaced with values from the example file.
     pub fn finish(mut self, left: &Dict) -> (Vec<Problem>, BTreeSet<String>) {
         for name in left.keys().take(MISTAKES_MAX) {
             let known: Vec<&str> = self.example.keys().map(String::as_str).collect();
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
 
     /// Deserializes one table, and records and replaces invalid keys one at a time.
     pub fn table<T: DeserializeOwned>(&mut self, path: &str, mut given: Dict, model: &Dict) -> T {
-        // Each iteration replaces or unquotes one key, so two iterations per key are enough.
+        // A key needs at most two iterations: one to unquote its value, and one to replace it.
         for _ in 0..=given.len().saturating_add(model.len()).saturating_mul(2) {
             match Value::from(given.clone()).deserialize::<T>() {
                 Ok(read) => return read,
@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
                 Err(error) => self.recover(path, &error, &mut given, model),
             }
         }
-        Value::from(model.clone()).deserialize().expect("the example has a value of every key")
+        Value::from(model.clone()).deserialize().expect("the example file has a valid value for every key")
     }
 
     fn recover(&mut self, path: &str, error: &figment::Error, given: &mut Dict, model: &Dict) {
@@ -224,7 +224,7 @@ fn explain(kind: &Kind, name: &str) -> (String, String) {
         Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
             (format!("found {found}, expected {}", in_words(expected)), "correct the value".to_owned())
         }
-        // The errors of the input parsers include a remedy.
+        // Errors from `crate::input` already include a suggested fix.
         Kind::Message(why) if why.contains(REMEDY) => {
             let (wrong, remedy) = why.split_once(REMEDY).unwrap_or((why.as_str(), ""));
             (wrong.to_owned(), format!("write {remedy}"))

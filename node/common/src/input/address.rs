@@ -37,7 +37,8 @@ pub struct AddressError {
     pub wrong: String,
     /// The suggested fix.
     pub remedy: String,
-    /// Whether earlier versions accepted this address, although they could not connect to it.
+    /// Whether earlier versions of `muxd` accepted this address in the configuration, although connecting to it always
+    /// failed.
     pub was_taken: bool,
 }
 
@@ -61,7 +62,7 @@ impl Address {
         let plain = plain(text);
         let rest = match plain.split_once("://") {
             Some((scheme, rest)) if is_transport(scheme) => rest,
-            // Do not quote the rest, which may be secret: an lndconnect URI contains the macaroon.
+            // Quote only the scheme in the error. The rest may be secret: an lndconnect URI contains the macaroon.
             Some((scheme, _)) => {
                 return Err(AddressError::new(
                     format!("the scheme {scheme:?} is not supported"),
@@ -364,7 +365,7 @@ mod tests {
         for (text, own) in
             [("localhost:1", "127.0.0.1:1"), ("127.0.0.2:1", "127.0.0.2:1"), ("[::1]:1", "[::1]:1")]
         {
-            assert_eq!(listening(text), own, "nobody else is to reach it");
+            assert_eq!(listening(text), own, "a loopback address must not listen on other interfaces");
         }
     }
 

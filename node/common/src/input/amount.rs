@@ -8,7 +8,7 @@ const MSAT_PER_SAT: u64 = 1_000;
 const MSAT_PER_BTC: u64 = 100_000_000_000;
 const SAT_PER_MEGASAT: u64 = 1_000_000;
 
-/// The remedy for an error that has no more specific suggestion.
+/// The default fix to suggest in an error message.
 const EXAMPLES: &str = "write an amount such as 2500sat, 1000msat or 0.001btc";
 
 /// The unit of an amount.
@@ -48,8 +48,9 @@ impl Unit {
     }
 
     /// Returns how to interpret `1,500` and `1.500` in this unit. A comma in sat or msat groups thousands, and a point
-    /// in btc is a decimal mark. The other cases are ambiguous: `1.500 sat` means 1500 in many locales but 1.5 in the
-    /// output of earlier versions, and `1,500 btc` means 1.5 in those locales.
+    /// in btc is a decimal mark. The other cases are ambiguous. `1.500 sat` means 1500 sat in many locales, but earlier
+    /// versions printed it for 1.5 sat. `1,500 btc` means 1500 btc in English, but 1.5 btc in locales with a decimal
+    /// comma.
     fn marks(self) -> MarkMeanings {
         match self {
             Self::Msat | Self::Sat => MarkMeanings { comma: MarkMeaning::Groups, point: MarkMeaning::Either },
@@ -142,8 +143,8 @@ fn read(number: &str, unit: Unit) -> Result<Msat, AmountError> {
     number.times(unit.msat()).map(Msat).ok_or(AmountError::Impossible)
 }
 
-/// Formats `reading`, which uses a decimal point, as an amount that the parser accepts. Returns `None` if it is not a
-/// valid amount in `unit`.
+/// Formats one possible interpretation of the input (`reading`, written with a decimal point) as an amount that the
+/// parser accepts. Returns `None` if it is not a valid amount in `unit`.
 fn clear(reading: &str, unit: Unit) -> Option<String> {
     let number =
         Number::read(reading, MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides })

@@ -4,7 +4,7 @@ use super::amount::parse_amount;
 use super::normalize::plain;
 use super::number::{MarkMeaning, MarkMeanings, Number};
 
-/// The remedy for an error that has no more specific suggestion.
+/// The default fix to suggest in an error message.
 const EXAMPLES: &str = "write only digits, such as 1000";
 
 /// Bit offset and width of each part of a short channel id: block, transaction and output.

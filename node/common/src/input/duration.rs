@@ -5,7 +5,7 @@ use super::number::{MarkMeaning, MarkMeanings, Number};
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 use std::fmt;
 
-/// The remedy for an error that has no more specific suggestion.
+/// The default fix to suggest in an error message.
 const EXAMPLES: &str = "write a duration such as 90s, 15min, 1h or 2d";
 
 /// The unit of a duration.
@@ -68,7 +68,8 @@ impl Unit {
     }
 }
 
-/// Parses a duration into a whole number of `wanted` units. A number without a unit is also in `wanted` units.
+/// Parses a duration and converts it to a whole number in the unit `wanted`, which is also the default for input
+/// without a unit.
 ///
 /// # Errors
 /// Returns a message for the user if the duration is invalid, ambiguous, fractional or too long.
@@ -109,7 +110,7 @@ pub fn parse_duration(text: &str, wanted: Unit) -> Result<u64, String> {
     Ok(total_ms / wanted.ms())
 }
 
-/// Suggests the nearest whole numbers of `wanted` units below and above `ms`.
+/// Suggests valid durations: `ms` rounded down and rounded up to a whole number in the unit `wanted`.
 fn neighbours(ms: u64, wanted: Unit) -> Vec<String> {
     let below = ms / wanted.ms();
     let both = [below, below.saturating_add(1)];

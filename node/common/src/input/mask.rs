@@ -13,10 +13,11 @@ const SECRET_LETTERS: usize = 64;
 /// Length of a seed in bytes.
 const SEED_BYTES: usize = 32;
 
-/// Number of upper-case letters, and of lower-case letters, that the Base64 form of a seed almost certainly reaches.
+/// Minimum number of upper-case letters, and of lower-case letters, in text that counts as mixed case. A Base64-encoded
+/// seed almost always has this many of each.
 const LETTERS_MIN: usize = 3;
 
-/// The replacement for a value that is a secret.
+/// The text that is printed instead of a value that looks like a secret.
 const MASK: &str = "*** (redacted: expected a file path, but this looks like a secret)";
 
 /// The replacement for a secret inside a message.
@@ -41,8 +42,8 @@ pub fn given(path: &str) -> String {
     if is_secret(path) { MASK.to_owned() } else { path.to_owned() }
 }
 
-/// Returns whether the whole value is a secret or a large part of one. A path does not count just because one of its
-/// components looks like a secret.
+/// Returns whether the whole value looks like a secret, or like a long fragment of one. Returns `false` for a path in
+/// which only one component looks like a secret.
 pub fn is_secret(text: &str) -> bool {
     let dense: String = text.split_whitespace().collect();
     let dense = dense.strip_prefix("0x").unwrap_or(&dense);

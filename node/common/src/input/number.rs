@@ -75,8 +75,8 @@ impl Number {
             (_, _) if fraction.is_empty() => Ok(Self::new(whole, "")),
             (true, MarkMeaning::Groups) => Ok(Self::new(&grouped, "")),
             (true, MarkMeaning::Either) => Err(NumberError { readings: vec![grouped, divided] }),
-            // A decimal comma is unambiguous here, but is still rejected: the same user's next amount, such as `1,500`,
-            // could be misread as thousands.
+            // Reject a decimal comma even when it is unambiguous. Accepting `1,5` would encourage the user to write
+            // `1,500` for 1.5, which could be parsed as 1500.
             (_, _) if mark == ',' => Err(NumberError { readings: vec![divided] }),
             (_, _) => Ok(Self::new(whole, fraction)),
         }

@@ -83,7 +83,7 @@ mod tests {
             assert_eq!(line(text), shown);
         }
         for text in ["Grüße, 茶 und 👩‍👩‍👧", "می‌خواهم", "C:\\new", ""] {
-            assert_eq!(line(text), text, "what can be read stays as it is");
+            assert_eq!(line(text), text, "printable text must not be escaped");
         }
         assert_eq!(lines("a\nb\x1b"), "a\nb\\x1b");
     }

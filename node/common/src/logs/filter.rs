@@ -1,16 +1,17 @@
-//! Interprets `log.filter` and `RUST_LOG` so that no typing error and no renamed module hides an alarm.
+//! Builds the log filter from `log.filter` or `RUST_LOG`. Tolerates typos and old module paths, which would otherwise
+//! hide alarms.
 
 use super::moved;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// Below `info`, these crates log HTTP/2 frames, which contain macaroons.
+/// Directives that cap the HTTP/2 crates at `info`. At `debug` and `trace` they log frames, which contain macaroons.
 const NEVER_BELOW_INFO: [&str; 4] = ["h2=info", "hyper=info", "hyper_util=info", "tonic=info"];
 
 /// The targets that log alarms. Targets match by prefix, so `muxd` includes every `muxd_*` crate.
 const OWN: [&str; 2] = ["muxd", "mux_raft"];
 
-/// The other crates that a filter can name.
+/// The other crate names that are recognized in a filter, rather than treated as typos.
 const OTHERS: [&str; 18] = [
     "muxd_cli",
     "muxd_common",
@@ -35,9 +36,10 @@ const OTHERS: [&str; 18] = [
 /// Builds the effective filter from the configured one.
 pub(super) fn build(text: &str) -> Result<EnvFilter, String> {
     check_filter(text)?;
-    let directives = Interpretation::of(text).directives;
+    let directives = ParsedFilter::of(text).directives;
     let mut filter = EnvFilter::try_new(directives.join(",")).map_err(|error| error.to_string())?;
-    // A later directive replaces an earlier one with the same target, so the most specific original goes last.
+    // Sort the configured directives so that the most specific comes last. If two directives map to the same current
+    // module path, the later one wins.
     let mut originals: Vec<&String> = directives.iter().collect();
     originals.sort_by_key(|directive| target(directive).len());
     let translated = originals.into_iter().flat_map(|directive| {
@@ -59,15 +61,15 @@ pub fn filter_of_environment() -> Option<String> {
 /// Checks the syntax of a filter.
 ///
 /// # Errors
-/// The parser's message.
+/// Returns the parser's error message if the syntax is invalid.
 pub fn check_filter(text: &str) -> Result<(), String> {
     EnvFilter::try_new(text).map(drop).map_err(|error| error.to_string())
 }
 
-/// A warning about the words of a filter that are ignored as typing errors, if there are any.
+/// Returns a warning that lists the words in a filter that are ignored as typos, if there are any.
 #[must_use]
 pub fn filter_warning(text: &str) -> Option<String> {
-    let Interpretation { unknown, uses_default, .. } = Interpretation::of(text);
+    let ParsedFilter { unknown, uses_default, .. } = ParsedFilter::of(text);
     let (is, what) = match unknown.as_slice() {
         [] => return None,
         [_] => ("is neither a level nor a module", "it is ignored"),
@@ -83,17 +85,18 @@ fn target(directive: &str) -> &str {
     directive.split(['=', '[']).next().unwrap_or_default()
 }
 
-/// A filter without its typing errors, and with the directives that keep alarms visible.
-struct Interpretation<'a> {
+/// A parsed log filter, with typos removed and with extra directives that keep alarms visible.
+struct ParsedFilter<'a> {
     directives: Vec<String>,
     /// Words that are neither levels nor modules. `tracing` would take them for modules and disable all other output.
     unknown: Vec<&'a str>,
-    /// The level is `info` because a word was ignored and no other directive covers this program.
+    /// Whether the level falls back to `info`, because a typo was ignored and no remaining directive applies to this
+    /// project's crates.
     uses_default: bool,
 }
 
-impl<'a> Interpretation<'a> {
-    /// Only an explicit `off` disables alarms. A filter for other modules does not.
+impl<'a> ParsedFilter<'a> {
+    /// Parses a filter. Alarms stay enabled even if it names only other modules; only an explicit `off` disables them.
     fn of(text: &'a str) -> Self {
         let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
         let is_module = |part: &str| {
@@ -139,7 +142,7 @@ mod tests {
             ("muxd::lnik=debug", "muxd::lnik=debug,muxd=error,mux_raft=error", ""),
             ("muxd=info", "muxd=info,mux_raft=error", ""),
         ] {
-            assert_eq!(Interpretation::of(typed).directives.join(","), applied, "{typed}");
+            assert_eq!(ParsedFilter::of(typed).directives.join(","), applied, "{typed}");
             check_filter(applied).unwrap();
             let warning = filter_warning(typed).unwrap_or_default();
             assert!(

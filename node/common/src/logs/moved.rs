@@ -1,6 +1,6 @@
-//! The module paths of version 0.6.0, which log filters may still name.
+//! Maps the module paths of version 0.6.0 to the current ones, so that existing log filters keep working.
 
-/// Each moved module that logs: its former path and its current path.
+/// The former and the current path of each renamed module that writes log lines.
 const MOVED: &[(&str, &str)] = &[
     ("mux_raft::network::guests", "mux_raft::network::inbound"),
     ("mux_raft::replica::admission::founding", "mux_raft::replica::admission::new_cluster"),
@@ -32,7 +32,7 @@ const MOVED: &[(&str, &str)] = &[
     ("muxd::webhook::courier", "muxd_replica::webhook::dispatcher"),
 ];
 
-/// The current targets that select what `target` selected before the modules moved. Targets match by prefix.
+/// Translates a log target from version 0.6.0 into the equivalent current targets. Targets match by prefix.
 pub(super) fn current_targets(target: &str) -> Vec<String> {
     let containing = MOVED.iter().filter_map(|(old, new)| Some((target.strip_prefix(old)?, new)));
     let closest = containing.min_by_key(|(rest, _)| rest.len()).map(|(rest, new)| format!("{new}{rest}"));

@@ -21,14 +21,14 @@ const TARGET: &str = "openraft";
 
 /// A log filter that passes only the first lines of each openraft call site in each window.
 #[derive(Default)]
-pub(super) struct RepeatFilter(Mutex<HashMap<Identifier, Window>>);
+pub(super) struct RepeatFilter(Mutex<HashMap<Identifier, RateLimitWindow>>);
 
-struct Window {
+struct RateLimitWindow {
     since: Instant,
     lines: u32,
 }
 
-impl Window {
+impl RateLimitWindow {
     /// Counts a line, and returns whether it is within the limit.
     fn lets_through(&mut self, now: Instant) -> bool {
         if now.duration_since(self.since) >= WINDOW {
@@ -45,7 +45,7 @@ impl RepeatFilter {
             return true;
         }
         let mut windows = self.0.lock();
-        let window = windows.entry(metadata.callsite()).or_insert(Window { since: now, lines: 0 });
+        let window = windows.entry(metadata.callsite()).or_insert(RateLimitWindow { since: now, lines: 0 });
         window.lets_through(now)
     }
 }
@@ -61,8 +61,8 @@ impl<S> Filter<S> for RepeatFilter {
         true
     }
 
-    /// Returns `sometimes` for rate-limited call sites, because a filter may only reject an event after `enabled` was
-    /// called for it.
+    /// Returns `Interest::sometimes` for rate-limited call sites, so that `tracing` calls `enabled` for each of their
+    /// events. The filter cannot reject an event otherwise.
     fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
         if is_counted(metadata) { Interest::sometimes() } else { Interest::always() }
     }
@@ -122,8 +122,9 @@ mod tests {
     #[test]
     fn after_a_while_it_is_told_again() {
         let start = Instant::now();
-        let mut window = Window { since: start, lines: 0 };
-        let told = |window: &mut Window, seconds| window.lets_through(start + Duration::from_secs(seconds));
+        let mut window = RateLimitWindow { since: start, lines: 0 };
+        let told =
+            |window: &mut RateLimitWindow, seconds| window.lets_through(start + Duration::from_secs(seconds));
         assert_eq!([0, 1, 2, 599].map(|seconds| told(&mut window, seconds)), [true, true, false, false]);
         assert_eq!([600, 601, 602].map(|seconds| told(&mut window, seconds)), [true, true, false]);
     }

@@ -47,7 +47,7 @@ fn requests_round_trip_even_if_they_are_malformed() {
 fn resolutions_round_trip() {
     let code = |code| HtlcAction::Fail(Some(Failure::Code(code)));
     let message = HtlcAction::Fail(Some(Failure::Message(Box::new([7; 292]))));
-    let changes = Changes {
+    let changes = HtlcChanges {
         in_amount_msat: 3,
         out_amount_msat: 4,
         out_wire_custom_records: [(65_536, bytes(1))].into(),
@@ -62,7 +62,7 @@ fn resolutions_round_trip() {
         (fail(FailureCode::InvalidOnionVersion), code(FrontNodeCode::InvalidOnionVersion)),
         (fail(FailureCode::InvalidOnionHmac), code(FrontNodeCode::InvalidOnionHmac)),
         (fail(FailureCode::InvalidOnionKey), code(FrontNodeCode::InvalidOnionKey)),
-        (answer(Resume), HtlcAction::Resume(Changes::default())),
+        (answer(Resume), HtlcAction::Resume(HtlcChanges::default())),
         (modified, HtlcAction::Resume(changes)),
     ] {
         let resolution = Resolution::new(ID, action);
@@ -85,7 +85,7 @@ fn fields_that_the_action_does_not_use_are_relayed_and_have_no_effect() {
             HtlcAction::Settle(Preimage([7; 32])),
         ),
         (fail(FailureCode::TemporaryChannelFailure), HtlcAction::Fail(None)),
-        (answer(Resume), HtlcAction::Resume(Changes::default())),
+        (answer(Resume), HtlcAction::Resume(HtlcChanges::default())),
     ] {
         let wire = unused(wire);
         let resolution = resolution_from_lnd(wire.clone()).unwrap();

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The point of every channel that a front node has listed, by channel id. Clones share the map.
+/// The channel point (`txid:index`) of every channel that a front node has listed, by channel id. Clones share the map.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChannelPoints(Arc<Mutex<BTreeMap<u64, String>>>);
 

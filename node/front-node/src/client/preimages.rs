@@ -24,8 +24,8 @@ impl LndClient {
         }
     }
 
-    /// Returns whether the macaroon permits [`Self::store_preimage`]. LND checks the macaroon first, then rejects the
-    /// short preimage.
+    /// Returns whether the macaroon permits [`Self::store_preimage`]. The probe sends a preimage that is too short: LND
+    /// checks the macaroon first and then rejects the request, so no invoice is created.
     pub async fn may_store_preimages(&self) -> bool {
         !matches!(self.add_invoice(&[0]).await, Err(LndError::Refused(Refusal::Macaroon { .. })))
     }

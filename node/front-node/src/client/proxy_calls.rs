@@ -20,7 +20,7 @@ impl LndClient {
             return self.answers().await;
         }
         let mut client = self.lightning.clone();
-        // No channel has the id 0.
+        // Look up a channel that cannot exist (id 0), because only the response matters.
         let call = client.lookup_htlc_resolution(LookupHtlcResolutionRequest::default());
         self.any_answer("LookupHtlcResolution", call).await.map(drop)
     }
@@ -58,7 +58,8 @@ impl LndClient {
         self.once("CheckMacaroonPermissions", call).await.map(drop)
     }
 
-    /// Switches all clones to `other` if LND rejects the current macaroon and accepts that one. Open streams continue.
+    /// Switches this client and all its clones to the macaroon `other`, if LND rejects the current one and accepts
+    /// `other`. Open streams are not interrupted.
     pub(crate) async fn rotate_macaroon(&self, other: Macaroon) -> bool {
         let value = other.0.read().clone();
         if *self.macaroon.0.read() == value {

@@ -1,6 +1,6 @@
 use crate::onion::{FAILURE_PACKET_BYTES, FailureKey, FailureMessage, PeelError};
 
-/// How an HTLC is failed.
+/// The failure to return to the payer when an HTLC is failed back.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Failure {
     /// A failure packet that the virtual node encrypted, for LND's `failure_message` field.

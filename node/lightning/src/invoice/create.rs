@@ -136,7 +136,7 @@ pub enum InvoiceError {
     #[error("no front node is available for a route hint: none is registered, healthy and selected")]
     NoHints,
     /// There are more than [`HINTS_MAX`] route hints.
-    #[error("{0} route hints: the maximum is 20")]
+    #[error("the invoice has {0} route hints: the maximum is 20")]
     TooManyHints(usize),
     /// Two route hints share a node or scid. Payers drop such hints.
     #[error("front node {0} or its scid appears twice among the route hints")]

@@ -23,11 +23,12 @@ const FEE_PERCENT_MAX: u64 = 5;
 /// Amount in msat that the fee check assumes for an invoice without an amount.
 const USUAL_MSAT: u64 = 100_000_000;
 
-/// LND cancels an accepted hold invoice this many blocks before its HTLC expires (`invoices.holdexpirydelta`). This is the
-/// default up to LND 0.20; an application that assumes the 18 blocks of later versions acts earlier.
+/// LND cancels an accepted hold invoice this many blocks before its HTLC expires (`invoices.holdexpirydelta`). This is
+/// the default up to LND 0.20. Later versions use 18 blocks, so applications written for them settle or cancel earlier,
+/// which is safe.
 pub const LND_HOLD_EXPIRY_DELTA: u32 = 12;
 
-/// The suggested fix for a [`excessive_fee_warning`] warning.
+/// The suggested fix when [`excessive_fee_warning`] returns a warning.
 pub const FEE_REMEDY: &str = "use a smaller fee: fee_base_msat is in thousandths of a satoshi and fee_ppm in millionths of the \
                                      amount; both default to 0";
 
@@ -92,8 +93,8 @@ pub fn make_payable(spec: &mut InvoiceSpec, margin_blocks: u32) -> Vec<String> {
     let blocks = u32::from(spec.min_final_cltv) + u32::from(most);
     if blocks > PAYABLE_BLOCKS_MAX {
         warnings.push(format!(
-            "min_final_cltv and the cltv_delta of a front node are {blocks} blocks together: LDK-based wallets do not use a \
-             route above {PAYABLE_BLOCKS_MAX}"
+            "min_final_cltv plus a front node's cltv_delta is {blocks} blocks in total: LDK-based wallets reject a \
+             route above {PAYABLE_BLOCKS_MAX} blocks"
         ));
     }
     // Warn only if every hint is too expensive, because payers use the cheapest route that works.
@@ -176,7 +177,11 @@ mod tests {
         let warnings = make_payable(&mut made, 6);
         assert_eq!(made.min_final_cltv, 38);
         assert!(warnings.len() == 1 && warnings[0].contains("38 instead of 24"), "{warnings:?}");
-        assert_eq!(make_payable(&mut made, 6), Vec::<String>::new(), "now it can be paid");
+        assert_eq!(
+            make_payable(&mut made, 6),
+            Vec::<String>::new(),
+            "the corrected invoice must cause no warning"
+        );
     }
 
     #[test]
@@ -197,7 +202,7 @@ mod tests {
         }
         let mut made = spec(5_000, 3_600, 80, &[80, 80]);
         made.hints[0].policy.fee_base_msat = 4_000_000_000;
-        assert_eq!(make_payable(&mut made, 6), Vec::<String>::new(), "there is another way");
+        assert_eq!(make_payable(&mut made, 6), Vec::<String>::new(), "another route hint is affordable");
         made.hints[1].policy.fee_ppm = 2_000_000;
         let warnings = make_payable(&mut made, 6);
         assert!(warnings.len() == 1 && warnings[0].contains("costs 4,000,000 sat for"), "{warnings:?}");
@@ -208,7 +213,7 @@ mod tests {
         for (mut doubtful, told) in [
             (spec(1_500, 3_600, 80, &[80]), "fractions"),
             (spec(1_000, 1, 80, &[80]), "expires after 1 s"),
-            (spec(1_000, 3_600, 1_008, &[80]), "1088 blocks together"),
+            (spec(1_000, 3_600, 1_008, &[80]), "1088 blocks in total"),
         ] {
             let warnings = make_payable(&mut doubtful, 6);
             assert!(warnings.len() == 1 && warnings[0].contains(told), "{warnings:?}");

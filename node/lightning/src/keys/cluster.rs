@@ -157,7 +157,7 @@ pub(super) fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> [u8; 32] {
 
 fn sub_key(hkdf: &Hkdf<Sha256>, label: &[u8]) -> Zeroizing<[u8; 32]> {
     let mut key = Zeroizing::new([0; 32]);
-    hkdf.expand(label, key.as_mut_slice()).expect("32 bytes are less than HKDF's limit of 255 hashes");
+    hkdf.expand(label, key.as_mut_slice()).expect("32 bytes is within HKDF's output limit");
     key
 }
 
@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn derivation_never_changes() {
-        // An independent program computed these values from the labels. Changing one would invalidate every issued
-        // invoice.
+        // An independent implementation computed these values from the HKDF labels. Changing a derived key would
+        // invalidate every issued invoice.
         let keys = keys(1);
         assert_eq!(
             keys.node_pubkey().to_string(),

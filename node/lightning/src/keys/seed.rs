@@ -119,8 +119,8 @@ impl FromStr for ClusterSeed {
         let twice = once.as_deref().and_then(|bytes| encoded::decode(std::str::from_utf8(bytes).ok()?));
         let mut decoded = [once, twice].into_iter().flatten();
         let seed = decoded.find_map(|bytes| <[u8; 32]>::try_from(bytes.as_slice()).ok());
-        // Reject 32 bytes that are all hexadecimal digits: they are the first half of a doubly encoded seed that was
-        // truncated.
+        // Reject a result whose 32 bytes are all ASCII hexadecimal digits. It comes from a hexadecimal seed that was
+        // encoded again and then cut in half.
         let is_cut = |seed: &[u8; 32]| seed.iter().all(u8::is_ascii_hexdigit);
         let seed = seed.filter(|seed| *seed != [0; 32] && !is_cut(seed)).map(Self);
         seed.ok_or_else(|| SeedError::Format("this text".into()))

@@ -25,7 +25,7 @@ pub enum OnionError {
     #[error("the route does not fit into an onion")]
     DoesNotFit,
     /// A derived ephemeral key is invalid (probability 2^-128).
-    #[error("session key cannot be used")]
+    #[error("the session key produces an invalid ephemeral key")]
     SessionKey,
 }
 

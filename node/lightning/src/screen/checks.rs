@@ -18,8 +18,8 @@ pub enum Screened {
         /// The cause, for log output and metrics.
         cause: RejectCause,
     },
-    /// The HTLC is on chain, and is either invalid or not for the virtual node. It must get no response, because FAIL
-    /// or RESUME would end LND's stream.
+    /// The HTLC is on chain, and is either invalid or not for the virtual node. The link must not respond, because LND
+    /// closes the interceptor stream on FAIL or RESUME for an on-chain HTLC.
     Silent,
     /// The HTLC is valid, and the state machine decides it. It may be on chain ([`HtlcOffer::on_chain`]).
     Offer(Box<HtlcOffer>),
@@ -44,7 +44,8 @@ pub enum RejectCause {
     OnionAmount,
     /// The onion asks for a later expiry than the outgoing one.
     OnionExpiry,
-    /// The incoming amount is less than the outgoing amount plus the fee, or the HTLC is a no-op HTLC.
+    /// The incoming amount is less than the outgoing amount plus the fee. This includes Taproot Assets no-op HTLCs,
+    /// which pay the front node nothing.
     IncomingAmount,
     /// The incoming expiry is less than the outgoing expiry plus the CLTV delta.
     IncomingExpiry,

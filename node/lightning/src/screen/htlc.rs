@@ -18,7 +18,7 @@ pub struct InterceptedHtlc<'a> {
     pub outgoing_amount_msat: Msat,
     /// The expiry height that the payer requests for the outgoing HTLC.
     pub outgoing_expiry: BlockHeight,
-    /// The amount that the front node receives if the HTLC settles. It is zero for a no-op HTLC.
+    /// The amount that the front node receives if the HTLC settles. It is zero for a Taproot Assets no-op HTLC.
     pub incoming_amount_msat: Msat,
     /// The expiry height of the incoming HTLC.
     pub incoming_expiry: BlockHeight,

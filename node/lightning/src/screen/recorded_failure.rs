@@ -33,8 +33,8 @@ pub fn answer_for(reason: FailReason, outgoing_amount_msat: Msat, key: &FailureK
 pub fn answer_recorded(keys: &ClusterKeys, htlc: &InterceptedHtlc<'_>, reason: FailReason) -> Failure {
     match peel(keys.node_secret(), &htlc.hash, htlc.onion) {
         Ok(peeled) => answer_for(reason, htlc.outgoing_amount_msat, &peeled.failure_key),
-        // A recorded HTLC's onion was peeled before, so this is a different onion under the same circuit key. LND is
-        // not known to do that, but the response must still be a failure.
+        // The onion was decrypted successfully when the HTLC was recorded, so LND must have replayed the circuit key
+        // with a different onion. LND is not known to do that, but the HTLC must still be failed.
         Err(error) => Failure::Code(error.into()),
     }
 }

@@ -25,8 +25,8 @@ pub trait HtlcScreener: Send + Sync + 'static {
     /// applied.
     fn preimage(&self, hash: &PaymentHash, secret: &PaymentSecret) -> Option<Preimage>;
 
-    /// Recovers a preimage that an API caller supplied from `kept`, its form in the Raft log. Called only after a
-    /// decision to settle has been applied.
+    /// Recovers a preimage that an API client supplied. `kept` is the value stored in the Raft log, which may be
+    /// encrypted. Called only after a decision to settle has been applied.
     fn callers_preimage(&self, _hash: &PaymentHash, kept: &Preimage) -> Preimage {
         kept.clone()
     }
@@ -69,7 +69,8 @@ impl HtlcScreener for ClusterScreener {
     fn failure(&self, request: &HtlcRequest, reason: FailReason) -> Failure {
         match InterceptedHtlc::parse(request, &request.onion_blob) {
             Ok(htlc) => answer_recorded(&self.keys, &htlc, reason),
-            // Not expected: a recorded HTLC was parsed successfully before.
+            // This should not happen: the same request was parsed successfully when the HTLC was written to the Raft
+            // log.
             Err(_) => Failure::Code(FrontNodeCode::InvalidOnionKey),
         }
     }

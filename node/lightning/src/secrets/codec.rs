@@ -9,7 +9,7 @@ use subtle::{Choice, ConstantTimeEq as _};
 use zeroize::Zeroizing;
 
 type Key = Zeroizing<[u8; 32]>;
-type Packed = Zeroizing<[u8; 16]>;
+type PackedTerms = Zeroizing<[u8; 16]>;
 
 /// Length of a label in bytes: long enough that an unlabelled secret does not match a known label by chance. The other
 /// 9 bytes of the IV are random, which is enough to distinguish invoices with the same expiry second and amount.
@@ -92,7 +92,7 @@ impl SecretCodec {
     pub fn open(&self, hash: &PaymentHash, secret: &PaymentSecret) -> Option<InvoiceTerms> {
         let packed = self.packed_terms(secret);
         let terms = unpack(&packed);
-        // Always compute both checks and select the result last, so that timing does not reveal the kind.
+        // Always compute both checks and select the result last, so that timing does not reveal the invoice kind.
         let own = self.own_preimage(secret).payment_hash().0.ct_eq(&hash.0);
         let external = self.external_iv(&packed, hash).ct_eq(&secret.0[..16]);
         let is_external = Choice::from(u8::from(terms.is_some_and(|t| t.kind == InvoiceKind::Hold)));
@@ -164,13 +164,13 @@ impl SecretCodec {
         label
     }
 
-    fn external_iv(&self, packed: &Packed, hash: &PaymentHash) -> [u8; 16] {
+    fn external_iv(&self, packed: &PackedTerms, hash: &PaymentHash) -> [u8; 16] {
         let tag = mac(&self.authentication, &[b"external hash v1", packed.as_slice(), &hash.0]);
         let [iv @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *tag;
         iv
     }
 
-    fn seal(&self, iv: &[u8; 16], packed: &Packed) -> PaymentSecret {
+    fn seal(&self, iv: &[u8; 16], packed: &PackedTerms) -> PaymentSecret {
         let pad = self.pad(iv);
         let mut secret = PaymentSecret([0; 32]);
         let (left, right) = secret.0.split_at_mut(16);
@@ -181,7 +181,7 @@ impl SecretCodec {
         secret
     }
 
-    fn packed_terms(&self, secret: &PaymentSecret) -> Packed {
+    fn packed_terms(&self, secret: &PaymentSecret) -> PackedTerms {
         let (iv, sealed) = secret.0.split_at(16);
         let pad = self.pad(iv);
         let mut packed = Zeroizing::new([0; 16]);
@@ -226,9 +226,13 @@ mod tests {
         let sealed = codec.seal_preimage(&hash, &preimage);
         assert_ne!(sealed.payment_hash(), hash);
         assert_eq!(codec.open_preimage(&hash, &sealed).payment_hash(), hash);
-        assert_eq!(codec.open_preimage(&hash, &preimage).payment_hash(), hash, "a plain one");
+        assert_eq!(
+            codec.open_preimage(&hash, &preimage).payment_hash(),
+            hash,
+            "an unencrypted preimage must also be accepted"
+        );
         let same_twice = codec.seal_preimage(&other.payment_hash(), &preimage);
-        assert_ne!(same_twice.0, sealed.0, "each hash has its own pad");
+        assert_ne!(same_twice.0, sealed.0, "the ciphertext must depend on the payment hash");
     }
 
     fn terms(kind: InvoiceKind) -> InvoiceTerms {
@@ -241,7 +245,8 @@ mod tests {
         }
     }
 
-    /// A secret must pass the check for the kind in its terms. Passing the other kind's check is not enough.
+    /// A secret must pass the check for the invoice kind that it encodes. Passing the check for another kind is not
+    /// enough.
     #[test]
     fn the_kind_decides_which_check_counts() {
         let codec = SecretCodec::new([1; 32].into(), [2; 32].into(), [3; 32].into());

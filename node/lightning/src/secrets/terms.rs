@@ -10,7 +10,7 @@ pub const SECRET_AMOUNT_MSAT_MAX: u64 = (1 << AMOUNT_BITS) - 1;
 /// Latest expiry that a payment secret can encode, in seconds since the Unix epoch (40 bits).
 pub const EXPIRY_S_MAX: u64 = (1 << 40) - 1;
 
-/// The key generation that new secrets use. No other generation is supported yet.
+/// The key epoch (key rotation counter) of new secrets. No other epoch is supported yet.
 pub const KEY_EPOCH: u8 = 0;
 
 const AMOUNT_BITS: u32 = 61;
@@ -25,7 +25,7 @@ pub enum TermsError {
     #[error("an expiry of {0} ms since the epoch does not fit into a payment secret")]
     Expiry(u64),
     /// The key epoch is not [`KEY_EPOCH`].
-    #[error("key epoch {0} is not in use")]
+    #[error("key epoch {0} is not supported")]
     KeyEpoch(u8),
     /// The wrong function was called for this invoice kind: only hold invoices use a client-supplied hash.
     #[error(

@@ -1,6 +1,6 @@
 //! Selects the active replica, which receives the cluster's HTLCs.
 
-use super::{ClientId, ClientRole, HtlcId, HtlcRouter, HtlcStage, Output};
+use super::{ClientId, ClientRole, HtlcId, HtlcRouter, HtlcStage, RouterOutput};
 use mux_raft::mutant::{Mutant, planted};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ impl HtlcRouter {
         self.clients.iter().filter_map(rank).max().map(|(_, client)| client)
     }
 
-    /// Returns whether a replica with a claim, or an exclusive client, is connected.
+    /// Returns whether the link owner is connected: a replica that has sent a claim, or a [`ClientRole::Exclusive`]
+    /// client.
     pub(super) fn is_claimed(&self) -> bool {
         let claims = |role: &ClientRole| {
             !matches!(role, ClientRole::Interceptor(_) | ClientRole::Replica { claim: 0 })
@@ -55,7 +56,7 @@ impl HtlcRouter {
         for (client, is_served) in [(before, false), (next, true)] {
             let replica =
                 client.filter(|client| matches!(self.clients.get(client), Some(ClientRole::Replica { .. })));
-            self.outputs.extend(replica.map(|replica| Output::Served(replica, is_served)));
+            self.outputs.extend(replica.map(|replica| RouterOutput::Served(replica, is_served)));
         }
         let Some(next) = next else { return };
         let ours = self.htlcs.iter().filter(|(_, htlc)| matches!(htlc.stage, HtlcStage::Cluster { .. }));
@@ -69,6 +70,6 @@ impl HtlcRouter {
         if let HtlcStage::Cluster { is_unseen } = &mut htlc.stage {
             *is_unseen = false;
         }
-        self.outputs.push(Output::Offer(replica, Arc::clone(&htlc.offer)));
+        self.outputs.push(RouterOutput::Offer(replica, Arc::clone(&htlc.offer)));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The time within which LND ends its stream after a response that it cannot carry out.
 const BLAMED_FOR: Duration = Duration::from_secs(1);
 
-/// The maximum number of HTLCs in each collection.
+/// The maximum number of HTLCs in each of the [`FailureGuard`]'s collections.
 const KEPT_MAX: usize = 10_000;
 
 /// Detects FAIL responses that end LND's stream, so that they are not sent again.
@@ -30,7 +30,7 @@ impl FailureGuard {
         self.sent.push_back((now, key));
     }
 
-    /// Marks the most recent failures as suspects after LND's stream has ended.
+    /// After LND's stream has ended, marks the FAIL responses that were sent just before as possible causes.
     pub(super) fn blame(&mut self, now: Duration) {
         for (_, key) in self.sent.drain(..).filter(|(at, _)| now.saturating_sub(*at) <= BLAMED_FOR) {
             if !self.suspected.insert(key) {

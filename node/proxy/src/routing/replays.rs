@@ -19,7 +19,8 @@ use std::time::Duration;
 /// just before or after it delivers the HTLC.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// The pause after a list, as a multiple of the call's duration. ChannelSnapshot channels is expensive for LND.
+/// The pause between two `ListChannels` calls, as a multiple of the last call's duration. The call is expensive for
+/// LND.
 const PAUSE: u32 = 5;
 
 /// The state of the channel list queries: the one in flight, and the earliest time for the next.

@@ -17,7 +17,7 @@ struct Rig {
     router: HtlcRouter,
     now: Duration,
     clients: u64,
-    /// The `Output::Served` notifications so far.
+    /// The `RouterOutput::Served` notifications so far.
     told: Vec<(ClientId, bool)>,
 }
 
@@ -28,7 +28,8 @@ impl Rig {
         Self { router, now: Duration::ZERO, clients: 0, told: Vec::new() }
     }
 
-    /// Creates a rig whose baseline list is empty and whose channel has a newer commitment, so that HTLCs count as new.
+    /// Creates a rig in which HTLCs count as new: the first channel list is empty, and the channel has a later
+    /// commitment.
     fn up() -> Self {
         let mut rig = Self::new();
         rig.list(&[], &[]);
@@ -82,7 +83,7 @@ impl Rig {
         let (mut sent, told) = (Vec::new(), &mut self.told);
         for output in self.router.take_outputs() {
             match output {
-                Output::Served(client, is_served) => told.push((client, is_served)),
+                RouterOutput::Served(client, is_served) => told.push((client, is_served)),
                 other => sent.push(Sent::from(other)),
             }
         }
@@ -100,10 +101,10 @@ enum Sent {
     End(ClientId, String),
 }
 
-impl From<Output> for Sent {
-    fn from(output: Output) -> Self {
+impl From<RouterOutput> for Sent {
+    fn from(output: RouterOutput) -> Self {
         match output {
-            Output::Answer(answer) => {
+            RouterOutput::Answer(answer) => {
                 let id = answer.id.htlc_id;
                 if answer.action == guarded_resume(&foreign(id)) {
                     Self::Guard(id)
@@ -111,9 +112,9 @@ impl From<Output> for Sent {
                     Self::Lnd(id, kind(&answer))
                 }
             }
-            Output::Offer(client, offer) => Self::Offer(client, offer.id.unwrap().htlc_id),
-            Output::End(client, status) => Self::End(client, status.message().to_owned()),
-            Output::Served(..) => unreachable!("see `Rig::sent`"),
+            RouterOutput::Offer(client, offer) => Self::Offer(client, offer.id.unwrap().htlc_id),
+            RouterOutput::End(client, status) => Self::End(client, status.message().to_owned()),
+            RouterOutput::Served(..) => unreachable!("see `Rig::sent`"),
         }
     }
 }
@@ -126,7 +127,7 @@ fn key(id: u64) -> HtlcId {
     HtlcId { chan_id: CHANNEL, htlc_id: id }
 }
 
-/// Creates a forward.
+/// Creates an HTLC that is not for the virtual node.
 fn foreign(id: u64) -> HtlcRequest {
     HtlcRequest {
         id: Some(key(id)),
@@ -149,12 +150,12 @@ fn on_chain(offer: HtlcRequest) -> HtlcRequest {
     HtlcRequest { auto_fail_height: i32::try_from(EXPIRY).unwrap(), ..offer }
 }
 
-fn resume_with(id: u64, changes: Changes) -> Resolution {
+fn resume_with(id: u64, changes: HtlcChanges) -> Resolution {
     Resolution::new(key(id), HtlcAction::Resume(changes))
 }
 
 fn resume(id: u64) -> Resolution {
-    resume_with(id, Changes::default())
+    resume_with(id, HtlcChanges::default())
 }
 
 fn fail(id: u64) -> Resolution {
@@ -180,7 +181,7 @@ fn kind(answer: &Resolution) -> ActionKind {
     match &answer.action {
         HtlcAction::Settle(_) => Settle,
         HtlcAction::Fail(_) => Fail,
-        HtlcAction::Resume(changes) if *changes == Changes::default() => Resume,
+        HtlcAction::Resume(changes) if *changes == HtlcChanges::default() => Resume,
         HtlcAction::Resume(_) => ResumeModified,
     }
 }
@@ -206,15 +207,15 @@ fn changes_add_up_and_the_next_one_sees_them() {
     rig.offer(foreign(1));
     let changed = |out_amount_msat, record: u8| {
         let out_wire_custom_records = [(65_536 + u64::from(record), vec![record].into())].into();
-        Ok(resume_with(1, Changes { in_amount_msat: 0, out_amount_msat, out_wire_custom_records }))
+        Ok(resume_with(1, HtlcChanges { in_amount_msat: 0, out_amount_msat, out_wire_custom_records }))
     };
     rig.router.answered(rig.now, opener, changed(900, 1));
     let outputs = rig.router.take_outputs();
-    let [Output::Offer(client, seen)] = &outputs[..] else { panic!("{outputs:?}") };
+    let [RouterOutput::Offer(client, seen)] = &outputs[..] else { panic!("{outputs:?}") };
     assert_eq!((*client, seen.outgoing_amount_msat, seen.incoming_amount_msat), (firewall, 900, 1_001));
     rig.router.answered(rig.now, firewall, changed(0, 2));
     let outputs = rig.router.take_outputs();
-    let [Output::Answer(Resolution { action: HtlcAction::Resume(answer), .. })] = &outputs[..] else {
+    let [RouterOutput::Answer(Resolution { action: HtlcAction::Resume(answer), .. })] = &outputs[..] else {
         panic!("{outputs:?}")
     };
     assert_eq!((answer.out_amount_msat, answer.in_amount_msat), (900, 0));

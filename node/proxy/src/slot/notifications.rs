@@ -30,7 +30,7 @@ pub(super) enum LndNotification {
 pub(super) async fn follow(
     client: LndClient,
     lnd: LocalLnd,
-    told: mpsc::Sender<LndNotification>,
+    notifications: mpsc::Sender<LndNotification>,
     ask: Arc<Notify>,
 ) {
     let blocks = async {
@@ -40,7 +40,7 @@ pub(super) async fn follow(
                 Ok(mut epochs) => {
                     troubles.forget();
                     while let Ok(Some(epoch)) = epochs.message().await {
-                        let _ = told.send(LndNotification::Block(epoch.height)).await;
+                        let _ = notifications.send(LndNotification::Block(epoch.height)).await;
                     }
                 }
                 Err(error) if troubles.is_news(&error.to_string()) => {
@@ -74,7 +74,9 @@ pub(super) async fn follow(
                 sleep(RETRY).await;
             };
             troubles.forget();
-            let _ = told.send(LndNotification::Listed(took, listing(&channels), forwarded(&channels))).await;
+            let _ = notifications
+                .send(LndNotification::Listed(took, listing(&channels), forwarded(&channels)))
+                .await;
         }
     };
     let commitments = async {
@@ -85,7 +87,7 @@ pub(super) async fn follow(
                         && let Some(Changed::UpdatedChannel(update)) = event.channel
                         && let Some(channel) = update.channel
                     {
-                        let _ = told
+                        let _ = notifications
                             .send(LndNotification::Committed(channel.chan_id, commitment(&channel)))
                             .await;
                     }
@@ -94,22 +96,24 @@ pub(super) async fn follow(
             sleep(RETRY).await;
         }
     };
+    tokio::join!(blocks, macaroon, lists, commitments, report_missing_flags(&client, &notifications));
+}
+
+/// Reports a required LND flag that is not set.
+async fn report_missing_flags(client: &LndClient, notifications: &mpsc::Sender<LndNotification>) {
     // Retry indefinitely, because `GetInfo` blocks while LND's chain backend is stalled.
-    let flags = async {
-        let info = loop {
-            match client.checked_info().await {
-                Ok(info) => break info,
-                Err(_) => sleep(RETRY).await,
-            }
-        };
-        let missing = match (info.require_htlc_interceptor, info.store_final_htlc_resolutions) {
-            (false, _) => LndNotification::NotRequired,
-            (true, false) => LndNotification::NoRecords,
-            (true, true) => return,
-        };
-        let _ = told.send(missing).await;
+    let info = loop {
+        match client.checked_info().await {
+            Ok(info) => break info,
+            Err(_) => sleep(RETRY).await,
+        }
     };
-    tokio::join!(blocks, macaroon, lists, commitments, flags);
+    let missing = match (info.require_htlc_interceptor, info.store_final_htlc_resolutions) {
+        (false, _) => LndNotification::NotRequired,
+        (true, false) => LndNotification::NoRecords,
+        (true, true) => return,
+    };
+    let _ = notifications.send(missing).await;
 }
 
 /// Returns the incoming HTLCs that have an outgoing HTLC. The direction matters, because each side of a channel numbers

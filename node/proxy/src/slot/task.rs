@@ -8,7 +8,7 @@ use super::retries::{RETRY, SlotBackoff, connect};
 use super::{
     ClientMessage, ClientSession, CloseReason, EVENTS_MAX, OFFERS_MAX, SlotStatus, TaskEvent, lnd_unavailable,
 };
-use crate::routing::{ClientId, HtlcRouter, Output, SharedRequest};
+use crate::routing::{ClientId, HtlcRouter, RouterOutput, SharedRequest};
 use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
 use muxd_front_node::{LndClient, LndError, LocalLnd, Refusal};
@@ -279,15 +279,17 @@ impl SlotTask {
             }
             for output in outputs {
                 match output {
-                    Output::Answer(answer) => {
+                    RouterOutput::Answer(answer) => {
                         ProxyMetrics::answered(&answer.action);
                         answers.into_iter().for_each(|answers| answers.send(answer.clone()));
                     }
-                    Output::Offer(client, offer) => self.send_to_client(client, ClientMessage::Offer(offer)),
-                    Output::Served(client, is_served) => {
+                    RouterOutput::Offer(client, offer) => {
+                        self.send_to_client(client, ClientMessage::Offer(offer))
+                    }
+                    RouterOutput::Served(client, is_served) => {
                         self.send_to_client(client, ClientMessage::Served(is_served))
                     }
-                    Output::End(client, status) => self.close_client(client, status),
+                    RouterOutput::End(client, status) => self.close_client(client, status),
                 }
             }
         }
@@ -376,7 +378,7 @@ mod tests {
         task.record_not_held(&taken);
         task.settles_since = Some(Instant::now());
         task.settle();
-        assert!(!is_told_again(&mut task), "the refusal may be on its way");
+        assert!(!is_told_again(&mut task), "LND's rejection may still be in flight");
         tokio::time::sleep(SETTLED_AFTER).await;
         task.settle();
         assert!(is_told_again(&mut task));
@@ -393,7 +395,7 @@ mod tests {
         };
         let (slow, mut quick) = (attach(0), attach(1));
         for number in 0..=u64::try_from(OFFERS_MAX).unwrap() {
-            assert!(slow.end.read().is_none(), "it has room for {number}");
+            assert!(slow.end.read().is_none(), "the client's queue has space for HTLC {number}");
             task.router.offered(Duration::ZERO, offer(number));
             task.send(None);
             assert!(matches!(quick.told.try_recv(), Ok(ClientMessage::Offer(_))), "{number}");

@@ -1,6 +1,6 @@
 //! How a starting process or a standby becomes the active proxy.
 
-use super::{Parent, StandbyMode, is_same_user, message, socket_name, socket_path};
+use super::{ParentProcess, StandbyMode, is_same_user, message, socket_name, socket_path};
 use crate::run::{Listeners, local_lnd};
 use crate::{Proxy, ProxyConfig, ProxyError};
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -12,8 +12,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A dying process closes its sockets one by one, and a starting one opens them one by one. Ports that stay in use for this long
-/// without an active proxy answering belong to another program.
+/// How long to retry binding the ports while no active proxy answers, before concluding that another program uses them.
+/// Retries are needed because a process opens and closes its sockets one by one.
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 const BIND_RETRY: Duration = Duration::from_millis(1);
 
@@ -28,7 +28,7 @@ pub async fn become_active(
     config: &ProxyConfig,
     metrics: PrometheusHandle,
     mode: StandbyMode,
-    parent: Option<&Parent>,
+    parent: Option<&ParentProcess>,
 ) -> Result<Option<Proxy>, ProxyError> {
     let first = config.listeners().next().map(|(_, address)| address);
     let name = parent.map_or_else(|| socket_name(first), |parent| parent.socket.clone());
@@ -37,7 +37,7 @@ pub async fn become_active(
     let mut is_takeover = parent.is_some();
     let mut since = Instant::now();
     let listeners = loop {
-        // A standby waits for a stalled active process for as long as it exists.
+        // A standby has no time limit, because a stalled active process can keep the ports indefinitely.
         let limit = if is_standby { Duration::MAX } else { BIND_TIMEOUT };
         if let Ok(Some((mut active, greeting))) = timeout(limit, connect(&name)).await {
             let pid = active.peer_cred().ok().and_then(|peer| peer.pid());
@@ -86,7 +86,8 @@ async fn stand_by(active: &mut UnixStream, lnd: &mut WarmConnection) {
         loop {
             match lnd.refresh().await {
                 Ok(()) => is_logged = false,
-                // The active process reports an outage of LND, but it may use another macaroon or certificate.
+                // Log only errors that need an operator. The active process already logs LND outages, but it may use a
+                // different macaroon or certificate.
                 Err(LndError::Refused(error)) if !is_logged => {
                     tracing::warn!(%error, "the standby cannot use LND");
                     is_logged = true;
@@ -126,7 +127,8 @@ async fn replace_orphan(active: &mut UnixStream, lnd: &mut WarmConnection) {
     while active.read_u8().await.is_ok() {}
 }
 
-/// Stops the orphan even if SIGTERM cancels the wait for LND: the service manager knows only this process.
+/// A guard that tells the orphaned proxy to exit when it is dropped, even if SIGTERM cancels the wait for LND. The
+/// service manager cannot stop the orphan, because it knows only this process.
 struct StepDownOnDrop<'a>(&'a mut UnixStream);
 
 impl Drop for StepDownOnDrop<'_> {

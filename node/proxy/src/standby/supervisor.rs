@@ -1,4 +1,5 @@
-//! The active process's side: it spawns a standby, replaces it, and counts the standbys that are ready.
+//! Supervision of the standby by the active proxy, which spawns it, replaces it, and counts the standbys that are
+//! ready.
 
 use super::{PARENT_VARIABLE, StandbyMode, is_same_user, message, socket_name, socket_path};
 use crate::Proxy;
@@ -27,9 +28,10 @@ const SOCKET_RETRY: Duration = Duration::from_millis(20);
 /// sooner.
 const SOCKET_WARNING_AFTER: Duration = Duration::from_secs(5);
 
-/// Keeps a standby for `proxy`. Dropping the future kills a spawned standby, and must precede a graceful stop.
+/// Keeps a standby running for `proxy`. Dropping the future kills a spawned standby; drop it before a graceful
+/// shutdown.
 ///
-/// Returns only if this process `is_orphan` and a restarted proxy replaces it or was stopped.
+/// Returns only if this process is an orphan (no service manager tracks it) and a restarted proxy asks it to exit.
 pub async fn supervise(proxy: &Proxy, mode: StandbyMode, is_orphan: bool) {
     if mode == StandbyMode::Off {
         return pending().await;
@@ -52,7 +54,7 @@ async fn listen(name: &str) -> UnixListener {
             Err(error) => error,
         };
         if failing_since.take_if(|since| since.elapsed() >= SOCKET_WARNING_AFTER).is_some() {
-            tracing::warn!(%error, name, "no standby: cannot bind its Unix socket; `ss -xlp` as root shows which process has the name");
+            tracing::warn!(%error, name, "running without a standby: cannot bind the Unix socket for it; run `ss -xlp` as root to see which process uses the socket name");
         }
         sleep(SOCKET_RETRY).await;
     }
@@ -64,7 +66,7 @@ async fn serve(listener: &UnixListener, ready: &Gauge, is_orphan: bool) {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) if is_same_user(&stream) => standbys.push(track(stream, ready, is_orphan)),
-                Ok(_) => tracing::warn!("refused a standby of another user: run both proxies as the same user"),
+                Ok(_) => tracing::warn!("refused a standby that runs as a different user: run both proxies as the same user"),
                 Err(_) => sleep(SOCKET_RETRY).await,
             },
             Some(must_step_down) = standbys.next() => if must_step_down {
@@ -74,7 +76,8 @@ async fn serve(listener: &UnixListener, ready: &Gauge, is_orphan: bool) {
     }
 }
 
-/// Counts one standby while it is warm. Returns whether this process must step down.
+/// Counts one standby in the `ready` gauge while it can use LND. Returns whether this process was asked to exit and
+/// must do so.
 async fn track(mut stream: UnixStream, ready: &Gauge, is_orphan: bool) -> bool {
     let greeting = if is_orphan { message::ORPHANED } else { message::MANAGED };
     if stream.write_u8(greeting).await.is_err() {
@@ -98,7 +101,7 @@ async fn track(mut stream: UnixStream, ready: &Gauge, is_orphan: bool) -> bool {
 async fn keep_spawning(name: &str) -> Infallible {
     if std::process::id() == 1 {
         tracing::warn!(
-            "no standby: it would die with this process, which is PID 1; run two containers with `--standby peer` (docs/proxy.md)"
+            "not starting a standby, because this process is PID 1 and its exit would kill the standby too; run two containers with `--standby peer` (docs/proxy.md)"
         );
         return pending().await;
     }

@@ -261,8 +261,9 @@ impl Context {
                 (Command::AddInvoiceWithPreimage(Box::new(new), sealed), false)
             }
         };
-        // Without an idempotency key, a hash that the cluster generated identifies the request. A client's hash may
-        // already belong to another invoice, so that request needs its own id.
+        // Without an idempotency key, a payment hash that the cluster generated is unique, so it identifies the
+        // request. A payment hash from the client may already belong to another invoice, so such a request needs a
+        // request id.
         let request = request_id(&wanted.idempotency_key);
         let request = if is_own_hash { request } else { request.or_else(fresh_request) };
         let stored = match self.submit(command, request, deadline).await {
@@ -270,7 +271,8 @@ impl Context {
                 self.numbered(add_index, hash).await?
             }
             Ok(other) => return Err(ApiError::Internal(format!("unexpected reply {:?}", other.reply))),
-            // Only this call knows the hash, so one of its earlier attempts was committed.
+            // Only this call knows the generated hash, so the existing invoice comes from an earlier attempt of this
+            // call.
             Err(ApiError::Rejected(Rejection::InvoiceExists(existing)))
                 if is_own_hash && existing == hash =>
             {

@@ -29,7 +29,8 @@ pub(super) async fn cancel_invoice(
     Ok(Response::new(proto::CancelInvoiceResponse {}))
 }
 
-/// Builds the cancel command from a payment request. This also works for a stateless invoice that has no HTLC yet.
+/// Builds the cancel command from a BOLT 11 payment request. Unlike a payment hash, it also identifies a stateless
+/// invoice that is not stored yet.
 fn unseen(context: &Context, request: &proto::CancelInvoiceRequest) -> Result<Command, ApiError> {
     let own = invoice::parse(&context.keys, context.config.network, request.payment_request.trim())
         .map_err(|error| ApiError::Invalid(error.to_string()))?;

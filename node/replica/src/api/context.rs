@@ -163,7 +163,8 @@ impl Context {
         }
     }
 
-    /// Returns the Lightning address of each event's invoice, for the invoices that were created for one.
+    /// Maps the events' payment hashes to Lightning addresses. Omits invoices that were not created for a Lightning
+    /// address.
     pub(super) async fn addresses_of(
         &self,
         events: impl Iterator<Item = &Event>,
@@ -217,8 +218,8 @@ impl Context {
             let why = match outcome.await {
                 Ok(Ok(committed)) => return accepted(committed),
                 Ok(Err(ProposeError::Unknown(why))) => why,
-                // Return a definite error only on the first attempt. On a retry, an earlier attempt may still be
-                // committed.
+                // Only a failure of the first attempt proves that the command had no effect. After an unknown outcome,
+                // the earlier attempt may still be committed.
                 Ok(Err(error)) if unknown.is_none() => return Err(error.into()),
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "timed out".to_owned(),

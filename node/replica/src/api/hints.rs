@@ -162,7 +162,7 @@ mod tests {
                 consensus.state().read(|state| choose(state, links, Msat(1_000), 3, 0)).unwrap();
             (hints.iter().map(|hint| hint.node.0[0]).collect::<Vec<_>>(), warnings.join("; "))
         };
-        assert_eq!(chosen(&[]), (vec![1, 2], String::new()), "nothing is known against them");
+        assert_eq!(chosen(&[]), (vec![1, 2], String::new()), "without link status, both nodes are used");
         assert_eq!(chosen(&[link(1, 5_000, false), link(2, 5_000, true)]), (vec![2], String::new()));
         let (named, told) = chosen(&[link(1, 5_000, false), link(2, 5_000, false)]);
         assert!(named == [1, 2] && told.contains("(n1, n2) has a public channel"), "{told}");
@@ -178,13 +178,13 @@ mod tests {
             chosen.hints.iter().map(|hint| hint.node.0[0]).collect::<Vec<_>>()
         };
         consensus.commit(Command::LinkDown { node: NodePubkey([1; 33]), session: 1 }, None);
-        assert_eq!(named(3), [2, 1], "its replica was killed a moment ago");
-        assert_eq!(named(1), [2], "there are enough healthy ones");
+        assert_eq!(named(3), [2, 1], "a node whose link is failing over is still used");
+        assert_eq!(named(1), [2], "there are enough healthy nodes");
         consensus.advance(INTERRUPTION_MS + 1);
         let tip = Some(ChainTip { height: 800_000, hash: [1; 32], synced: true });
         let node = NodePubkey([2; 33]);
         consensus.commit(Command::LinkReport { node, session: 1, tip, inactive_channels: Vec::new() }, None);
-        assert_eq!(named(3), [2], "nobody came back to it");
+        assert_eq!(named(3), [2], "no replica took over the link in time");
     }
 
     #[test]

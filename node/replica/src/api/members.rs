@@ -24,8 +24,8 @@ pub(super) async fn found_cluster(
 /// `mux.v1.ClusterService/ListMembers`
 pub(super) async fn list_members(context: &Context) -> Result<Response<proto::ListMembersResponse>, Status> {
     let members = context.consensus.members().await.map_err(ApiError::from)?;
-    // The leader has just responded. If the barrier fails anyway, the desired members may be slightly older than the
-    // member list.
+    // The leader has just returned the member list, so this barrier rarely fails. If it does, the desired members may
+    // be slightly older than that list.
     let _ = context.consensus.read_barrier().await;
     let members = members.into_iter().map(info).collect();
     Ok(Response::new(proto::ListMembersResponse { members, wanted: wanted(context) }))

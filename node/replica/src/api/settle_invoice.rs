@@ -35,7 +35,8 @@ pub(super) async fn settle_invoice(
 /// Maximum number of unmet preconditions in an error message. More would make the message unreadable.
 const OBSTACLES_SHOWN: usize = 4;
 
-/// The status of a settle intent.
+/// The status of a settle intent: a settle request that is recorded in the Raft log until the settlement preconditions
+/// are met.
 enum IntentStatus {
     Waiting,
     Decided(u64),

@@ -114,7 +114,7 @@ mod tests {
             async move { tokio::time::timeout(patience, call).await }
         });
         let answers = join_all(calls).await;
-        assert!(answers[0].is_err(), "the one who ordered the batch has left");
+        assert!(answers[0].is_err(), "the call that started the batch was cancelled");
         assert!(answers[1..].iter().all(|answer| matches!(answer, Ok(Ok(None)))), "{answers:?}");
         assert!(shared.waiting.lock().is_empty());
         batches.load(Ordering::Relaxed)

@@ -14,7 +14,8 @@ use tonic::Status;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long read barriers must fail without interruption. Several times longer than a leader election.
+/// How long read barriers must keep failing before the replica ends its subscriptions. This is several times longer
+/// than a leader election.
 const OUTAGE_MIN: Duration = Duration::from_secs(4);
 
 impl Context {
@@ -44,7 +45,7 @@ impl Context {
             () = deliver => return,
             error = self.quorum_lost() => error.into(),
         };
-        // The error waits behind a full queue, but must not delay a shutdown.
+        // If the subscriber's queue is full, wait for space to send the error, unless the replica shuts down first.
         tokio::select! {
             biased;
             _ = sender.send(Err(error)) => {}
@@ -53,7 +54,8 @@ impl Context {
     }
 }
 
-/// Notifies `outages` after each failed read barrier of an outage.
+/// Runs read barriers periodically. Once they have been failing for [`OUTAGE_MIN`], notifies `outages` after each
+/// failure.
 async fn probe(consensus: Arc<dyn Consensus>, outages: watch::Sender<()>) {
     let mut failing_since = None;
     loop {

@@ -54,7 +54,8 @@ fn by_first_id(names: Vec<String>) -> Result<NamesBySlot, ApiError> {
     Ok(by_id)
 }
 
-/// Returns the members, with their slots and the retired ids from a state that is at least as recent.
+/// Returns the member list, with the member slots and removed ids read from a state that is at least as recent as the
+/// list.
 async fn list(context: &Context) -> Result<MemberList, ApiError> {
     let members = context.consensus.members().await?;
     context.consensus.read_barrier().await?;
@@ -65,7 +66,8 @@ async fn list(context: &Context) -> Result<MemberList, ApiError> {
     }))
 }
 
-/// Adds the members that `names` omits, under their previously declared names or else their ids.
+/// Adds to `names` the current members that it omits. Each gets the name under which it was last declared, or else its
+/// id.
 fn name_others(list: &MemberList, context: &Context, names: &mut NamesBySlot) {
     let known = context.read(|state| state.wanted().clone());
     for member in &list.members {

@@ -97,11 +97,12 @@ impl Config {
             }
         }
         if self.api.auth == super::ApiAuth::None && !self.api.listen.ip().is_loopback() {
-            let wrong = "\"none\": any client that can reach api.listen controls the cluster";
+            let wrong =
+                "authentication is disabled: any client that can reach api.listen controls the cluster";
             warnings.push(Problem::new("api.auth", wrong, "use \"macaroon\", or listen on loopback"));
         }
         if !self.links.rescue {
-            let wrong = "false: hold invoices are unprotected; a peer that stays offline or stops signing gets a settled HTLC back";
+            let wrong = "the protective force-close is disabled, so hold invoices are unprotected: a peer that stays offline or stops signing can reclaim a settled HTLC";
             let remedy = "set it to true, or force-close the channel yourself when the alarm fires";
             warnings.push(Problem::new("links.rescue", wrong, remedy));
         }
@@ -146,7 +147,7 @@ impl Config {
         let blocks = u32::from(node.cltv_delta) + u32::from(self.invoices.min_final_cltv);
         if blocks > PAYABLE_BLOCKS_MAX {
             let wrong = format!(
-                "{blocks} blocks together with invoices.min_final_cltv: LDK-based wallets will not find a route"
+                "cltv_delta plus invoices.min_final_cltv is {blocks} blocks: LDK-based wallets will not find a route"
             );
             let remedy = format!("use at most {PAYABLE_BLOCKS_MAX} for the sum; each defaults to 80");
             warnings.push(Problem::new(format!("{key}.cltv_delta"), wrong, remedy));
@@ -195,7 +196,8 @@ impl Config {
         } else if cluster.join && cluster.initial_members.contains_key(&cluster.replica_id) {
             let remedy = "set it to false on an initial member, or, if this replica joins a running cluster, remove it from \
                           cluster.initial_members";
-            let wrong = format!("true, but replica {} is one of the initial members", cluster.replica_id);
+            let wrong =
+                format!("set to true, but replica {} is one of the initial members", cluster.replica_id);
             problems.push(Problem::new("cluster.join", wrong, remedy));
         }
         for (id, address) in &cluster.initial_members {
@@ -372,7 +374,7 @@ impl Config {
         if given > CLTV_BLOCKS_MAX {
             let wrong = format!("{} blocks: payers do not accept such a long time lock", node.cltv_delta);
             let remedy = format!(
-                "use at most {CLTV_BLOCKS_MAX} together with invoices.min_final_cltv; 80 is the default"
+                "keep cltv_delta plus invoices.min_final_cltv at or below {CLTV_BLOCKS_MAX}; 80 is the default"
             );
             problems.push(Problem::new(format!("{key}.cltv_delta"), wrong, remedy));
         }

@@ -6,8 +6,8 @@ use muxd_common::config::FileChecker;
 use muxd_common::config::Problem;
 use std::ops::RangeInclusive;
 
-/// Allowed retry periods for a webhook delivery, in seconds. A shorter one does not show that the receiver is down, and
-/// a longer one is not useful.
+/// Allowed retry periods for a webhook delivery, in seconds. A shorter period would dead-letter events during a brief
+/// outage of the receiver, and a longer one is not useful.
 const GIVE_UP_AFTER_SECS: RangeInclusive<u64> = 60..=30 * 24 * 3_600;
 
 impl Config {

@@ -31,8 +31,8 @@ impl Config {
             // Skip the other checks, because the running replica holds its own ports.
             return (problems, warnings);
         }
-        if let Some(made) = Owner::read(dir) {
-            made.compare(&Owner::of(self), &mut problems);
+        if let Some(made) = DataDirOwner::read(dir) {
+            made.compare(&DataDirOwner::of(self), &mut problems);
         }
         if let Err(wrong) = writable(dir) {
             let remedy = "make it writable by this user, or choose another directory";
@@ -98,13 +98,13 @@ impl Config {
 /// The cluster and replica that a data directory was created for. The Raft log is authoritative, but this copy can be
 /// read without opening the log.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Owner {
+pub(crate) struct DataDirOwner {
     cluster: String,
     network: String,
     replica_id: u64,
 }
 
-impl Owner {
+impl DataDirOwner {
     /// Returns the cluster and replica that `config` specifies.
     pub(crate) fn of(config: &Config) -> Self {
         let Cluster { name, network, replica_id, .. } = &config.cluster;

@@ -1,12 +1,12 @@
 //! Loads a configuration and collects all its errors and warnings.
 
 use super::EXAMPLE;
-use super::print::{self, Sources};
+use super::print::{self, ValueSources};
 use super::read::{ParsedConfig, read};
 use super::sections::Config;
 use figment::value::{Dict, Value};
 use muxd_common::config::{ConfigError, Problem, example_of, is_below, placed};
-use muxd_common::config::{Layers, misnamed};
+use muxd_common::config::{ConfigSources, misnamed};
 use muxd_common::input::address::{Address, GRPC_PORT};
 use muxd_common::logs::filter_of_environment;
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ pub struct Examined {
     /// Settings that work but are probably unintended.
     pub warnings: Vec<Problem>,
     file: PathBuf,
-    layers: Layers,
+    layers: ConfigSources,
     replaced: BTreeSet<String>,
 }
 
@@ -31,12 +31,13 @@ impl Examined {
     #[must_use]
     pub fn print(&self) -> String {
         let filter = filter_of_environment();
-        let sources = Sources { layers: &self.layers, replaced: &self.replaced, filter: filter.as_deref() };
+        let sources =
+            ValueSources { layers: &self.layers, replaced: &self.replaced, filter: filter.as_deref() };
         print::print(&self.config, &sources)
     }
 
-    /// Also checks the host: ports and data directory. If `starting` is true, the replica is about to start, so it is
-    /// an error if another process uses the data directory.
+    /// Adds the results of the host checks (ports and data directory). If `starting` is true, the replica is about to
+    /// start, so it is an error if another process uses the data directory.
     pub fn examine_machine(&mut self, starting: bool) {
         let (mut problems, warnings) = self.config.check_machine(starting);
         // Ignore errors in the placeholder values that replaced invalid ones.
@@ -95,8 +96,8 @@ impl Config {
         Err(ConfigError { file: file.to_owned(), problems: placed(read.problems, &layers) })
     }
 
-    fn layered(file: &Path, overrides: &[String]) -> Result<(Layers, ParsedConfig), ConfigError> {
-        let (layers, mut problems) = Layers::read(file, overrides)?;
+    fn layered(file: &Path, overrides: &[String]) -> Result<(ConfigSources, ParsedConfig), ConfigError> {
+        let (layers, mut problems) = ConfigSources::read(file, overrides)?;
         let mut read = read(layers.merged()?, &example());
         problems.append(&mut read.problems);
         read.config.settle_addresses();

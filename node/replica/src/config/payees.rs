@@ -338,7 +338,7 @@ pub(crate) mod tests {
         assert_eq!(
             tagged.description_hash(),
             shop.description_hash(),
-            "the rest is the same, as LUD-16 has it"
+            "the other fields are unchanged, as LUD-16 requires"
         );
     }
 

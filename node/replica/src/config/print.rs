@@ -3,7 +3,7 @@
 //! Invalid values are printed as comments, so that the output is still valid TOML.
 
 use super::sections::Config;
-use muxd_common::config::Layers;
+use muxd_common::config::ConfigSources;
 use muxd_common::input::mask;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,8 +11,8 @@ use std::path::Path;
 use toml::{Table, Value};
 
 /// The sources of the configuration values.
-pub(super) struct Sources<'a> {
-    pub(super) layers: &'a Layers,
+pub(super) struct ValueSources<'a> {
+    pub(super) layers: &'a ConfigSources,
     /// Keys whose invalid values were replaced by the example's values.
     pub(super) replaced: &'a BTreeSet<String>,
     /// The value of `RUST_LOG`, if set.
@@ -20,7 +20,7 @@ pub(super) struct Sources<'a> {
 }
 
 /// Renders TOML that can be loaded again, with the source of each value in a comment.
-pub(super) fn print(config: &Config, sources: &Sources<'_>) -> String {
+pub(super) fn print(config: &Config, sources: &ValueSources<'_>) -> String {
     let mut text = String::from("# The configuration in effect. Paths are resolved, secrets are masked.\n");
     let table = Table::try_from(config).expect("a configuration is plain data");
     for (name, value) in &table {
@@ -38,7 +38,7 @@ pub(super) fn print(config: &Config, sources: &Sources<'_>) -> String {
 
 /// Appends one element of an array of tables. `header` is the TOML header, and `path` is the key as error messages show
 /// it.
-fn block(text: &mut String, (header, path): (&str, &str), value: &Value, sources: &Sources<'_>) {
+fn block(text: &mut String, (header, path): (&str, &str), value: &Value, sources: &ValueSources<'_>) {
     let _ = write!(text, "\n[[{header}]]\n");
     let Some(table) = value.as_table() else { return };
     for (key, value) in table.iter().filter(|(_, value)| !value.is_array()) {
@@ -54,7 +54,7 @@ fn block(text: &mut String, (header, path): (&str, &str), value: &Value, sources
 }
 
 /// Appends a table. `header` is the TOML header, and `path` is the key used to look up the source of each value.
-fn section(text: &mut String, (header, path): (&str, &str), value: &Value, sources: &Sources<'_>) {
+fn section(text: &mut String, (header, path): (&str, &str), value: &Value, sources: &ValueSources<'_>) {
     let Some(table) = value.as_table() else { return };
     let _ = write!(text, "\n[{header}]\n");
     let is_block =
@@ -74,7 +74,7 @@ fn section(text: &mut String, (header, path): (&str, &str), value: &Value, sourc
     }
 }
 
-fn line(text: &mut String, (key, path): (&str, &str), value: &Value, sources: &Sources<'_>) {
+fn line(text: &mut String, (key, path): (&str, &str), value: &Value, sources: &ValueSources<'_>) {
     if sources.replaced.contains(path) {
         let _ = writeln!(text, "# {key}: invalid value, see the errors below");
         return;

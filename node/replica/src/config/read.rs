@@ -1,8 +1,8 @@
-//! Reads a replica's [`Config`] from the merged layers.
+//! Deserializes a replica's [`Config`] from the merged values of the file, the environment and the flags.
 
 use super::sections::{Config, Endpoint, FrontNode, Lnurl, Telemetry};
 use figment::value::{Dict, Value};
-use muxd_common::config::{Problem, Reader};
+use muxd_common::config::{ConfigReader, Problem};
 use std::collections::BTreeSet;
 
 /// A deserialized configuration and the errors found while reading it.
@@ -16,7 +16,7 @@ pub(super) struct ParsedConfig {
 /// Deserializes every section and collects the errors. Values from `example` replace invalid ones, so that reading can
 /// continue.
 pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
-    let mut reader = Reader::new(example);
+    let mut reader = ConfigReader::new(example);
     let nodes = given.remove("front_nodes");
     let config = Config {
         cluster: reader.section(&mut given, "cluster"),
@@ -38,7 +38,7 @@ pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
     ParsedConfig { config, problems, replaced }
 }
 
-fn telemetry(reader: &mut Reader<'_>, given: &mut Dict) -> Telemetry {
+fn telemetry(reader: &mut ConfigReader<'_>, given: &mut Dict) -> Telemetry {
     let model = reader.example.get("telemetry").and_then(Value::as_dict).cloned().unwrap_or_default();
     let model = model.get("otlp").and_then(Value::as_dict).cloned().unwrap_or_default();
     let value = given.remove("telemetry").unwrap_or_else(|| Dict::new().into());
@@ -51,7 +51,7 @@ fn telemetry(reader: &mut Reader<'_>, given: &mut Dict) -> Telemetry {
     Telemetry { otlp: reader.table("telemetry.otlp", otlp, &model) }
 }
 
-fn lnurl(reader: &mut Reader<'_>, given: &mut Dict) -> Lnurl {
+fn lnurl(reader: &mut ConfigReader<'_>, given: &mut Dict) -> Lnurl {
     let model = reader.example.get("lnurl").and_then(Value::as_dict).cloned().unwrap_or_default();
     let models = model.get("names").and_then(Value::as_array).and_then(|all| all.first());
     let name_model = models.and_then(Value::as_dict).cloned().unwrap_or_default();
@@ -66,7 +66,7 @@ fn lnurl(reader: &mut Reader<'_>, given: &mut Dict) -> Lnurl {
     Lnurl { names, ..reader.table("lnurl", section, &model) }
 }
 
-fn front_nodes(reader: &mut Reader<'_>, nodes: Option<Value>) -> Vec<FrontNode> {
+fn front_nodes(reader: &mut ConfigReader<'_>, nodes: Option<Value>) -> Vec<FrontNode> {
     let models = reader.example.get("front_nodes").and_then(Value::as_array).and_then(|all| all.first());
     let model = models.and_then(Value::as_dict).cloned().unwrap_or_default();
     let endpoints = model.get("endpoints").and_then(Value::as_array).and_then(|all| all.first());

@@ -371,7 +371,8 @@ pub struct Links {
     pub degraded_after_ms: u64,
     /// Whether to force-close a channel instead of losing a settled HTLC on it. The macaroon must permit this.
     pub rescue: bool,
-    /// Safety margin in blocks: how long before the last possible block the alarm fires and the channel is closed.
+    /// Safety margin of the protective force-close: the alarm fires and the channel is closed this many blocks before
+    /// it would be too late to claim the HTLC.
     pub rescue_margin_blocks: u32,
 }
 

@@ -552,7 +552,7 @@ fn a_data_directory_of_another_name_or_replica_is_told() {
     assert_eq!(found(&[]), [], "it is new");
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
-    Owner::of(&Config::load(&file, &[]).unwrap()).note(&data).unwrap();
+    DataDirOwner::of(&Config::load(&file, &[]).unwrap()).note(&data).unwrap();
     assert_eq!(found(&[]), []);
     let wrong = found(&["cluster.name=shop"]);
     assert_eq!((wrong.len(), wrong[0].key.as_str()), (1, "cluster.name"), "{wrong:?}");

@@ -1,7 +1,7 @@
 //! The leader's task that assigns each front node's link to a replica.
 //!
 //! Assignments are in the Raft log, so all replicas follow the same ones. They only determine which replica connects:
-//! safety depends on sessions and on LND's single interceptor slot. The pure `Planner` makes the decisions, and this
+//! safety depends on sessions and on LND's single interceptor slot. The pure `AssignmentPlanner` makes the decisions, and this
 //! task proposes them. A crashed owner is detected by its closed connections, and a stalled one by missing responses
 //! ([`RaftStatus::silent`](mux_raft::consensus::RaftStatus::silent)).
 
@@ -12,7 +12,7 @@ mod vacancy;
 use crate::link::config::LinksConfig;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::Command;
-use planner::Planner;
+use planner::AssignmentPlanner;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -31,7 +31,7 @@ pub(crate) async fn run(
     stop: CancellationToken,
 ) {
     let started = Instant::now();
-    let mut planner = Planner::new(Arc::clone(&config));
+    let mut planner = AssignmentPlanner::new(Arc::clone(&config));
     let mut raft = consensus.status();
     let (mut vacancies, ended) = (VacancyTracker::default(), consensus.gone());
     // Start with `leads` set, because this replica may already be the leader.

@@ -96,9 +96,13 @@ mod tests {
             backoff.failed(&refused);
         }
         assert_eq!(backoff.failed(&refused), timing.backoff_max);
-        assert_eq!(backoff.failed(&starting()), timing.backoff_soon, "the operator has restarted it");
+        assert_eq!(backoff.failed(&starting()), timing.backoff_soon, "the operator has restarted LND");
         backoff.reset();
-        assert_eq!(backoff.failed(&refused), timing.backoff_min, "a short outage is over soon");
+        assert_eq!(
+            backoff.failed(&refused),
+            timing.backoff_min,
+            "a new outage starts with the minimum delay"
+        );
     }
 
     #[test]

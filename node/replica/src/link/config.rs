@@ -79,8 +79,8 @@ impl Default for LinkTiming {
 /// chain.
 #[derive(Clone, Copy, Debug)]
 pub struct RescueConfig {
-    /// Number of blocks before `incoming_expiry - 16` at which the alarm is raised. A value below the default is raised
-    /// to it.
+    /// Number of blocks before `incoming_expiry - 16` at which the alarm is raised (16 is LND's own broadcast delta).
+    /// Values below the default are treated as the default.
     pub margin_blocks: BlockHeight,
     /// Whether to force-close the channel in addition to raising the alarm, if the macaroon permits it.
     pub force_close: bool,

@@ -1,7 +1,7 @@
 //! The HTLC logic of a link: pure and synchronous, without clocks, tasks or network access.
 //!
 //! Each replica has one [`LinkCore`] per front node. The core receives events (LND delivered an HTLC, an entry was
-//! applied, a proposal completed, time passed) together with the applied state, and queues [`Output`]s. To *offer* an
+//! applied, a proposal completed, time passed) together with the applied state, and queues [`LinkOutput`]s. To *offer* an
 //! HTLC means to propose it to the Raft log with `OfferHtlcs`. *Our* HTLCs are those for the virtual node; all others
 //! are *forwards*.
 //!
@@ -40,7 +40,7 @@ use mux_raft::types::{BlockHeight, CircuitKey, NodePubkey, ReplicaId, SessionId}
 pub(crate) use muxd_lightning::htlc::HtlcId;
 use muxd_lightning::screen::HtlcScreener;
 pub(crate) use offers::ScreenResult;
-pub(crate) use output::{Action, Answer, Output};
+pub(crate) use output::{Answer, LinkOutput, ResponseAction};
 pub(crate) use rescue::EndangeredHtlc;
 use rescue::RescueState;
 use stall::StallGuard;
@@ -68,7 +68,8 @@ pub(crate) struct CoreConfig {
     pub(crate) node: NodePubkey,
     /// Interval between link reports.
     pub(crate) report_interval_ms: MonoMs,
-    /// Number of blocks before `incoming_expiry - 16` at which a decided HTLC raises the alarm.
+    /// Number of blocks before `incoming_expiry - 16` at which a decided HTLC raises the alarm (16 is LND's own
+    /// broadcast delta).
     pub(crate) rescue_margin: BlockHeight,
     /// Whether to force-close the HTLC's channel when the alarm is raised.
     pub(crate) force_close: bool,
@@ -93,7 +94,7 @@ pub(crate) struct LinkCore {
     report_due: bool,
     report_retry_at: MonoMs,
     down_retry_at: MonoMs,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<LinkOutput>,
 }
 
 /// The mode in which an interceptor stream was opened.
@@ -143,7 +144,7 @@ impl LinkCore {
     }
 
     /// Removes and returns the oldest queued output.
-    pub(crate) fn next_output(&mut self) -> Option<Output> {
+    pub(crate) fn next_output(&mut self) -> Option<LinkOutput> {
         self.outputs.pop_front()
     }
 
@@ -257,8 +258,9 @@ impl LinkCore {
         self.stream.as_ref().is_some_and(|stream| stream.claims.is_some())
     }
 
-    /// Returns whether this replica holds a checked stream that has neither a session nor a claim. A degraded stream
-    /// also needs a quorum, because the owner is unknown without one.
+    /// Returns whether this replica may claim the link: it holds the stream of a node that passed the preflight checks,
+    /// and has neither a session nor a pending claim. A degraded stream also needs a quorum, because the owner is
+    /// unknown without one.
     pub(crate) fn may_claim(&self) -> bool {
         let is_known = |stream: &StreamState| !stream.unchecked && (self.quorum || !stream.degraded);
         let unclaimed = |stream: &StreamState| stream.up.is_none() && stream.claims.is_none();
@@ -307,7 +309,7 @@ impl LinkCore {
 
     fn propose_as(&mut self, (id, spans): (u64, Vec<Span>), pending: PendingProposal, command: Command) {
         self.proposals.insert(id, pending);
-        self.outputs.push_back(Output::Propose { id, spans, command });
+        self.outputs.push_back(LinkOutput::Propose { id, spans, command });
     }
 
     fn proposal_done(

@@ -36,12 +36,15 @@ mod tests {
     #[test]
     fn a_seat_is_given_on_when_the_last_who_shares_it_is_gone() {
         let (node_locks, node) = (NodeLocks::default(), NodePubkey([2; 33]));
-        let supervisor = node_locks.take(node).now_or_never().expect("nobody has it");
+        let supervisor = node_locks.take(node).now_or_never().expect("the lock is free");
         let stream = Arc::clone(&supervisor);
         let mut successor = Box::pin(node_locks.take(node));
-        assert!((&mut successor).now_or_never().is_none(), "a supervisor has it");
+        assert!((&mut successor).now_or_never().is_none(), "the first supervisor holds the lock");
         drop(supervisor);
-        assert!((&mut successor).now_or_never().is_none(), "its stream is not closed yet");
+        assert!(
+            (&mut successor).now_or_never().is_none(),
+            "the first supervisor's stream still holds the lock"
+        );
         drop(stream);
         assert!((&mut successor).now_or_never().is_some());
     }

@@ -1,7 +1,7 @@
 //! The task that runs one link: it passes events to the core and executes the core's outputs.
 //!
 //! One task owns the core. Everything that can block (LND calls, consensus, elliptic-curve operations) runs in other
-//! tasks and returns an [`JobResult`], so that reading HTLCs, responding and resuming forwards never wait for each other.
+//! tasks and returns a [`JobResult`], so that reading HTLCs, responding and resuming forwards never wait for each other.
 //!
 //! * `stream_events` handles the items and the end of the interceptor stream.
 //! * `ownership` and `takeover` decide whether and when this replica should hold the stream.
@@ -30,7 +30,7 @@ use super::lnd_calls::watch::{self, InboundLiquidity, NodeUpdate};
 use super::node_locks::NodeLock;
 use super::status::{LinkPhase, LinkStatus};
 use crate::NodeWiring;
-use jobs::{JobResult, Jobs};
+use jobs::{JobResult, JobSpawner};
 use link_metrics::LinkMetrics;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::RequestId;
@@ -41,7 +41,7 @@ use muxd_front_node::stream::{Stream, StreamItem, next_items};
 use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError};
 use muxd_lightning::htlc::HtlcRequest;
 use muxd_lightning::screen::HtlcScreener;
-use ownership::Ownership;
+use ownership::OwnershipPolicy;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -110,9 +110,9 @@ pub(super) struct Supervisor {
     parts: SupervisorContext,
     lock: Arc<NodeLock>,
     core: LinkCore,
-    ownership: Ownership,
+    ownership: OwnershipPolicy,
     measure: LinkMetrics,
-    jobs: Jobs,
+    jobs: JobSpawner,
     client: Option<LndClient>,
     /// Whether the connected node has passed the preflight checks.
     is_checked: bool,
@@ -120,7 +120,7 @@ pub(super) struct Supervisor {
     held_since: Option<Instant>,
     findings: Option<(mpsc::Receiver<HtlcUpdate>, AbortOnDropHandle<()>)>,
     open_at: Instant,
-    /// Whether the one immediate reopen after LND ended the stream has been used.
+    /// Whether the stream was already reopened without a delay after LND ended it. That is allowed only once in a row.
     reopened: bool,
     /// Replicas whose connections to this replica have closed.
     gone: BTreeSet<ReplicaId>,
@@ -162,7 +162,7 @@ impl Supervisor {
             force_close: parts.config.rescue.force_close,
         };
         let now = Instant::now();
-        let jobs = Jobs {
+        let jobs = JobSpawner {
             consensus: Arc::clone(&parts.consensus),
             screener: Arc::clone(&parts.screener),
             blocking: parts.wiring.blocking.clone(),
@@ -171,7 +171,7 @@ impl Supervisor {
         };
         let mut supervisor = Self {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
-            ownership: Ownership::new(&timing),
+            ownership: OwnershipPolicy::new(&timing),
             told: LoggedErrors::default(),
             measure: LinkMetrics::new(&parts.front.alias),
             parts,

@@ -76,7 +76,8 @@ impl Addresses {
         }
     }
 
-    /// Returns the Lightning address of each event's invoice, for the invoices that were created for one.
+    /// Maps the events' payment hashes to Lightning addresses. Omits invoices that were not created for a Lightning
+    /// address.
     ///
     /// # Errors
     /// Returns a message if the archive cannot be read.
@@ -210,7 +211,7 @@ mod tests {
         local.commit(Command::AddInvoice(Box::new(new)), None);
         let events: Vec<_> = local.state().read(|state| state.events_after(0).cloned().collect());
         let consensus: Arc<dyn Consensus> = Arc::new(local);
-        let blocking = Blocking::inline(|_| panic!("it is in memory"));
+        let blocking = Blocking::inline(|_| panic!("an invoice in memory needs no blocking thread"));
         let found = Arc::new(addresses(&["shop"])).of_events(events.iter(), &consensus, &blocking).await;
         assert_eq!(found, Ok(BTreeMap::from([(hash, address.to_owned())])));
     }

@@ -38,7 +38,7 @@ mod tests {
         let mut taken = |at_ms: u64| (0..100).filter(|_| rate.take(Duration::from_millis(at_ms))).count();
         assert_eq!(taken(5_000), 20);
         assert_eq!(taken(5_500), 5);
-        assert_eq!(taken(4_000), 0, "a time from before");
+        assert_eq!(taken(4_000), 0, "an earlier time adds no tokens");
         assert_eq!(taken(60_000), 20);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::bakery::Grant;
 use super::calls::DEFAULT_ROOT_KEY;
-use super::methods::{Access, ErrorStyle, access};
+use super::methods::{ErrorStyle, RequiredAccess, access};
 use super::revocations::RevocableKey;
 use super::{Bakery, Caller, Refusal, RootKeys};
 use crate::macaroon::METADATA_KEY;
@@ -26,9 +26,9 @@ pub struct CallerAddress(pub IpAddr);
 
 /// A tower layer that passes only authorized calls to the services.
 #[derive(Clone)]
-pub struct Admission(Option<Arc<Rules>>);
+pub struct Admission(Option<Arc<MacaroonAuthorizer>>);
 
-struct Rules {
+struct MacaroonAuthorizer {
     bakery: Bakery,
     keys: Arc<dyn RootKeys>,
     clock: Arc<dyn Clock>,
@@ -38,7 +38,7 @@ impl Admission {
     /// Creates a layer that checks each call's macaroon.
     #[must_use]
     pub fn by_macaroon(bakery: Bakery, keys: Arc<dyn RootKeys>, clock: Arc<dyn Clock>) -> Self {
-        Self(Some(Arc::new(Rules { bakery, keys, clock })))
+        Self(Some(Arc::new(MacaroonAuthorizer { bakery, keys, clock })))
     }
 
     /// Creates a layer that accepts every call without authentication.
@@ -48,17 +48,17 @@ impl Admission {
     }
 }
 
-impl Rules {
+impl MacaroonAuthorizer {
     fn judge<T>(&self, request: &mut Request<T>) -> Result<(), tonic::Status> {
         let path = request.uri().path();
-        let Access::Needs(style, needs) = access(path) else { return Ok(()) };
+        let RequiredAccess::Needs(style, needs) = access(path) else { return Ok(()) };
         let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
         let permitted = sent(request.headers(), style)
             .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys))
             .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted))
             .map_err(|refusal| refuse(&refusal, style))?;
-        // A call that needs no permission only reports that the cluster does not support it, so it skips the revocation
-        // check.
+        // An RPC that needs no permission only reports that the cluster does not support the operation. Such a call
+        // skips the revocation check.
         if let Grant::These { root_key, .. } = permitted
             && root_key != DEFAULT_ROOT_KEY
             && !needs.is_empty()

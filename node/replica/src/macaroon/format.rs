@@ -131,14 +131,14 @@ impl Macaroon {
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut rest = match bytes {
             [] => return Err(Malformed::Empty),
-            [VERSION, rest @ ..] => Reader(rest),
+            [VERSION, rest @ ..] => FieldReader(rest),
             [b'0'..=b'9' | b'a'..=b'f', ..] => return Err(first_format(bytes)),
             _ => return Err(Malformed::Unknown),
         };
         Self::read(&mut rest).map_err(Malformed::Second)
     }
 
-    fn read(rest: &mut Reader<'_>) -> Result<Self, &'static str> {
+    fn read(rest: &mut FieldReader<'_>) -> Result<Self, &'static str> {
         let (location, identifier) = match rest.section()?.as_slice() {
             [(IDENTIFIER, identifier)] => (&[][..], *identifier),
             [(LOCATION, location), (IDENTIFIER, identifier)] => (*location, *identifier),
@@ -194,9 +194,9 @@ fn first_format(bytes: &[u8]) -> Malformed {
     }
 }
 
-struct Reader<'a>(&'a [u8]);
+struct FieldReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> FieldReader<'a> {
     /// Reads the fields of one section. Their types must be strictly ascending.
     fn section(&mut self) -> Result<Vec<(u64, &'a [u8])>, &'static str> {
         let mut fields = Vec::new();

@@ -32,7 +32,7 @@ pub(super) enum ErrorStyle {
 
 /// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
+pub(super) enum RequiredAccess {
     /// No macaroon.
     Free,
     /// A macaroon that grants all of these permissions, or the `uri` permission for the call.
@@ -41,19 +41,21 @@ pub(super) enum Access {
 
 /// Returns the credentials required for any path. A method of our own services that is missing from the RPC table requires an
 /// administrator's macaroon.
-pub(super) fn access(path: &str) -> Access {
+pub(super) fn access(path: &str) -> RequiredAccess {
     let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     let style = match service.split('.').next() {
         Some(package) if LND_PACKAGES.contains(&package) => ErrorStyle::Lnd,
         Some("mux" | "lnmux") => ErrorStyle::Own,
         // Health checks, reflection and unknown packages.
-        _ => return Access::Free,
+        _ => return RequiredAccess::Free,
     };
     match (rpc::find(path), style) {
-        (Some(rpc), _) => rpc.permissions.map_or(Access::Free, |needs| Access::Needs(style, needs)),
+        (Some(rpc), _) => {
+            rpc.permissions.map_or(RequiredAccess::Free, |needs| RequiredAccess::Needs(style, needs))
+        }
         // Any valid macaroon may learn that a method of LND is not served. LND's state service never requires a macaroon.
-        (None, ErrorStyle::Lnd) if service == "lnrpc.State" => Access::Free,
-        (None, ErrorStyle::Lnd) => Access::Needs(style, &[]),
-        (None, ErrorStyle::Own) => Access::Needs(style, OPERATE),
+        (None, ErrorStyle::Lnd) if service == "lnrpc.State" => RequiredAccess::Free,
+        (None, ErrorStyle::Lnd) => RequiredAccess::Needs(style, &[]),
+        (None, ErrorStyle::Own) => RequiredAccess::Needs(style, OPERATE),
     }
 }

@@ -21,7 +21,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-/// How long a read barrier counts as current, from its start. A revocation is acknowledged this long after its commit.
+/// How long a successful read barrier is reused, measured from its start. `DeleteMacaroonID` waits this long after its
+/// commit before it responds.
 pub(crate) const REVOCATION_LEASE: Duration = Duration::from_millis(250);
 
 /// How long a call that needs no quorum waits for a read barrier.
@@ -68,7 +69,8 @@ impl Revocations {
             return Ok(());
         }
         let applied = self.consensus.state().read(|state| state.applied().index);
-        // A short deadline must not get a caller past the check.
+        // Refuse the call if the wait was cut short. Otherwise a client could skip the revocation check by setting a
+        // short deadline.
         let was_cut_short = is_starting() || (has_leader && limit < OPTIONAL_WAIT);
         if was_cut_short || applied < self.consensus.last_read_index() {
             return Err("this replica is still catching up".into());

@@ -1,6 +1,6 @@
 use super::calls::{self, bake, check_permissions, delete_id, list_ids, list_permissions};
 use super::identifier;
-use super::methods::{Access, ErrorStyle, METHODS, access};
+use super::methods::{ErrorStyle, METHODS, RequiredAccess, access};
 use super::*;
 use crate::macaroon::AdminToken;
 use crate::rpc::{OPERATE, RPCS};
@@ -172,11 +172,11 @@ fn every_call_that_is_served_has_its_needs() {
 #[test]
 fn no_service_is_open_by_mistake() {
     for free in ["/lnrpc.State/GetState", "/grpc.health.v1.Health/Check", "/"] {
-        assert_eq!(access(free), Access::Free, "{free}");
+        assert_eq!(access(free), RequiredAccess::Free, "{free}");
     }
-    assert_eq!(access("/lnrpc.Lightning/SendPaymentSync"), Access::Needs(ErrorStyle::Lnd, &[]));
-    assert_eq!(access("/mux.v1.NewService/Call"), Access::Needs(ErrorStyle::Own, OPERATE));
-    assert_eq!(access("/mux.v1.InvoiceService/AddInvoice/"), Access::Needs(ErrorStyle::Own, OPERATE));
+    assert_eq!(access("/lnrpc.Lightning/SendPaymentSync"), RequiredAccess::Needs(ErrorStyle::Lnd, &[]));
+    assert_eq!(access("/mux.v1.NewService/Call"), RequiredAccess::Needs(ErrorStyle::Own, OPERATE));
+    assert_eq!(access("/mux.v1.InvoiceService/AddInvoice/"), RequiredAccess::Needs(ErrorStyle::Own, OPERATE));
 }
 
 #[test]

@@ -83,12 +83,17 @@ pub(super) async fn make(
     let (parts, body) = response.into_parts();
     if let Some(status) = Status::from_header_map(&parts.headers) {
         return match status.code() {
-            Code::Ok => Ok((parts.headers, ResponseStream::new_empty(Reader(answer), body))),
+            Code::Ok => Ok((parts.headers, ResponseStream::new_empty(DynamicMessageDecoder(answer), body))),
             _ => Err(unusable.get().cloned().unwrap_or_else(|| status.into())),
         };
     }
-    let answers =
-        ResponseStream::new_response(Reader(answer), body, parts.status, None, Some(ANSWER_BYTES_MAX));
+    let answers = ResponseStream::new_response(
+        DynamicMessageDecoder(answer),
+        body,
+        parts.status,
+        None,
+        Some(ANSWER_BYTES_MAX),
+    );
     Ok((parts.headers, answers))
 }
 
@@ -176,9 +181,9 @@ pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// Decodes protobuf messages of the type that the descriptor gives.
-struct Reader(MessageDescriptor);
+struct DynamicMessageDecoder(MessageDescriptor);
 
-impl Decoder for Reader {
+impl Decoder for DynamicMessageDecoder {
     type Item = DynamicMessage;
     type Error = Status;
 

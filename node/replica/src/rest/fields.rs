@@ -13,7 +13,7 @@ pub(super) fn from_path(message: &mut DynamicMessage, name: &str, text: &str) ->
     let Some(field) = message.descriptor().get_field_by_name(name) else {
         return Err(format!("missing parameter {name}"));
     };
-    let value = value_of(&field, text, Base::Any)
+    let value = value_of(&field, text, IntegerBase::Any)
         .map_err(|error| format!("type mismatch, parameter: {name}, error: {error}"))?;
     message.set_field(&field, value);
     Ok(())
@@ -64,7 +64,7 @@ fn populate(message: &mut DynamicMessage, path: &[&str], values: &[String]) -> R
         return Err(format!("field already set for oneof {:?}", oneof.name()));
     }
     let parsed = |what: &str, text: &String| {
-        value_of(&field, text, Base::Ten)
+        value_of(&field, text, IntegerBase::Ten)
             .map_err(|error| format!("parsing {what} {:?}: {error}", field.name()))
     };
     if field.is_list() {
@@ -83,12 +83,12 @@ fn populate(message: &mut DynamicMessage, path: &[&str], values: &[String]) -> R
 
 /// The accepted bases for integers. grpc-gateway accepts `0x10` in a path, but not in a query.
 #[derive(Clone, Copy)]
-enum Base {
+enum IntegerBase {
     Ten,
     Any,
 }
 
-fn value_of(field: &FieldDescriptor, text: &str, base: Base) -> Result<Value, String> {
+fn value_of(field: &FieldDescriptor, text: &str, base: IntegerBase) -> Result<Value, String> {
     match field.kind() {
         _ if field.is_map() => Err(format!("unsupported message type: {:?}", field.full_name())),
         Kind::Bool => match text {
@@ -124,8 +124,8 @@ fn wrong_number(reader: &str, text: &str, why: &str) -> String {
 }
 
 /// Splits a number into its digits and its radix.
-fn digits(text: &str, base: Base) -> (&str, u32) {
-    let Base::Any = base else { return (text, 10) };
+fn digits(text: &str, base: IntegerBase) -> (&str, u32) {
+    let IntegerBase::Any = base else { return (text, 10) };
     let prefixed = |prefix: &str| text.get(..2).filter(|start| start.eq_ignore_ascii_case(prefix));
     let rest = text.get(2..).unwrap_or_default();
     if prefixed("0x").is_some() {
@@ -142,7 +142,7 @@ fn digits(text: &str, base: Base) -> (&str, u32) {
 }
 
 /// Parses an unsigned number. Returns `Ok(None)` if it overflows `u64`.
-fn magnitude(text: &str, base: Base) -> Result<Option<u64>, ()> {
+fn magnitude(text: &str, base: IntegerBase) -> Result<Option<u64>, ()> {
     let (digits, radix) = digits(text, base);
     if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(radix)) {
         return Err(());
@@ -150,14 +150,14 @@ fn magnitude(text: &str, base: Base) -> Result<Option<u64>, ()> {
     Ok(u64::from_str_radix(digits, radix).ok())
 }
 
-fn unsigned<N: TryFrom<u64>>(text: &str, base: Base, made: fn(N) -> Value) -> Result<Value, String> {
+fn unsigned<N: TryFrom<u64>>(text: &str, base: IntegerBase, made: fn(N) -> Value) -> Result<Value, String> {
     let wrong = |why| wrong_number("ParseUint", text, why);
     let number = magnitude(text, base).map_err(|()| wrong("invalid syntax"))?;
     let number = number.and_then(|number| N::try_from(number).ok());
     number.map(made).ok_or_else(|| wrong("value out of range"))
 }
 
-fn signed<N: TryFrom<i128>>(text: &str, base: Base, made: fn(N) -> Value) -> Result<Value, String> {
+fn signed<N: TryFrom<i128>>(text: &str, base: IntegerBase, made: fn(N) -> Value) -> Result<Value, String> {
     let wrong = |why| wrong_number("ParseInt", text, why);
     let (sign, plain) = match text.strip_prefix('-') {
         Some(plain) => (-1, plain),

@@ -1,8 +1,9 @@
-//! Writes messages as JSON, exactly as LND's REST gateway does: original field names, 64-bit integers as strings, bytes in base64,
-//! enum values by name, and every field outside a `oneof`, even if it has its default value.
+//! Writes messages as JSON, exactly as LND's REST gateway does: original field names, 64-bit integers as strings, bytes
+//! in base64, and enum values by name. Every field that is not part of a `oneof` is written, even if it has its default
+//! value.
 //!
-//! prost-reflect's serializer cannot reproduce LND's output: it omits unset message fields instead of writing `null`, orders fields
-//! by number instead of by declaration, and does not sort map keys.
+//! prost-reflect's serializer cannot reproduce LND's output: it omits unset message fields instead of writing `null`,
+//! orders fields by number instead of by declaration, and does not sort map keys.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +16,7 @@ use std::fmt::Write as _;
 
 /// The protobuf descriptors of all messages, and a JSON writer for them.
 #[derive(Debug)]
-pub(super) struct Messages {
+pub(super) struct MessageDescriptors {
     pub(super) pool: DescriptorPool,
     /// Each message's fields in declaration order, which is also their order in JSON.
     fields: HashMap<String, Vec<FieldDescriptor>>,
@@ -24,12 +25,12 @@ pub(super) struct Messages {
 /// Whether to escape HTML characters, such as `<` as `\u003c`. LND escapes them only in streams, whose messages pass
 /// through Go's JSON encoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Markup {
+pub(super) enum HtmlEscaping {
     Plain,
     Escaped,
 }
 
-impl Messages {
+impl MessageDescriptors {
     /// Decodes a file descriptor set.
     ///
     /// # Errors
@@ -57,13 +58,13 @@ impl Messages {
     }
 
     /// Appends a message to `out` as JSON.
-    pub(super) fn write(&self, message: &DynamicMessage, markup: Markup, out: &mut String) {
-        Writer { messages: self, markup, out }.message(message);
+    pub(super) fn write(&self, message: &DynamicMessage, markup: HtmlEscaping, out: &mut String) {
+        JsonWriter { messages: self, markup, out }.message(message);
     }
 }
 
 /// Appends `text` to `out` as a JSON string.
-pub(super) fn write_text(text: &str, markup: Markup, out: &mut String) {
+pub(super) fn write_text(text: &str, markup: HtmlEscaping, out: &mut String) {
     out.push('"');
     for c in text.chars() {
         match c {
@@ -74,7 +75,7 @@ pub(super) fn write_text(text: &str, markup: Markup, out: &mut String) {
             '\t' => out.push_str("\\t"),
             '\u{8}' => out.push_str("\\b"),
             '\u{c}' => out.push_str("\\f"),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' if markup == Markup::Escaped => escaped(c, out),
+            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' if markup == HtmlEscaping::Escaped => escaped(c, out),
             '\0'..' ' => escaped(c, out),
             _ => out.push(c),
         }
@@ -91,13 +92,13 @@ fn plainly(out: &mut String, what: std::fmt::Arguments<'_>) {
     let _ = out.write_fmt(what);
 }
 
-struct Writer<'a> {
-    messages: &'a Messages,
-    markup: Markup,
+struct JsonWriter<'a> {
+    messages: &'a MessageDescriptors,
+    markup: HtmlEscaping,
     out: &'a mut String,
 }
 
-impl Writer<'_> {
+impl JsonWriter<'_> {
     fn message(&mut self, message: &DynamicMessage) {
         self.out.push('{');
         let mut first = true;

@@ -2,7 +2,7 @@
 
 use super::Rest;
 use super::call::ResponseStream;
-use super::json::Markup;
+use super::json::HtmlEscaping;
 use super::refusal::{Refusal, json};
 use axum::body::Body;
 use axum::http::{HeaderMap, Response};
@@ -66,7 +66,7 @@ impl Rest {
 
     fn line(&self, message: &DynamicMessage) -> String {
         let mut line = "{\"result\":".to_owned();
-        self.shared.messages.write(message, Markup::Escaped, &mut line);
+        self.shared.messages.write(message, HtmlEscaping::Escaped, &mut line);
         line.push_str("}\n");
         line
     }

@@ -1,7 +1,7 @@
 //! Generates the OpenAPI 3.0 document from the protobuf descriptors and their comments.
 
-use super::json::Messages;
-use super::table::{Rule, field_of, rules};
+use super::json::MessageDescriptors;
+use super::table::{RestRoute, field_of, rules};
 use crate::rpc::{RPCS, Verb};
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{
@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 const IDEMPOTENT: [&str; 2] = ["lnrpc.Lightning/AddInvoice", "invoicesrpc.Invoices/AddHoldInvoice"];
 
 /// Returns the OpenAPI document as JSON.
-pub(super) fn describe(messages: &Messages) -> String {
+pub(super) fn describe(messages: &MessageDescriptors) -> String {
     let mut paths = Map::new();
     let mut schemas = Schemas { messages, all: Map::new() };
     for rule in rules() {
@@ -72,7 +72,7 @@ fn error() -> Value {
     })
 }
 
-fn operation(schemas: &mut Schemas<'_>, rule: &Rule, method: &MethodDescriptor) -> Value {
+fn operation(schemas: &mut Schemas<'_>, rule: &RestRoute, method: &MethodDescriptor) -> Value {
     let answer = schemas.message(&method.output());
     let answer = if method.is_server_streaming() {
         json!({
@@ -109,7 +109,7 @@ fn operation(schemas: &mut Schemas<'_>, rule: &Rule, method: &MethodDescriptor) 
     described
 }
 
-fn parameters(schemas: &mut Schemas<'_>, rule: &Rule, method: &MethodDescriptor) -> Vec<Value> {
+fn parameters(schemas: &mut Schemas<'_>, rule: &RestRoute, method: &MethodDescriptor) -> Vec<Value> {
     let in_path: Vec<&str> = rule.template.split('/').filter_map(field_of).collect();
     let input = method.input();
     let messages = schemas.messages;
@@ -142,7 +142,7 @@ fn parameters(schemas: &mut Schemas<'_>, rule: &Rule, method: &MethodDescriptor)
 
 /// The schemas that the document refers to, collected for `components.schemas`.
 struct Schemas<'a> {
-    messages: &'a Messages,
+    messages: &'a MessageDescriptors,
     all: Map<String, Value>,
 }
 

@@ -29,13 +29,13 @@ pub(super) fn read(kind: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessa
     Message(kind).deserialize(&mut reader).map_err(|error| said(&error.to_string()))
 }
 
-/// Returns true for the messages of outgoing payments. Our descriptors have only some of their fields, and the payment
-/// must get a final failure whatever options the client sets.
+/// Returns whether unknown JSON fields are ignored for this message type, which is true for outgoing payment requests.
+/// Our descriptors have only some of their fields, and the client must get a failed payment instead of a parse error.
 pub(super) fn ignores_unknown_fields(kind: &MessageDescriptor) -> bool {
     matches!(kind.parent_file().name(), "lndapi/payments.proto" | "lndapi/router.proto")
 }
 
-/// Moves the position to the start of a serde_json error, as in LND's messages.
+/// Moves the line and column to the start of a serde_json error message, as in LND's messages.
 fn said(error: &str) -> String {
     match error.rsplit_once(" at line ") {
         Some((what, place)) => format!("proto: (line {}): {what}", place.replace(" column ", ":")),
@@ -74,7 +74,7 @@ impl<'de> Visitor<'de> for Message<'_> {
                 return Err(A::Error::custom(format!("duplicate field {name:?}")));
             }
             seen.push(field.number());
-            let Some(value) = entries.next_value_seed(Field(&field))? else { continue };
+            let Some(value) = entries.next_value_seed(FieldVisitor(&field))? else { continue };
             if let Some(oneof) = field.containing_oneof()
                 && oneof.fields().any(|other| message.has_field(&other))
             {
@@ -87,9 +87,9 @@ impl<'de> Visitor<'de> for Message<'_> {
 }
 
 /// Deserializes a field's value. `null` leaves the field unset.
-struct Field<'a>(&'a FieldDescriptor);
+struct FieldVisitor<'a>(&'a FieldDescriptor);
 
-impl<'de> DeserializeSeed<'de> for Field<'_> {
+impl<'de> DeserializeSeed<'de> for FieldVisitor<'_> {
     type Value = Option<Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Option<Value>, D::Error> {
@@ -97,7 +97,7 @@ impl<'de> DeserializeSeed<'de> for Field<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Field<'_> {
+impl<'de> Visitor<'de> for FieldVisitor<'_> {
     type Value = Option<Value>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -112,7 +112,7 @@ impl<'de> Visitor<'de> for Field<'_> {
         let kind = self.0.kind();
         let value = if self.0.is_map() {
             let entry = kind.as_message().ok_or_else(|| D::Error::custom("the field is not a map"))?;
-            from.deserialize_map(Entries(entry))?
+            from.deserialize_map(MapVisitor(entry))?
         } else if self.0.is_list() {
             from.deserialize_seq(List(&kind))?
         } else {
@@ -140,9 +140,9 @@ impl<'de> Visitor<'de> for List<'_> {
     }
 }
 
-struct Entries<'a>(&'a MessageDescriptor);
+struct MapVisitor<'a>(&'a MessageDescriptor);
 
-impl<'de> Visitor<'de> for Entries<'_> {
+impl<'de> Visitor<'de> for MapVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

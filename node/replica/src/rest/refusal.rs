@@ -1,6 +1,6 @@
 //! Error responses in the format of LND's REST gateway.
 
-use super::json::{Markup, write_text};
+use super::json::{HtmlEscaping, write_text};
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use axum::http::{Response, StatusCode};
@@ -51,7 +51,7 @@ impl Refusal {
     }
 
     /// Appends the error as `{"code":5,"message":"…","details":[]}`.
-    pub(super) fn write(&self, markup: Markup, out: &mut String) {
+    pub(super) fn write(&self, markup: HtmlEscaping, out: &mut String) {
         // Writing to a `String` cannot fail.
         let _ = write!(out, "{{\"code\":{},\"message\":", self.code as i32);
         write_text(&self.text, markup, out);
@@ -61,7 +61,7 @@ impl Refusal {
     /// Formats the error as a line of a streaming response.
     pub(super) fn line(&self) -> String {
         let mut line = "{\"error\":".to_owned();
-        self.write(Markup::Escaped, &mut line);
+        self.write(HtmlEscaping::Escaped, &mut line);
         line.push_str("}\n");
         line
     }
@@ -69,7 +69,7 @@ impl Refusal {
     /// Converts the error to the response of a unary call.
     pub(super) fn into_response(self) -> Response<Body> {
         let mut body = String::new();
-        self.write(Markup::Plain, &mut body);
+        self.write(HtmlEscaping::Plain, &mut body);
         let mut response = json(body.into());
         if self.code == Code::Unauthenticated
             && let Ok(text) = HeaderValue::from_str(&self.text)

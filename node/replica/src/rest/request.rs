@@ -16,7 +16,7 @@ use tonic::Code;
 const URL_BYTES_MAX: usize = 16 << 10;
 
 /// The RPC that an HTTP request maps to.
-pub(super) enum Target<'a> {
+pub(super) enum RequestedRpc<'a> {
     /// An RPC that the replica serves, with its input.
     Call(&'a Call, CallInput),
     /// An RPC (`service/method`) that only an LND node serves.
@@ -27,7 +27,7 @@ pub(super) enum Target<'a> {
 ///
 /// # Errors
 /// No route matches, the request is too large, or a field in the URL is invalid.
-pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<Target<'a>, Refusal> {
+pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<RequestedRpc<'a>, Refusal> {
     let query = parts.uri.query().unwrap_or_default();
     if parts.uri.path().len().saturating_add(query.len()) > URL_BYTES_MAX {
         let text = format!("the URL exceeds the limit of {URL_BYTES_MAX} bytes");
@@ -37,7 +37,7 @@ pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<
     let nothing = || Refusal::new(Code::NotFound, "Not Found");
     let (place, in_path) = match table::find(parts.method.as_str(), &path) {
         RouteMatch::Call(place, in_path) => (place, in_path),
-        RouteMatch::Unserved(call) => return Ok(Target::Unserved(call)),
+        RouteMatch::Unserved(call) => return Ok(RequestedRpc::Unserved(call)),
         RouteMatch::OtherMethod => return Err(Refusal::new(Code::Unimplemented, "Method Not Allowed")),
         RouteMatch::Nothing => return Err(nothing()),
     };
@@ -48,14 +48,14 @@ pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<
         if length.is_some_and(|length: u64| length > BODY_BYTES_MAX as u64) {
             return Err(too_large());
         }
-        return Ok(Target::Call(call, CallInput::Body(body, kind)));
+        return Ok(RequestedRpc::Call(call, CallInput::Body(body, kind)));
     }
     let mut message = DynamicMessage::new(kind);
     for (name, text) in &in_path {
         fields::from_path(&mut message, name, text).map_err(Refusal::unreadable)?;
     }
     fields::from_query(&mut message, query, &in_path).map_err(Refusal::unreadable)?;
-    Ok(Target::Call(call, CallInput::Message(message)))
+    Ok(RequestedRpc::Call(call, CallInput::Message(message)))
 }
 
 /// Returns the client's timeout from the `grpc-timeout` header.

@@ -5,7 +5,7 @@ use crate::rpc::{RPCS, Verb};
 
 /// A REST route: the HTTP method and path of an RPC.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rule {
+pub(super) struct RestRoute {
     pub(super) verb: Verb,
     /// The path template, in which `{field}` stands for a request field.
     pub(super) template: &'static str,
@@ -13,12 +13,12 @@ pub(super) struct Rule {
     pub(super) call: &'static str,
 }
 
-pub(super) const fn rule(verb: Verb, template: &'static str, call: &'static str) -> Rule {
-    Rule { verb, template, call }
+pub(super) const fn rule(verb: Verb, template: &'static str, call: &'static str) -> RestRoute {
+    RestRoute { verb, template, call }
 }
 
 /// Returns the REST routes of the RPCs that a replica serves.
-pub(super) fn rules() -> impl Iterator<Item = Rule> {
+pub(super) fn rules() -> impl Iterator<Item = RestRoute> {
     RPCS.iter().filter_map(|rpc| rpc.rest.map(|(verb, template)| rule(verb, template, rpc.name())))
 }
 

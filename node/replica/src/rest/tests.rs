@@ -279,7 +279,7 @@ proptest! {
         let kind = messages.pool.get_message_by_name("lnrpc.Invoice").unwrap();
         let message = DynamicMessage::decode(kind.clone(), invoice.encode_to_vec().as_slice()).unwrap();
         let mut text = String::new();
-        messages.write(&message, if escaped { Markup::Escaped } else { Markup::Plain }, &mut text);
+        messages.write(&message, if escaped { HtmlEscaping::Escaped } else { HtmlEscaping::Plain }, &mut text);
         let read = read::read(&kind, text.as_bytes()).unwrap();
         prop_assert_eq!(Invoice::decode(read.encode_to_vec().as_slice()).unwrap(), invoice);
     }

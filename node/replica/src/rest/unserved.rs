@@ -1,11 +1,11 @@
 //! The REST routes of LND's RPCs that a replica does not serve (channels, routing, wallet). The gateway forwards them
 //! to the gRPC services, whose error lists the front nodes.
 
-use super::table::{Rule, rule};
+use super::table::{RestRoute, rule};
 use crate::rpc::Verb;
 
 /// The routes of the unserved RPCs.
-pub(super) const UNSERVED: &[Rule] = &[
+pub(super) const UNSERVED: &[RestRoute] = &[
     rule(Verb::Get, "/v1/transactions", "lnrpc.Lightning/GetTransactions"),
     rule(Verb::Get, "/v1/transactions/fee", "lnrpc.Lightning/EstimateFee"),
     rule(Verb::Post, "/v1/transactions", "lnrpc.Lightning/SendCoins"),

@@ -23,8 +23,8 @@ use tracing::{Instrument as _, Span};
 /// response can be sent.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(600);
 
-/// The limit of concurrent calls per connection, including streams. It is high because applications open one stream per
-/// unpaid invoice, and LND has no limit.
+/// The limit of concurrent calls per connection, including streams. It is high because LND has no such limit, and
+/// applications written for LND open one stream per unpaid invoice.
 pub(super) const CALLS_PER_CONNECTION: usize = 10_000;
 
 /// The tower layer that wraps a service in [`InstrumentedService`].

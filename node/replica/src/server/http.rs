@@ -15,7 +15,7 @@ use muxd_common::http::metrics_page;
 use std::sync::Arc;
 
 #[derive(Clone)]
-struct Shared {
+struct ProbeState {
     readiness: Arc<Readiness>,
     metrics: PrometheusHandle,
 }
@@ -27,25 +27,25 @@ pub fn router(readiness: Arc<Readiness>, metrics: PrometheusHandle) -> Router {
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/readyz/without-quorum", get(readyz_without_quorum))
-        .with_state(Shared { readiness, metrics })
+        .with_state(ProbeState { readiness, metrics })
 }
 
-async fn own_metrics(State(shared): State<Shared>) -> Response {
+async fn own_metrics(State(shared): State<ProbeState>) -> Response {
     metrics_page(&shared.metrics)
 }
 
-async fn livez(State(shared): State<Shared>) -> Response {
+async fn livez(State(shared): State<ProbeState>) -> Response {
     match shared.readiness.fatal() {
         None => (StatusCode::OK, "ok\n").into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
 }
 
-async fn readyz(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Response {
+async fn readyz(State(shared): State<ProbeState>, RawQuery(query): RawQuery) -> Response {
     ready_page(&shared.readiness, Work::Any, query)
 }
 
-async fn readyz_without_quorum(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Response {
+async fn readyz_without_quorum(State(shared): State<ProbeState>, RawQuery(query): RawQuery) -> Response {
     ready_page(&shared.readiness, Work::WithoutQuorum, query)
 }
 

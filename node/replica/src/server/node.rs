@@ -66,8 +66,8 @@ impl NodeConfig {
     }
 }
 
-/// A replica's links, link assignment, HTLC validation, client API and housekeeping. The caller starts consensus, and
-/// stops it after the node. Dropping the node stops only the housekeeping and webhook tasks.
+/// A replica's links, link assignment, HTLC validation, client API and periodic gauge updates. The caller starts
+/// consensus, and stops it after the node. Dropping the node stops only the gauge and webhook tasks.
 pub struct Node {
     consensus: Arc<dyn Consensus>,
     links: Links,
@@ -226,13 +226,15 @@ impl Node {
             tracing::warn!("{what}; any remaining replicas will take over when they detect the shutdown");
         }
         let status = self.consensus.status().borrow().clone();
-        // Do not report this replica as the leader, because it is stopping, nor a leader that is out of contact.
+        // Omit the leader from the report if it is this replica, which is stopping, or if this replica has lost contact
+        // with it.
         let heard = status.leader.filter(|_| status.quorum);
         let leader = leader.or(heard).filter(|leader| *leader != status.id);
         DrainReport { leader, not_done }
     }
 
-    /// Returns how long to wait for other replicas to take over the LND streams. Waiting is pointless if none can.
+    /// Returns how long to wait for other replicas to take over the interceptor streams. Waiting is pointless if no
+    /// replica can take them over.
     fn takers_need(&self) -> Duration {
         if self.is_alone() {
             Duration::ZERO

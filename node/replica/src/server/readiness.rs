@@ -126,7 +126,8 @@ impl Readiness {
         let quorum = if raft.quorum { "in contact" } else { "out of contact" };
         checks.push(check("quorum", raft.quorum, quorum.into()));
         if !raft.refusals.is_empty() {
-            // A peer's refusal fails the check only if there is no leader, because it may then be the cause.
+            // A peer that refuses this replica's requests fails the check only if there is no leader, because the
+            // refusal may then be the cause.
             let words = raft.refusals.iter().map(|(id, why)| format!("replica {id} refuses: {why}"));
             checks.push(check("peers", raft.leader.is_some(), words.collect::<Vec<_>>().join("; ")));
         }
@@ -194,7 +195,11 @@ mod tests {
         assert!(readiness.is_ready_for(Work::Any));
         assert!(readiness.text(Work::Any).ends_with("\nready\n"));
         sender.send_modify(|raft| raft.quorum = false);
-        assert_eq!(failed(&readiness), ["leader", "quorum"], "it is dead, or this is the minority");
+        assert_eq!(
+            failed(&readiness),
+            ["leader", "quorum"],
+            "the leader is down, or this replica is in a minority"
+        );
         assert!(
             readiness
                 .text(Work::Any)
@@ -236,7 +241,7 @@ mod tests {
         let (sender, receiver) = watch::channel(RaftStatus::default());
         readiness.watch_raft(receiver);
         readiness.set_serving();
-        assert!(!readiness.is_ready_for(Work::WithoutQuorum), "it knows nothing yet");
+        assert!(!readiness.is_ready_for(Work::WithoutQuorum), "the replica has not applied any entry yet");
         sender.send_modify(|raft| (raft.applied, raft.committed) = (1, APPLY_LAG_MAX * 2));
         assert!(readiness.is_ready_for(Work::WithoutQuorum) && !readiness.is_ready_for(Work::Any));
         sender.send_modify(|raft| raft.waits = Some("start the others".into()));

@@ -48,8 +48,8 @@ impl FileCheck for Reloader {
     fn look(&mut self) {
         let news = self.reload();
         let ending = (self.targets.ending)();
-        // The list can change without any file changing: front nodes are added and removed, and some have their
-        // certificates in the Raft log.
+        // The list of monitored certificates can change without any file changing: front nodes are added and removed,
+        // and some have their certificates in the Raft log.
         let others = ending != self.ending;
         if news || others || self.expiries_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
             self.expiries_at = Some(Instant::now());
@@ -133,7 +133,8 @@ impl Reloader {
             Err(why) => sha256(&[why.as_bytes()]),
         };
         let first = !self.seen.contains_key(what);
-        // The first check has nothing to compare with. If the file is invalid then, the link reports it.
+        // Do not report on the first check, which has no earlier digest to compare with. The link itself reports a file
+        // that is invalid at startup.
         self.is_news(what, &digest) && !first && report(what, read.map(drop))
     }
 

@@ -67,22 +67,22 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(20);
 
     /// A file check that blocks until the test releases it.
-    struct Mount {
+    struct HangingFileCheck {
         begun: Arc<AtomicUsize>,
         go_on: mpsc::Receiver<bool>,
     }
 
-    impl FileCheck for Mount {
+    impl FileCheck for HangingFileCheck {
         fn look(&mut self) {
             self.begun.fetch_add(1, Ordering::SeqCst);
-            let sound = self.go_on.recv_timeout(PATIENCE).expect("the test lets it go on");
-            assert!(sound, "the test wants it to fall over");
+            let sound = self.go_on.recv_timeout(PATIENCE).expect("the test releases the check");
+            assert!(sound, "the test requested a panic");
         }
     }
 
-    fn mount(begun: &Arc<AtomicUsize>) -> (Mount, mpsc::Sender<bool>) {
+    fn mount(begun: &Arc<AtomicUsize>) -> (HangingFileCheck, mpsc::Sender<bool>) {
         let (let_go, go_on) = mpsc::channel();
-        (Mount { begun: Arc::clone(begun), go_on }, let_go)
+        (HangingFileCheck { begun: Arc::clone(begun), go_on }, let_go)
     }
 
     async fn until_begun(begun: &AtomicUsize, times: usize) {
@@ -91,7 +91,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, all).await.expect("the look begins");
+        tokio::time::timeout(PATIENCE, all).await.expect("the check starts");
     }
 
     // The runtime has one thread, so a check that blocked it would hang the test.
@@ -103,19 +103,19 @@ mod tests {
         reloading.begin(|| mount);
         until_begun(&begun, 1).await;
         for _ in 0..100 {
-            reloading.begin(|| unreachable!("one is under way"));
+            reloading.begin(|| unreachable!("a check is already running"));
             assert!(reloading.ended().now_or_never().is_none(), "the mount still hangs");
         }
         let_go.send(true).unwrap();
-        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("it ends");
+        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("the check finishes");
         until_begun(&begun, 2).await;
         let_go.send(true).unwrap();
-        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("it ends");
-        assert!(reloading.busy.is_none(), "one was enough");
-        reloading.begin(|| unreachable!("the first is used again"));
+        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("the check finishes");
+        assert!(reloading.busy.is_none(), "the queued requests cause only one more check");
+        reloading.begin(|| unreachable!("the first checker is reused"));
         until_begun(&begun, 3).await;
         let_go.send(true).unwrap();
-        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("it ends");
+        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("the check finishes");
     }
 
     #[tokio::test]
@@ -125,11 +125,11 @@ mod tests {
         let mut reloading = BackgroundCheck::default();
         reloading.begin(|| mount_1);
         let_go.send(false).unwrap();
-        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("it ends");
+        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("the check finishes");
         let (mount_2, let_go) = mount(&begun);
         reloading.begin(|| mount_2);
         let_go.send(true).unwrap();
-        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("it ends");
+        tokio::time::timeout(PATIENCE, reloading.ended()).await.expect("the check finishes");
         assert_eq!(begun.load(Ordering::SeqCst), 2);
     }
 }

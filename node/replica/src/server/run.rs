@@ -12,7 +12,7 @@ use super::settings;
 use super::{HttpServer, router};
 use crate::NodeWiring;
 use crate::api::DrainReport;
-use crate::config::{Config, Owner};
+use crate::config::{Config, DataDirOwner};
 use crate::lnurl;
 use crate::rest::Origins;
 use crate::shutdown::{self, step};
@@ -148,7 +148,7 @@ async fn start(config: Config, disguise: Disguise) -> Result<RunningReplica, Run
 
 /// Records in the data directory which replica owns it, for `muxd check-config`.
 async fn note_owner(config: &Config) {
-    let (owner, dir) = (Owner::of(config), config.raft.data_dir.clone());
+    let (owner, dir) = (DataDirOwner::of(config), config.raft.data_dir.clone());
     let noted = tokio::task::spawn_blocking(move || owner.note(&dir)).await;
     if let Err(error) = noted.map_err(std::io::Error::other).and_then(|noted| noted) {
         tracing::warn!(%error, "cannot record the owner of the data directory");

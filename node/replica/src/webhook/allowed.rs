@@ -185,7 +185,7 @@ mod tests {
     }
 
     proptest! {
-        /// However an address is dressed, it is judged as the one that is reached.
+        /// An IPv4 address that is embedded in an IPv6 address gets the same result as the IPv4 address itself.
         #[test]
         fn dressing_up_helps_nobody(bits: u32) {
             let v4 = Ipv4Addr::from(bits);

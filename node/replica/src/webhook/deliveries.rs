@@ -20,8 +20,8 @@ use std::time::Duration;
 /// Reading pauses while this many dead letters are waiting for a checkpoint.
 const DEAD_MAX: usize = 100;
 
-/// Number of skipped events that triggers a checkpoint. Skipped events need no delivery, so reading them again is
-/// harmless.
+/// Number of skipped events (those that are not invoice state changes) after which a checkpoint is written. It can be
+/// high, because the next leader only reads these events again and delivers nothing.
 const IDLE_STEP: u64 = 1_000;
 
 /// The retry policy and concurrency limits for webhook deliveries.
@@ -37,8 +37,8 @@ pub struct DeliveryPolicy {
     pub parallel: usize,
     /// Maximum number of undelivered changes in memory.
     pub window: usize,
-    /// When the window is full of failed events, the oldest one gets a final attempt if the receiver has accepted this
-    /// many other events since its first attempt.
+    /// If the window is full of failed events, the oldest one gets a final attempt once the receiver has accepted this
+    /// many other events since that event's first attempt.
     pub overtaken: u64,
 }
 
@@ -339,9 +339,8 @@ impl Deliveries {
         true
     }
 
-    /// Returns whether a checkpoint can list all undelivered events before `sequence`. If it cannot, a dead letter for
-    /// this event could not be checkpointed, and would block its invoice and all new events. The earlier events must
-    /// therefore finish first.
+    /// Returns whether all undelivered events before `sequence` fit into one checkpoint. If they do not, the event must
+    /// not become a dead letter yet: it could not be checkpointed, and would block its invoice and all new events.
     fn fits_in_checkpoint(&self, sequence: u64) -> bool {
         let before =
             self.unread.range(..sequence).chain(self.waiting.range(..sequence).map(|(open, _)| open));
@@ -403,8 +402,8 @@ impl Deliveries {
         }
         let open = self.unread.iter().chain(self.waiting.keys()).chain(self.deferred_dead_letters());
         let mut open: BTreeSet<u64> = open.copied().collect();
-        // The cursor need not list undelivered events after the newest completed one. If there are too many before it,
-        // the cursor stops early, and the next leader delivers the later events again.
+        // The cursor lists only the undelivered events before the newest completed event. If there are too many of
+        // them, the cursor stops early, and the next leader delivers the later events again.
         let unnamed = [open.range(self.newest_done..).next(), open.iter().nth(OPEN_EVENTS_MAX)];
         let until = unnamed.into_iter().flatten().min().map_or(self.read, |first| first.saturating_sub(1));
         open.retain(|open| *open <= until);

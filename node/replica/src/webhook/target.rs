@@ -118,7 +118,11 @@ mod tests {
                 "{text}"
             );
             assert_eq!(target.path, path);
-            assert_eq!(Target::parse(target.url()).unwrap(), target, "what is stored is read back");
+            assert_eq!(
+                Target::parse(target.url()).unwrap(),
+                target,
+                "the stored URL parses to the same target"
+            );
         }
     }
 

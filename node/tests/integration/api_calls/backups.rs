@@ -7,7 +7,8 @@ use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use tonic::Code;
 
-/// Enough records for 30 backup chunks, which is more than gRPC and the queue buffer ahead of the client.
+/// Enough records for 30 backup chunks. That is more than gRPC and the server's queue can buffer, so the backup stalls
+/// until the client reads.
 const RECORDS: u8 = 120;
 const TEXT: usize = 256 << 10;
 

@@ -63,6 +63,6 @@ async fn what_cannot_be_read_is_its_senders_fault() {
     assert!(nul.message().contains("NUL character at byte 1"), "{nul}");
     let short = GetInvoiceRequest { hash: vec![0; 31].into(), ..Default::default() };
     let short = client.get_invoice(short).await.unwrap_err();
-    assert!(short.message().contains("31 bytes"), "{short}");
+    assert!(short.message().contains("expected 32 bytes, got 31"), "{short}");
     server.add(1_000).await;
 }

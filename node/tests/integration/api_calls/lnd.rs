@@ -1,6 +1,6 @@
 //! Tests the LND-compatible API as LND clients call it.
 
-use super::server::{HEIGHT, Link, NOW_MS, Server, Setup, front_node, pays, soon};
+use super::server::{AuthenticatedChannel, HEIGHT, NOW_MS, Server, Setup, front_node, pays, soon};
 use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
 use mux_proto::lndapi::invoicesrpc::{
     AddHoldInvoiceRequest, CancelInvoiceMsg, LookupInvoiceMsg, SettleInvoiceMsg,
@@ -265,7 +265,11 @@ async fn next(stream: &mut Streaming<Invoice>) -> (u64, InvoiceState) {
     (invoice.add_index, invoice.state())
 }
 
-async fn follow(client: &mut LightningClient<Link>, add_index: u64, settle_index: u64) -> Streaming<Invoice> {
+async fn follow(
+    client: &mut LightningClient<AuthenticatedChannel>,
+    add_index: u64,
+    settle_index: u64,
+) -> Streaming<Invoice> {
     client.subscribe_invoices(InvoiceSubscription { add_index, settle_index }).await.unwrap().into_inner()
 }
 
@@ -345,7 +349,7 @@ async fn a_stream_that_breaks_anywhere_costs_no_payment() {
     }
     let mut client = server.lightning().await;
     for breaks_after in 0..8 {
-        // The client starts with only the first invoice seen.
+        // Initially, the client has seen only the first invoice.
         let (mut seen, mut paid) = ((1, 0), Vec::new());
         let mut stream = follow(&mut client, seen.0, seen.1).await;
         for message in 0.. {
@@ -487,7 +491,7 @@ async fn macaroons_are_baked_listed_and_revoked_by_the_log() {
         ..Default::default()
     };
     assert!(client.check_macaroon_permissions(check.clone()).await.unwrap().into_inner().valid);
-    let ids = async |client: &mut LightningClient<Link>| {
+    let ids = async |client: &mut LightningClient<AuthenticatedChannel>| {
         client.list_macaroon_i_ds(ListMacaroonIDsRequest {}).await.unwrap().into_inner().root_key_ids
     };
     assert!(ids(&mut client).await.contains(&700));

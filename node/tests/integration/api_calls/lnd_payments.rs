@@ -1,4 +1,5 @@
-//! Outgoing payments fail definitely, with any valid macaroon and without a quorum.
+//! Tests that LND's RPCs for outgoing payments report a final failure, with any valid macaroon and even without a
+//! quorum.
 
 use super::rest::only_line;
 use super::server::{Server, Setup};

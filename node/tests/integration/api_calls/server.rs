@@ -78,7 +78,7 @@ impl Interceptor for Bearer {
     }
 }
 
-pub(crate) type Link = InterceptedService<Channel, Bearer>;
+pub(crate) type AuthenticatedChannel = InterceptedService<Channel, Bearer>;
 
 pub(crate) struct Server {
     pub(crate) consensus: Arc<LocalConsensus>,
@@ -186,7 +186,7 @@ impl Server {
         serde_json::from_slice(&answer.into_body().collect().await.unwrap().to_bytes()).unwrap()
     }
 
-    /// Responds to one drain request with `report`, and returns the requested timeout.
+    /// Responds to one drain request with `report`, and returns the timeout that the client requested.
     pub(crate) fn drains(&self, report: DrainReport) -> impl Future<Output = Duration> + use<> {
         let mut orders = self.context.drain_orders();
         async move {
@@ -221,7 +221,7 @@ impl Server {
     }
 
     /// Returns a client on an existing TCP connection. The TLS handshake starts with the first call.
-    pub(crate) fn invoices_over(&self, tcp: TcpStream) -> InvoiceServiceClient<Link> {
+    pub(crate) fn invoices_over(&self, tcp: TcpStream) -> InvoiceServiceClient<AuthenticatedChannel> {
         let mut tcp = Some(tcp);
         let connector = tower::service_fn(move |_: http::Uri| {
             let once = tcp.take().map(TokioIo::new).ok_or(std::io::ErrorKind::ConnectionRefused);
@@ -232,29 +232,29 @@ impl Server {
     }
 
     /// Returns an authenticated channel, for requests that the generated clients cannot send.
-    pub(crate) async fn link(&self) -> Link {
+    pub(crate) async fn link(&self) -> AuthenticatedChannel {
         InterceptedService::new(self.channel().await, self.bearer.clone())
     }
 
-    pub(crate) async fn invoices(&self) -> InvoiceServiceClient<Link> {
+    pub(crate) async fn invoices(&self) -> InvoiceServiceClient<AuthenticatedChannel> {
         InvoiceServiceClient::with_interceptor(self.channel().await, self.bearer.clone())
     }
 
-    pub(crate) async fn cluster(&self) -> ClusterServiceClient<Link> {
+    pub(crate) async fn cluster(&self) -> ClusterServiceClient<AuthenticatedChannel> {
         ClusterServiceClient::with_interceptor(self.channel().await, self.bearer.clone())
     }
 
-    pub(crate) async fn lnmux(&self) -> ServiceClient<Link> {
+    pub(crate) async fn lnmux(&self) -> ServiceClient<AuthenticatedChannel> {
         ServiceClient::with_interceptor(self.channel().await, self.bearer.clone())
     }
 
     /// Returns a client for `lnrpc.Lightning`.
-    pub(crate) async fn lightning(&self) -> LightningClient<Link> {
+    pub(crate) async fn lightning(&self) -> LightningClient<AuthenticatedChannel> {
         LightningClient::with_interceptor(self.channel().await, self.bearer.clone())
     }
 
     /// Returns a client for `invoicesrpc.Invoices`, which handles hold invoices.
-    pub(crate) async fn lnd_invoices(&self) -> InvoicesClient<Link> {
+    pub(crate) async fn lnd_invoices(&self) -> InvoicesClient<AuthenticatedChannel> {
         InvoicesClient::with_interceptor(self.channel().await, self.bearer.clone())
     }
 
@@ -283,7 +283,8 @@ impl Server {
         self.report(number, Vec::new());
     }
 
-    /// Commits a link report. Channel 7 is active unless it is in `inactive_channels`.
+    /// Commits a link's status report. Channel 7, which carries all test HTLCs, is active unless it is in
+    /// `inactive_channels`.
     pub(crate) fn report(&self, number: u8, inactive_channels: Vec<u64>) {
         let tip = Some(ChainTip { height: HEIGHT, hash: [1; 32], synced: true });
         self.run(Command::LinkReport { node: front_node(number), session: 1, tip, inactive_channels });

@@ -23,7 +23,7 @@ async fn with_a_closed_gate(server: &Server) -> prost::bytes::Bytes {
     made.hash
 }
 
-/// Waits until the settle intent is in the replicated state.
+/// Waits until the client's request to settle is recorded in the replicated state.
 pub(crate) async fn intent_is_kept(server: &Server, hash: &[u8]) {
     let hash = PaymentHash::try_from(hash).unwrap();
     let mut applied = server.consensus.state().watch();
@@ -175,7 +175,8 @@ async fn a_removal_before_the_call_looked_at_its_set_is_told_as_the_reason_too()
     });
     intent_is_kept(&server, &hash).await;
     server.run(Command::RemoveFrontNode { node: front_node(2), force: true });
-    // The call learns only now that its intent was recorded, so it never sees the set.
+    // Release the delayed Raft reply. The `SettleInvoice` call continues only now, after the removal has failed the
+    // HTLC set.
     server.consensus.set_weather(SimulatedOutcome::Fair);
     let error = soon(waiting).await.unwrap().unwrap_err();
     assert_eq!(error.code(), Code::FailedPrecondition);

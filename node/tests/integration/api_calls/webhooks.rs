@@ -1,6 +1,6 @@
 //! Tests webhook registration. All deliveries go to test receivers on loopback.
 
-use super::server::{Link, NOW_MS, Server, Setup, soon};
+use super::server::{AuthenticatedChannel, NOW_MS, Server, Setup, soon};
 use axum::Router;
 use axum::routing::post;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 use tonic::Code;
 
-pub(crate) async fn webhooks(server: &Server) -> WebhookServiceClient<Link> {
+pub(crate) async fn webhooks(server: &Server) -> WebhookServiceClient<AuthenticatedChannel> {
     WebhookServiceClient::new(server.link().await)
 }
 

@@ -41,7 +41,7 @@ async fn an_invoice_that_hardly_anybody_can_pay_carries_a_warning() {
     for (typed, told) in [
         (["1500msat", "--expiry", "1h"], "fractions"),
         (["5sat", "--expiry", "1"], "expires after 1 s"),
-        (["5sat", "--min-final-cltv", "1008"], "1088 blocks together"),
+        (["5sat", "--min-final-cltv", "1008"], "1088 blocks in total"),
     ] {
         let arguments = ["invoice", "add"].into_iter().chain(typed).collect::<Vec<_>>();
         let made = muxcli(&server, &arguments).await;

@@ -32,9 +32,9 @@ pub enum DocumentedCommand {
 }
 
 /// The clap definitions of both programs.
-pub struct Definitions([Command; 2]);
+pub struct CliDefinitions([Command; 2]);
 
-impl Definitions {
+impl CliDefinitions {
     pub fn new() -> Self {
         Self([muxd::cli::definition(), Cli::command()])
     }
@@ -104,7 +104,7 @@ fn has(command: &Command, flag: &str) -> bool {
 
 /// Extracts the commands from the code blocks and the inline code of a Markdown document.
 pub fn lines_in(document: &str) -> Vec<DocumentedCommand> {
-    let definitions = Definitions::new();
+    let definitions = CliDefinitions::new();
     let (mut told, mut text, mut block) = (Vec::new(), String::new(), String::new());
     let mut in_block = false;
     for line in document.lines() {
@@ -135,7 +135,7 @@ pub fn printed(text: &str) -> Vec<DocumentedCommand> {
 }
 
 /// Extracts the commands from the inline code of a paragraph.
-fn inline(definitions: &Definitions, paragraph: &str) -> Vec<DocumentedCommand> {
+fn inline(definitions: &CliDefinitions, paragraph: &str) -> Vec<DocumentedCommand> {
     let mut told = Vec::new();
     for code in paragraph.split('`').skip(1).step_by(2) {
         for words in variants(code) {

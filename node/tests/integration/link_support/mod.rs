@@ -38,7 +38,7 @@ pub const NARROW_MACAROON: &[u8] = b"narrow";
 /// The public key of the fake LND.
 pub const NODE: NodePubkey = NodePubkey([2; 33]);
 
-/// The offset from now at which test certificates expire.
+/// Test certificates expire one day from now, or expired one day ago.
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Timeout for every wait in a test.
@@ -51,7 +51,7 @@ type Answers = Vec<ForwardHtlcInterceptResponse>;
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The behaviour and recorded calls of the fake LND. A test can change it at any time.
-pub struct Script {
+pub struct FakeLndState {
     pub info: GetInfoResponse,
     pub wallet: WalletState,
     /// Whether [`MACAROON`] is rejected.
@@ -77,15 +77,15 @@ pub struct Script {
     /// The results of `LookupHtlcResolution`, by channel and HTLC index.
     pub records: BTreeMap<(u64, u64), LookupHtlcResolutionResponse>,
     pub channels: Vec<lnrpc::Channel>,
-    /// The delivered HTLCs that are listed as pending. Their channels are listed as active, unless `channels` defines
-    /// them.
+    /// The intercepted HTLCs that `ListChannels` reports as pending. Their channels are reported as active, unless
+    /// `channels` overrides them.
     pub pending: BTreeMap<(u64, u64), lnrpc::Htlc>,
 }
 
 /// A fake LND node with one or more listeners.
 #[derive(Clone)]
 pub struct FakeLnd {
-    pub script: Arc<Mutex<Script>>,
+    pub script: Arc<Mutex<FakeLndState>>,
     pub events: broadcast::Sender<HtlcEvent>,
     pub blocks: broadcast::Sender<BlockEpoch>,
 }
@@ -119,7 +119,7 @@ impl FakeLnd {
             store_final_htlc_resolutions: true,
             ..GetInfoResponse::default()
         };
-        let script = Script {
+        let script = FakeLndState {
             info,
             wallet: WalletState::ServerActive,
             is_revoked: false,
@@ -203,7 +203,7 @@ impl FakeLnd {
     /// Replays an HTLC that is no longer pending.
     pub fn offer_ghost(&self, request: ForwardHtlcInterceptRequest) {
         let key = request.incoming_circuit_key.unwrap();
-        // Hold the lock until the HTLC is removed, so that the client cannot see it listed.
+        // Hold the lock until the HTLC is removed from `pending`, so that `ListChannels` never reports it.
         let mut script = self.script.lock();
         script.offers.as_ref().expect("a client holds the stream").send(Ok(request)).unwrap();
         script.pending.remove(&(key.chan_id, key.htlc_id));

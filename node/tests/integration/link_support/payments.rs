@@ -27,7 +27,7 @@ pub struct TestScreener {
 }
 
 impl TestScreener {
-    /// Blocks every request for a preimage, and thereby the link.
+    /// Makes every preimage request block, which stalls the link.
     pub fn hold_up(&self) {
         *self.held_up.lock() = true;
     }

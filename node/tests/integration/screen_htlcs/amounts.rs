@@ -1,7 +1,7 @@
 //! HTLCs with inconsistent amounts or expiries.
 
 use super::world::{
-    AMOUNT, DecodedFailure, FEE, HEIGHT, INCOMING_EXPIRY, OUTGOING_EXPIRY, World, incorrect_details,
+    AMOUNT, DecodedFailure, FEE, HEIGHT, INCOMING_EXPIRY, OUTGOING_EXPIRY, PaymentFixture, incorrect_details,
 };
 use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
 use mux_raft::machine::model::FrontNodePolicy;
@@ -13,7 +13,7 @@ use secp256k1::SecretKey;
 
 #[test]
 fn an_onion_amount_above_the_outgoing_one_is_final_incorrect_htlc_amount() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| htlc.outgoing_amount_msat = Msat(AMOUNT.0 - 1);
     let data = format!("{:016x}", AMOUNT.0 - 1);
     assert_eq!(world.reject(), (RejectCause::OnionAmount, DecodedFailure::VirtualNode { code: 19, data }));
@@ -21,7 +21,7 @@ fn an_onion_amount_above_the_outgoing_one_is_final_incorrect_htlc_amount() {
 
 #[test]
 fn an_onion_expiry_above_the_outgoing_one_is_final_incorrect_cltv_expiry() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| htlc.outgoing_expiry -= 1;
     let data = format!("{:08x}", OUTGOING_EXPIRY - 1);
     assert_eq!(world.reject(), (RejectCause::OnionExpiry, DecodedFailure::VirtualNode { code: 18, data }));
@@ -29,7 +29,7 @@ fn an_onion_expiry_above_the_outgoing_one_is_final_incorrect_cltv_expiry() {
 
 #[test]
 fn an_incoming_amount_below_outgoing_and_fee_is_refused() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     let expected = (RejectCause::IncomingAmount, incorrect_details(AMOUNT, HEIGHT));
     world.spoil_htlc = |htlc| htlc.incoming_amount_msat = Msat(AMOUNT.0 + FEE.0 - 1);
     assert_eq!(world.reject(), expected);
@@ -54,7 +54,7 @@ fn a_no_op_htlc_is_refused() {
         };
         htlc.incoming_amount_msat = InterceptedHtlc::from_request(&request).unwrap().incoming_amount_msat;
     }
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| add_wire_record(htlc, 65_544);
     assert_eq!(world.reject(), (RejectCause::IncomingAmount, incorrect_details(AMOUNT, HEIGHT)));
     world.spoil_htlc = |htlc| add_wire_record(htlc, 106_823);
@@ -63,7 +63,7 @@ fn a_no_op_htlc_is_refused() {
 
 #[test]
 fn an_incoming_expiry_below_outgoing_and_delta_is_refused() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     let expected = (RejectCause::IncomingExpiry, incorrect_details(AMOUNT, HEIGHT));
     // Lower `auto_fail_height` too, so that the HTLC still counts as off chain.
     world.spoil_htlc = |htlc| {
@@ -80,7 +80,7 @@ fn an_incoming_expiry_below_outgoing_and_delta_is_refused() {
 
 #[test]
 fn amounts_that_overflow_are_refused() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.policy.fee_ppm = u32::MAX;
     world.policy.fee_base_msat = u32::MAX;
     world.spoil_htlc = |htlc| {
@@ -94,7 +94,7 @@ fn amounts_that_overflow_are_refused() {
 
 #[test]
 fn expiries_that_overflow_are_refused() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| {
         htlc.outgoing_expiry = u32::MAX;
         htlc.incoming_expiry = u32::MAX;
@@ -104,13 +104,13 @@ fn expiries_that_overflow_are_refused() {
 
 #[test]
 fn zero_amounts_are_refused() {
-    let world = World::new();
+    let world = PaymentFixture::new();
     let payload = PayloadBuilder::new(Msat::ZERO, 1).payment_data(&world.secret, AMOUNT).framed();
     let mut world = world.payload(payload);
     world.spoil_htlc = |htlc| htlc.outgoing_amount_msat = Msat::ZERO;
     assert_eq!(world.reject(), (RejectCause::ZeroAmount, incorrect_details(Msat::ZERO, HEIGHT)));
 
-    let world = World::new();
+    let world = PaymentFixture::new();
     let payload =
         PayloadBuilder::new(AMOUNT, OUTGOING_EXPIRY).payment_data(&world.secret, Msat::ZERO).framed();
     assert_eq!(world.payload(payload).reject(), (RejectCause::ZeroAmount, incorrect_details(AMOUNT, HEIGHT)));
@@ -118,7 +118,7 @@ fn zero_amounts_are_refused() {
 
 #[test]
 fn each_invoice_is_judged_by_the_policy_of_its_scid() {
-    let world = World::new();
+    let world = PaymentFixture::new();
     let htlc = |onion| InterceptedHtlc {
         chan_id: 7,
         htlc_id: 3,
@@ -143,7 +143,8 @@ fn each_invoice_is_judged_by_the_policy_of_its_scid() {
 }
 
 proptest::proptest! {
-    /// For any values that a payer chooses, validation does not panic and accepts only HTLCs that cover their onion.
+    /// Whatever values a payer chooses, validation does not panic, and accepts an HTLC only if its amount and expiry
+    /// are at least those in the onion.
     #[test]
     fn only_backed_htlcs_are_offered(
         (onion_amount, onion_expiry) in (edges_64(), edges_32()),
@@ -153,7 +154,7 @@ proptest::proptest! {
         total in edges_64(),
         auto_fail_height: i32,
     ) {
-        let mut world = World::new();
+        let mut world = PaymentFixture::new();
         world.policy = FrontNodePolicy { fee_base_msat, fee_ppm, cltv_delta, ..world.policy };
         let payload =
             PayloadBuilder::new(Msat(onion_amount), onion_expiry).payment_data(&world.secret, Msat(total));

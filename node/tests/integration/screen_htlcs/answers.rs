@@ -1,13 +1,13 @@
-//! The failures that payers receive for recorded decisions.
+//! Tests the failure that a payer receives for each fail reason in the Raft log.
 
-use super::world::{AMOUNT, DecodedFailure, HEIGHT, World, incorrect_details};
+use super::world::{AMOUNT, DecodedFailure, HEIGHT, PaymentFixture, incorrect_details};
 use mux_raft::machine::model::{DetailsCause, FailReason, TemporaryCause};
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use muxd::screen::{Failure, FrontNodeCode, InterceptedHtlc, Screened, answer_for, answer_recorded};
 
 #[test]
 fn recorded_reasons_sound_as_bolt_4_has_them() {
-    let world = World::new();
+    let world = PaymentFixture::new();
     let outcome = world.run();
     let Screened::Offer(offer) = &outcome.screened else { panic!("not offered") };
     let failure_key = outcome.virtual_key(&world);
@@ -29,7 +29,7 @@ fn recorded_reasons_sound_as_bolt_4_has_them() {
 
 #[test]
 fn a_replay_of_a_failed_htlc_gets_the_same_bytes_at_every_replica() {
-    let world = World::new();
+    let world = PaymentFixture::new();
     let outcome = world.run();
     let Screened::Offer(offer) = &outcome.screened else { panic!("not offered") };
     let failure_key = outcome.virtual_key(&world);
@@ -66,7 +66,7 @@ fn a_replay_of_a_failed_htlc_gets_the_same_bytes_at_every_replica() {
 
 #[test]
 fn nothing_secret_prints() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     let secret = hex::encode(world.secret.0);
     let outcome = world.run();
     let text = format!("{:?} {:?}", outcome.screened, outcome.virtual_key(&world));

@@ -1,6 +1,6 @@
 //! Valid HTLCs, forwards and on-chain HTLCs.
 
-use super::world::{AMOUNT, FEE, INCOMING_EXPIRY, OUTGOING_EXPIRY, World};
+use super::world::{AMOUNT, FEE, INCOMING_EXPIRY, OUTGOING_EXPIRY, PaymentFixture};
 use mux_raft::machine::command::HtlcOffer;
 use mux_raft::machine::model::InvoiceKind;
 use mux_raft::types::{Msat, PaymentHash};
@@ -10,7 +10,7 @@ use muxd::screen::{InterceptedHtlc, Screened};
 #[test]
 fn an_honest_payment_is_offered_with_everything_the_log_needs() {
     for kind in [InvoiceKind::Stored, InvoiceKind::Stateless, InvoiceKind::Hold] {
-        let world = World::with_kind(kind);
+        let world = PaymentFixture::with_kind(kind);
         assert_eq!(
             world.offer(),
             HtlcOffer {
@@ -33,7 +33,7 @@ fn an_honest_payment_is_offered_with_everything_the_log_needs() {
 
 #[test]
 fn more_than_asked_for_is_fine() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| {
         htlc.incoming_amount_msat = Msat(u64::MAX);
         htlc.incoming_expiry += 1000;
@@ -45,28 +45,28 @@ fn more_than_asked_for_is_fine() {
 
 #[test]
 fn one_part_of_many_carries_the_total() {
-    let world = World::new();
+    let world = PaymentFixture::new();
     let payload = PayloadBuilder::new(Msat(1), 1).payment_data(&world.secret, Msat(u64::MAX)).framed();
     assert_eq!(world.payload(payload).offer().total_msat, Msat(u64::MAX));
 }
 
 #[test]
 fn odd_records_and_metadata_are_ignored() {
-    let world = World::new();
+    let world = PaymentFixture::new();
     let payload = world.honest_payload().record(16, b"metadata").record(65_537, b"app").framed();
     world.payload(payload).offer();
 }
 
 #[test]
 fn a_known_height_is_not_needed_to_offer() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.height = None;
     world.offer();
 }
 
 #[test]
 fn a_foreign_scid_is_resumed_whatever_its_onion() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| htlc.scid = 900_000 << 40;
     world.spoil_onion = |onion| onion.clear();
     assert!(matches!(world.run().screened, Screened::Foreign));
@@ -107,7 +107,7 @@ fn on_chain_offers_are_told_by_the_auto_fail_height() {
 
 #[test]
 fn an_acceptable_on_chain_htlc_is_offered_as_such() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| htlc.auto_fail_height = htlc.incoming_expiry as i32;
     let offer = world.offer();
     assert!(offer.on_chain);
@@ -120,7 +120,7 @@ fn an_acceptable_on_chain_htlc_is_offered_as_such() {
 
 #[test]
 fn foreign_and_bad_on_chain_htlcs_get_no_answer_at_all() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_htlc = |htlc| {
         htlc.auto_fail_height = htlc.incoming_expiry as i32;
         htlc.scid = 1;

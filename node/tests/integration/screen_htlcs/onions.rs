@@ -1,7 +1,7 @@
 //! Invalid onions, payloads and payment secrets.
 
 use super::world::{
-    AMOUNT, DecodedFailure, FEE, HEIGHT, INCOMING_EXPIRY, OUTGOING_EXPIRY, World, incorrect_details,
+    AMOUNT, DecodedFailure, FEE, HEIGHT, INCOMING_EXPIRY, OUTGOING_EXPIRY, PaymentFixture, incorrect_details,
     invalid_payload,
 };
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
@@ -13,7 +13,7 @@ use secp256k1::{SECP256K1, SecretKey};
 
 #[test]
 fn a_short_onion_is_invalid_onion_key() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     let expected = (RejectCause::OnionLength, DecodedFailure::FrontNode(FrontNodeCode::InvalidOnionKey));
     world.spoil_onion = |onion| onion.truncate(ONION_PACKET_BYTES - 1);
     assert_eq!(world.reject(), expected);
@@ -25,7 +25,7 @@ fn a_short_onion_is_invalid_onion_key() {
 
 #[test]
 fn a_wrong_version_is_invalid_onion_version() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_onion = |onion| onion[0] = 1;
     let expected = (RejectCause::OnionVersion, DecodedFailure::FrontNode(FrontNodeCode::InvalidOnionVersion));
     assert_eq!(world.reject(), expected);
@@ -33,7 +33,7 @@ fn a_wrong_version_is_invalid_onion_version() {
 
 #[test]
 fn a_bad_key_is_invalid_onion_key() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.spoil_onion = |onion| onion[1] = 5;
     assert_eq!(
         world.reject(),
@@ -43,7 +43,7 @@ fn a_bad_key_is_invalid_onion_key() {
 
 #[test]
 fn a_bad_hmac_is_invalid_onion_hmac() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     let expected = (RejectCause::OnionHmac, DecodedFailure::FrontNode(FrontNodeCode::InvalidOnionHmac));
     world.spoil_onion = |onion| *onion.last_mut().unwrap() ^= 1;
     assert_eq!(world.reject(), expected);
@@ -63,7 +63,7 @@ fn lnd_numbers_of_the_front_nodes_codes() {
 #[test]
 fn asked_to_forward_we_know_no_next_peer() {
     // An onion with one more hop after the virtual node.
-    let world = World::new();
+    let world = PaymentFixture::new();
     let session_key = SecretKey::from_slice(&[0x41; 32]).unwrap();
     let beyond = SecretKey::from_slice(&[0x33; 32]).unwrap().public_key(SECP256K1);
     let route = [
@@ -95,19 +95,19 @@ fn asked_to_forward_we_know_no_next_peer() {
 
 #[test]
 fn garbage_tlv_is_invalid_onion_payload() {
-    let world = World::new().payload(frame(&[0x02, 0xff, 0xff]));
+    let world = PaymentFixture::new().payload(frame(&[0x02, 0xff, 0xff]));
     assert_eq!(world.reject(), (RejectCause::Payload, invalid_payload("02", 1)));
     // The payload is not a TLV stream.
-    let world = World::new().payload(vec![0xff; 40]);
+    let world = PaymentFixture::new().payload(vec![0xff; 40]);
     assert_eq!(world.reject(), (RejectCause::Payload, invalid_payload("00", 0)));
     // Valid records in the wrong order: type 2 follows the four bytes of type 4.
     let swapped = PayloadBuilder::default().record(4, &[0, 1][1..]).record(2, &[1]).framed();
-    assert_eq!(World::new().payload(swapped).reject().1, invalid_payload("02", 4));
+    assert_eq!(PaymentFixture::new().payload(swapped).reject().1, invalid_payload("02", 4));
 }
 
 #[test]
 fn an_unknown_even_record_is_named() {
-    let world = World::new();
+    let world = PaymentFixture::new();
     let payload = world.honest_payload().record(65_536, &[]).framed();
     let (cause, decoded) = world.payload(payload).reject();
     assert_eq!(cause, RejectCause::Payload);
@@ -118,24 +118,27 @@ fn an_unknown_even_record_is_named() {
 #[test]
 fn a_payload_without_an_amount_is_invalid() {
     let payload = PayloadBuilder::default().record(4, &[1]).framed();
-    assert_eq!(World::new().payload(payload).reject(), (RejectCause::Payload, invalid_payload("02", 0)));
+    assert_eq!(
+        PaymentFixture::new().payload(payload).reject(),
+        (RejectCause::Payload, invalid_payload("02", 0))
+    );
 }
 
 #[test]
 fn a_wrong_secret_an_unknown_hash_and_a_probe_sound_the_same() {
     let expected = (RejectCause::SecretNotGenuine, incorrect_details(AMOUNT, HEIGHT));
     // Wrong secret for a known hash.
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.secret.0[31] ^= 1;
     assert_eq!(world.reject(), expected);
     // Probes: an unknown hash, first with another invoice's secret and then with an arbitrary one.
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.hash = PaymentHash([0xaa; 32]);
     assert_eq!(world.reject(), expected);
     world.secret = PaymentSecret([0x55; 32]);
     assert_eq!(world.reject(), expected);
     // Another cluster's invoice.
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     let other = ClusterKeys::derive(&ClusterSeed::from_bytes([2; 32]));
     (world.secret, world.hash) = other.secrets().issue(&world.terms, &mut rand::rng()).unwrap();
     assert_eq!(world.reject(), expected);
@@ -143,26 +146,26 @@ fn a_wrong_secret_an_unknown_hash_and_a_probe_sound_the_same() {
 
 #[test]
 fn a_missing_secret_is_refused_in_the_same_voice() {
-    let world = World::new().payload(PayloadBuilder::new(AMOUNT, OUTGOING_EXPIRY).framed());
+    let world = PaymentFixture::new().payload(PayloadBuilder::new(AMOUNT, OUTGOING_EXPIRY).framed());
     assert_eq!(world.reject(), (RejectCause::NoPaymentData, incorrect_details(AMOUNT, HEIGHT)));
 }
 
 #[test]
 fn keysend_and_amp_are_refused_even_with_a_genuine_secret() {
     let expected = (RejectCause::Spontaneous, incorrect_details(AMOUNT, HEIGHT));
-    let world = World::new();
+    let world = PaymentFixture::new();
     let payload = world.honest_payload().record(5_482_373_484, &[9; 32]).framed();
     assert_eq!(world.payload(payload).reject(), expected);
-    let world = World::new();
+    let world = PaymentFixture::new();
     let payload = world.honest_payload().record(14, &[9; 65]).framed();
     assert_eq!(world.payload(payload).reject(), expected);
     let payload = PayloadBuilder::new(AMOUNT, OUTGOING_EXPIRY).record(5_482_373_484, &[9; 32]).framed();
-    assert_eq!(World::new().payload(payload).reject(), expected);
+    assert_eq!(PaymentFixture::new().payload(payload).reject(), expected);
 }
 
 #[test]
 fn without_a_height_details_give_way_to_a_failure_that_blames_nobody() {
-    let mut world = World::new();
+    let mut world = PaymentFixture::new();
     world.height = None;
     world.secret.0[31] ^= 1;
     let decoded = DecodedFailure::VirtualNode { code: 23, data: String::new() };

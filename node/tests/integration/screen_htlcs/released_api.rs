@@ -1,4 +1,5 @@
-//! The released signatures that contain LND's wire types. `link_support` also implements [`Screener`] as a user would.
+//! Checks that the stable API functions with LND's protobuf types keep their signatures. `link_support` also implements
+//! [`Screener`], as an external crate would.
 
 use mux_proto::lnrpc::failure::FailureCode;
 use mux_proto::routerrpc::ForwardHtlcInterceptRequest as Request;

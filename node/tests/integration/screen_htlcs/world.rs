@@ -17,7 +17,7 @@ pub(crate) const DELTA: u16 = 80;
 pub(crate) const INCOMING_EXPIRY: u32 = OUTGOING_EXPIRY + DELTA as u32;
 
 /// A payer, a front node and the virtual node, with one HTLC in flight. Each test corrupts one part of the HTLC.
-pub(crate) struct World {
+pub(crate) struct PaymentFixture {
     pub(crate) keys: ClusterKeys,
     pub(crate) front: SecretKey,
     pub(crate) policy: FrontNodePolicy,
@@ -34,14 +34,14 @@ pub(crate) struct World {
 }
 
 /// The result of validating the HTLC, and the data needed to decode its failure.
-pub(crate) struct Outcome {
+pub(crate) struct ValidationResult {
     pub(crate) screened: Screened,
     pub(crate) shared_secrets: Vec<[u8; 32]>,
     pub(crate) front_key: FailureKey,
     pub(crate) onion: Vec<u8>,
 }
 
-impl World {
+impl PaymentFixture {
     pub(crate) fn new() -> Self {
         Self::with_kind(InvoiceKind::Stored)
     }
@@ -86,7 +86,7 @@ impl World {
         PayloadBuilder::new(AMOUNT, OUTGOING_EXPIRY).payment_data(&self.secret, AMOUNT)
     }
 
-    pub(crate) fn run(&self) -> Outcome {
+    pub(crate) fn run(&self) -> ValidationResult {
         let payload = self.payload.clone().unwrap_or_else(|| self.honest_payload().framed());
         let route = [
             (
@@ -116,7 +116,7 @@ impl World {
         (self.spoil_htlc)(&mut htlc);
         let policy_of = |scid| (scid == self.policy.scid).then_some(self.policy);
         let screened = screen(&self.keys, &htlc, policy_of, self.height);
-        Outcome { screened, shared_secrets: built.shared_secrets, front_key: hop.failure_key, onion }
+        ValidationResult { screened, shared_secrets: built.shared_secrets, front_key: hop.failure_key, onion }
     }
 
     pub(crate) fn offer(&self) -> HtlcOffer {
@@ -142,9 +142,9 @@ pub(crate) enum DecodedFailure {
     VirtualNode { code: u16, data: String },
 }
 
-impl Outcome {
+impl ValidationResult {
     /// Returns the key that encrypts the virtual node's failures.
-    pub(crate) fn virtual_key(&self, world: &World) -> FailureKey {
+    pub(crate) fn virtual_key(&self, world: &PaymentFixture) -> FailureKey {
         peel(world.keys.node_secret(), &world.hash, &self.onion).unwrap().failure_key
     }
 

@@ -6,7 +6,7 @@
 //! startup and then once a day.
 
 use super::error::StoreError;
-use super::writer::Shared;
+use super::writer::SharedArchiveState;
 use crate::archive::ArchiveUnreadable;
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ const REST: u32 = 4;
 /// The time between the end of one full check and the start of the next.
 const ROUND_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
-impl Shared {
+impl SharedArchiveState {
     /// Returns whether all records that were in the file when it was opened have been checked.
     pub(super) fn is_checked(&self) -> bool {
         self.checked.load(Ordering::Acquire)

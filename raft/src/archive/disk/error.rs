@@ -85,7 +85,7 @@ mod tests {
         let table = || StoreError::Engine(Error::TableDoesNotExist("records".into()));
         for damage in [read(ErrorKind::UnexpectedEof), table(), StoreError::Damaged("a record".into())] {
             let advice = damage.advice(file);
-            assert!(advice.starts_with("archive/records.redb is damaged, starting again"), "{advice}");
+            assert!(advice.starts_with("archive/records.redb is damaged, and a restart"), "{advice}");
             assert!(advice.contains("new id") && !advice.contains("check the disk"), "{advice}");
         }
         let full = read(ErrorKind::StorageFull);

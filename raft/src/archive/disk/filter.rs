@@ -1,7 +1,7 @@
 use super::store::{ChannelKey, HashDigest, RUN_RECORDS};
 use std::collections::{BTreeMap, HashMap};
 
-/// The Bloom filter bits per hash. Gives a false positive rate of about 1 in 300 per run.
+/// The number of Bloom filter bits per hash. Gives each filter a false positive rate of about 1 in 300.
 const BITS_PER_KEY: u64 = 12;
 
 /// The number of bits that each hash sets, which is optimal for `BITS_PER_KEY`.
@@ -13,16 +13,16 @@ const PROBES: u64 = 8;
 /// archive. Payment hashes are unordered, so they have one Bloom filter per run of `RUN_RECORDS` consecutive records
 /// (Bloom, "Space/time trade-offs in hash coding with allowable errors", 1970).
 #[derive(Debug, Default)]
-pub(super) struct Filter {
+pub(super) struct KeyFilter {
     channels: HashMap<ChannelKey, u64>,
     hashes: HashRuns,
     /// Whether all hashes that were in the file when it was opened have been loaded.
     complete: bool,
 }
 
-impl Filter {
+impl KeyFilter {
     /// Creates a filter from the highest archived HTLC id of each channel. Hashes are loaded later: see
-    /// [`Filter::complete`].
+    /// [`KeyFilter::complete`].
     pub(super) fn new(channels: HashMap<ChannelKey, u64>) -> Self {
         Self { channels, ..Self::default() }
     }
@@ -90,7 +90,7 @@ impl BloomFilter {
     const COUNT: u64 = RUN_RECORDS * BITS_PER_KEY;
 
     fn new() -> Self {
-        #[allow(clippy::cast_possible_truncation, reason = "a constant: 196 KiB")]
+        #[allow(clippy::cast_possible_truncation, reason = "the size is a constant 196 KiB")]
         let words = (Self::COUNT / 64) as usize;
         Self(vec![0; words].into_boxed_slice())
     }
@@ -115,7 +115,7 @@ impl BloomFilter {
     /// and Mitzenmacher, "Less hashing, same performance", 2006).
     fn probes(digest: &HashDigest) -> impl Iterator<Item = (usize, u64)> {
         let digest = u128::from_be_bytes(*digest);
-        #[allow(clippy::cast_possible_truncation, reason = "the two halves")]
+        #[allow(clippy::cast_possible_truncation, reason = "splits the digest into its two halves")]
         let (start, step) = ((digest >> 64) as u64, digest as u64 | 1);
         (0..PROBES).map(move |probe| {
             let bit = start.wrapping_add(probe.wrapping_mul(step)) % Self::COUNT;
@@ -138,25 +138,25 @@ mod tests {
 
     #[test]
     fn a_hash_that_is_there_is_never_denied_and_few_others_look_like_one() {
-        // The file's last run keeps growing while its hashes are being loaded.
+        // New records are added to the last run while the file's existing hashes are still being loaded.
         let (early, late) = (0..RUN_RECORDS + 500, RUN_RECORDS + 500..2 * RUN_RECORDS + 10);
         let mut known = HashRuns::default();
         early.clone().for_each(|number| known.insert(&digest(number), number));
-        let mut filter = Filter::default();
+        let mut filter = KeyFilter::default();
         late.clone().for_each(|number| filter.add_hash(&digest(number), number));
-        assert_eq!(filter.runs_of(&digest(1)), None, "not complete yet");
+        assert_eq!(filter.runs_of(&digest(1)), None, "the hashes are not loaded yet");
         filter.complete(known);
         for number in early.chain(late.clone()) {
             assert!(filter.runs_of(&digest(number)).unwrap().contains(&(number / RUN_RECORDS)), "{number}");
         }
         let others = late.end..late.end + 100_000;
         let wrong = others.filter(|number| !filter.runs_of(&digest(*number)).unwrap().is_empty()).count();
-        assert!(wrong < 1_000, "{wrong} of 100000, in two full runs");
+        assert!(wrong < 1_000, "{wrong} false positives in 100000 lookups");
     }
 
     #[test]
     fn what_the_file_has_forgotten_takes_no_room() {
-        let mut filter = Filter::default();
+        let mut filter = KeyFilter::default();
         filter.complete(HashRuns::default());
         for run in 0..4 {
             filter.add_hash(&digest(run), run * RUN_RECORDS + 7);
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn only_an_htlc_up_to_the_highest_of_its_channel_may_be_there() {
-        let mut filter = Filter::default();
+        let mut filter = KeyFilter::default();
         filter.add_htlc(([1; 4], 7), 5);
         filter.add_htlc(([1; 4], 7), 3);
         assert!(filter.may_have_htlc(&([1; 4], 7), 0) && filter.may_have_htlc(&([1; 4], 7), 5));

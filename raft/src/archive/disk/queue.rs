@@ -1,5 +1,5 @@
-use super::filter::Filter;
-use super::store::{HashDigest, Lookup, channel_of, digest_of};
+use super::filter::KeyFilter;
+use super::store::{HashDigest, InvoiceLookup, channel_of, digest_of};
 use crate::archive::RecordKeys;
 use crate::archive::bounds::ArchiveBounds;
 use crate::archive::records::RecordMap;
@@ -24,7 +24,7 @@ pub(super) struct Queue {
     order: VecDeque<Arc<NewRecord>>,
     bytes: usize,
     pub(super) ends: ArchiveBounds,
-    pub(super) filter: Filter,
+    pub(super) filter: KeyFilter,
     base_changed: bool,
     /// The number of the first record in the file.
     pub(super) first: u64,
@@ -33,7 +33,7 @@ pub(super) struct Queue {
     /// The number of changes so far. `durable` counts those that would survive a power cut.
     changes: u64,
     durable: u64,
-    /// The number of changes that a caller of `sync` is waiting to become durable.
+    /// The change count that `durable` must reach before the waiting `sync` calls can return.
     sync_to: u64,
     pub(super) closing: bool,
     /// The error that stopped the archive, if any.
@@ -42,7 +42,7 @@ pub(super) struct Queue {
 
 /// The changes to write in one transaction.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct WriteBatch {
     pub(super) records: Vec<Arc<NewRecord>>,
     pub(super) base: Option<(u64, [u8; 32])>,
     /// The number of changes that are durable after this write, if the write is synced.
@@ -51,20 +51,20 @@ pub(super) struct Batch {
 
 impl Queue {
     /// Creates an empty queue for a file with these bounds.
-    pub(super) fn new(ends: ArchiveBounds, first: u64, filter: Filter) -> Self {
+    pub(super) fn new(ends: ArchiveBounds, first: u64, filter: KeyFilter) -> Self {
         Self { ends, first, filter, ..Self::default() }
     }
 
     /// Returns the file lookup for a hash, or `None` if the filter rules the hash out.
-    pub(super) fn lookup_hash<'key>(&self, digest: &'key HashDigest) -> Option<Lookup<'key>> {
+    pub(super) fn lookup_hash<'key>(&self, digest: &'key HashDigest) -> Option<InvoiceLookup<'key>> {
         let runs = self.filter.runs_of(digest);
         let nowhere = runs.as_ref().is_some_and(Vec::is_empty);
-        (!nowhere).then_some(Lookup::Hash(digest, runs))
+        (!nowhere).then_some(InvoiceLookup::Hash(digest, runs))
     }
 
     /// Returns the file lookup for an HTLC, or `None` if the filter rules the HTLC out.
-    pub(super) fn lookup_htlc<'key>(&self, key: &'key CircuitKey) -> Option<Lookup<'key>> {
-        self.filter.may_have_htlc(&channel_of(key), key.htlc_id).then_some(Lookup::Htlc(key))
+    pub(super) fn lookup_htlc<'key>(&self, key: &'key CircuitKey) -> Option<InvoiceLookup<'key>> {
+        self.filter.may_have_htlc(&channel_of(key), key.htlc_id).then_some(InvoiceLookup::Htlc(key))
     }
 
     pub(super) fn check(&self) -> Result<(), ArchiveUnreadable> {
@@ -151,11 +151,11 @@ impl Queue {
     }
 
     /// Returns the next batch to write. Its records stay readable in the queue until [`Queue::written`] is called.
-    pub(super) fn batch(&mut self, durable: bool) -> Batch {
+    pub(super) fn batch(&mut self, durable: bool) -> WriteBatch {
         let records: Vec<_> = self.order.iter().take(BATCH_MAX).cloned().collect();
         let all = records.len() == self.order.len();
         let base = std::mem::take(&mut self.base_changed).then(|| self.ends.base());
-        Batch { records, base, durable: (durable && all).then_some(self.changes) }
+        WriteBatch { records, base, durable: (durable && all).then_some(self.changes) }
     }
 
     /// Removes records from the queue after they were written, so that readers use the file from now on.

@@ -46,8 +46,8 @@ const META_BASE: &str = "base";
 
 /// A lookup of an archived invoice by payment hash or HTLC. Index keys use shortened digests, which can collide, so the
 /// caller must verify each candidate record.
-pub(super) enum Lookup<'key> {
-    /// A payment hash digest and the runs to search. `None` searches all runs.
+pub(super) enum InvoiceLookup<'key> {
+    /// A payment hash digest and the runs (see [`RUN_RECORDS`]) to search. `None` searches all runs.
     Hash(&'key HashDigest, Option<Vec<u64>>),
     Htlc(&'key CircuitKey),
 }
@@ -69,7 +69,7 @@ const HTLC_KEY_LEN: usize = 4 + 8 + 8 + 8;
 pub(super) type HashDigest = [u8; 16];
 
 /// A page of the hash index: digests with their record numbers, and the last key read.
-pub(super) type Digests = (Vec<(HashDigest, u64)>, Option<HashKey>);
+pub(super) type DigestPage = (Vec<(HashDigest, u64)>, Option<HashKey>);
 
 /// A channel in the HTLC index: a short digest of the node's key, and the channel id.
 pub(super) type ChannelKey = ([u8; 4], u64);
@@ -128,7 +128,7 @@ fn fill(key: &mut [u8], parts: &[&[u8]]) {
 
 /// The changes to commit in one transaction.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct StoreChanges {
     pub(super) records: Vec<Arc<NewRecord>>,
     /// The record number and rolling hash at which the archive resumes after a gap, if they have changed.
     pub(super) base: Option<(u64, [u8; 32])>,
@@ -196,7 +196,7 @@ impl Store {
         fs::metadata(&self.path).ok().map(|metadata| metadata.len())
     }
 
-    pub(super) fn write(&self, changes: &Changes) -> Result<(), StoreError> {
+    pub(super) fn write(&self, changes: &StoreChanges) -> Result<(), StoreError> {
         let transaction = self.begin(changes.durable)?;
         {
             let mut tables = Tables::open(&transaction)?;
@@ -251,8 +251,8 @@ impl Store {
         Ok(first)
     }
 
-    pub(super) fn read(&self) -> Result<Reader, StoreError> {
-        Ok(Reader { transaction: self.database.begin_read()? })
+    pub(super) fn read(&self) -> Result<StoreReader, StoreError> {
+        Ok(StoreReader { transaction: self.database.begin_read()? })
     }
 
     /// Begins a write transaction. A durable transaction also makes all earlier ones durable. It saves the allocator
@@ -348,11 +348,11 @@ impl<'txn> Tables<'txn> {
 }
 
 /// A read transaction: a consistent view of the file.
-pub(super) struct Reader {
+pub(super) struct StoreReader {
     transaction: ReadTransaction,
 }
 
-impl Reader {
+impl StoreReader {
     fn records(&self) -> Result<ReadOnlyTable<u64, &'static [u8]>, StoreError> {
         Ok(self.transaction.open_table(RECORDS)?)
     }
@@ -396,9 +396,9 @@ impl Reader {
     }
 
     /// Returns the numbers of the records that may match the lookup, newest first.
-    pub(super) fn candidates(&self, lookup: &Lookup<'_>) -> Result<Vec<u64>, StoreError> {
+    pub(super) fn candidates(&self, lookup: &InvoiceLookup<'_>) -> Result<Vec<u64>, StoreError> {
         match lookup {
-            Lookup::Hash(digest, runs) => {
+            InvoiceLookup::Hash(digest, runs) => {
                 let table = self.transaction.open_table(HASHES)?;
                 let runs = match runs {
                     Some(runs) => runs.clone(),
@@ -411,7 +411,7 @@ impl Reader {
                 }
                 Ok(found)
             }
-            Lookup::Htlc(htlc) => {
+            InvoiceLookup::Htlc(htlc) => {
                 let (first, last) = (key_of(htlc, 0), key_of(htlc, u64::MAX));
                 let table = self.transaction.open_table(HTLCS)?;
                 numbers(table.range::<&HtlcKey>(&first..=&last)?)
@@ -436,7 +436,7 @@ impl Reader {
     }
 
     /// Returns up to `most` entries of the hash index after the key `after`, and the key after which to continue.
-    pub(super) fn digests(&self, after: Option<&HashKey>, most: usize) -> Result<Digests, StoreError> {
+    pub(super) fn digests(&self, after: Option<&HashKey>, most: usize) -> Result<DigestPage, StoreError> {
         let table = self.transaction.open_table(HASHES)?;
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let (mut digests, mut last) = (Vec::with_capacity(most), None);

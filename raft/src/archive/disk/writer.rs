@@ -2,7 +2,7 @@ use super::backend::record_damage;
 use super::error::{StoreError, uncertain};
 use super::filter::HashRuns;
 use super::queue::Queue;
-use super::store::{Changes, Store};
+use super::store::{Store, StoreChanges};
 use crate::damage::FilePanicContext;
 use crate::fault;
 use crate::latch::Latch;
@@ -30,7 +30,7 @@ const LEARN_MAX: usize = 8_192;
 
 /// The state shared between the archive's callers and its background threads.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct SharedArchiveState {
     /// The database, or `None` once it is closed.
     pub(super) store: RwLock<Option<Store>>,
     pub(super) queue: Mutex<Queue>,
@@ -38,22 +38,22 @@ pub(super) struct Shared {
     pub(super) work: Condvar,
     /// Wakes the callers that are waiting for queue space or for a sync.
     pub(super) done: Condvar,
-    /// Whether the first integrity check has completed: see [`Shared::is_checked`].
+    /// Whether the first integrity check has completed: see [`SharedArchiveState::is_checked`].
     pub(super) checked: AtomicBool,
     latch: Latch,
     file: Arc<Path>,
 }
 
-/// The prefix of the latch's stop reason after an archive error.
+/// The prefix of the replica's stop reason after an archive error.
 const FAILED: &str = "the archive of finished invoices failed";
 
 enum WriterTask {
-    Write(super::queue::Batch),
+    Write(super::queue::WriteBatch),
     Delete { before: u64 },
     Stop,
 }
 
-impl Shared {
+impl SharedArchiveState {
     pub(super) fn new(store: Store, queue: Queue, latch: Latch) -> Self {
         Self {
             file: Arc::clone(store.path()),
@@ -74,7 +74,7 @@ impl Shared {
         self.look(work).map_err(|error| self.stop(&error))
     }
 
-    /// Runs `work` on the database. The caller must pass any error to [`Shared::stop`].
+    /// Runs `work` on the database. The caller must pass any error to [`SharedArchiveState::stop`].
     pub(super) fn look<T>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, StoreError>,
@@ -204,11 +204,11 @@ impl Shared {
         }
     }
 
-    fn write(&self, batch: super::queue::Batch) -> Result<(), ArchiveUnreadable> {
+    fn write(&self, batch: super::queue::WriteBatch) -> Result<(), ArchiveUnreadable> {
         let started = Instant::now();
         let (records, base, durable) = (batch.records.clone(), batch.base, batch.durable.is_some());
         fault::point("archive.write");
-        self.with_store(|store| store.write(&Changes { records, base, durable }))?;
+        self.with_store(|store| store.write(&StoreChanges { records, base, durable }))?;
         fault::point("archive.written");
         // Hold the lock only briefly, because applying Raft log entries needs it too.
         for records in batch.records.chunks(WRITTEN_MAX) {
@@ -250,7 +250,7 @@ mod tests {
     fn nothing_waits_for_a_disk_that_takes_long_to_take_the_note_of_its_damage() {
         let dir = tempfile::TempDir::new().unwrap();
         let (store, latch) = (Store::open(dir.path(), &[7; 32]).unwrap(), Latch::new());
-        let shared = Shared::new(store, Queue::default(), latch.clone());
+        let shared = SharedArchiveState::new(store, Queue::default(), latch.clone());
         // A write to a FIFO blocks until a reader opens it.
         let note = dir.path().join("damaged");
         assert!(Command::new("mkfifo").arg(&note).status().unwrap().success());
@@ -258,10 +258,10 @@ mod tests {
             let stopping = scope.spawn(|| shared.stop(&StoreError::Damaged("a record".into())));
             let deadline = Instant::now() + Duration::from_secs(20);
             while latch.reason().is_none() || shared.queue.lock().check().is_ok() {
-                assert!(Instant::now() < deadline, "it goes on");
+                assert!(Instant::now() < deadline, "the replica was not stopped");
                 std::thread::sleep(Duration::from_millis(1));
             }
-            assert!(!stopping.is_finished(), "the note is not written");
+            assert!(!stopping.is_finished(), "writing the damage marker must still be blocked");
             let reader = File::options().read(true).write(true).open(&note).unwrap();
             assert_eq!(stopping.join().unwrap().0, "a record");
             drop(reader);

@@ -7,8 +7,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Runs `rule` on the in-memory archive and twice on the disk archive. Its callback syncs the queued records in one of
-/// the disk runs and does nothing otherwise. The results must be the same.
+/// Runs the test `rule` three times: on the in-memory archive, on the disk archive with syncs, and on the disk archive
+/// without syncs. The callback passed to `rule` performs the sync, if any.
 fn on_both(rule: impl Fn(&dyn Archive, &dyn Fn(u64))) {
     rule(&MemoryArchive::default(), &|_| {});
     for write_out in [false, true] {
@@ -141,7 +141,7 @@ fn chunks_give_the_records_on_without_a_hole_and_within_their_size() {
             got.extend(chunk);
         }
         assert!(got.iter().eq(records[2..].iter().map(|record| &record.bytes)));
-        assert_eq!(archive.chunk(7, 9, 1).unwrap().len(), 1, "one at least");
+        assert_eq!(archive.chunk(7, 9, 1).unwrap().len(), 1, "a chunk has at least one record");
         assert!(archive.chunk(40, 41, 1).is_err());
         for number in [0_usize, 1, 17, 25, 40] {
             let expected = number.checked_sub(1).map_or([0; 32], |before| records[before].hash_after);
@@ -192,7 +192,7 @@ fn who_was_away_while_others_forgot_goes_on_after_the_hole_and_may_still_fill_it
         assert_eq!(archive.hash_before(5).unwrap(), away.hash);
         assert_eq!(archive.hash_before(15).unwrap(), tip.first_hash);
         assert!(archive.append(vec![hole[3].clone()]).is_err());
-        // The Raft log supplies the missing records after all.
+        // Applying the Raft log fills the gap.
         archive.append(hole).unwrap();
         archive.check(&maker.tip).unwrap();
         assert_eq!(archive.invoice(&maker.tip, &hash(9)).unwrap(), Some(invoice(9)));

@@ -136,7 +136,8 @@ fn a_damaged_record_is_noticed_when_it_is_read_and_stops_the_replica() {
     assert!(noticed.contains("is damaged"), "{noticed}");
 }
 
-/// Applies `change` to an archive file, reopens the archive, and returns the reason with which it trips the latch.
+/// Applies `change` to an archive file, reopens the archive, and returns the reason with which the archive stops the
+/// replica.
 fn noticed(change: impl FnOnce(&redb::WriteTransaction)) -> String {
     let dir = TempDir::new().unwrap();
     let archive = open(dir.path()).unwrap();
@@ -152,12 +153,12 @@ fn noticed(change: impl FnOnce(&redb::WriteTransaction)) -> String {
     let archive = DiskArchive::open(dir.path(), &CLUSTER_ID, latch.clone()).unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     while latch.reason().is_none() {
-        assert!(!archive.is_checked(), "nothing was noticed");
+        assert!(!archive.is_checked(), "the damage was not detected");
         assert!(Instant::now() < deadline, "it is not looked at");
         std::thread::sleep(Duration::from_millis(5));
     }
     while archive.append(maker.make(1)).is_ok() {
-        assert!(Instant::now() < deadline, "it goes on");
+        assert!(Instant::now() < deadline, "the archive kept running");
     }
     assert!(!archive.is_checked());
     drop(archive);
@@ -168,7 +169,7 @@ fn noticed(change: impl FnOnce(&redb::WriteTransaction)) -> String {
     let note = dir.path().join("damaged");
     assert!(again.contains(&format!("recorded in {}", note.display())), "{again}");
     for text in [&told, &again] {
-        assert!(text.contains("starting again will not help") && !text.contains("check the disk"), "{text}");
+        assert!(text.contains("a restart will not help") && !text.contains("check the disk"), "{text}");
     }
     told
 }
@@ -237,7 +238,7 @@ fn what_is_whole_passes_the_check_also_while_it_is_written_and_forgotten() {
         let mut tip = maker.tip;
         (tip.first, tip.first_hash) = (first, archive.hash_before(first).unwrap());
         archive.forget(&tip).unwrap();
-        assert!(Instant::now() < deadline, "it is not checked");
+        assert!(Instant::now() < deadline, "the integrity check did not finish");
         std::thread::sleep(Duration::from_millis(2));
     }
     assert_eq!(latch.reason(), None);

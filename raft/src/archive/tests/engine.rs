@@ -12,7 +12,7 @@ const TABLE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("table");
 
 /// An in-memory file that records what worst-case power cuts would leave of it.
 #[derive(Debug, Default)]
-struct File {
+struct PowerCutFile {
     bytes: Vec<u8>,
     /// The file's length after a power cut. Growth only counts once it is synced.
     durable_len: usize,
@@ -21,13 +21,13 @@ struct File {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Recorder(Arc<Mutex<File>>);
+struct PowerCutBackend(Arc<Mutex<PowerCutFile>>);
 
 fn at(offset: u64) -> usize {
     usize::try_from(offset).unwrap()
 }
 
-impl StorageBackend for Recorder {
+impl StorageBackend for PowerCutBackend {
     fn len(&self) -> io::Result<u64> {
         Ok(u64::try_from(self.0.lock().bytes.len()).unwrap())
     }
@@ -64,7 +64,7 @@ impl StorageBackend for Recorder {
 /// Tests the guarantee of [`DurableSize`].
 #[test]
 fn a_power_cut_while_the_file_grows_leaves_all_that_was_committed() {
-    let recorder = Recorder::default();
+    let recorder = PowerCutBackend::default();
     let database = Database::builder().create_with_backend(DurableSize(recorder.clone())).unwrap();
     // Ignore power cuts during creation, because the file only gets its final name once it is complete.
     recorder.0.lock().left.clear();

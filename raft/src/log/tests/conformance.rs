@@ -3,7 +3,7 @@ use crate::consensus::StateCell;
 use crate::latch::Latch;
 use crate::log::LogStore;
 use crate::raft_types::TypeConfig;
-use crate::snapshot::{Machine, SnapshotDirectory};
+use crate::snapshot::{SnapshotDirectory, StateMachineAdapter};
 use crate::store::{Identity, SledEngine};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -15,8 +15,8 @@ const CLUSTER_ID: [u8; 32] = [7; 32];
 /// Builds a sled-backed log and a real state machine in a new directory for each of openraft's test cases.
 struct DiskStoreBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for DiskStoreBuilder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachineAdapter, TempDir> for DiskStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachineAdapter), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let latch = Latch::new();
         let identity = Identity { cluster_id: CLUSTER_ID, replica: 1 };
@@ -24,7 +24,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for DiskStoreBuilder {
         let path = dir.path().join("log");
         let log = LogStore::open(&opener, &path, identity, latch.clone(), &blocking).unwrap();
         let snapshots = SnapshotDirectory::open(&dir.path().join("snapshots"), CLUSTER_ID).unwrap();
-        let machine = Machine::new(Arc::new(StateCell::default()), snapshots, blocking, latch);
+        let machine = StateMachineAdapter::new(Arc::new(StateCell::default()), snapshots, blocking, latch);
         Ok((dir, log, machine))
     }
 }

@@ -1,7 +1,7 @@
 //! Crash tests: after any sequence of operations and a crash at any write, the Raft log reopens without gaps and with
 //! every acknowledged entry.
 
-use super::fake_engine::{FailureMode, FakeEngine, Step, append, content};
+use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append, content};
 use crate::blocking::Blocking;
 use crate::codec::marks;
 use crate::log::LogStore;
@@ -13,7 +13,7 @@ use openraft::storage::RaftLogStorage as _;
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
-enum Op {
+enum LogOperation {
     Append(u64),
     /// Truncates this many entries and appends replacements in the next term.
     Replace(u64),
@@ -25,26 +25,26 @@ enum Op {
     Commit,
 }
 
-fn ops() -> impl Strategy<Value = Vec<Op>> {
+fn ops() -> impl Strategy<Value = Vec<LogOperation>> {
     let op = prop_oneof![
-        4 => (1u64..40).prop_map(Op::Append),
-        2 => (1u64..10).prop_map(Op::Replace),
-        1 => Just(Op::Vote),
-        2 => (1u64..60).prop_map(Op::Purge),
-        1 => (1u64..20).prop_map(Op::Skip),
-        1 => Just(Op::Commit),
+        4 => (1u64..40).prop_map(LogOperation::Append),
+        2 => (1u64..10).prop_map(LogOperation::Replace),
+        1 => Just(LogOperation::Vote),
+        2 => (1u64..60).prop_map(LogOperation::Purge),
+        1 => (1u64..20).prop_map(LogOperation::Skip),
+        1 => Just(LogOperation::Commit),
     ];
     proptest::collection::vec(op, 1..25)
 }
 
 /// The expected log: everything up to `purged` is gone, and the entries in `ids` follow.
-struct Model {
+struct ExpectedLog {
     term: u64,
     ids: Vec<LogId>,
     purged: Option<LogId>,
 }
 
-impl Model {
+impl ExpectedLog {
     fn next(&self) -> u64 {
         self.ids.last().copied().or(self.purged).map_or(0, |id| id.index + 1)
     }
@@ -55,34 +55,34 @@ impl Model {
         append(log, self.term, next..next + count).await.await.unwrap().unwrap();
     }
 
-    async fn run(&mut self, log: &mut LogStore, op: &Op) {
+    async fn run(&mut self, log: &mut LogStore, op: &LogOperation) {
         match op {
-            Op::Append(count) => self.append(log, *count).await,
-            Op::Replace(count) => {
+            LogOperation::Append(count) => self.append(log, *count).await,
+            LogOperation::Replace(count) => {
                 let keep = self.ids.len().saturating_sub(usize::try_from(*count).unwrap());
                 self.ids.truncate(keep);
                 log.truncate_after(self.ids.last().copied().or(self.purged)).await.unwrap();
                 self.term += 1;
                 self.append(log, *count).await;
             }
-            Op::Vote => {
+            LogOperation::Vote => {
                 self.term += 1;
                 log.save_vote(&vote(self.term, 1, false)).await.unwrap();
             }
-            Op::Purge(count) => {
+            LogOperation::Purge(count) => {
                 let count = usize::try_from(*count).unwrap().min(self.ids.len());
                 if let Some(upto) = self.ids.drain(..count).next_back() {
                     self.purged = Some(upto);
                     log.purge(upto).await.unwrap();
                 }
             }
-            Op::Skip(count) => {
+            LogOperation::Skip(count) => {
                 let upto = log_id(self.term, self.next() + count);
                 self.ids.clear();
                 self.purged = Some(upto);
                 log.purge(upto).await.unwrap();
             }
-            Op::Commit => log.save_committed(self.ids.last().copied()).await.unwrap(),
+            LogOperation::Commit => log.save_committed(self.ids.last().copied()).await.unwrap(),
         }
     }
 }
@@ -98,13 +98,13 @@ proptest! {
     fn any_crash_leaves_a_log_without_holes_that_has_all_that_was_acknowledged(ops in ops()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let engine = FakeEngine::new();
-        let mut model = Model { term: 1, ids: vec![], purged: None };
+        let mut model = ExpectedLog { term: 1, ids: vec![], purged: None };
         let mut acknowledged = vec![(0, vec![], None)];
         runtime.block_on(async {
             let (mut log, _) = engine.open();
             for op in &ops {
                 model.run(&mut log, op).await;
-                if matches!(op, Op::Append(_) | Op::Replace(_)) {
+                if matches!(op, LogOperation::Append(_) | LogOperation::Replace(_)) {
                     acknowledged.push((engine.steps().len(), model.ids.clone(), model.purged));
                 }
             }
@@ -193,7 +193,7 @@ async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_
 /// Data written by a killed process is read back whether or not it was synced, and counts as acknowledged from then on.
 #[tokio::test]
 async fn what_is_read_at_the_start_is_durable_before_anything_is_said_of_it() {
-    let written = Step::Write(vec![Change::Mark(Mark::Committed, marks::encode_log_id(None))]);
+    let written = EngineCall::Write(vec![Change::Mark(Mark::Committed, marks::encode_log_id(None))]);
     let engine = FakeEngine::with_steps(vec![written]);
     let (log, _) = engine.open();
     assert_eq!(engine.syncs(), 1);
@@ -284,7 +284,7 @@ async fn what_an_interrupted_purge_left_is_deleted_later_and_never_comes_back() 
     let at = engine
         .steps()
         .iter()
-        .position(|step| matches!(step, Step::Write(changes) if changes.contains(&marked)))
+        .position(|step| matches!(step, EngineCall::Write(changes) if changes.contains(&marked)))
         .unwrap();
     let crashed = FakeEngine::with_steps(engine.steps()[..=at].to_vec());
     assert_eq!(content(&crashed.steps()).records.len(), 2_500);
@@ -303,11 +303,11 @@ async fn what_an_interrupted_purge_left_is_deleted_later_and_never_comes_back() 
     assert!(deletions.iter().all(|count| *count <= 128), "little by little: {deletions:?}");
 }
 
-fn deleted(step: &Step) -> usize {
+fn deleted(step: &EngineCall) -> usize {
     match step {
-        Step::Write(changes) => {
+        EngineCall::Write(changes) => {
             changes.iter().filter(|change| matches!(change, Change::Delete { .. })).count()
         }
-        Step::Sync => 0,
+        EngineCall::Sync => 0,
     }
 }

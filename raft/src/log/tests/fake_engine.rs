@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 /// A recorded call to the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum EngineCall {
     Write(Vec<Change>),
     Sync,
 }
@@ -31,12 +31,12 @@ pub(super) enum FailureMode {
 /// An in-memory engine that records its calls. Tests can block its syncs or make it fail.
 #[derive(Clone, Debug)]
 pub(super) struct FakeEngine {
-    shared: Arc<Shared>,
+    shared: Arc<FakeEngineState>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    steps: Mutex<Vec<Step>>,
+struct FakeEngineState {
+    steps: Mutex<Vec<EngineCall>>,
     mood: Mutex<FailureMode>,
     held: Mutex<bool>,
     released: Condvar,
@@ -48,8 +48,8 @@ impl FakeEngine {
     }
 
     /// Creates an engine that has already executed `steps`.
-    pub(super) fn with_steps(steps: Vec<Step>) -> Self {
-        let shared = Shared {
+    pub(super) fn with_steps(steps: Vec<EngineCall>) -> Self {
+        let shared = FakeEngineState {
             steps: Mutex::new(steps),
             mood: Mutex::new(FailureMode::Works),
             held: Mutex::new(false),
@@ -72,12 +72,12 @@ impl FakeEngine {
         self.shared.released.notify_all();
     }
 
-    pub(super) fn steps(&self) -> Vec<Step> {
+    pub(super) fn steps(&self) -> Vec<EngineCall> {
         self.shared.steps.lock().clone()
     }
 
     pub(super) fn syncs(&self) -> usize {
-        self.steps().iter().filter(|step| **step == Step::Sync).count()
+        self.steps().iter().filter(|step| **step == EngineCall::Sync).count()
     }
 
     pub(super) fn open(&self) -> (LogStore, Latch) {
@@ -96,11 +96,11 @@ impl FakeEngine {
 }
 
 /// Returns the contents of a disk after these steps.
-pub(super) fn content(steps: &[Step]) -> StoreContents {
+pub(super) fn content(steps: &[EngineCall]) -> StoreContents {
     let mut records: BTreeMap<u64, Record> = BTreeMap::new();
     let mut marks: BTreeMap<Mark, Vec<u8>> = BTreeMap::new();
     for step in steps {
-        let Step::Write(changes) = step else { continue };
+        let EngineCall::Write(changes) = step else { continue };
         for change in changes {
             match change.clone() {
                 Change::Put(record) => drop(records.insert(record.index, record)),
@@ -130,7 +130,7 @@ impl Engine for FakeEngine {
     fn write(&mut self, changes: &[Change]) -> Result<(), EngineError> {
         let mood = *self.shared.mood.lock();
         assert!(mood != FailureMode::Panics, "as told");
-        self.shared.steps.lock().push(Step::Write(changes.to_vec()));
+        self.shared.steps.lock().push(EngineCall::Write(changes.to_vec()));
         match mood {
             FailureMode::FailsToWrite => Err(failure("writing")),
             _ => Ok(()),
@@ -145,7 +145,7 @@ impl Engine for FakeEngine {
         match *self.shared.mood.lock() {
             FailureMode::FailsToSync => Err(failure("syncing")),
             _ => {
-                self.shared.steps.lock().push(Step::Sync);
+                self.shared.steps.lock().push(EngineCall::Sync);
                 Ok(())
             }
         }

@@ -1,6 +1,6 @@
 //! Tests of the Raft log without a writer thread, as in a simulation.
 
-use super::fake_engine::{FailureMode, FakeEngine, Step, append};
+use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append};
 use crate::blocking::{Blocking, Work};
 use crate::raft_types::{log_id, vote};
 use openraft::storage::RaftLogStorage as _;
@@ -20,7 +20,7 @@ async fn an_append_is_acknowledged_when_the_simulated_sync_has_taken_its_time() 
     let started = Instant::now();
     let mut appending = append(&mut log, 1, 0..3).await;
     assert!(timeout(SYNC / 2, &mut appending).await.is_err(), "not acknowledged");
-    assert!(matches!(engine.steps()[..], [Step::Write(_)]), "written, not synced");
+    assert!(matches!(engine.steps()[..], [EngineCall::Write(_)]), "written, not synced");
     appending.await.unwrap().unwrap();
     assert_eq!((engine.syncs(), started.elapsed()), (1, SYNC));
 }

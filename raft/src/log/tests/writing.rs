@@ -1,4 +1,4 @@
-use super::fake_engine::{FailureMode, FakeEngine, Step, append, append_entries};
+use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append, append_entries};
 use crate::codec::{LoggedCommand, marks};
 use crate::raft_types::{Entry, log_id, vote};
 use crate::store::{Change, Mark};
@@ -20,7 +20,7 @@ async fn an_append_is_readable_at_once_and_acknowledged_only_after_the_sync() {
     while engine.steps().is_empty() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert!(matches!(engine.steps()[..], [Step::Write(_)]), "written, not synced");
+    assert!(matches!(engine.steps()[..], [EngineCall::Write(_)]), "written, not synced");
     assert!(timeout(Duration::from_millis(50), &mut appending).await.is_err(), "not acknowledged");
     engine.release();
     timeout(PATIENCE, appending).await.unwrap().unwrap().unwrap();
@@ -68,7 +68,7 @@ async fn a_batch_never_grows_beyond_a_segment_of_the_database() {
     }
     let mut entries = 0;
     for step in engine.steps() {
-        let Step::Write(changes) = step else { continue };
+        let EngineCall::Write(changes) = step else { continue };
         let sizes = changes.iter().map(|change| match change {
             Change::Put(record) => record.bytes.len(),
             _ => 0,
@@ -86,7 +86,7 @@ async fn a_vote_is_durable_when_it_is_saved_and_precedes_what_follows_it() {
     let given = vote(3, 2, false);
     log.save_vote(&given).await.unwrap();
     let mark = Change::Mark(Mark::Vote, marks::encode_vote(&given));
-    assert_eq!(engine.steps(), vec![Step::Write(vec![mark]), Step::Sync]);
+    assert_eq!(engine.steps(), vec![EngineCall::Write(vec![mark]), EngineCall::Sync]);
     assert_eq!(log.read_vote().await.unwrap(), Some(given));
     timeout(PATIENCE, append(&mut log, 3, [0]).await).await.unwrap().unwrap().unwrap();
     let (mut reopened, _) = engine.open();
@@ -130,12 +130,12 @@ async fn what_is_queued_is_written_before_the_log_closes() {
 }
 
 /// Counts the deletion batches that were written before `entry`.
-fn pieces_before(steps: &[Step], entry: u64) -> usize {
+fn pieces_before(steps: &[EngineCall], entry: u64) -> usize {
     let has = |changes: &[Change]| {
         changes.iter().any(|change| matches!(change, Change::Put(record) if record.index == entry))
     };
-    let before = steps.iter().take_while(|step| !matches!(step, Step::Write(changes) if has(changes)));
-    before.filter(|step| matches!(step, Step::Write(changes) if deletes(changes))).count()
+    let before = steps.iter().take_while(|step| !matches!(step, EngineCall::Write(changes) if has(changes)));
+    before.filter(|step| matches!(step, EngineCall::Write(changes) if deletes(changes))).count()
 }
 
 fn deletes(changes: &[Change]) -> bool {

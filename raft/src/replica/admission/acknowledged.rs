@@ -1,6 +1,6 @@
 use crate::machine::LogPosition;
 use crate::raft_types::{TypeConfig, position};
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use openraft::RaftMetrics;
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ impl AcknowledgedPositions {
     }
 }
 
-impl Core {
+impl ReplicaCore {
     /// Returns the last committed entry that a replica is known to have acknowledged, from memory or from the applied
     /// state.
     pub(crate) fn confirmed_by(&self, replica: ReplicaId) -> Option<LogPosition> {

@@ -5,7 +5,7 @@ use crate::log::LogStore;
 use crate::machine::State;
 use crate::mutant::{Mutant, planted};
 use crate::network::{Participation, ParticipationGate};
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask, leaders_named};
 use crate::types::{LogIndex, ReplicaId};
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ enum EmptyStoreCheck {
 /// Checks that this replica may participate in the cluster, and admits it. If there is no cluster yet, an initial
 /// member bootstraps one with the others, and any other replica waits for a leader.
 pub(crate) async fn bootstrap_or_join(
-    core: Arc<Core>,
+    core: Arc<ReplicaCore>,
     log: LogStore,
     clearance: ParticipationGate,
     stop: CancellationToken,
@@ -59,10 +59,14 @@ pub(crate) async fn bootstrap_or_join(
     }
 }
 
-async fn try_until_clear(core: &Core, log: &LogStore, clearance: &ParticipationGate) -> io::Result<()> {
+async fn try_until_clear(
+    core: &ReplicaCore,
+    log: &LogStore,
+    clearance: &ParticipationGate,
+) -> io::Result<()> {
     if let Some(upto) = log.probation() {
-        // The probation mark may come from an outdated copy of a replica that has since caught up and acknowledged
-        // more.
+        // Check the log even though this replica may not vote yet. The data directory may be an outdated copy from
+        // before the replica caught up and acknowledged more entries.
         refuse_stale_log(core, log).await?;
         return serve_probation(core, log, clearance, upto, log.end().is_some()).await;
     }
@@ -71,7 +75,8 @@ async fn try_until_clear(core: &Core, log: &LogStore, clearance: &ParticipationG
         clear(core, clearance);
         return Ok(());
     }
-    // A replica that is not an initial member joins later. Only a leader can confirm that it is new.
+    // A replica that is not an initial member does not take part in the bootstrap. Only a leader can confirm that its
+    // id is new.
     let founds = core.initial_members.contains_key(&core.id);
     let mut reminder = WaitLogBackoff::new();
     // Initial members may have been replaced, so also query the leaders that the remaining ones report.
@@ -133,16 +138,16 @@ async fn try_until_clear(core: &Core, log: &LogStore, clearance: &ParticipationG
 }
 
 /// Returns the peers to query: the configured initial members and the leaders that they reported.
-fn others(core: &Core, named: &BTreeMap<ReplicaId, String>) -> BTreeMap<ReplicaId, String> {
+fn others(core: &ReplicaCore, named: &BTreeMap<ReplicaId, String>) -> BTreeMap<ReplicaId, String> {
     let known = core.initial_members.iter().chain(named);
     let others = known.filter(|(id, _)| ![core.id, core.seat].contains(id));
     others.map(|(id, address)| (*id, address.clone())).collect()
 }
 
-/// Decides the next bootstrap step when there is no cluster yet. `since` is the time since which a majority of the
-/// initial members has been responding.
+/// Decides the next bootstrap step when there is no cluster yet. `since` is when a majority of the initial members
+/// began to respond.
 fn take_part_in_founding(
-    core: &Core,
+    core: &ReplicaCore,
     statuses: &PeerStatuses,
     since: &mut Option<Instant>,
 ) -> BootstrapStep<String> {
@@ -159,7 +164,12 @@ fn take_part_in_founding(
 }
 
 /// Publishes the reason for waiting in the status, and logs it periodically.
-fn tell(core: &Core, reminder: &mut WaitLogBackoff, named: &BTreeMap<ReplicaId, String>, waits: String) {
+fn tell(
+    core: &ReplicaCore,
+    reminder: &mut WaitLogBackoff,
+    named: &BTreeMap<ReplicaId, String>,
+    waits: String,
+) {
     if reminder.is_due(&waits) {
         let tried = tried(core, named);
         tracing::warn!(tried, refusals = ?core.known_peers.refusals(), "the data directory is empty: {waits}");
@@ -168,7 +178,7 @@ fn tell(core: &Core, reminder: &mut WaitLogBackoff, named: &BTreeMap<ReplicaId, 
 }
 
 /// Lists the queried peers, with each address and its source.
-fn tried(core: &Core, named: &BTreeMap<ReplicaId, String>) -> String {
+fn tried(core: &ReplicaCore, named: &BTreeMap<ReplicaId, String>) -> String {
     let configured = core.initial_members.iter().filter(|(id, _)| **id != core.id && !named.contains_key(id));
     let configured =
         configured.map(|(id, address)| format!("replica {id} at {address} (cluster.initial_members)"));
@@ -178,7 +188,7 @@ fn tried(core: &Core, named: &BTreeMap<ReplicaId, String>) -> String {
 }
 
 async fn serve_probation(
-    core: &Core,
+    core: &ReplicaCore,
     log: &LogStore,
     clearance: &ParticipationGate,
     upto: LogIndex,
@@ -216,7 +226,7 @@ async fn serve_probation(
 }
 
 /// Returns the instructions for adding this replica. Being listed in a configuration file does not make it a member.
-fn how_to_add(core: &Core) -> String {
+fn how_to_add(core: &ReplicaCore) -> String {
     let address = core.initial_members.get(&core.seat).map_or("HOST:PORT", String::as_str);
     let by_name = if core.comes_back {
         "; it joins automatically if its name is a desired member (muxcli member want)"
@@ -230,7 +240,7 @@ fn how_to_add(core: &Core) -> String {
     )
 }
 
-fn clear(core: &Core, clearance: &ParticipationGate) {
+fn clear(core: &ReplicaCore, clearance: &ParticipationGate) {
     core.peers.stores().introduce();
     clearance.grant(Participation::Vote);
     core.raft.runtime_config().elect(true);

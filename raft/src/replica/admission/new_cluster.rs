@@ -12,7 +12,7 @@
 
 use crate::members::{MemberError, Refusal, RefusalKind};
 use crate::replica::config::{BootstrapMarker, BootstrapPolicy};
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask};
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
@@ -121,9 +121,9 @@ pub(super) enum WaitReason {
 }
 
 impl<'a> BootstrapRules<'a> {
-    /// Collects the inputs. `since` is the time since which a majority has been responding.
+    /// Collects the inputs to the bootstrap decision. `since` is when a majority began to respond.
     pub(super) fn of(
-        core: &'a Core,
+        core: &'a ReplicaCore,
         statuses: &PeerStatuses,
         since: Option<Instant>,
         patience: Duration,
@@ -159,9 +159,9 @@ impl<'a> BootstrapRules<'a> {
         };
         let (written, all) =
             (who(|status| !is_blank(status)), self.answering(statuses) == self.first_members.len());
-        // The first entry initializes the cluster. A peer may already have it, either with this replica's consent or
-        // because this replica was interrupted during the bootstrap. Any later committed entry is on a majority, so if
-        // all members respond, at least one of them would report it.
+        // Ignore the first entry, which only initializes the cluster. A peer may already have it, because this replica
+        // reported itself ready or was interrupted during the bootstrap. Any later committed entry is stored on a
+        // majority, so if all members respond, at least one of them reports it.
         let at_work = who(|status| status.last_log_index > 0);
         if let Some(written) = at_work.or_else(|| written.filter(|_| !self.ready && !all)) {
             return BootstrapStep::Wait(WaitReason::HasWritten(written));
@@ -250,7 +250,7 @@ fn is_blank(status: &PeerStatus) -> bool {
     status.pristine || (is_older(status) && !status.initialized && status.last_log_index == 0)
 }
 
-impl Core {
+impl ReplicaCore {
     /// Returns the bootstrap status to report to peers.
     pub(crate) fn bootstrap_status(&self) -> BootstrapStatus {
         let first = self.initial_members.iter();
@@ -312,7 +312,7 @@ impl Core {
             );
         }
         if !self.initial_members.contains_key(&self.id) {
-            let text = "this replica is not an initial member (cluster.initial_members): run the command against one of those";
+            let text = "this replica is not an initial member (cluster.initial_members): run the command against an initial member";
             return refused(RefusalKind::Invalid, text);
         }
         let mut id = [0; 16];

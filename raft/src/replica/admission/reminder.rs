@@ -54,7 +54,7 @@ mod tests {
             advance(Duration::from_secs(1)).await;
         }
         assert_eq!(told.first(), Some(&2));
-        assert!(told.contains(&43_200), "another reason is told of at once");
+        assert!(told.contains(&43_200), "a changed reason is logged immediately");
         assert!(told.len() < 100, "{told:?}");
     }
 }

@@ -2,7 +2,7 @@ use super::reminder::WaitLogBackoff;
 use crate::log::LogStore;
 use crate::machine::{LogPosition, State};
 use crate::raft_types::position;
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::replica::peer_status::{PeerStatuses, ask, leaders_named};
 use crate::types::ReplicaId;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ const ANSWER_WAIT: Duration = Duration::from_millis(300);
 ///
 /// # Errors
 /// A peer knows of an acknowledged entry that the local log lacks.
-pub(super) async fn refuse_stale_log(core: &Core, log: &LogStore) -> io::Result<()> {
+pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::Result<()> {
     let end = core.cell.read(State::applied).max(log.end().unwrap_or_default());
     // openraft publishes the state that it loaded from disk shortly after it starts.
     while log.end().is_some() && core.metrics().last_log_index.is_none() {
@@ -62,7 +62,8 @@ pub(super) async fn refuse_stale_log(core: &Core, log: &LogStore) -> io::Result<
     }
 }
 
-/// The voters of a membership: two sets during joint consensus, otherwise one. A quorum is a majority of each.
+/// The voters of a Raft membership: the old and the new set during joint consensus, otherwise one set. A quorum needs a
+/// majority of each set.
 type VoterSets = Vec<Vec<ReplicaId>>;
 
 /// A membership entry and its voters.
@@ -117,14 +118,14 @@ fn learn(id: ReplicaId, others: &mut BTreeMap<ReplicaId, String>, statuses: &Pee
 /// Returns whether the responses include a leader or, together with this replica, a majority of `voters`.
 fn are_enough(id: ReplicaId, voters: &[ReplicaId], statuses: &PeerStatuses) -> bool {
     let counted = |voter: &&ReplicaId| **voter == id || statuses.iter().any(|(other, _)| other == *voter);
-    // A current leader knows every recorded acknowledgement, and the locally known voters may have been removed long
-    // ago.
+    // A response from the current leader is enough, because it knows every recorded acknowledgement. The voters that
+    // this replica knows may have been removed long ago and never respond.
     let leader = statuses.iter().any(|(_, status)| status.leads);
     leader || voters.iter().filter(counted).count() > voters.len() / 2
 }
 
 /// Returns the voters and the peers to query, from the Raft membership or, if there is none, from the configuration.
-fn electorate(core: &Core) -> (VoterConfig, BTreeMap<ReplicaId, String>) {
+fn electorate(core: &ReplicaCore) -> (VoterConfig, BTreeMap<ReplicaId, String>) {
     let membership = core.metrics().membership_config;
     let at = membership.log_id().map(position);
     let voters: Vec<_> = membership.voter_ids().collect();
@@ -184,7 +185,7 @@ mod tests {
             (Some((3, 10)), true),
             (Some((2, 9)), true),
             (Some((3, 11)), false),
-            // The log is just as long, but its tail has since been replaced.
+            // The local log is long enough, but its last entry is from an older term.
             (Some((4, 10)), false),
             (Some((4, 7)), false),
         ] {
@@ -213,7 +214,7 @@ mod tests {
             let found = are_enough(1, &voters, &answers(&from, leader));
             assert_eq!(found, enough, "{from:?}, leader {leader:?}");
         }
-        assert!(are_enough(1, &[1], &Vec::new()), "a cluster of one has nobody to ask");
+        assert!(are_enough(1, &[1], &Vec::new()), "a single voter needs no responses");
     }
 
     fn says(id: ReplicaId, at: Option<(u64, u64)>, voters: &[ReplicaId]) -> (ReplicaId, PeerStatus) {
@@ -264,7 +265,7 @@ mod tests {
         assert!(learn(1, &mut others, &answers));
         let asked: Vec<_> = others.iter().map(|(id, address)| (*id, address.as_str())).collect();
         assert_eq!(asked, [(2, "two"), (4, "four"), (5, "host-5")]);
-        assert!(!learn(1, &mut others, &answers), "nobody new");
+        assert!(!learn(1, &mut others, &answers), "the responses mention no new peers");
     }
 
     /// Regression test: a response from every known peer is not enough if the newest membership has other voters. A
@@ -278,10 +279,10 @@ mod tests {
         };
         let mut enough = |ids: &[ReplicaId], waited| suffice(1, &known, &mut others, &from(ids), waited);
         for waited in [false, true] {
-            assert!(!enough(&[2, 3], waited), "two of the five that vote");
+            assert!(!enough(&[2, 3], waited), "two of five voters are not a majority");
         }
-        assert!(!enough(&[2, 3, 4], false), "the others may answer yet");
-        assert!(enough(&[2, 3, 4], true), "three of the five");
+        assert!(!enough(&[2, 3, 4], false), "the other voters may still respond");
+        assert!(enough(&[2, 3, 4], true), "three of five voters are a majority");
         assert!(enough(&[2, 3, 4, 5, 6], false), "all");
         assert_eq!(others.keys().copied().collect::<Vec<_>>(), [2, 3, 4, 5, 6]);
         // Newly discovered peers are queried first, no matter how many have already responded.
@@ -301,11 +302,15 @@ mod tests {
             named(&[2, 3], "log").into_iter().collect(),
             &named(&[1, 3, 7, 8], "file"),
         );
-        assert_eq!(voters, [1, 2, 3], "who votes is the log's word");
+        assert_eq!(voters, [1, 2, 3], "the voters come from the Raft log");
         let mut expected = named(&[2, 3], "log");
         expected.extend(named(&[7, 8], "file"));
-        assert_eq!(others, expected, "and so is where the members are");
+        assert_eq!(others, expected, "the addresses come from the Raft log");
         let (voters, others) = electorate_of(1, Vec::new(), Vec::new(), &named(&[1, 2, 3], "file"));
-        assert_eq!((voters, others), (vec![1, 2, 3], named(&[2, 3], "file")), "a log that does not say");
+        assert_eq!(
+            (voters, others),
+            (vec![1, 2, 3], named(&[2, 3], "file")),
+            "falls back to the configuration"
+        );
     }
 }

@@ -12,7 +12,7 @@
 use crate::mutant::{Mutant, planted};
 use crate::network::Participation;
 use crate::raft_types::{LogId, StoredMembership, TypeConfig, log_id, vote};
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -25,24 +25,24 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Time that a queried replica waits to detect the leader's failure itself. Replicas detect it at slightly different
-/// times.
+/// Time that a replica waits to detect the leader's failure itself before it answers another voter's failover query.
+/// Replicas detect the failure at slightly different times.
 const LEARNS: Duration = Duration::from_millis(50);
 /// Maximum time to wait for the other voters' responses.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
 /// Additional time to wait for the remaining voters once a majority has responded. One of them may have the longest
 /// log.
 const STRAGGLERS: Duration = Duration::from_millis(10);
-/// Time that each candidate leaves to the one before it, which is about the duration of an election.
+/// Delay between the elections of successive candidates, which is about the duration of one election.
 const TURN: Duration = Duration::from_millis(60);
 /// Time without a leader after which another election is started, if a pre-vote succeeds.
 const ANOTHER: Duration = Duration::from_millis(200);
 
-/// The voters that have lost the leader, with the last log id of each.
-type Witnesses = BTreeMap<ReplicaId, Option<LogId>>;
+/// The voters that have lost contact with the leader, with the last log id of each.
+type LeaderLossReports = BTreeMap<ReplicaId, Option<LogId>>;
 
 /// Watches the current leader and starts a failover when it dies, until `stop` is cancelled.
-pub(crate) async fn replace_dead_leader(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn replace_dead_leader(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let mut unreached = core.detector.unreached();
     let replacing = async {
         loop {
@@ -62,7 +62,7 @@ pub(crate) async fn replace_dead_leader(core: Arc<Core>, stop: CancellationToken
     }
 }
 
-impl Core {
+impl ReplicaCore {
     /// Handles another voter's failover query. Returns this replica's last log id if it is a voter and has also lost
     /// the leader of this term.
     pub(crate) async fn lost_leader(
@@ -94,7 +94,7 @@ impl Core {
         let (term, membership) =
             self.look(|metrics| (metrics.current_term, Arc::clone(&metrics.membership_config)));
         let Some(last) = self.follows(leader, term).await else { return };
-        let mut witnesses = Witnesses::from([(self.id, last)]);
+        let mut witnesses = LeaderLossReports::from([(self.id, last)]);
         self.find_witnesses(&mut witnesses, &membership, (leader, term)).await;
         if !are_majority(&witnesses, &membership) && !planted(Mutant::ElectsAlone) {
             tracing::info!(
@@ -116,7 +116,7 @@ impl Core {
         let turn = order.iter().position(|id| *id == self.id).and_then(|turn| u32::try_from(turn).ok());
         let turn = turn.unwrap_or(0);
         if turn > 0 {
-            // Another replica goes first, so this call only ends the lease locally.
+            // Another replica starts the first election, so this call only ends the leader's lease locally.
             self.end_lease((leader, term), first, last).await;
             sleep(TURN.saturating_mul(turn)).await;
         }
@@ -136,7 +136,7 @@ impl Core {
     /// Queries the other voters until all have responded, or until shortly after a majority has confirmed the failure.
     async fn find_witnesses(
         &self,
-        witnesses: &mut Witnesses,
+        witnesses: &mut LeaderLossReports,
         membership: &StoredMembership,
         (leader, term): (ReplicaId, u64),
     ) {
@@ -172,8 +172,9 @@ impl Core {
     }
 }
 
-/// Returns whether the witnesses are a majority of all voters. The leader counts as a voter but is never a witness.
-fn are_majority(witnesses: &Witnesses, membership: &StoredMembership) -> bool {
+/// Returns whether a majority of all voters has lost contact with the leader. The leader counts towards the total, but
+/// is never in `witnesses`.
+fn are_majority(witnesses: &LeaderLossReports, membership: &StoredMembership) -> bool {
     let configs = membership.get_joint_config();
     configs
         .iter()
@@ -181,7 +182,7 @@ fn are_majority(witnesses: &Witnesses, membership: &StoredMembership) -> bool {
 }
 
 /// Returns the candidates in order of preference: longest log first, then lowest id.
-fn order(witnesses: &Witnesses) -> Vec<ReplicaId> {
+fn order(witnesses: &LeaderLossReports) -> Vec<ReplicaId> {
     let mut order: Vec<_> = witnesses.iter().map(|(id, last)| (Reverse(*last), *id)).collect();
     order.sort_unstable();
     order.into_iter().map(|(_, id)| id).collect()
@@ -202,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_majority_of_the_voters_must_have_lost_the_leader_who_counts_among_them() {
-        let saw = |ids: &[ReplicaId]| -> Witnesses { ids.iter().map(|id| (*id, None)).collect() };
+        let saw = |ids: &[ReplicaId]| -> LeaderLossReports { ids.iter().map(|id| (*id, None)).collect() };
         for (configs, ids, enough) in [
             (&[&[1, 2, 3][..]][..], &[2][..], false),
             (&[&[1, 2, 3]], &[2, 3], true),
@@ -221,7 +222,7 @@ mod tests {
 
     #[test]
     fn the_longest_log_leads_and_of_equals_the_lowest_id() {
-        let ends = |ends: &[(ReplicaId, Option<(u64, u64)>)]| -> Witnesses {
+        let ends = |ends: &[(ReplicaId, Option<(u64, u64)>)]| -> LeaderLossReports {
             ends.iter().map(|(id, end)| (*id, end.map(|(term, index)| log_id(term, index)))).collect()
         };
         assert_eq!(order(&ends(&[(2, Some((4, 9))), (3, Some((4, 9)))])), [2, 3]);

@@ -1,7 +1,7 @@
 use super::unresponsive;
 use crate::clock::{Agreement, ClockComparison};
 use crate::machine::{Command, State, level};
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval at which the leader checks for work.
 const STEP: Duration = Duration::from_millis(100);
-/// Interval between ticks while there is a backlog that one tick cannot clear. A million invoices that expire at once
-/// are processed within minutes, without blocking other requests.
+/// Interval between `Tick` commands while more work is due than one `Tick` can process. At this rate, a million
+/// invoices that expire at once are processed within minutes, without blocking other requests.
 const BACKLOG_STEP: Duration = Duration::from_millis(20);
 /// Maximum interval between two advances of log time.
 const TICK_EVERY: Duration = Duration::from_secs(1);
@@ -25,12 +25,13 @@ const CLOCKS_EVERY: Duration = Duration::from_secs(1);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which a persistently wrong clock is logged again.
 const REMIND_EVERY: Duration = Duration::from_secs(600);
-/// Number of consecutive comparisons that the leader's clock must lose before the leader transfers leadership.
+/// Number of consecutive comparisons in which the leader's clock disagrees with the majority before it transfers
+/// leadership.
 const OUTVOTED_MAX: u32 = 3;
 
 /// Runs the leader's periodic tasks: heartbeats, clock comparison, ticks and recording of replication progress. Runs on
 /// every replica, but is idle on followers.
-pub(crate) async fn lead(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn lead(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let clocks = Box::pin(compare_clocks(&core));
     let ticks = Box::pin(tick(&core));
     let notes = Box::pin(note_logs(&core));
@@ -48,7 +49,7 @@ pub(crate) async fn lead(core: Arc<Core>, stop: CancellationToken) {
 }
 
 /// Returns the current term if this replica is the leader.
-pub(super) fn leads(core: &Core) -> Option<u64> {
+pub(super) fn leads(core: &ReplicaCore) -> Option<u64> {
     core.look(|metrics| (metrics.current_leader == Some(core.id)).then_some(metrics.current_term))
 }
 
@@ -56,7 +57,7 @@ pub(super) fn leads(core: &Core) -> Option<u64> {
 /// per second and accounts for a third of an idle replica's cost.
 ///
 /// The timer's only other purpose is to start elections, which a leader never does, so it is disabled on the leader.
-async fn send_heartbeats(core: &Core) {
+async fn send_heartbeats(core: &ReplicaCore) {
     let mut may_elect = true;
     loop {
         core.beat.next(core.timing.heartbeat).await;
@@ -72,7 +73,7 @@ async fn send_heartbeats(core: &Core) {
     }
 }
 
-async fn tick(core: &Core) {
+async fn tick(core: &ReplicaCore) {
     let (mut is_behind, mut last) = (false, Instant::now());
     loop {
         core.beat.next(if is_behind { BACKLOG_STEP } else { STEP }).await;
@@ -94,7 +95,7 @@ async fn tick(core: &Core) {
 
 /// Records in the Raft log which entries each replica has acknowledged. An outdated disk is then detected even after a
 /// restart of the whole cluster.
-async fn note_logs(core: &Core) {
+async fn note_logs(core: &ReplicaCore) {
     loop {
         core.beat.next(NOTE_EVERY).await;
         if leads(core).is_none() || core.cell.read(State::feature_level) < level::STORES {
@@ -109,7 +110,7 @@ async fn note_logs(core: &Core) {
     }
 }
 
-async fn compare_clocks(core: &Core) {
+async fn compare_clocks(core: &ReplicaCore) {
     let mut compared: Option<(u64, Instant)> = None;
     let mut told = LoggedClockSkew::default();
     loop {
@@ -152,7 +153,7 @@ impl LoggedClockSkew {
     }
 }
 
-async fn compare_once(core: &Core, term: u64, told: &mut LoggedClockSkew) {
+async fn compare_once(core: &ReplicaCore, term: u64, told: &mut LoggedClockSkew) {
     let voters = core.other_voters();
     let answers = voters.iter().map(|(id, address)| async move { (*id, clock_of(core, *id, address).await) });
     let walls: BTreeMap<ReplicaId, Option<u64>> = join_all(answers).await.into_iter().collect();
@@ -206,7 +207,7 @@ fn show_difference(id: ReplicaId, differs: bool) {
 }
 
 /// Queries a peer's wall clock and adds half of the round-trip time.
-pub(super) async fn clock_of(core: &Core, id: ReplicaId, address: &str) -> Option<u64> {
+pub(super) async fn clock_of(core: &ReplicaCore, id: ReplicaId, address: &str) -> Option<u64> {
     let mut client = core.gateway_at(id, address).ok()?;
     let message = pb::ClockRequest { header: Some(core.peers.header(id)) };
     let asked = Instant::now();

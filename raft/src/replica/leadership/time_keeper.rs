@@ -41,7 +41,8 @@ impl TimeKeeper {
         Some(stamp)
     }
 
-    /// Compares the wall clocks. Also returns how many times in a row this replica's clock was outvoted.
+    /// Compares the wall clocks. Also returns the number of consecutive comparisons in which this replica's clock
+    /// disagreed with the majority.
     pub(crate) fn judge(
         &self,
         term: u64,

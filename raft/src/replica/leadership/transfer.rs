@@ -1,5 +1,5 @@
 use crate::consensus::ProposeError;
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
 use openraft::Instant as _;
@@ -13,7 +13,7 @@ const CATCH_UP: Duration = Duration::from_secs(1);
 const TAKE_OVER: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(10);
 
-impl Core {
+impl ReplicaCore {
     /// Transfers leadership, forwarding the request to the leader if necessary.
     pub(crate) async fn transfer_leader(&self, target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError> {
         match self.metrics().current_leader {

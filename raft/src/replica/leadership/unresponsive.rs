@@ -5,7 +5,7 @@
 //! that needs no disk access.
 
 use super::periodic::{clock_of, leads};
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use futures::future::join_all;
 use openraft::Instant as _;
@@ -21,7 +21,7 @@ const SUSPECT_AFTER: Duration = Duration::from_millis(400);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Keeps [`RaftStatus::silent`](crate::consensus::RaftStatus::silent) up to date while this replica is the leader.
-pub(super) async fn notice(core: &Core) {
+pub(super) async fn notice(core: &ReplicaCore) {
     let mut asked: BTreeMap<ReplicaId, Instant> = BTreeMap::new();
     loop {
         core.beat.next(POLL_INTERVAL).await;
@@ -45,7 +45,7 @@ pub(super) async fn notice(core: &Core) {
 }
 
 /// Returns the members that have not responded to a heartbeat recently, with their addresses.
-fn suspects(core: &Core) -> BTreeMap<ReplicaId, String> {
+fn suspects(core: &ReplicaCore) -> BTreeMap<ReplicaId, String> {
     core.look(|metrics| {
         let Some(heartbeats) = &metrics.heartbeat else { return BTreeMap::new() };
         let answered = |id: &ReplicaId| {
@@ -60,6 +60,6 @@ fn suspects(core: &Core) -> BTreeMap<ReplicaId, String> {
 }
 
 /// Returns the members that responded to neither heartbeats nor a probe.
-pub(crate) fn silent(core: &Core) -> BTreeSet<ReplicaId> {
+pub(crate) fn silent(core: &ReplicaCore) -> BTreeSet<ReplicaId> {
     core.silent.borrow().clone()
 }

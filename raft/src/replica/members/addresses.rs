@@ -6,7 +6,7 @@
 
 use super::{ChangeOutcome, PAUSE, bounded};
 use crate::members::not_there;
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
@@ -41,7 +41,7 @@ impl AdvertisedAddresses {
 
 /// Probes alternative addresses of unreachable members. On the leader, also writes changed addresses to the Raft log.
 /// Runs until `stop` is cancelled.
-pub(crate) async fn follow_addresses(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn follow_addresses(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let following = async {
         let mut tried: BTreeMap<(ReplicaId, String), Instant> = BTreeMap::new();
         loop {
@@ -68,7 +68,7 @@ pub(crate) async fn follow_addresses(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-impl Core {
+impl ReplicaCore {
     /// Returns the candidate addresses of a member, each with its source.
     pub(crate) fn places(&self, id: ReplicaId, logged: Option<&str>) -> Vec<(String, &'static str)> {
         let told = self.advertised_address(id);

@@ -6,7 +6,7 @@
 use super::{ChangeOutcome, PAUSE, another_change};
 use crate::machine::{Command, level};
 use crate::members::{MemberChange, MemberError, PROMOTE_LAG_MAX, Refusal, RefusalKind};
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-impl Core {
+impl ReplicaCore {
     /// Records the desired members in the Raft log. The caller has checked that all other members can be removed.
     pub(super) async fn want(
         &self,
@@ -34,8 +34,8 @@ impl Core {
         let text = format!(
             "the cluster is at feature level {feature_level} and cannot record desired members until all replicas run 0.4.0 or later"
         );
-        // Accept an unchanged list with a warning, so that a tool that sends it before every upgrade does not block
-        // this upgrade.
+        // Accept an unchanged list with a warning. A deployment tool may send the list before every upgrade, and an
+        // error would block the upgrade that raises the feature level.
         if list.unwanted(names).is_empty() && list.members.len() == names.len() {
             return Ok(Some(text));
         }
@@ -43,8 +43,8 @@ impl Core {
         Err(Refusal::new(RefusalKind::Impossible, text).into())
     }
 
-    /// Advances each desired member that is not a voter yet by one step. A rejected change does not block the others.
-    /// Runs on the leader.
+    /// Performs the next step (add as a learner, or promote) for each desired member that is not a voter yet. A
+    /// rejected change does not block the others. Runs on the leader.
     async fn welcome_next(&self) -> Result<(), ChangeOutcome> {
         let awaited: Vec<ReplicaId> = self.cell.read(|state| {
             if state.wanted().is_empty() {
@@ -102,7 +102,7 @@ impl Core {
 }
 
 /// Adds and promotes desired members while this replica is the leader, until `stop` is cancelled.
-pub(crate) async fn welcome_wanted(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn welcome_wanted(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let welcoming = async {
         let mut told = None;
         loop {

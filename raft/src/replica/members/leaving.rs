@@ -1,4 +1,4 @@
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ impl LeavingReplicas {
 }
 
 /// Waits until this replica starts leaving, then notifies the leader repeatedly until `stop` is cancelled.
-pub(crate) async fn tell_leader(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn tell_leader(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let mut leaves = core.leaving.here.subscribe();
     let telling = async {
         if leaves.wait_for(|leaves| *leaves).await.is_err() {

@@ -1,6 +1,6 @@
 use crate::blocking::Work;
 use crate::machine::{State, level};
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::replica::peer_status::{PeerStatus, ask};
 use crate::replica::quarantine::set_aside_at_start;
 use crate::types::LogIndex;
@@ -20,7 +20,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 ///
 /// An initial member that was never contacted also queries its peers. A peer may reply that its id is registered to
 /// another data directory, which stops the replica.
-pub(crate) async fn notice_removal(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn notice_removal(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let noticing = async {
         let mut heard = Instant::now();
         let is_founder = core.initial_members.contains_key(&core.seat);
@@ -64,7 +64,7 @@ enum RemovalStatus {
     Replaced,
 }
 
-impl Core {
+impl ReplicaCore {
     /// Marks the data directory for quarantine at the next start and stops the replica. Nothing is deleted.
     async fn begin_with_nothing(&self) {
         let (dir, id) = (self.data_dir.clone(), self.id);
@@ -88,7 +88,7 @@ impl Core {
 
 /// Queries the peers whether this replica was removed. Only a peer whose term and log are at least as recent is
 /// trusted.
-async fn ask_about_removal(core: &Core) -> RemovalStatus {
+async fn ask_about_removal(core: &ReplicaCore) -> RemovalStatus {
     let metrics = core.metrics();
     let mut known: BTreeMap<_, _> = core.configured();
     known.extend(metrics.membership_config.nodes().map(|(id, node)| (*id, node.addr.clone())));
@@ -145,7 +145,10 @@ mod tests {
         let retired = PeerStatus { not_a_member: true, retired: true, ..status(4, 12) };
         assert!(here.is_told_of_removal(&retired));
         let before_announcements = LocalProgress { announced: false, ..here };
-        assert!(before_announcements.is_told_of_removal(&lost), "where nothing better is known");
+        assert!(
+            before_announcements.is_told_of_removal(&lost),
+            "below feature level 2, not being a member counts as removed"
+        );
     }
 
     #[test]

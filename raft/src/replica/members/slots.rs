@@ -7,7 +7,7 @@
 use super::{ChangeOutcome, PAUSE, bounded, leads_with_quorum};
 use crate::machine::{Command, Reply, State, level};
 use crate::members::MemberChange;
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::replica::directory::give_id;
 use crate::replica::peer_status::PeerStatuses;
 use crate::replica::propose::ProposalOutcome;
@@ -27,12 +27,12 @@ const SILENCE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-impl Core {
+impl ReplicaCore {
     /// Requests this replica's member slot from the leader, for a named replica with an empty disk. Returns `None` if
     /// no peer knows an earlier holder of the slot, and otherwise the reason for waiting.
     ///
     /// # Errors
-    /// The process must exit, because it has a new id from its next start.
+    /// The leader assigned a new id, and the process must restart to use it. Also fails if the id cannot be stored.
     pub(crate) async fn ask_for_seat(&self, statuses: &PeerStatuses) -> io::Result<Option<String>> {
         if let Some((_, status)) =
             statuses.iter().find(|(_, status)| ![0, self.seat].contains(&status.seat_given))
@@ -106,7 +106,8 @@ impl Core {
             members.iter().filter(|member| member.voter).map(|member| member.id).collect();
         let gone = members.iter().find(|member| member.id == holder);
         let successors = self.cell.read(State::successors);
-        // A replacement that is not a member may have lost its disk too, before it was added.
+        // The slot's holder may not be a member yet: it may be an earlier replacement that lost its disk before it was
+        // added.
         if gone.is_none() && !successors.contains_key(&holder) {
             if self.cell.read(|state| state.wanted().contains_key(&seat)) {
                 // The slot has no voter that the new replica could displace.
@@ -184,8 +185,8 @@ impl Core {
             let former: BTreeSet<ReplicaId> =
                 membership.nodes().map(|(id, _)| *id).filter(|id| is_former(id, new, seat)).collect();
             let is_member = membership.get_node(&new).is_some();
-            // Skip the leader's own slot. The leader has not lost its disk, and a request addressed to the replacement
-            // would make it conclude that it is a duplicate.
+            // Skip the leader's own slot, because the leader has not lost its disk. A request addressed to the
+            // replacement would reach the leader itself, which would conclude that it is a duplicate.
             if former.is_empty() || former.contains(&self.id) {
                 continue;
             }
@@ -224,14 +225,14 @@ impl Core {
 }
 
 /// Promotes rejoining replicas while this replica is the leader, until `stop` is cancelled.
-pub(crate) async fn seat_successors(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn seat_successors(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let seating = async {
         loop {
             core.beat.next(POLL_INTERVAL).await;
             if core.leader() != Some(core.id) {
                 core.missed.lock().clear();
             }
-            // The timers in `missed` keep running while a leader has only intermittent contact with a quorum.
+            // Keep the timers in `missed` running even if the leader has only intermittent contact with a quorum.
             let leads = core.status.borrow().leads;
             if leads && let Err(outcome) = core.seat_next().await {
                 tracing::debug!(?outcome, "a rejoining replica is not a voter yet");

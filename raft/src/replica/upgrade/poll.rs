@@ -1,5 +1,5 @@
 use crate::consensus::Program;
-use crate::replica::core::Core;
+use crate::replica::core::ReplicaCore;
 use crate::replica::peer_status::program;
 use crate::types::{ReplicaId, StoreId};
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -55,7 +55,7 @@ impl PollResult {
     }
 }
 
-impl Core {
+impl ReplicaCore {
     /// Queries the status of all members, for at most `limit`. No returned response is older than [`FRESH`] plus its
     /// transit time: while one member is slow, the others are queried again.
     pub(super) async fn poll_members(&self, limit: Duration) -> VersionReports {
@@ -106,22 +106,22 @@ mod tests {
             poll.fresh(now).into_iter().map(|(id, answer)| (id, answer.0.feature_level_max)).collect()
         };
         let mut poll = MemberPoll::default();
-        assert!(poll.is_complete(&[], start), "nobody to ask");
+        assert!(poll.is_complete(&[], start), "a poll of no members is complete");
         poll.hear(2, heard(0, start, Some(3)));
         assert!(!poll.is_complete(&members, start));
         poll.hear(3, heard(0, after(900), Some(3)));
         assert!(poll.is_complete(&members, after(1_000)));
-        assert!(!poll.is_complete(&members, after(1_001)), "the first may run something else by now");
+        assert!(!poll.is_complete(&members, after(1_001)), "the first response is too old");
         poll.hear(2, heard(2, after(1_100), Some(1)));
         poll.hear(2, heard(1, after(1_200), Some(3)));
         assert!(poll.is_complete(&members, after(1_200)));
-        assert_eq!(levels(poll, after(1_200)), [(2, 1), (3, 3)], "the answer to the later question counts");
+        assert_eq!(levels(poll, after(1_200)), [(2, 1), (3, 3)], "the response to the later query wins");
 
         let mut gone = MemberPoll::default();
         gone.hear(2, heard(0, start, Some(3)));
         gone.hear(2, heard(1, after(500), None));
         gone.hear(3, heard(0, after(600), Some(3)));
-        assert!(gone.is_complete(&members, after(600)), "who cannot be reached is not waited for");
-        assert_eq!(levels(gone, after(600)), [(3, 3)], "and what it said before counts no more");
+        assert!(gone.is_complete(&members, after(600)), "an unreachable member is not awaited");
+        assert_eq!(levels(gone, after(600)), [(3, 3)], "its earlier response is discarded");
     }
 }

@@ -1,6 +1,6 @@
 //! The machine-readable summary of all seeds.
 
-use super::Totals;
+use super::BatchTotals;
 use crate::check::availability;
 use crate::provenance::Provenance;
 use crate::sim::command::{SimulateArgs, to_f64};
@@ -65,7 +65,7 @@ pub(super) struct JsonSummary<'a> {
 }
 
 impl<'a> JsonSummary<'a> {
-    pub(super) fn new(args: &SimulateArgs, sum: &'a Totals, counts: bool) -> Self {
+    pub(super) fn new(args: &SimulateArgs, sum: &'a BatchTotals, counts: bool) -> Self {
         let missing = [Requirement::Required, Requirement::InMany].map(|need| sum.missing(need)).concat();
         let mut healed_ms: Vec<u64> = sum.healed_ms.iter().map(|(_, ms)| *ms).collect();
         healed_ms.sort_unstable();

@@ -61,9 +61,13 @@ impl Inner {
         let Some([client, server]) = waits.map(|connection| connection.hosts) else { return };
         self.traffic.answers_lost += 1;
         self.traffic.lost += 1;
-        self.trace.event(at, server.0, format_args!("an answer to {client:?} is lost, with its connection"));
-        self.lose(id, End::Client, arrives, "connection reset: an answer is lost");
-        self.tell_lost(id, End::Server, at, "connection reset: an answer is lost");
+        self.trace.event(
+            at,
+            server.0,
+            format_args!("drops a response to {client:?} and resets the connection"),
+        );
+        self.lose(id, End::Client, arrives, "connection reset: the response was lost");
+        self.tell_lost(id, End::Server, at, "connection reset: the response was lost");
     }
 
     /// Delays a request by `longer` and breaks the connection at the caller's end.
@@ -76,7 +80,11 @@ impl Inner {
     ) {
         let (from, to) = between;
         let (connection, late) = (packet.connection, arrives + longer);
-        self.trace.event(at, from.0, format_args!("a request to {to:?} strays, for {longer:?}"));
+        self.trace.event(
+            at,
+            from.0,
+            format_args!("loses its connection to {to:?}; a request arrives {longer:?} late"),
+        );
         self.strays.push(StrayRequest {
             connection,
             between,
@@ -86,10 +94,11 @@ impl Inner {
         });
         self.put(to, late, packet);
         // The server's keep-alive detects the loss later.
-        self.lose(connection, End::Client, arrives, "connection reset: a request strays");
+        self.lose(connection, End::Client, arrives, "connection reset: the request is still in flight");
     }
 
-    /// Inspects an arriving packet and counts the stray requests that were overtaken.
+    /// Inspects an arriving packet, and counts the delayed requests that a later request from the same caller has
+    /// overtaken.
     pub(super) fn look_for_overtaken(&mut self, at: SimTime, packet: &Packet) {
         if self.strays.is_empty() || packet.to != End::Server {
             return;

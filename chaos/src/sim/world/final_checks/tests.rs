@@ -1,5 +1,5 @@
 use super::*;
-use crate::ledger::{Expectation, InvoiceView, PartOutcome, PaymentOrder, ReplicaView};
+use crate::ledger::{Expectation, InvoiceView, PartOutcome, PaymentSpec, ReplicaView};
 use mux_proto::lndsim::v1::{ClientAnswer, FinalResolution};
 use mux_raft::types::{NodePubkey, PaymentHash};
 
@@ -29,7 +29,7 @@ fn left_of(htlc: HtlcEntry, is_decided: bool, htlcs: Vec<HtlcView>) -> (usize, u
     let invoice = InvoiceView { htlcs, ..InvoiceView::from(&mux_proto::mux::v1::Invoice::default()) };
     let replica = ReplicaView { invoices: [(HASH, invoice)].into(), ..ReplicaView::default() };
     let mut view = ClusterView { replicas: vec![replica], lnds };
-    let order = PaymentOrder {
+    let order = PaymentSpec {
         label: "paid again".into(),
         hash: HASH,
         total_msat: 1,

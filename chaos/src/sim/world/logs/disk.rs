@@ -59,7 +59,7 @@ impl LogView {
             return Err(format!("{entry} was written after its index was purged"));
         }
         if at.term > self.vote.term {
-            return Err(format!("{entry} is durable before the vote of its term"));
+            return Err(format!("{entry} was synced to disk before the vote of its term"));
         }
         let after = at.index.checked_add(1).and_then(|index| self.term_at(index));
         if before.is_some_and(|before| before > at.term) || after.is_some_and(|after| after < at.term) {

@@ -58,7 +58,11 @@ mod tests {
         let state = logs.replay(at(2, 4)).unwrap();
         assert_eq!((state.applied(), state.time_ms()), (at(2, 4), 2_004));
         let state = logs.replay(at(1, 3)).unwrap();
-        assert_eq!((state.applied(), state.time_ms()), (at(1, 3), 1_003), "one that another has replaced");
+        assert_eq!(
+            (state.applied(), state.time_ms()),
+            (at(1, 3), 1_003),
+            "an overwritten entry can still be replayed"
+        );
         assert_eq!(logs.replay(at(2, 5)), Err("entry 5 of term 2 was never in any log".into()));
     }
 

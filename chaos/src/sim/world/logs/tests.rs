@@ -115,7 +115,9 @@ fn what_is_committed_is_durable_at_a_quorum_of_those_who_vote() {
     // The other replicas committed a different entry at this index.
     assert_eq!(
         logs.hears(2, 2, 3),
-        ["replica 2 reports entry 3 of term 2 as committed, but others committed one of term 1"]
+        [
+            "replica 2 reports entry 3 of term 2 as committed, but the committed entry at that index has term 1"
+        ]
     );
 }
 
@@ -176,7 +178,10 @@ fn logs_that_agree_on_an_entry_agree_on_it_and_on_what_is_before_it() {
     [1, 2].into_iter().for_each(|id| logs.durable(id, [vote(2, id, true)]));
     logs.durable(1, [entry(1, 3), entry(2, 4)]);
     logs.durable(2, [entry(1, 2), entry(2, 3), entry(2, 4)]);
-    assert_eq!(logs.take_problems(), ["entry 4 of term 2 follows term 2 here, but term 1 in another log"]);
+    assert_eq!(
+        logs.take_problems(),
+        ["entry 4 of term 2 follows an entry of term 2 in this log, but an entry of term 1 in another log"]
+    );
 }
 
 #[test]
@@ -191,7 +196,10 @@ fn a_log_has_no_holes_goes_forward_and_keeps_what_is_committed() {
     assert_eq!(problem(vec![purged(1, 2), entry(1, 3)]), NOTHING);
     assert_eq!(problem(vec![purged(1, 2), entry(1, 2)]).len(), 1, "written after it was purged");
     assert_eq!(problem(vec![purged(1, 2), purged(1, 1)]).len(), 1, "purged backwards");
-    assert_eq!(problem(vec![entry(2, 3)]), ["entry 3 of term 2 is durable before the vote of its term"]);
+    assert_eq!(
+        problem(vec![entry(2, 3)]),
+        ["entry 3 of term 2 was synced to disk before the vote of its term"]
+    );
     assert_eq!(
         problem(vec![vote(2, 1, true), entry(2, 3), entry(1, 4)]).len(),
         1,

@@ -1,4 +1,4 @@
-//! The swap service, and the operator's calls.
+//! The API calls of the swap service and of the cluster's operator.
 
 use super::{Swap, World};
 use crate::cluster::ReplicaClient;
@@ -15,7 +15,7 @@ pub(super) const AMOUNT_MSAT: u64 = 6_000_000;
 const HOLD_EXPIRY_DELTA: BlockHeight = 12;
 
 impl World {
-    /// Repeats a call at one replica after the other until it returns a value.
+    /// Retries a call on each replica in turn until it returns a value.
     fn call<T: Send + 'static, F: Future<Output = Option<T>> + Send>(
         &mut self,
         what: &str,
@@ -28,12 +28,15 @@ impl World {
     pub(super) fn set_margin(&mut self, blocks: BlockHeight) -> Result<(), String> {
         let settings =
             Settings { margin_blocks: Some(blocks), mpp_timeout_ms: Some(60_000), ..Settings::default() };
-        self.call("new settings", move |client| async move { client.update_settings(settings).await.ok() })
+        self.call(
+            "the settings update",
+            move |client| async move { client.update_settings(settings).await.ok() },
+        )
     }
 
     pub(super) fn add_hold_invoice(&mut self, preimage: &Preimage) -> Result<PayableInvoice, String> {
         let hash = preimage.payment_hash().0;
-        self.call("a hold invoice", move |mut client| async move {
+        self.call("the hold invoice to be created", move |mut client| async move {
             // The lookup makes the replica catch up, and finds the result of an attempt whose response was lost.
             if let Some(invoice) = look_up(&mut client, hash).await {
                 return PayableInvoice::parse(&invoice.payment_request).ok();
@@ -50,7 +53,7 @@ impl World {
     /// Waits for ACCEPTED, and returns the height at which the service expects the invoice to be canceled.
     pub(super) fn wait_for_deadline(&mut self, preimage: &Preimage) -> Result<BlockHeight, String> {
         let hash = preimage.payment_hash().0;
-        self.call("ACCEPTED", move |mut client| async move {
+        self.call("the hold invoice to be ACCEPTED", move |mut client| async move {
             let invoice = look_up(&mut client, hash).await.filter(|one| one.state() == LndState::Accepted)?;
             let expiry = invoice.htlcs.iter().map(|htlc| htlc.expiry_height).min()?;
             Some(expiry.cast_unsigned() - HOLD_EXPIRY_DELTA)
@@ -77,7 +80,7 @@ impl World {
         })
     }
 
-    /// The cluster must report what LND collected.
+    /// Waits until the cluster reports the invoice state that matches what LND collected.
     pub(super) fn wait_for_final_state(&mut self, preimage: &Preimage, is_whole: bool) -> Result<(), String> {
         let hash = preimage.payment_hash();
         let state = if is_whole { InvoiceState::Settled } else { InvoiceState::Partial };

@@ -1,7 +1,8 @@
-//! How a payer tries to get a part back after the service has paid out. Each part has a channel of its own.
+//! The tactics with which a payer tries to get a part refunded after the service has paid out. Each part uses its own
+//! channel.
 
 use super::service::AMOUNT_MSAT;
-use super::{Script, Step, World};
+use super::{SwapAction, SwapSchedule, World};
 use crate::lndsim::core::Command;
 use crate::payer::invoice::{Hint, PayableInvoice};
 use crate::payer::onion;
@@ -17,27 +18,30 @@ use std::ops::RangeInclusive;
 
 const DUST_MSAT: u64 = 100_000;
 
-/// From this many blocks before an HTLC's expiry, LND fails it when the peer reconnects.
+/// When this many blocks or fewer remain before an HTLC's expiry, LND fails the HTLC if the peer reconnects.
 const REPLAY_FAILS: BlockHeight = 21;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tactic {
     Honest,
-    /// Publishes its commitment before the settle.
+    /// The payer force-closes the channel before the service settles.
     ForceClose,
-    /// Goes offline before the settle and returns around the block from which LND fails replays.
+    /// The payer disconnects before the service settles, and reconnects about [`REPLAY_FAILS`] blocks before the
+    /// expiry.
     Disconnect,
-    /// Takes the preimage without signing, then reconnects around that block.
+    /// The payer receives the preimage but does not sign, and reconnects about [`REPLAY_FAILS`] blocks before the
+    /// expiry.
     Stall,
-    /// Makes LND mark the channel as borked.
+    /// The payer makes LND mark the channel as borked (`ChanStatusBorked`).
     Bork,
-    /// Adds the part behind a payment to LND itself, so that LND does not replay it after a restart.
+    /// The payer adds the part right after a payment to the LND node itself, so that LND does not replay it after a
+    /// restart.
     HideFromReplay,
 }
 
 /// One HTLC of a swap.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct SwapPart {
     tactic: Tactic,
     pub(super) lnd: usize,
     pub(super) chan_id: u64,
@@ -45,11 +49,11 @@ pub(super) struct Part {
     pub(super) expiry: BlockHeight,
 }
 
-impl Part {
+impl SwapPart {
     /// Schedules what the payer does between ACCEPTED and the settle.
     pub(super) fn before_settle(
         &self,
-        script: &mut Script,
+        script: &mut SwapSchedule,
         heights: RangeInclusive<BlockHeight>,
         rng: &mut StdRng,
     ) {
@@ -68,8 +72,8 @@ impl Part {
         script.add(height, self.step(command));
     }
 
-    /// Schedules the payer's return. LND may restart first, and so forget the SETTLE.
-    pub(super) fn after_settle(&self, script: &mut Script, settled_at: BlockHeight, rng: &mut StdRng) {
+    /// Schedules the payer's reconnect. LND may restart first and lose the settle response.
+    pub(super) fn after_settle(&self, script: &mut SwapSchedule, settled_at: BlockHeight, rng: &mut StdRng) {
         if !matches!(self.tactic, Tactic::Disconnect | Tactic::Stall) {
             return;
         }
@@ -92,8 +96,8 @@ impl Part {
         })
     }
 
-    fn step(&self, command: Command) -> Step {
-        Step::Lnd(self.lnd, Box::new(command))
+    fn step(&self, command: Command) -> SwapAction {
+        SwapAction::Lnd(self.lnd, Box::new(command))
     }
 }
 
@@ -102,7 +106,7 @@ impl World {
         &mut self,
         invoice: &PayableInvoice,
         rng: &mut StdRng,
-    ) -> Result<Vec<Part>, String> {
+    ) -> Result<Vec<SwapPart>, String> {
         let amounts: &[u64] = match rng.random_range(0..3) {
             0 => &[AMOUNT_MSAT],
             1 => &[AMOUNT_MSAT / 2; 2],
@@ -111,13 +115,13 @@ impl World {
         amounts.iter().map(|amount_msat| self.send_part(invoice, *amount_msat, rng)).collect()
     }
 
-    /// Adds an HTLC, again if LND refuses it because its interceptor stream is just moving to another replica.
+    /// Adds an HTLC. Retries if LND rejects it because the interceptor stream is moving to another replica.
     fn send_part(
         &mut self,
         invoice: &PayableInvoice,
         amount_msat: u64,
         rng: &mut StdRng,
-    ) -> Result<Part, String> {
+    ) -> Result<SwapPart, String> {
         use Tactic::{Bork, Disconnect, ForceClose, HideFromReplay, Honest, Stall};
         let tactic = *[Honest, ForceClose, Disconnect, Stall, Bork, HideFromReplay]
             .choose(rng)
@@ -132,8 +136,13 @@ impl World {
             let chan_id = rng.random_range(1 << 50..1 << 58);
             let htlc = AddHtlcRequest { chan_id, ..self.htlc_for(invoice, hint, amount_msat)? };
             let decoy = (tactic == HideFromReplay).then(|| payment_to_lnd(&htlc, &Preimage(rng.random())));
-            let part =
-                Part { tactic, lnd, chan_id, htlc_id: decoy.is_some().into(), expiry: htlc.incoming_expiry };
+            let part = SwapPart {
+                tactic,
+                lnd,
+                chan_id,
+                htlc_id: decoy.is_some().into(),
+                expiry: htlc.incoming_expiry,
+            };
             let htlcs = decoy.into_iter().chain([htlc]).collect();
             self.lnds[lnd]
                 .command(Command::OpenChannel(OpenChannelRequest { chan_id, ..Default::default() }));

@@ -88,7 +88,10 @@ pub(super) fn sums_agree(books: &mut CheckContext<'_>) {
         }
     }
     if lnd_sum != cluster_sum {
-        books.report("sums_differ", format!("LND nodes {lnd_sum} msat, cluster {cluster_sum} msat"));
+        books.report(
+            "sums_differ",
+            format!("LND received {lnd_sum} msat, the cluster reports {cluster_sum} msat"),
+        );
     }
 }
 
@@ -174,7 +177,7 @@ pub(super) fn sets_are_whole(books: &mut CheckContext<'_>) {
         if paid > winners.len() - lost {
             books.report(
                 "settled_beyond_the_set",
-                format!("hash {hash}: {paid} paid, {} in the set", winners.len()),
+                format!("hash {hash}: {paid} HTLCs were paid, but the settled set has {}", winners.len()),
             );
         }
         if invoice.state == InvoiceState::Partial && lost == 0 {

@@ -6,7 +6,8 @@ use crate::payer::MPP_TIMEOUT;
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeMap;
 
-/// A part rejected within this many milliseconds of being sent cannot have been rejected because of a later event.
+/// A part that is rejected within this many milliseconds of being sent counts as rejected on arrival, not because of a
+/// later event such as a timeout.
 const REFUSED_AT_ONCE_MS: u64 = 2_000;
 
 /// An HTLC with at least this many blocks left must be accepted: invoices require 80, and 3 may be mined while it is in
@@ -52,16 +53,16 @@ pub(super) fn ends_are_as_they_must_be(books: &mut CheckContext<'_>) {
             books.report("invalid_preimage", what.clone());
         }
         match (payment.order.expect, end) {
-            // If LND failed a part silently, the cluster counted both that part and its replacement, which can complete
-            // the set.
+            // If LND failed a part without notifying the cluster, the cluster counted both that part and the payer's
+            // retry, which can complete the set.
             (Expectation::Fail | Expectation::FailWith(_), PaymentOutcome::Settled | PaymentOutcome::Partial)
                 if !lost_a_part(books, &payment.order.hash) =>
             {
                 books.report("bad_payment_was_settled", what);
             }
             (Expectation::FailWith(code), PaymentOutcome::Failed(failure))
-                // A payment that cannot be validated at the moment is failed back with `mpp_timeout`, whether valid or
-                // not.
+                // If the cluster is temporarily unable to validate a payment, it fails the payment back with
+                // `mpp_timeout`, whether it is valid or not.
                 if failure.source == FailureSource::VirtualNode && ![code, MPP_TIMEOUT].contains(&failure.code) =>
             {
                 books.report("wrong_failure", format!("{what}: expected {code:#06x}, got {failure:?}"));
@@ -81,8 +82,8 @@ pub(super) fn ends_are_as_they_must_be(books: &mut CheckContext<'_>) {
 
 /// Checks that a valid payment with enough blocks until expiry is not immediately rejected as incorrect.
 ///
-/// A later failure may have a legitimate cause: a timeout, the application, or LND. So may a failure when the channel
-/// of any part was closed.
+/// Ignores later failures, which a timeout, the application or LND may cause, and payments in which the channel of any
+/// part was closed.
 pub(super) fn honest_payments_are_taken(books: &mut CheckContext<'_>) {
     let mut found = Vec::new();
     let honest =

@@ -3,7 +3,7 @@
 use super::{Violation, check};
 use crate::ledger::{
     ClusterView, Expectation, FailureSource, HtlcView, InvoiceView, LndView, PartFailure, PartOutcome,
-    PartRecord, PaymentOrder, PaymentOutcome, PaymentRecord, ReplicaView,
+    PartRecord, PaymentOutcome, PaymentRecord, PaymentSpec, ReplicaView,
 };
 use mux_proto::{
     lndsim::v1::{ClientAnswer, FinalResolution, HtlcEntry},
@@ -83,7 +83,7 @@ fn replica(number: u8) -> ReplicaView {
 /// Returns a balanced ledger: one payment in two parts through two LND nodes, with three replicas.
 fn balanced() -> (Vec<PaymentRecord>, ClusterView) {
     let payment = PaymentRecord {
-        order: PaymentOrder {
+        order: PaymentSpec {
             label: "two parts".into(),
             hash: HASH,
             total_msat: 300,
@@ -322,7 +322,7 @@ fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
     end_of_lost(&mut view).unix_ms = DECIDED_MS + 80_000;
     assert_eq!(check(&payments, &view), [], "decided first, and kept from LND by a fault");
 
-    // Log time stalled, and LND received the HTLC long after that.
+    // Log time stalled, so the decision's timestamp is long before LND received the HTLC.
     view.lnds[1].htlcs[0].added_unix_ms = DECIDED_MS + 31_000;
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 33_000;
     assert_eq!(check(&payments, &view), []);
@@ -383,7 +383,8 @@ fn a_leaders_wrong_clock_makes_no_decision_late() {
     assert_eq!(check(&payments, &view), []);
 }
 
-/// The decision was appended to a log, the quorum was lost, LND lost the HTLC, and then the quorum returned.
+/// The leader appended the decision to its Raft log and lost its quorum. LND then lost the HTLC, and the decision
+/// committed when the quorum returned.
 #[test]
 fn a_decision_that_waited_for_a_majority_is_judged_by_when_it_was_proposed() {
     let (mut payments, mut view) = balanced();

@@ -16,7 +16,7 @@ use mux_raft::types::{PaymentHash, Preimage};
 const ONION_BYTES: usize = 1366;
 /// Length of a compressed public key in bytes.
 const PUBKEY_BYTES: usize = 33;
-/// `outgoing_requested_chan_id` of a forward by node id.
+/// The value of `outgoing_requested_chan_id` when the onion names the next node instead of a channel.
 const NO_CHANNEL: u64 = u64::MAX;
 
 impl Core {

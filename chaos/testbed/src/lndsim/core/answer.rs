@@ -23,12 +23,12 @@ const MIN_CUSTOM_RECORD: u64 = 65_536;
 pub(super) enum Action {
     Settle(Preimage),
     Fail(Failure),
-    Resume(Amounts),
+    Resume(AmountOverrides),
 }
 
 /// The amounts that RESUME_MODIFIED overrides; 0 leaves one unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Amounts {
+pub(super) struct AmountOverrides {
     pub(super) incoming_msat: u64,
     pub(super) outgoing_msat: u64,
 }
@@ -52,12 +52,12 @@ pub(super) fn parse(response: &ForwardHtlcInterceptResponse) -> Result<(HtlcKey,
     let action = match ResolveHoldForwardAction::try_from(response.action) {
         Ok(ResolveHoldForwardAction::Settle) => Action::Settle(preimage(&response.preimage)?),
         Ok(ResolveHoldForwardAction::Fail) => Action::Fail(failure(response)?),
-        Ok(ResolveHoldForwardAction::Resume) => Action::Resume(Amounts::default()),
+        Ok(ResolveHoldForwardAction::Resume) => Action::Resume(AmountOverrides::default()),
         Ok(ResolveHoldForwardAction::ResumeModified) => {
             if response.out_wire_custom_records.keys().any(|kind| *kind < MIN_CUSTOM_RECORD) {
                 return Err(StreamError::invalid("failed to validate custom records"));
             }
-            Action::Resume(Amounts {
+            Action::Resume(AmountOverrides {
                 incoming_msat: response.in_amount_msat,
                 outgoing_msat: response.out_amount_msat,
             })

@@ -173,12 +173,12 @@ mod tests {
     fn a_node_is_synced_with_all_blocks_and_a_young_one_among_them() {
         let mut chain = Chain::new("regtest", 100);
         chain.mine(1, 5_000);
-        assert!(!chain.is_synced(5_000), "one to come");
+        assert!(!chain.is_synced(5_000), "the node has not seen the newest block yet");
         chain.next_seen();
         assert!(chain.is_synced(5_000 + STALE_MS));
         assert!(!chain.is_synced(5_001 + STALE_MS));
         chain.mine(1, 5_001 + STALE_MS);
         chain.next_seen();
-        assert!(chain.is_synced(5_001 + STALE_MS), "heights go on as ever");
+        assert!(chain.is_synced(5_001 + STALE_MS), "a new block makes the node synced again");
     }
 }

@@ -22,7 +22,8 @@ pub struct Channel {
     pub online: bool,
     /// Whether the peer stays offline instead of reconnecting automatically.
     pub stays_away: bool,
-    /// LND could not synchronize the commitments. It no longer uses or lists the channel, but does not close it.
+    /// Whether LND failed to synchronize the commitments with the peer. It then no longer uses or lists the channel,
+    /// but does not close it.
     pub borked: bool,
     /// The channel's capacity.
     pub capacity_sat: u64,
@@ -43,7 +44,8 @@ pub struct Channel {
     pub dust_limit_sat: u64,
     /// Delay in blocks before the second stage of a sweep.
     pub csv_delay: u32,
-    /// The last stage that HTLC resolutions may reach.
+    /// The last stage that HTLC resolutions on this channel may reach. Tests set it to pause a settle or fail before it
+    /// is final.
     pub limit: StageLimit,
     /// How long a resolution waits at the limit; 0 means until the limit is lifted.
     pub limit_release_ms: u64,
@@ -55,7 +57,7 @@ pub struct Channel {
     pub spent_height: u32,
 }
 
-/// The last stage that an HTLC resolution may reach.
+/// The stage at which a test pauses HTLC resolutions on their way from the mailbox to finality.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StageLimit {
     /// The resolution stays in the in-memory mailbox.

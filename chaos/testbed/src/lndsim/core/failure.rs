@@ -21,21 +21,21 @@ pub enum Failure {
 /// BOLT 4 failure codes that the node or its peers use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Code {
-    /// UPDATE|7.
+    /// BOLT 4 code `UPDATE|7`.
     TemporaryChannelFailure,
-    /// PERM|8.
+    /// BOLT 4 code `PERM|8`.
     PermanentChannelFailure,
-    /// PERM|10.
+    /// BOLT 4 code `PERM|10`.
     UnknownNextPeer,
-    /// UPDATE|14.
+    /// BOLT 4 code `UPDATE|14`.
     ExpiryTooSoon,
-    /// 21.
+    /// BOLT 4 code 21.
     ExpiryTooFar,
-    /// BADONION|PERM|4.
+    /// BOLT 4 code `BADONION|PERM|4`.
     InvalidOnionVersion,
-    /// BADONION|PERM|5.
+    /// BOLT 4 code `BADONION|PERM|5`.
     InvalidOnionHmac,
-    /// BADONION|PERM|6.
+    /// BOLT 4 code `BADONION|PERM|6`.
     InvalidOnionKey,
 }
 
@@ -75,7 +75,8 @@ impl LinkFailure {
     pub(super) fn code(self) -> Code {
         match self {
             Self::UnknownChannel => Code::UnknownNextPeer,
-            // LND sends `fee_insufficient` for the first. The simulated payers retry after either code.
+            // For `FeeInsufficient`, real LND sends `fee_insufficient` instead. The simulated payers retry after either
+            // code.
             Self::FeeInsufficient | Self::TooLittle | Self::PayerAway => Code::TemporaryChannelFailure,
         }
     }

@@ -3,21 +3,21 @@
 
 use super::{
     Core,
-    answer::Amounts,
+    answer::AmountOverrides,
     channel::Downstream,
     failure::{Code, Failure, LinkFailure},
     htlc::{HtlcKey, OutgoingHtlc, Resolution},
-    memory::Packet,
+    memory::ResolutionPacket,
     package::PackageRef,
 };
 use mux_proto::lndsim::routerrpc::{self, htlc_event};
 use mux_raft::types::Preimage;
 
 impl Core {
-    /// Forwards an HTLC under a zero-fee policy, which accepts the most HTLCs. A second forward (replayed and resumed
-    /// again) is dropped if the circuit exists. That is the only check: LND does not verify that the incoming HTLC is
-    /// still pending (htlcswitch/circuit_map.go, `CommitCircuits`).
-    pub(super) fn forward(&mut self, key: HtlcKey, place: PackageRef, amounts: Amounts) {
+    /// Forwards an HTLC under a zero-fee policy, the most permissive one. If the HTLC is replayed and resumed again
+    /// while its circuit exists, the second forward is dropped. That is the only check: LND does not verify that the
+    /// incoming HTLC is still pending (htlcswitch/circuit_map.go, `CommitCircuits`).
+    pub(super) fn forward(&mut self, key: HtlcKey, place: PackageRef, amounts: AmountOverrides) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         if htlc.progress.circuit().is_some() {
             return;
@@ -63,7 +63,7 @@ impl Core {
     /// Fails an HTLC that the switch cannot forward (htlcswitch/switch.go, `failAddPacket`).
     fn fail_forward(&mut self, key: HtlcKey, place: PackageRef, failure: LinkFailure) {
         let resolution = Resolution::Fail(Failure::FrontNode(failure.code()));
-        drop(self.mailbox_add(key, Packet { resolution, place, link_failure: Some(failure) }));
+        drop(self.mailbox_add(key, ResolutionPacket { resolution, place, link_failure: Some(failure) }));
     }
 
     /// Lets the downstream peer resolve the HTLC's forwards according to its configured behavior.
@@ -106,7 +106,7 @@ impl Core {
     pub(super) fn redeliver(&mut self, key: HtlcKey) {
         let circuit = self.db.htlcs.get(&key).and_then(|htlc| htlc.progress.circuit());
         if let Some((place, result)) = circuit.and_then(|out| Some((out.place, out.result.clone()?))) {
-            drop(self.mailbox_add(key, Packet::new(result, place)));
+            drop(self.mailbox_add(key, ResolutionPacket::new(result, place)));
         }
     }
 

@@ -27,7 +27,7 @@ impl fmt::Display for HtlcKey {
 pub struct HtlcTerms {
     /// The HTLC's circuit key.
     pub key: HtlcKey,
-    /// The HTLC's correct position in its forwarding package.
+    /// The HTLC's original position in its forwarding package. LND may assume a different one when it replays the HTLC.
     pub place: PackageRef,
     /// Order of arrival at the node.
     pub arrival: u64,
@@ -103,7 +103,7 @@ pub enum Stage {
     OnChain(OnChain),
     /// Resolved, with a final event and a resolution record.
     Final(FinalResolution),
-    /// Resolved without an event or a record. The flag is whether the node received the money.
+    /// Resolved without a final HTLC event or a resolution record. Holds `true` if the node received the money.
     Vanished(bool),
 }
 
@@ -140,7 +140,7 @@ pub(super) enum HtlcOutput {
     Claimed(u32, Preimage),
     /// The node did not claim it. The peer spends it in the block after its expiry.
     Abandoned,
-    /// The peer's timeout spend confirmed at this height, instead of the node's claim.
+    /// The peer's timeout transaction confirmed at this height, so the node's claim lost.
     Outbid(u32),
 }
 
@@ -183,7 +183,7 @@ pub struct AnswerEntry {
     pub unix_ms: u64,
     /// The error that closed the stream, or empty.
     pub error: String,
-    /// Whether the HTLC was held in the on-chain flow.
+    /// Whether LND had delivered the HTLC from its on-chain resolver instead of from the link.
     pub on_chain: bool,
     /// Whether the HTLC was already resolved, so that the response had no effect.
     pub ghost: bool,
@@ -208,7 +208,8 @@ pub struct HtlcProgress {
     pub answers: Vec<AnswerEntry>,
     /// Sequence number of the outcome that was reported to the payer.
     pub outcome_seq: Option<u64>,
-    /// If the HTLC failed because no interceptor was connected: for how many milliseconds none had been.
+    /// Set if LND failed the HTLC because no interceptor was connected: how long the interceptor slot had been empty,
+    /// in milliseconds.
     pub unheld_ms: Option<u64>,
     /// Whether the channel closed while the HTLC was pending and LND had failed to replay it.
     pub forgotten: bool,

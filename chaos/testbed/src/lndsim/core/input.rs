@@ -10,7 +10,7 @@ pub struct StreamId(pub u64);
 pub enum Input {
     /// A client opened an interceptor stream.
     StreamOpened(StreamId),
-    /// The last intercepted HTLC was sent, because the client has read enough to make room for it.
+    /// The server finished sending the last intercepted HTLC to the client, which unblocks the event loop.
     StreamSent(StreamId),
     /// The client sent a response.
     StreamAnswer(StreamId, Box<routerrpc::ForwardHtlcInterceptResponse>),
@@ -20,7 +20,7 @@ pub enum Input {
     CloseChannel(lnrpc::CloseChannelRequest),
     /// `Lightning.AddInvoice` with the preimage of this hash.
     AddInvoice(PaymentHash),
-    /// A client subscribed to blocks with a starting block.
+    /// A client subscribed to block notifications from a given starting block.
     BlocksAsked,
     /// Time passed; see [`super::Core::next_deadline_ms`].
     Tick,

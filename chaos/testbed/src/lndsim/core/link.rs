@@ -9,7 +9,7 @@ use super::{
     Core,
     channel::{StageLimit, Status},
     htlc::{FinalResolution, HtlcKey, Outcome, Resolution, Stage},
-    memory::{Packet, Timer},
+    memory::{ResolutionPacket, Timer},
     output::{Output, StreamError},
     record::Record,
 };
@@ -22,7 +22,7 @@ use mux_raft::types::Preimage;
 impl Core {
     /// Puts a resolution into the mailbox. For an already resolved HTLC this is a spurious response: it is accepted,
     /// but does not affect that HTLC.
-    pub(super) fn mailbox_add(&mut self, key: HtlcKey, packet: Packet) -> Result<(), StreamError> {
+    pub(super) fn mailbox_add(&mut self, key: HtlcKey, packet: ResolutionPacket) -> Result<(), StreamError> {
         if self.mem.mailbox.contains_key(&key) {
             return Err(StreamError::unknown("mailbox already has packet"));
         }
@@ -35,7 +35,8 @@ impl Core {
     }
 
     /// Drops a response to an HTLC that already has a resolution. If the channel no longer has the HTLC, LND
-    /// acknowledges the response's package entry, even if that belongs to another HTLC (`cleanupSpuriousResponse`).
+    /// acknowledges the forwarding package entry that the response refers to, even if that entry belongs to another
+    /// HTLC (`cleanupSpuriousResponse`).
     fn drop_spurious(&mut self, key: HtlcKey) {
         let Some(packet) = self.mem.mailbox.remove(&key) else { return };
         if self.db.htlcs.get(&key).is_some_and(|htlc| htlc.progress.stage.is_over()) {
@@ -111,9 +112,9 @@ impl Core {
         }
     }
 
-    /// Sends the HTLC's removal to the peer and emits the event, which does not prove finality. A settle reveals the
-    /// preimage to the payer. A failure event has a reason only if the node itself failed the HTLC (htlcswitch/link.go,
-    /// `processLocalUpdateFailHTLC`).
+    /// Sends the settle or fail to the peer and emits the HTLC event, which does not prove finality. A settle reveals
+    /// the preimage to the payer. A failure event has a reason only if the node itself failed the HTLC
+    /// (htlcswitch/link.go, `processLocalUpdateFailHTLC`).
     fn announce_sent(&mut self, key: HtlcKey, resolution: &Resolution) {
         let event = match resolution {
             Resolution::Settle(preimage) => {

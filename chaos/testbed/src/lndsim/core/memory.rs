@@ -2,7 +2,7 @@ use super::{
     failure::LinkFailure,
     htlc::{HtlcKey, Resolution},
     input::StreamId,
-    package::{Batch, PackageRef},
+    package::{PackageRef, PendingCommitment},
 };
 use mux_proto::lndsim::{routerrpc, v1::Power};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,13 +16,13 @@ pub(super) struct InterceptorSlot {
     pub(super) registered: bool,
     /// Whether the stream has closed, but the event loop has not processed that yet.
     pub(super) broken: bool,
-    /// Whether the client is gone without the node having noticed.
+    /// Whether the client's connection is dead, but the node has not detected that yet.
     pub(super) dead: bool,
 }
 
 /// A resolution in transit to the link (htlcswitch/packet.go).
 #[derive(Clone, Debug)]
-pub(super) struct Packet {
+pub(super) struct ResolutionPacket {
     pub(super) resolution: Resolution,
     /// The forwarding package entry that the resolution acknowledges.
     pub(super) place: PackageRef,
@@ -30,7 +30,7 @@ pub(super) struct Packet {
     pub(super) link_failure: Option<LinkFailure>,
 }
 
-impl Packet {
+impl ResolutionPacket {
     pub(super) fn new(resolution: Resolution, place: PackageRef) -> Self {
         Self { resolution, place, link_failure: None }
     }
@@ -39,7 +39,7 @@ impl Packet {
 /// An HTLC in the held set (htlcswitch/held_htlc_set.go).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HeldHtlc {
-    /// Whether the HTLC is held in the on-chain flow.
+    /// Whether the HTLC came from the on-chain resolver instead of from the link.
     pub(super) on_chain: bool,
     /// The forwarding package entry that the link associated with the HTLC.
     pub(super) place: PackageRef,
@@ -61,7 +61,7 @@ pub(super) enum LoopInput {
 pub(super) enum Timer {
     /// A resolution's delay at its channel's stage limit expires.
     Release(HtlcKey),
-    /// The node notices that a client is gone.
+    /// The node detects a dead client connection and frees the interceptor slot.
     SlotExpires(StreamId),
     /// The next phase of a restart.
     NextPhase,
@@ -91,7 +91,7 @@ pub(super) struct VolatileState {
     pub(super) unheld_ms: VecDeque<u64>,
     pub(super) held: BTreeMap<HtlcKey, HeldHtlc>,
     /// Commitments that the peers have not signed yet, by channel.
-    pub(super) batches: BTreeMap<u64, Batch>,
+    pub(super) batches: BTreeMap<u64, PendingCommitment>,
     pub(super) queue: VecDeque<LoopInput>,
     /// The HTLCs that the current step of the event loop still has to send to the client.
     pub(super) to_send: VecDeque<HtlcKey>,
@@ -99,7 +99,7 @@ pub(super) struct VolatileState {
     pub(super) sending: bool,
     /// The block height as the event loop knows it.
     pub(super) loop_height: u32,
-    pub(super) mailbox: BTreeMap<HtlcKey, Packet>,
+    pub(super) mailbox: BTreeMap<HtlcKey, ResolutionPacket>,
     /// Resolutions that wait at a stage limit until a timer releases them.
     pub(super) waiting: BTreeSet<HtlcKey>,
     /// Resolutions that may pass their channel's stage limit.

@@ -225,9 +225,9 @@ impl Core {
         }
     }
 
-    /// Force-closes the channel if an HTLC requires it. The node does so for an HTLC near expiry whose preimage is in
-    /// its witness cache or an invoice, but never because of an interceptor's SETTLE. The peer does so at expiry, if
-    /// its commitment still contains the HTLC.
+    /// Force-closes the channel if an HTLC requires it. The node closes it for an HTLC near expiry whose preimage is in
+    /// its witness cache or an invoice, but never because of an interceptor's SETTLE. The peer closes it at expiry, if
+    /// the peer's commitment still contains the HTLC.
     fn off_chain_block(&mut self, key: HtlcKey, stage: &Stage, expiry: u32, height: u32) {
         if !self.is_open(key.chan_id) {
             return;
@@ -272,7 +272,7 @@ impl Core {
         );
     }
 
-    /// Replays every unclaimed on-chain HTLC after a start.
+    /// Replays every unclaimed on-chain HTLC after the node starts.
     pub(super) fn resume_on_chain(&mut self) {
         for key in self.db.live.iter().copied().collect::<Vec<_>>() {
             if matches!(self.db.htlcs[&key].progress.stage, Stage::OnChain(_)) {

@@ -1,10 +1,11 @@
 //! Forwarding packages: the HTLCs that one commitment locked in (channeldb/forwarding_package.go), and how a restarted
 //! link replays them (htlcswitch/link.go, `resolveFwdPkgs`, `processRemoteAdds`).
 //!
-//! LND skips the acknowledged HTLCs and renumbers the rest from 0. It uses that wrong index both to check whether an
-//! HTLC was forwarded before and to acknowledge its resolution. As a result, some pending HTLCs are never replayed
-//! (lost), and some resolved HTLCs are replayed at every link start (ghosts). A response to one HTLC can also cause
-//! another to be lost. Turning [`Settings::miscounts`](super::Settings::miscounts) off gives correct indexes.
+//! This models an LND bug. On replay, LND skips the acknowledged HTLCs and renumbers the rest from 0. It uses that
+//! wrong index both to check whether an HTLC was forwarded before and to acknowledge its resolution. As a result, some
+//! pending HTLCs are never replayed, and some resolved HTLCs are replayed at every link start (the code calls these
+//! "ghosts"). A response to one HTLC can also stop another from being replayed. Turning
+//! [`Settings::miscounts`](super::Settings::miscounts) off gives correct indexes.
 
 use super::{
     Core,
@@ -53,7 +54,7 @@ impl Package {
 
 /// The commitment that a peer is about to sign.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Batch {
+pub(super) struct PendingCommitment {
     package: u64,
     opened_ms: u64,
 }
@@ -69,7 +70,7 @@ impl Core {
         });
         let batch = open.copied().unwrap_or_else(|| {
             self.close_batch(key.chan_id);
-            Batch { package: key.htlc_id, opened_ms: self.now_ms }
+            PendingCommitment { package: key.htlc_id, opened_ms: self.now_ms }
         });
         self.mem.batches.insert(key.chan_id, batch);
         self.append(key, forwarded, batch.package)
@@ -146,7 +147,7 @@ impl Core {
                 continue;
             }
             match htlc.terms.own_preimage.clone() {
-                // A payment to the node itself does not depend on the forward filter.
+                // LND replays a payment to the node's own invoice regardless of the package's `FwdFilter`.
                 Some(preimage) if htlc.progress.stage == Stage::Locked => {
                     self.pay_itself(key, place, preimage);
                 }
@@ -166,7 +167,9 @@ impl Core {
         place: PackageRef,
         preimage: mux_raft::types::Preimage,
     ) {
-        drop(self.mailbox_add(key, super::memory::Packet::new(Resolution::Settle(preimage), place)));
+        drop(
+            self.mailbox_add(key, super::memory::ResolutionPacket::new(Resolution::Settle(preimage), place)),
+        );
     }
 }
 

@@ -27,7 +27,7 @@ pub struct Settings {
     pub reads_frozen: bool,
     /// Whether `ListChannels` blocks.
     pub lists_wait: bool,
-    /// Final events are recorded but not sent.
+    /// Whether final HTLC events are recorded but not sent to subscribers.
     pub final_events_dropped: bool,
 }
 

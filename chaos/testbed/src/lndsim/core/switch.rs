@@ -6,19 +6,19 @@
 
 use super::{
     Core, Rejected,
-    answer::{self, Action, Amounts},
+    answer::{self, Action, AmountOverrides},
     channel::Channel,
     failure::{Code, Failure},
     htlc::{AnswerEntry, HtlcKey, Resolution, Stage},
     input::StreamId,
-    memory::{HeldHtlc, InterceptorSlot, LoopInput, Packet},
+    memory::{HeldHtlc, InterceptorSlot, LoopInput, ResolutionPacket},
     output::{Output, StreamError},
     package::PackageRef,
 };
 use mux_proto::lndsim::{routerrpc::ForwardHtlcInterceptResponse, v1::Power};
 use rand::seq::SliceRandom as _;
 
-/// Maximum number of interceptor slot vacancies that are recorded.
+/// Maximum number of recorded periods during which no interceptor was connected.
 const UNHELD_MAX: usize = 1_000;
 
 impl Core {
@@ -133,7 +133,7 @@ impl Core {
         let off_chain = self.mem.held.iter().filter(|(_, held)| !held.on_chain);
         for (key, place) in off_chain.map(|(key, held)| (*key, held.place)).collect::<Vec<_>>() {
             self.mem.held.remove(&key);
-            self.forward(key, place, Amounts::default());
+            self.forward(key, place, AmountOverrides::default());
             self.trim(key);
         }
     }
@@ -159,7 +159,7 @@ impl Core {
             self.mem.held.insert(key, held);
             self.mem.to_send.push_back(key);
         } else if !self.db.settings.require_interceptor {
-            self.forward(key, place, Amounts::default());
+            self.forward(key, place, AmountOverrides::default());
         } else if replay {
             self.mem.held.insert(key, held);
         } else {
@@ -259,7 +259,7 @@ impl Core {
                 if on_chain {
                     self.learn_preimage(&preimage);
                 } else {
-                    self.mailbox_add(key, Packet::new(Resolution::Settle(preimage), place))?;
+                    self.mailbox_add(key, ResolutionPacket::new(Resolution::Settle(preimage), place))?;
                 }
             }
             Action::Fail(_) if on_chain => {
@@ -267,7 +267,7 @@ impl Core {
             }
             Action::Fail(failure) => {
                 self.needs_update(key, &failure)?;
-                self.mailbox_add(key, Packet::new(Resolution::Fail(failure), place))?;
+                self.mailbox_add(key, ResolutionPacket::new(Resolution::Fail(failure), place))?;
             }
             Action::Resume(_) if on_chain => {
                 return Err(StreamError::unknown("cannot resume held htlc in the on-chain flow"));
@@ -279,8 +279,8 @@ impl Core {
         Ok(())
     }
 
-    /// Checks that LND can build the failure. Its own `temporary_channel_failure` carries the incoming channel's last
-    /// update, which the graph has only until the funding output is spent (`FailWithCode`).
+    /// Checks that LND can build the failure message. A `temporary_channel_failure` must include the incoming channel's
+    /// latest `channel_update`, which the graph keeps only until the funding output is spent (`FailWithCode`).
     fn needs_update(&self, key: HtlcKey, failure: &Failure) -> Result<(), StreamError> {
         let in_graph = self.db.channels.get(&key.chan_id).is_some_and(Channel::in_graph);
         if *failure == Failure::FrontNode(Code::TemporaryChannelFailure) && !in_graph {
@@ -293,7 +293,7 @@ impl Core {
     /// only logs that.
     pub(super) fn fail_locally(&mut self, key: HtlcKey, place: PackageRef, code: Code) {
         let resolution = Resolution::Fail(Failure::FrontNode(code));
-        drop(self.mailbox_add(key, Packet::new(resolution, place)));
+        drop(self.mailbox_add(key, ResolutionPacket::new(resolution, place)));
     }
 
     fn is_held_on_chain(&self, key: HtlcKey) -> bool {

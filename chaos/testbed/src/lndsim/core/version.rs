@@ -3,7 +3,8 @@
 /// Capacity in satoshis of the largest non-wumbo channel (lnwallet/confscale.go).
 const CHANNEL_MAX_SAT: u64 = 16_777_215;
 
-/// Minimum and maximum confirmations before 0.21 acts on a close (lnwallet/confscale.go, confscale_prod.go).
+/// Minimum and maximum number of confirmations before LND 0.21 acts on a channel close (lnwallet/confscale.go,
+/// confscale_prod.go).
 const CONFIRMATIONS: (u32, u32) = (3, 6);
 
 /// The version-dependent behavior of one LND release.
@@ -18,7 +19,8 @@ pub(super) struct VersionRules {
     pub(super) intercept_delta: u32,
     /// Whether every commitment emits a channel event (htlcswitch/link.go, `NotifyChannelUpdate`).
     pub(super) commitment_events: bool,
-    /// Any spend of an HTLC output that LND is claiming is recorded as settled (lnd#10869, fixed in 0.20.4 and 0.21.3).
+    /// Whether LND records an HTLC that it is claiming as settled even if the peer's timeout transaction spends the
+    /// output (lnd#10869, fixed in 0.20.4 and 0.21.3).
     pub(super) any_spend_settles: bool,
     /// Whether LND acts on a close at its first confirmation.
     acts_at_once: bool,

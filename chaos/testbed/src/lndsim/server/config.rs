@@ -31,7 +31,7 @@ pub struct Config {
     pub standby: bool,
     /// Whether to skip the journal, for load tests. A killed node then loses its channels and HTLCs.
     pub ephemeral: bool,
-    /// `--no-macaroons`
+    /// Whether to disable authentication, like LND's `--no-macaroons`.
     pub no_macaroons: bool,
 }
 

@@ -56,16 +56,16 @@ pub(super) struct Connections {
 
 impl Connections {
     /// Registers a new TLS connection.
-    pub(super) fn add(&self, io: TlsStream<TcpStream>) -> Conn {
+    pub(super) fn add(&self, io: TlsStream<TcpStream>) -> FaultyTlsStream {
         let id = ConnId(self.total.fetch_add(1, Ordering::Relaxed));
         let handle = ConnHandle::new();
         self.open.lock().insert(id, Arc::downgrade(&handle));
         let cut = Box::pin(handle.cut.clone().cancelled_owned());
-        Conn { io, id, handle, cut, connections: self.clone() }
+        FaultyTlsStream { io, id, handle, cut, connections: self.clone() }
     }
 
-    /// Returns the simulated connection with this ID. Creates a new one if the previous one was reset or has no calls
-    /// left, which clients cannot distinguish from reuse.
+    /// Returns the simulated connection with this ID. Creates a new one if the previous one was reset or has no open
+    /// calls. A client cannot tell the new connection from the old one.
     pub(super) fn join(&self, id: ConnId) -> Arc<ConnHandle> {
         let mut open = self.open.lock();
         open.retain(|_, handle| handle.strong_count() > 0);
@@ -109,7 +109,7 @@ impl Connections {
 }
 
 /// A client's TLS connection, with fault injection.
-pub(super) struct Conn {
+pub(super) struct FaultyTlsStream {
     io: TlsStream<TcpStream>,
     id: ConnId,
     handle: Arc<ConnHandle>,
@@ -117,7 +117,7 @@ pub(super) struct Conn {
     connections: Connections,
 }
 
-impl Conn {
+impl FaultyTlsStream {
     /// Returns an error if the connection is reset, pending if it is stalled, and `None` otherwise.
     fn poll_fault(&mut self, cx: &mut Context<'_>) -> Option<Poll<io::Error>> {
         if self.cut.as_mut().poll(cx).is_ready() {
@@ -127,7 +127,7 @@ impl Conn {
     }
 }
 
-impl Drop for Conn {
+impl Drop for FaultyTlsStream {
     fn drop(&mut self) {
         if self.handle.cut.is_cancelled() {
             // Send a TCP reset instead of closing gracefully. It is harmless if setting the option fails.
@@ -137,7 +137,7 @@ impl Drop for Conn {
     }
 }
 
-impl Connected for Conn {
+impl Connected for FaultyTlsStream {
     type ConnectInfo = ConnId;
 
     fn connect_info(&self) -> ConnId {
@@ -145,7 +145,7 @@ impl Connected for Conn {
     }
 }
 
-impl AsyncRead for Conn {
+impl AsyncRead for FaultyTlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -158,7 +158,7 @@ impl AsyncRead for Conn {
     }
 }
 
-impl AsyncWrite for Conn {
+impl AsyncWrite for FaultyTlsStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         match self.poll_fault(cx) {
             Some(fault) => fault.map(Err),

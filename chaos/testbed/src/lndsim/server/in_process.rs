@@ -35,8 +35,9 @@ pub struct InProcessNode {
 }
 
 impl InProcessNode {
-    /// Starts a node on the current runtime and its clock. The node uses no threads, files, sockets or unseeded
-    /// randomness, and ignores the configuration for those. `unix_ms` is the current wall-clock time.
+    /// Starts a node on the current tokio runtime, using that runtime's clock. The node uses no threads, files, sockets
+    /// or unseeded randomness, so it ignores the directory and addresses in `config`. `unix_ms` is the current
+    /// wall-clock time.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -95,7 +96,7 @@ impl InProcessNode {
         Ok(Self { node, identity_pubkey, _timers })
     }
 
-    /// Starts the node's services, unless it is a standby.
+    /// Starts the node's services, unless `config.standby` keeps the node in WAITING_TO_START.
     pub(super) fn turn_on(&self, config: &Config) -> Result<(), StartError> {
         let power = if config.standby { Power::WaitingToStart } else { Power::ServerActive };
         self.command(Command::SetWalletState(ctl::SetWalletStateRequest { power: power.into() }))?;

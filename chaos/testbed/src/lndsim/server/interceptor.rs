@@ -9,7 +9,7 @@ use tonic::{Status, Streaming};
 
 use super::{
     super::core::{Input, StreamId},
-    node::{Node, StreamMessage, StreamPort},
+    node::{Node, StreamMessage, StreamTaskHandle},
 };
 
 /// Timeout for queueing a stream's final error behind messages that the client has not read.
@@ -18,11 +18,11 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves the stream until it closes, then frees the interceptor slot.
 pub(super) async fn run(
     node: Arc<Node>,
-    port: StreamPort,
+    port: StreamTaskHandle,
     inbound: Streaming<ForwardHtlcInterceptResponse>,
     body: mpsc::Sender<Result<ForwardHtlcInterceptRequest, Status>>,
 ) {
-    let StreamPort { id, outbound, taken } = port;
+    let StreamTaskHandle { id, outbound, taken } = port;
     let over = CancellationToken::new();
     let reader = async {
         let half_closed = read(&node, id, inbound, &taken, &over).await;

@@ -8,7 +8,7 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use super::{conn::Conn, node::Node, tls::Tls};
+use super::{conn::FaultyTlsStream, node::Node, tls::Tls};
 
 /// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,7 +20,7 @@ pub(super) async fn accept(
     node: Arc<Node>,
     tls: Arc<Tls>,
     listener: TcpListener,
-    connections: mpsc::Sender<Result<Conn, std::io::Error>>,
+    connections: mpsc::Sender<Result<FaultyTlsStream, std::io::Error>>,
 ) {
     loop {
         let accepted = tokio::select! {
@@ -44,7 +44,7 @@ async fn handshake(
     node: Arc<Node>,
     acceptor: TlsAcceptor,
     tcp: TcpStream,
-    connections: mpsc::Sender<Result<Conn, std::io::Error>>,
+    connections: mpsc::Sender<Result<FaultyTlsStream, std::io::Error>>,
 ) {
     drop(tcp.set_nodelay(true));
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {

@@ -23,7 +23,7 @@ const VERDICTS_MAX: usize = 65_536;
 /// Maximum number of results per message.
 const BATCH_MAX: usize = 256;
 
-/// An HTLC's result so far, and the queue slot reserved for it.
+/// The measurements for one HTLC so far, and the queue slot reserved for its result.
 pub(super) struct TrackedHtlc {
     verdict: ctl::Verdict,
     place: OwnedPermit<ctl::Verdict>,

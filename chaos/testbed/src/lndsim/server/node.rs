@@ -55,13 +55,13 @@ struct StreamHandle {
 }
 
 /// The stream task's end of an interceptor stream.
-pub(super) struct StreamPort {
+pub(super) struct StreamTaskHandle {
     pub(super) id: StreamId,
     pub(super) outbound: mpsc::Receiver<StreamMessage>,
     pub(super) taken: Arc<Notify>,
 }
 
-struct Inner {
+struct LockedNodeState {
     core: Core,
     journal: Journal,
     load: LatencyTracker,
@@ -71,7 +71,7 @@ struct Inner {
 
 /// The core together with its journal, streams, connections and subscribers.
 pub(super) struct Node {
-    inner: Mutex<Inner>,
+    inner: Mutex<LockedNodeState>,
     streams: Mutex<HashMap<StreamId, StreamHandle>>,
     streams_total: AtomicU64,
     pub(super) connections: Connections,
@@ -104,7 +104,12 @@ impl Node {
         events_max: usize,
     ) -> Self {
         Self {
-            inner: Mutex::new(Inner { core, journal, load: LatencyTracker::default(), killed: false }),
+            inner: Mutex::new(LockedNodeState {
+                core,
+                journal,
+                load: LatencyTracker::default(),
+                killed: false,
+            }),
             streams: Mutex::default(),
             streams_total: AtomicU64::new(0),
             connections: Connections::default(),
@@ -280,14 +285,14 @@ impl Node {
     }
 
     /// Takes the interceptor slot, or fails if it is occupied.
-    pub(super) fn open_stream(&self, conn: Option<ConnId>) -> Result<StreamPort, Rejected> {
+    pub(super) fn open_stream(&self, conn: Option<ConnId>) -> Result<StreamTaskHandle, Rejected> {
         let id = StreamId(self.streams_total.fetch_add(1, Ordering::Relaxed));
         let (sender, outbound) = mpsc::channel(STREAM_CAPACITY);
         let taken = Arc::new(Notify::new());
         let handle = StreamHandle { conn, outbound: sender, taken: Arc::clone(&taken) };
         self.streams.lock().insert(id, handle);
         match self.apply(Input::StreamOpened(id)) {
-            Ok(_) => Ok(StreamPort { id, outbound, taken }),
+            Ok(_) => Ok(StreamTaskHandle { id, outbound, taken }),
             Err(rejected) => {
                 self.streams.lock().remove(&id);
                 Err(rejected)

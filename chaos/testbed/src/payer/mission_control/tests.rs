@@ -67,7 +67,8 @@ fn chances_are_those_of_lnds_estimator() {
     assert_chance(&mix, now, 2, 100, of_node * 0.75);
 }
 
-/// TestMissionControlStateSetLastPairResult (missioncontrol_state_test.go), without its forced imports.
+/// A port of LND's TestMissionControlStateSetLastPairResult (missioncontrol_state_test.go), without the cases that
+/// force an update.
 #[test]
 fn a_pair_remembers_what_lnds_does() {
     let pair = last_hop(&way(1, 0));
@@ -89,7 +90,7 @@ fn a_pair_remembers_what_lnds_does() {
     assert_eq!(control.pairs[&pair], PairResult { failed: Some(now), fail_msat: 50, success_msat: 49 });
 }
 
-/// Measured on LND 0.21.2 with payers that are direct peers of the front nodes: two to three minutes.
+/// Real LND 0.21.2 payers that were direct peers of the front nodes avoided a failed route for two to three minutes.
 #[test]
 fn one_refusal_bars_a_way_for_three_minutes_for_its_amount_and_above() {
     let mut control = MissionControl::default();

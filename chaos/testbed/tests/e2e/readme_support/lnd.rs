@@ -10,8 +10,8 @@ use std::{
 };
 use tokio::process::{Child, Command};
 
-/// Source code of the LND client. Its gRPC clients are private, so these files contain every call that a replica makes
-/// to LND.
+/// Source code of the replica's LND client. The underlying gRPC clients are private to these files, so they contain
+/// every call that a replica makes to LND.
 const CLIENT: &str = concat!(
     include_str!("../../../../../node/front-node/src/client.rs"),
     include_str!("../../../../../node/front-node/src/client/blocks.rs"),

@@ -48,7 +48,12 @@ impl TestCluster {
         let began = std::time::Instant::now();
         let mut options = ClusterOptions::new(Executable::at(env!("CARGO_BIN_EXE_demo")));
         change(&mut options);
-        let cluster = Cluster::start(options).await.unwrap();
+        let is_old = options.start_as.is_old();
+        let mut cluster = Cluster::start(options).await.unwrap();
+        if !is_old {
+            // The level cannot rise once a test has stopped a replica.
+            cluster.wait_newest_level(SOON).await.unwrap();
+        }
         let ledger = Arc::new(Ledger::default());
         let load = Load::new(&cluster, ledger.clone(), RetryPolicy::default(), 1).await.unwrap();
         Self { cluster, load, ledger, began }

@@ -1,7 +1,7 @@
 //! Background payments that run during a test.
 
 use super::{SOON, TestCluster};
-use mux_testbed::demo::Job;
+use mux_testbed::demo::LoadJob;
 use std::{
     sync::{
         Arc,
@@ -24,7 +24,7 @@ impl BackgroundPayments {
         let (load, until, count) = (world.load.clone(), Arc::clone(&stop), Arc::clone(&done));
         let task = tokio::spawn(async move {
             while !until.load(Ordering::Relaxed) {
-                load.run(Job::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();
+                load.run(LoadJob::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();
                 count.fetch_add(1, Ordering::Relaxed);
             }
         });

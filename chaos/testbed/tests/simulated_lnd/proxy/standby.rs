@@ -201,7 +201,7 @@ async fn a_standby_that_takes_over_reports_itself_to_systemd() {
     assert_eq!(String::from_utf8_lossy(&message[..length]), format!("MAINPID={}\n", proxy.pid()));
 }
 
-/// The sequence that `bench proxy` measures.
+/// Runs the same sequence of kills and restarts that the `bench proxy` benchmark measures.
 #[tokio::test]
 async fn each_kill_of_a_restarted_peer_causes_one_takeover() {
     let (node, mut proxy) = start().await;

@@ -182,7 +182,7 @@ pub fn preimage(n: u8) -> [u8; 32] {
     [n; 32]
 }
 
-/// Builds an HTLC for a virtual channel that [`preimage`] of `n` settles.
+/// Builds an HTLC to a virtual scid. The [`preimage`] with the same `n` settles it.
 pub fn htlc(n: u8, height: u32) -> ctl::AddHtlcRequest {
     ctl::AddHtlcRequest {
         chan_id: 0,

@@ -6,7 +6,7 @@ const OWNER: ClientRole = ClientRole::Replica { claim: 1 };
 
 #[test]
 fn a_replay_is_guarded_whatever_the_interceptors_do() {
-    let modified = resume_with(1, Changes { in_amount_msat: 5_000, ..Changes::default() });
+    let modified = resume_with(1, HtlcChanges { in_amount_msat: 5_000, ..HtlcChanges::default() });
     for first in [resume(1), fail(1), settle(1)] {
         for second in [resume(1), fail(1), modified.clone()] {
             let mut rig = Rig::up();

@@ -118,7 +118,7 @@ mod tests {
         }
         assert_eq!(Status::from(LndError::NotFound).code(), Code::NotFound);
         let wished = Status::from(LndError::Undecided("not decided: a link is down".into()));
-        assert_eq!(wished.code(), Code::Aborted, "it may be settled yet");
+        assert_eq!(wished.code(), Code::Aborted, "the invoice may still be settled");
         let short = bytes_32("hash", &[1; 5]).unwrap_err();
         assert_eq!(short.to_string(), "invalid hash length of 5, want 32");
     }

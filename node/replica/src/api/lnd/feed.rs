@@ -35,12 +35,12 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A pair of `add_index` and `settle_index` values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Indexes {
+pub(super) struct InvoiceIndexes {
     pub(super) added: u64,
     pub(super) settled: u64,
 }
 
-impl Indexes {
+impl InvoiceIndexes {
     /// Returns the highest indexes assigned so far.
     pub(super) fn of(state: &State) -> Self {
         let (added, settled) = state.last_indexes();
@@ -76,8 +76,8 @@ impl IndexKind {
         IndexedInvoice { number: self.number(found), since_ms, invoice }
     }
 
-    /// Returns the invoice as it was when it got this index, or `None` for a PARTIAL invoice that is not shown as
-    /// SETTLED.
+    /// Returns the invoice in the state that it had when it got this kind of index: OPEN or SETTLED. Returns `None` for
+    /// a PARTIAL invoice that is not shown as SETTLED.
     fn show(self, context: &Context, found: &FoundInvoice) -> Option<Arc<lnrpc::Invoice>> {
         match self {
             Self::Added => Some(Arc::new(view::invoice_in_state(context, found, LndState::Open))),
@@ -88,7 +88,7 @@ impl IndexKind {
     }
 }
 
-/// The log time at which the invoice got its `settle_index`. It never decreases along that index.
+/// Returns the log time at which the invoice got its `settle_index`. A higher `settle_index` never has an earlier time.
 pub(super) fn indexed_at_ms(state: &State, invoice: &Invoice) -> u64 {
     state.settled_early_at_ms(invoice).unwrap_or(invoice.finalized_at_ms)
 }
@@ -114,7 +114,7 @@ pub(super) struct InvoiceChange {
 #[derive(Default)]
 pub(in crate::api) struct Feed {
     listeners: Mutex<Subscribers>,
-    reached: watch::Sender<Indexes>,
+    reached: watch::Sender<InvoiceIndexes>,
     added: RwLock<InvoiceCache>,
     settled: RwLock<InvoiceCache>,
 }
@@ -184,7 +184,7 @@ impl Drop for InvoiceSubscriber {
 
 impl Feed {
     /// Subscribes to the latest add and settle indexes.
-    pub(super) fn follow_all(context: &Arc<Context>) -> watch::Receiver<Indexes> {
+    pub(super) fn follow_all(context: &Arc<Context>) -> watch::Receiver<InvoiceIndexes> {
         let mut listeners = context.feed.listeners.lock();
         let reached = context.feed.reached.subscribe();
         begin(context, &mut listeners);
@@ -262,7 +262,7 @@ impl Feed {
     /// Caches the new invoices, then publishes the latest indexes.
     async fn advance(context: &Arc<Context>) -> Result<(), ApiError> {
         let feed = &context.feed;
-        let (before, now) = (*feed.reached.borrow(), context.read(Indexes::of));
+        let (before, now) = (*feed.reached.borrow(), context.read(InvoiceIndexes::of));
         let ranges =
             [(IndexKind::Added, before.added, now.added), (IndexKind::Settled, before.settled, now.settled)];
         for (kind, before, now) in ranges.into_iter().filter(|(_, before, now)| before != now) {
@@ -285,7 +285,7 @@ fn begin(context: &Arc<Context>, listeners: &mut Subscribers) {
         return;
     }
     let feed = &context.feed;
-    let (now, after) = context.read(|state| (Indexes::of(state), state.event_sequence()));
+    let (now, after) = context.read(|state| (InvoiceIndexes::of(state), state.event_sequence()));
     feed.added.write().forget(now.added);
     feed.settled.write().forget(now.settled);
     feed.reached.send_replace(now);

@@ -7,7 +7,7 @@
 //! that invoice was added. (LND reports only the payments of later invoices, so the subscriber would miss the payment
 //! of an earlier invoice.)
 
-use super::feed::{Feed, IndexKind, IndexedInvoice, Indexes, indexed_at_ms};
+use super::feed::{Feed, IndexKind, IndexedInvoice, InvoiceIndexes, indexed_at_ms};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::lnrpc;
@@ -97,7 +97,7 @@ impl InvoiceSender {
         })
     }
 
-    /// Waits for `news`, unless the subscriber disconnects or the replica shuts down first.
+    /// Waits for the future `news` to complete, unless the subscriber disconnects or the replica shuts down first.
     pub(super) async fn wait<T>(&self, news: impl Future<Output = T>) -> Result<T, StreamEnd> {
         tokio::select! {
             biased;
@@ -129,12 +129,12 @@ pub(super) async fn subscribe_invoices(
     context: &Arc<Context>,
     request: lnrpc::InvoiceSubscription,
 ) -> Result<Response<InvoiceStream>, Status> {
-    let mut at = Indexes { added: request.add_index, settled: request.settle_index };
-    let mut last = context.read(Indexes::of);
+    let mut at = InvoiceIndexes { added: request.add_index, settled: request.settle_index };
+    let mut last = context.read(InvoiceIndexes::of);
     let is_known = |at: u64, last: u64| (1..=last).contains(&at);
     if !is_known(at.added, last.added) || !is_known(at.settled, last.settled) {
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
-        last = context.read(Indexes::of);
+        last = context.read(InvoiceIndexes::of);
     }
     for (name, at, last) in
         [("add_index", &mut at.added, last.added), ("settle_index", &mut at.settled, last.settled)]
@@ -175,10 +175,11 @@ async fn settled_before(context: &Arc<Context>, added: u64, last: u64) -> Result
     let page = |order, first, last, newest_first| InvoicePage { order, first, last, newest_first, limit: 1 };
     context
         .look_up(move |cell| {
-            // If the invoice was deleted, use the previous one.
+            // If the invoice was deleted, use the newest invoice with a lower add index.
             let seen = cell.list_invoices(page(InvoiceOrder::Added, 1, added, true))?;
             let Some(since) = seen.first().map(|seen| seen.invoice.created_at_ms) else { return Ok(0) };
-            // Binary search. All invoices up to `before` were settled earlier, and none after `until` was.
+            // Binary search over settle indexes. Those up to `before` were assigned before the invoice was created, and
+            // those above `until` were not.
             let (mut before, mut until) = (0, last);
             while before < until {
                 let middle = before + (until - before).div_ceil(2);
@@ -199,8 +200,8 @@ async fn settled_before(context: &Arc<Context>, added: u64, last: u64) -> Result
 /// start of the subscription.
 async fn deliver(
     context: &Arc<Context>,
-    at: &mut Indexes,
-    old: Indexes,
+    at: &mut InvoiceIndexes,
+    old: InvoiceIndexes,
     outlet: &InvoiceSender,
 ) -> StreamEnd {
     let mut reached = Feed::follow_all(context);
@@ -212,7 +213,7 @@ async fn deliver(
         loop {
             let heads =
                 (added.next_at(context, now.added).await, settled.next_at(context, now.settled).await);
-            *at = Indexes { added: added.at, settled: settled.at };
+            *at = InvoiceIndexes { added: added.at, settled: settled.at };
             // Send in chronological order, so that a client that resumes after any message misses no earlier update.
             let line = match heads {
                 (Err(error), _) | (_, Err(error)) => return StreamEnd::Failed(error),

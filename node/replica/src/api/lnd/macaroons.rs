@@ -46,7 +46,8 @@ pub(super) async fn delete_macaroon_id(
     fresh(context).await?;
     let deleted = calls::delete_id(&request, logged(context), &revoked(context))?;
     set_root_key(context, request.root_key_id, true, deadline).await?;
-    // After this, no replica relies on a read barrier from before the revocation.
+    // Wait until every replica's cached read barrier from before the revocation has expired, so that none still accepts
+    // the macaroon.
     tokio::time::sleep(REVOCATION_LEASE).await;
     Ok(Response::new(lnrpc::DeleteMacaroonIdResponse { deleted }))
 }

@@ -24,7 +24,7 @@ use tower::service_fn;
 
 const REASON: &str = "this cluster only receives payments; send from one of its front nodes";
 
-/// Answers the calls about outgoing payments and passes all others on.
+/// Middleware that responds to the RPCs for outgoing payments and passes all other calls on.
 pub(crate) async fn fail_payments(
     State(context): State<Arc<Context>>,
     request: Request,
@@ -55,7 +55,7 @@ pub(crate) async fn fail_payments(
 }
 
 fn send_payment_v2(context: &Context, request: routerrpc::SendPaymentRequest) -> lnrpc::Payment {
-    // `Payment` has no field for an explanation.
+    // Log the reason, because LND's `Payment` message has no field for it.
     tracing::warn!("failed an application's outgoing payment: {REASON}");
     let invoice = decode(context.config.network, &request.payment_request).ok();
     let invoice_msat = invoice.as_ref().map_or(0, |invoice| invoice.num_msat);
@@ -88,7 +88,7 @@ fn failed_payment(context: &Context, payment_hash: String) -> lnrpc::Payment {
     }
 }
 
-/// What LND reports when it has no channel to the first hop.
+/// Returns the failed HTLC attempt that LND reports when it has no channel to the first hop.
 fn failed_attempt() -> lnrpc::HtlcAttempt {
     let code = lnrpc::failure::FailureCode::UnknownNextPeer.into();
     lnrpc::HtlcAttempt {
@@ -108,7 +108,8 @@ fn send_to_route(_: &Context, request: lnrpc::SendToRouteRequest) -> lnrpc::Send
     payment_error(request.payment_hash, &request.payment_hash_string)
 }
 
-/// The older calls take the hash in either encoding, and their clients match responses to requests by it.
+/// Builds the failure response for LND's older send RPCs. It echoes the payment hash, which may be given as bytes or as
+/// hex, because clients use it to match responses to requests.
 fn payment_error(hash: Bytes, hash_hex: &str) -> lnrpc::SendResponse {
     lnrpc::SendResponse {
         payment_error: format!("unable to find a path to destination: {REASON}"),
@@ -148,7 +149,7 @@ async fn each<In: Message + Default + 'static>(
     Grpc::new(ProstCodec::default()).streaming(service, request).await.into_response()
 }
 
-/// A subscription that never has an update.
+/// Serves `TrackPayments` as a stream that stays open and never sends an update.
 async fn track_payments(context: &Arc<Context>, request: Request) -> Response {
     let service = service_fn(|_: tonic::Request<()>| {
         let (sender, receiver) = mpsc::channel::<Result<lnrpc::Payment, Status>>(1);

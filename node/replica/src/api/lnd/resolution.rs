@@ -1,7 +1,8 @@
-//! Waiting until a decided invoice is shown as SETTLED.
+//! Waits until a decided invoice is shown as SETTLED.
 //!
-//! LND marks an invoice as SETTLED before `SettleInvoice` returns, and applications rely on that. Here the final resolution
-//! normally follows the decision after one commitment update with the peer, so a short wait hides the difference.
+//! LND marks an invoice as SETTLED before `SettleInvoice` returns, and applications rely on that. The cluster does so
+//! only at the final resolution, which normally follows the settle decision after one commitment update with the peer.
+//! A short wait hides the difference.
 
 use crate::api::context::Context;
 use mux_raft::machine::State;
@@ -10,10 +11,11 @@ use mux_raft::types::{LogTimeMs, PaymentHash};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The longest wait of one call. REST clients send no deadline, and LNbits times out after 5 s.
+/// The longest time that a call waits for SETTLED. REST clients send no deadline, and LNbits times out after 5 s.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Calls do not wait for older decisions. Those can take many blocks, and must not slow down an application that polls.
+/// A call waits only if the settle decision is more recent than this. An invoice that is still unresolved after that
+/// can take many blocks, and must not slow down an application that polls.
 const RECENT_DECISION_MS: LogTimeMs = 30_000;
 
 /// Waits a bounded time if the invoice was decided recently. Leaves half of the time until `deadline` for the response.
@@ -30,7 +32,7 @@ pub(super) async fn until_indexed(context: &Context, hash: PaymentHash) {
     while context.read(|state| pending_for_ms(state, &hash)).is_some() && applied.changed().await.is_ok() {}
 }
 
-/// The age of the decision, if the invoice is still waiting for its `settle_index`.
+/// Returns the time since the settle decision, if the invoice is still waiting for its `settle_index`.
 fn pending_for_ms(state: &State, hash: &PaymentHash) -> Option<LogTimeMs> {
     let invoice = state.invoice(hash)?;
     let is_pending = invoice.state == InvoiceState::Settling && invoice.settle_index == 0;

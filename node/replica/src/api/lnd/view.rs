@@ -28,7 +28,8 @@ use serde_json::json;
 
 const MSAT_PER_SAT: i64 = 1_000;
 
-/// A paid invoice that is not shown as SETTLED has at least this long until its reported expiry. Covers a client's clock skew.
+/// The minimum time until the reported expiry of an invoice that is paid but not yet shown as SETTLED, in seconds. It
+/// allows for a client's clock skew.
 const EXPIRY_MARGIN_S: i64 = 300;
 
 /// The reported expiry grows in steps of this size, so that repeated lookups and other replicas return the same value.
@@ -55,13 +56,15 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice
     keep_unexpired(context, &found.invoice, current(context, found))
 }
 
-/// The invoice as it was in an earlier state, for subscribers that have not seen that state yet.
+/// Converts an invoice to LND's message as it was in an earlier state, for subscribers that have not seen that state
+/// yet.
 pub(super) fn invoice_in_state(context: &Context, found: &FoundInvoice, state: LndState) -> lnrpc::Invoice {
     keep_unexpired(context, &found.invoice, back_to(current(context, found), state))
 }
 
-/// Clients such as BTCPay Server ignore ACCEPTED and treat any unsettled invoice as expired after `creation_date + expiry`.
-/// An undecided hold invoice keeps its expiry, as on LND.
+/// Extends the reported expiry of an invoice that is paid but not yet shown as SETTLED. Clients such as BTCPay Server
+/// ignore ACCEPTED and treat any unsettled invoice as expired after `creation_date + expiry`. An undecided hold invoice
+/// keeps its expiry, as on LND.
 fn keep_unexpired(context: &Context, invoice: &Invoice, mut message: lnrpc::Invoice) -> lnrpc::Invoice {
     let is_paid =
         invoice.state.is_decided() || (invoice.state == InvoiceState::Accepted && !invoice.needs_preimage());
@@ -120,8 +123,8 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
         state: state.into(),
         htlcs: htlcs(context, found, is_settled),
         features: raw.map(decode::features).unwrap_or_default(),
-        // LND uses keysend for an invoice that is created by its payment. Only such invoices have no stored payment
-        // request.
+        // LND sets `is_keysend` on an invoice that its payment created. A stateless invoice is also stored by its
+        // payment, and is the only kind without a stored payment request.
         is_keysend: invoice.payment_request.is_empty(),
         payment_addr: bytes(&invoice.secret.0),
         is_amp: false,
@@ -185,9 +188,9 @@ fn htlcs(context: &Context, found: &FoundInvoice, is_settled: bool) -> Vec<lnrpc
     htlcs
 }
 
-/// Applications subtract LND's hold expiry delta from this height to find their deadline. The cluster must cancel earlier than
-/// LND would, so for a hold invoice this is lower than the HTLC's real expiry. All parts report the set's deadline,
-/// because some applications skip lost parts or take the maximum.
+/// Returns the expiry height to report for an HTLC. Applications subtract LND's hold expiry delta from it to find their
+/// settle deadline. The cluster must cancel earlier than LND would, so for a hold invoice the result is lower than the
+/// HTLC's real expiry. All parts report the same height, because some applications skip lost parts or take the maximum.
 fn expiry_height(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> i32 {
     let height = if found.invoice.terms.kind == InvoiceKind::Hold && !planted(Mutant::ReportsRealExpiry) {
         let deadline = context.read(|state| found.htlcs.iter().map(|part| state.htlc_deadline(part)).min());

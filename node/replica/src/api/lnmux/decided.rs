@@ -133,7 +133,7 @@ mod tests {
     /// Lists invoices from a simulated cluster that has `there_are` decided invoices.
     async fn ask(there_are: u64, start: u64, count: u64, most: usize) -> Result<Vec<u64>, ApiError> {
         let read = async |page: InvoicePage| {
-            assert!(page.limit <= BATCH, "memory for a batch, whatever is asked for");
+            assert!(page.limit <= BATCH, "a read must not exceed one batch");
             let numbers = (page.first.max(1)..=there_are).take(page.limit);
             Ok(numbers
                 .map(|sequence_number| proto::Invoice { sequence_number, ..Default::default() })

@@ -122,7 +122,7 @@ mod tests {
         let mut live = FollowerLiveness::new(600, 300, 3_000);
         live.observe(&raft(10, 10), 0);
         live.observe(&raft(10, 10), 5_000);
-        assert!(!live.is_gone(2, 5_000), "a quiet log says nothing");
+        assert!(!live.is_gone(2, 5_000), "a follower is not down while it has no entries to acknowledge");
         live.observe(&raft(11, 10), 5_000);
         assert!(!live.is_gone(2, 5_600));
         assert!(live.is_gone(2, 5_601));
@@ -146,7 +146,7 @@ mod tests {
         assert!(!live.is_gone(2, 100));
         assert!(live.is_gone(2, 101));
         live.observe(&raft(10, 10), 150);
-        assert!(!live.is_gone(2, 5_000), "it had only handed over");
+        assert!(!live.is_gone(2, 5_000), "the former leader only transferred its leadership");
     }
 
     #[test]

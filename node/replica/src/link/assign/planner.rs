@@ -40,10 +40,11 @@ const HAND_OVER_MS: u64 = 500;
 
 /// Decides which replica owns each link. Pure; times are milliseconds of a monotonic clock.
 #[derive(Debug)]
-pub(super) struct Planner {
+pub(super) struct AssignmentPlanner {
     config: Arc<LinksConfig>,
     live: FollowerLiveness,
-    /// Replicas whose connections have closed. Standbys detect this too.
+    /// Replicas whose connections to this replica have closed, which indicates a crash. Standbys detect such crashes
+    /// too.
     ended: BTreeSet<ReplicaId>,
     links: BTreeMap<NodePubkey, LinkHistory>,
     zones: BTreeMap<NodePubkey, String>,
@@ -78,7 +79,7 @@ struct LinkHistory {
 enum MoveReason {
     Unassigned,
     OwnerGone,
-    /// The owner does not respond to direct requests, which do not wait for its disk. No standby detects this.
+    /// The owner does not respond to direct requests, so the cause is not a slow disk. Only the leader detects this.
     OwnerSilent,
     Draining,
     Down,
@@ -108,7 +109,7 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Planner {
+impl AssignmentPlanner {
     pub(super) fn new(config: Arc<LinksConfig>) -> Self {
         let assign = &config.assign;
         let live = FollowerLiveness::new(

@@ -24,7 +24,7 @@ pub(super) struct StreamVacancy {
     pub(super) alias: String,
     /// Time for which no replica has held the stream. Zero if the stream is held.
     pub(super) lasts: Duration,
-    /// Whether to raise the alarm now. This is true once per vacancy.
+    /// Whether to raise the alarm now. This is true only once for each period without a holder.
     pub(super) is_alarming: bool,
 }
 

@@ -7,22 +7,22 @@ use mux_raft::machine::{Command, Reply, State};
 use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Delay before proposing a resolution again whose circuit key the state does not contain yet.
+/// Delay before proposing a resolution again if the state does not contain its circuit key yet.
 const UNKNOWN_RETRY_MS: MonoMs = 250;
 
 /// Maximum number of attempts for an unknown circuit key. If the key is recorded later, the periodic lookup of
 /// unresolved HTLCs finds its resolution.
 const UNKNOWN_TRIES_MAX: u32 = 2_400;
 
-/// Delay before repeating the resolution of an HTLC whose offer had an unknown outcome. That offer can commit after the
-/// resolution, and the resolved HTLC must not count towards its set.
+/// Delay before proposing an HTLC's resolution a second time, if its `OfferHtlcs` proposal had an unknown outcome. That
+/// proposal can commit after the resolution, and the resolved HTLC must not count towards its set.
 const REPEAT_AFTER_MS: MonoMs = 5_000;
 
 /// The final resolutions that still have to be proposed.
 #[derive(Debug, Default)]
 pub(super) struct ResolutionQueue {
     due: BTreeMap<HtlcId, QueuedResolution>,
-    /// HTLCs with an offer of unknown outcome, which may still commit.
+    /// HTLCs whose `OfferHtlcs` proposal has an unknown outcome and may still commit.
     late: BTreeSet<HtlcId>,
 }
 
@@ -57,12 +57,12 @@ impl ResolutionQueue {
         }
     }
 
-    /// Records that the offer of these HTLCs has an unknown outcome.
+    /// Records that the `OfferHtlcs` proposal for these HTLCs has an unknown outcome.
     pub(super) fn may_be_offered_late(&mut self, htlcs: &[HtlcId]) {
         self.late.extend(htlcs);
     }
 
-    /// Stops tracking late offers, because the next session makes them stale.
+    /// Stops tracking proposals with an unknown outcome, because they have no effect once the next session starts.
     pub(super) fn stream_ended(&mut self) {
         self.late.clear();
     }

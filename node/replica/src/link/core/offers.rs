@@ -3,7 +3,9 @@
 use super::session::is_channel_known;
 use super::stream::{OfferStage, OutstandingHtlc};
 use super::verification::StaleHtlcAction;
-use super::{Action, Answer, HtlcId, LinkCore, MonoMs, Output, PendingProposal, REJECTED_RETRY_MS};
+use super::{
+    Answer, HtlcId, LinkCore, LinkOutput, MonoMs, PendingProposal, REJECTED_RETRY_MS, ResponseAction,
+};
 use crate::link::spans;
 use mux_raft::machine::archive::ArchivedInvoice;
 use mux_raft::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
@@ -30,8 +32,8 @@ pub(super) const TEMPORARY_AFTER_MS: MonoMs = 5_000;
 /// route. LND may need minutes to confirm that an HTLC is pending.
 const UNOFFERED_MAX_MS: MonoMs = 60_000;
 
-/// Time after the end of a restore during which `UNOFFERED_MAX_MS` does not apply, because the lost cluster may have
-/// decided the HTLC. All HTLCs that the lost cluster knew have expired by then.
+/// Time after a restore from a backup during which `UNOFFERED_MAX_MS` does not apply, because the original cluster may
+/// have decided the HTLC after the backup was taken. All HTLCs that the original cluster knew have expired by then.
 const LOST_HTLCS_LAST_MS: LogTimeMs = 15 * 24 * 3_600_000;
 
 /// The result of the archive lookup and stateless validation of an HTLC.
@@ -43,7 +45,7 @@ pub(crate) enum ScreenResult {
     Screened(Screened),
 }
 
-/// Maximum number of offers in flight.
+/// Maximum number of HTLCs in all `OfferHtlcs` proposals in flight.
 pub(super) const OFFERS_UNDER_WAY_MAX: usize = OFFER_BATCHES_MAX * OFFERS_PER_ENTRY_MAX;
 
 impl LinkCore {
@@ -174,7 +176,7 @@ impl LinkCore {
                     }
                     return;
                 }
-                let action = Action::Settle {
+                let action = ResponseAction::Settle {
                     hash: known.hash,
                     secret: invoice.secret.clone(),
                     preimage: invoice.preimage.clone(),
@@ -193,7 +195,7 @@ impl LinkCore {
                     && !offer.is_gone
                     && !planted(Mutant::RefusesAtOnce);
                 if !may_wait || waited_ms >= TEMPORARY_AFTER_MS {
-                    self.answer(htlc, Action::Fail(reason), state, now);
+                    self.answer(htlc, ResponseAction::Fail(reason), state, now);
                 }
             }
             Some(Verdict::Settle | Verdict::Fail(_)) => {}
@@ -219,7 +221,7 @@ impl LinkCore {
         let Some(offer) = stream.offers.get_mut(&htlc) else { return };
         if planted(Mutant::FailsWithoutQuorum) && !self.quorum && !offer.on_chain {
             let reason = FailReason::Temporary { cause: TemporaryCause::GateClosed };
-            return self.answer(htlc, Action::Fail(reason), state, now);
+            return self.answer(htlc, ResponseAction::Fail(reason), state, now);
         }
         if !up && !planted(Mutant::ReplayUnbarred) {
             return;
@@ -239,7 +241,7 @@ impl LinkCore {
                 self.screen(htlc, state, now);
             }
             OfferStage::Rejected { failure, cause } if may_fail && (!in_doubt || is_late) => {
-                let action = Action::Reject { failure: failure.clone(), cause: *cause };
+                let action = ResponseAction::Reject { failure: failure.clone(), cause: *cause };
                 self.answer(htlc, action, state, now);
             }
             OfferStage::Queued if may_fail && is_late => {
@@ -247,7 +249,7 @@ impl LinkCore {
                     circuit_key = %key, payment_hash = %offer.hash, in_doubt,
                     "failing an HTLC back: could not propose it to the Raft log within 60 s"
                 );
-                self.answer(htlc, Action::Fail(FailReason::MppTimeout), state, now);
+                self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
             }
             OfferStage::Rejected { .. }
             | OfferStage::Screening(_)
@@ -278,7 +280,7 @@ impl LinkCore {
         let context = ScreenContext { policy: *policy, height };
         offer.stage = OfferStage::Screening(number);
         let (request, span) = (Arc::clone(&offer.request), offer.span.clone());
-        self.outputs.push_back(Output::Screen { number, htlc, request, context, span });
+        self.outputs.push_back(LinkOutput::Screen { number, htlc, request, context, span });
     }
 
     /// Handles a batch of validation results. HTLCs that were validated together are proposed together.
@@ -297,7 +299,7 @@ impl LinkCore {
         }
         if offer.is_gone && !matches!(result, ScreenResult::Archived(_)) {
             (offer.stage, offer.retry_at) = (OfferStage::Held, now.saturating_add(LOOK_AGAIN_MS));
-            return self.answer(htlc, Action::FailStale, state, now);
+            return self.answer(htlc, ResponseAction::FailStale, state, now);
         }
         let screened = match result {
             ScreenResult::Archived(archived) => return self.answer_archived(htlc, &archived, state, now),
@@ -316,7 +318,8 @@ impl LinkCore {
         }
     }
 
-    /// Responds to an HTLC that paid a finished invoice. Only LND's record of the HTLC can be out of date.
+    /// Responds to an HTLC that paid a finished invoice. The cluster's decision is final, but LND may not have applied
+    /// it yet.
     fn answer_archived(&mut self, htlc: HtlcId, archived: &ArchivedInvoice, state: &State, now: MonoMs) {
         let key = self.key(htlc);
         let known = archived.htlcs.iter().find(|known| known.key == key);
@@ -339,7 +342,12 @@ impl LinkCore {
         match known.and_then(|known| known.verdict) {
             Some(Verdict::Settle) => {
                 let (secret, preimage) = (invoice.secret.clone(), invoice.preimage.clone());
-                self.answer(htlc, Action::Settle { hash: invoice.hash, secret, preimage }, state, now);
+                self.answer(
+                    htlc,
+                    ResponseAction::Settle { hash: invoice.hash, secret, preimage },
+                    state,
+                    now,
+                );
             }
             // Only sets that were decided to settle are archived. For any other record, no response is safe.
             Some(Verdict::Fail(_)) | None => {
@@ -368,7 +376,7 @@ impl LinkCore {
     }
 
     /// Sends the only response to this delivery. For a stale HTLC, the response may be postponed or dropped.
-    fn answer(&mut self, htlc: HtlcId, action: Action, state: &State, now: MonoMs) {
+    fn answer(&mut self, htlc: HtlcId, action: ResponseAction, state: &State, now: MonoMs) {
         let offer = self.stream.as_ref().and_then(|stream| stream.offers.get(&htlc));
         let stale = offer.filter(|offer| offer.is_gone);
         match stale.map(|offer| self.stale_action(htlc, &offer.request, state)) {
@@ -379,13 +387,13 @@ impl LinkCore {
         let Some(stream) = &mut self.stream else { return };
         let Some(offer) = stream.offers.remove(&htlc) else { return };
         stream.unverified.remove(&htlc);
-        if matches!(action, Action::Settle { .. } | Action::Fail(_)) {
+        if matches!(action, ResponseAction::Settle { .. } | ResponseAction::Fail(_)) {
             stream.answered.insert(htlc);
         }
         let waited_ms = now.saturating_sub(offer.since);
         let OutstandingHtlc { request, span, .. } = offer;
         let at = state.applied();
-        self.outputs.push_back(Output::Send(Answer { htlc, request, action, waited_ms, at, span }));
+        self.outputs.push_back(LinkOutput::Send(Answer { htlc, request, action, waited_ms, at, span }));
     }
 
     /// Stops tracking the HTLC. It gets no response unless LND delivers it again.

@@ -1,4 +1,4 @@
-use super::rescue::{EndangeredHtlc, Remedy};
+use super::rescue::{EndangeredHtlc, RescueRemedy};
 use super::{HtlcId, MonoMs};
 use mux_raft::machine::model::FailReason;
 use mux_raft::machine::{Command, LogPosition};
@@ -10,7 +10,7 @@ use tracing::Span;
 
 /// An action that the core asks the supervisor to perform.
 #[derive(Debug)]
-pub(crate) enum Output {
+pub(crate) enum LinkOutput {
     /// Send this response on the current stream.
     Send(Answer),
     /// Propose a command to the Raft log, and report the result.
@@ -78,7 +78,7 @@ pub(crate) enum Output {
         /// The current block height.
         height: BlockHeight,
         /// The action that can still collect the HTLC.
-        remedy: Remedy,
+        remedy: RescueRemedy,
     },
     /// Force-close this channel, so that LND claims on chain.
     ForceClose {
@@ -97,7 +97,7 @@ pub(crate) struct Answer {
     /// The HTLC as LND delivered it.
     pub(crate) request: Arc<HtlcRequest>,
     /// The action that LND should take.
-    pub(crate) action: Action,
+    pub(crate) action: ResponseAction,
     /// Time between the delivery and this response.
     pub(crate) waited_ms: MonoMs,
     /// This replica's applied log position at the time of the response.
@@ -115,7 +115,7 @@ impl Answer {
 
 /// The action in a response to LND.
 #[derive(Debug)]
-pub(crate) enum Action {
+pub(crate) enum ResponseAction {
     /// Resume a forward.
     Resume,
     /// Resume a forward that may be a replay: see [`guarded_resume`](muxd_front_node::guarded_resume).
@@ -142,7 +142,7 @@ pub(crate) enum Action {
     },
 }
 
-impl Action {
+impl ResponseAction {
     /// Returns the values of the metric labels `action` and `reason`.
     pub(crate) fn labels(&self) -> (&'static str, String) {
         match self {

@@ -4,7 +4,7 @@
 //! replays the HTLC, the peer takes the money back. The link owner therefore has the channel force-closed, and settles the
 //! HTLC when LND delivers it from the chain.
 
-use super::{LinkCore, MonoMs, Output, PendingProposal};
+use super::{LinkCore, LinkOutput, MonoMs, PendingProposal};
 use mux_raft::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
 use mux_raft::machine::model::{FinalState, Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::{Command, State};
@@ -32,7 +32,8 @@ pub(super) struct RescueState {
     alarmed: BTreeMap<CircuitKey, BlockHeight>,
     /// Undecided HTLCs that were logged as being on chain.
     held_on_chain: BTreeSet<CircuitKey>,
-    /// HTLCs that were settled on chain, until the Raft log records that they are there. LND does not deliver them again.
+    /// HTLCs that were settled on chain but are not yet recorded as on-chain in the Raft log. They are kept here
+    /// because LND does not deliver them again.
     unreported: BTreeMap<CircuitKey, HtlcOffer>,
     report_at: MonoMs,
     attempts: BTreeMap<u64, CloseAttempt>,
@@ -55,7 +56,7 @@ impl CloseAttempt {
     }
 }
 
-/// A decided HTLC that needs a force-close, with the data that yields its preimage.
+/// A decided HTLC that needs a force-close, with the data needed to obtain its preimage.
 #[derive(Debug)]
 pub(crate) struct EndangeredHtlc {
     pub(crate) htlc_id: u64,
@@ -66,7 +67,7 @@ pub(crate) struct EndangeredHtlc {
 
 /// The action that can still collect an endangered HTLC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
+pub(crate) enum RescueRemedy {
     /// Only the peer can settle the HTLC: it is dust, so a force-close would lose it.
     Peer,
     /// LND must claim the HTLC, which is already on chain.
@@ -79,7 +80,7 @@ pub(crate) enum Remedy {
     Operator,
 }
 
-impl Remedy {
+impl RescueRemedy {
     /// Returns the advice that ends the alarm message.
     pub(crate) fn text(self) -> &'static str {
         match self {
@@ -105,7 +106,8 @@ impl LinkCore {
         self.log_holds_on_chain(state);
         self.report_on_chain(state, now);
         let node = self.config.node;
-        // LND fails replays by its own height, which does not reach the Raft log without a quorum.
+        // Also consider the node's own tip: LND fails replayed HTLCs based on its own block height, and the height in
+        // the Raft log does not advance without a quorum.
         let Some(height) = state.height_for(&node).max(self.tip.map(|tip| tip.height)) else { return };
         let endangered: Vec<_> =
             state.unresolved_htlcs(&node).filter(|htlc| self.is_endangered(htlc, height, state)).collect();
@@ -117,9 +119,9 @@ impl LinkCore {
             let Htlc { key, hash, incoming_expiry, .. } = *htlc;
             let remedy = self.remedy_for(htlc);
             if self.rescue.alarmed.insert(key, height) != Some(height) {
-                self.outputs.push_back(Output::Alarm { key, hash, incoming_expiry, height, remedy });
+                self.outputs.push_back(LinkOutput::Alarm { key, hash, incoming_expiry, height, remedy });
             }
-            if remedy == Remedy::Close
+            if remedy == RescueRemedy::Close
                 && !self.rescue.attempts.contains_key(&key.chan_id)
                 && let Some(invoice) = state.invoice(&hash)
             {
@@ -130,7 +132,7 @@ impl LinkCore {
         }
         for (chan_id, htlcs) in to_close {
             self.rescue.attempts.insert(chan_id, CloseAttempt { height, ended_at: None });
-            self.outputs.push_back(Output::ForceClose { chan_id, htlcs });
+            self.outputs.push_back(LinkOutput::ForceClose { chan_id, htlcs });
         }
     }
 
@@ -168,28 +170,28 @@ impl LinkCore {
             if !logged.contains(&htlc.key) {
                 tracing::warn!(
                     circuit_key = %htlc.key, payment_hash = %htlc.hash,
-                    "a part of an accepted hold invoice is on chain: LND claims it there if the invoice is settled"
+                    "a part of an accepted hold invoice is on chain: LND will claim the HTLC on chain if the invoice is settled"
                 );
             }
         }
     }
 
-    fn remedy_for(&self, htlc: &Htlc) -> Remedy {
+    fn remedy_for(&self, htlc: &Htlc) -> RescueRemedy {
         let is_owner = self.stream.as_ref().is_some_and(|stream| stream.up.is_some() || stream.degraded);
         if htlc.on_chain {
-            Remedy::Claim
+            RescueRemedy::Claim
         } else if htlc.incoming_amount_msat < DUST_LIMIT {
-            Remedy::Peer
+            RescueRemedy::Peer
         } else if !self.config.force_close {
-            Remedy::Operator
+            RescueRemedy::Operator
         } else if !is_owner && !planted(Mutant::AllClose) {
             // Only the stream's holder may close the channel, because it must settle the HTLC that LND then delivers
             // from the chain.
-            Remedy::Owner
+            RescueRemedy::Owner
         } else if self.rescue.forbidden {
-            Remedy::Operator
+            RescueRemedy::Operator
         } else {
-            Remedy::Close
+            RescueRemedy::Close
         }
     }
 

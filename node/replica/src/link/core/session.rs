@@ -2,15 +2,15 @@
 
 use super::offers::OFFERS_UNDER_WAY_MAX;
 use super::stream::{ActiveSession, OfferStage};
-use super::{HtlcId, LinkCore, MonoMs, Output, PendingProposal, REJECTED_RETRY_MS};
+use super::{HtlcId, LinkCore, LinkOutput, MonoMs, PendingProposal, REJECTED_RETRY_MS};
 use mux_raft::consensus::Committed;
 use mux_raft::machine::model::{FrontNode, HEIGHT_FRESH_MS};
 use mux_raft::machine::{Command, Rejection, Reply, State};
 use mux_raft::types::LogTimeMs;
 use std::collections::BTreeSet;
 
-/// Maximum age of the recorded tip at which offers need not wait for a new report. It is well below
-/// [`HEIGHT_FRESH_MS`], the age that the settlement preconditions allow.
+/// Maximum age of the chain tip in the Raft log at which HTLCs may be proposed without a new link report. It is well
+/// below [`HEIGHT_FRESH_MS`], the age that the settlement preconditions allow.
 const RECORDED_TIP_FRESH_MS: LogTimeMs = HEIGHT_FRESH_MS / 2;
 
 impl LinkCore {
@@ -50,7 +50,7 @@ impl LinkCore {
         let Some(stream) = &mut self.stream else { return };
         if self.quorum && !stream.barrier_passed && !stream.barrier_asked && now >= stream.barrier_retry_at {
             stream.barrier_asked = true;
-            self.outputs.push_back(Output::Barrier { stream: stream.number });
+            self.outputs.push_back(LinkOutput::Barrier { stream: stream.number });
         }
     }
 
@@ -171,8 +171,9 @@ impl LinkCore {
         next.any(|htlc| !is_channel_known(active, reported, htlc.chan_id))
     }
 
-    /// Returns whether offers may be proposed: the session is applied, and the state has the contents of its first
-    /// report. Offers do not wait for a report that changes nothing, because that would delay a takeover by one commit.
+    /// Returns whether HTLCs may be proposed: the session is applied, and the state already has the tip and inactive
+    /// channels of the session's first link report. HTLCs do not wait for a report that changes nothing, because that
+    /// would delay a takeover by one commit.
     pub(super) fn may_offer(&self, state: &State) -> bool {
         let up = self.stream.as_ref().and_then(|stream| stream.up);
         let Some(up) = up.filter(|up| state.applied().index >= up.index) else { return false };

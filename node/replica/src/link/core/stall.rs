@@ -4,7 +4,7 @@
 //! preconditions with HTLCs that LND has already failed. The link therefore first makes a round trip to LND. Earlier
 //! events arrive before the response, and are recorded in the Raft log before any report or offer.
 
-use super::{LinkCore, MonoMs, Output};
+use super::{LinkCore, LinkOutput, MonoMs};
 use mux_raft::machine::State;
 
 /// Gap between two inputs that counts as a stall. The core normally gets 10 to 20 ticks per second. The value is well
@@ -47,7 +47,7 @@ impl LinkCore {
         );
         let number = self.fresh_id();
         self.stall.asked = Some(number);
-        self.outputs.push_back(Output::Hear { number });
+        self.outputs.push_back(LinkOutput::Hear { number });
     }
 
     /// Restarts a round trip to LND that failed repeatedly. Retries continue for as long as the stream is open.
@@ -55,7 +55,7 @@ impl LinkCore {
         if self.stall.asked == Some(number) {
             let number = self.fresh_id();
             self.stall.asked = Some(number);
-            self.outputs.push_back(Output::Hear { number });
+            self.outputs.push_back(LinkOutput::Hear { number });
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) struct StreamState {
     pub(super) offers: BTreeMap<HtlcId, OutstandingHtlc>,
     /// Delivered HTLCs, both ours and forwards, that may be stale.
     pub(super) unverified: UnverifiedHtlcs,
-    /// Stale forwards that have no response yet.
+    /// Replayed forwards that are already resolved in LND and have no response yet.
     pub(super) stale_forwards: StaleForwards,
     pub(super) numbers: NewHtlcTracker,
     /// The number of the lookup that has not returned any result yet.
@@ -82,7 +82,7 @@ pub(super) struct OutstandingHtlc {
     pub(super) stage: OfferStage,
     /// Whether the HTLC was ever offered from this stream. If so, only a recorded decision may fail it.
     pub(super) proposed: bool,
-    /// The offer to propose.
+    /// The HTLC's entry for the `OfferHtlcs` command.
     pub(super) proposal: Option<Box<HtlcOffer>>,
     /// Earliest time for the next attempt to offer or look up the HTLC.
     pub(super) retry_at: MonoMs,
@@ -97,7 +97,7 @@ pub(super) enum OfferStage {
     Waiting,
     /// Being validated in the job with this number.
     Screening(u64),
-    /// Queued to be offered.
+    /// Queued for the next `OfferHtlcs` proposal.
     Queued,
     /// Part of the proposal with this id.
     Proposed(u64),

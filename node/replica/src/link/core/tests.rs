@@ -7,10 +7,10 @@ mod rescue;
 mod sessions;
 mod verification;
 
-use super::rescue::Remedy;
+use super::rescue::RescueRemedy;
 use super::{
-    Action, Answer, CoreConfig, HtlcId, HtlcStatus, LinkCore, LookupResult, MonoMs, Output, ScreenResult,
-    StreamMode,
+    Answer, CoreConfig, HtlcId, HtlcStatus, LinkCore, LinkOutput, LookupResult, MonoMs, ResponseAction,
+    ScreenResult, StreamMode,
 };
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::local::LocalConsensus;
@@ -156,7 +156,7 @@ struct Rig {
     lists: usize,
     not_offered: Vec<u64>,
     alarms: usize,
-    remedies: Vec<Remedy>,
+    remedies: Vec<RescueRemedy>,
     closed_channels: Vec<u64>,
 }
 
@@ -243,27 +243,27 @@ impl Rig {
     fn run(&mut self) {
         while let Some(output) = self.core.next_output() {
             match output {
-                Output::Send(answer) => self.sent.push((answer.htlc, name(&answer))),
-                Output::Propose { id, command, .. } => {
+                LinkOutput::Send(answer) => self.sent.push((answer.htlc, name(&answer))),
+                LinkOutput::Propose { id, command, .. } => {
                     self.proposed.push(command.clone());
                     self.kept.push((id, command));
                     if !self.keep_proposals {
                         self.commit_kept();
                     }
                 }
-                Output::Barrier { stream } => {
+                LinkOutput::Barrier { stream } => {
                     self.barriers.push(stream);
                     if !self.keep_barriers {
                         self.pass_barriers();
                     }
                 }
-                Output::Hear { number } => {
+                LinkOutput::Hear { number } => {
                     self.hearing.push(number);
                     if !self.keep_hearing {
                         self.hear();
                     }
                 }
-                Output::LookUp { number, with_list, htlcs } => {
+                LinkOutput::LookUp { number, with_list, htlcs } => {
                     self.lists += usize::from(with_list);
                     self.look_ups += htlcs.len();
                     self.kept_look_ups.push((number, htlcs));
@@ -271,8 +271,8 @@ impl Rig {
                         self.look_up();
                     }
                 }
-                Output::NotOffered { key, .. } => self.not_offered.push(key.htlc_id),
-                Output::Screen { number, htlc, request, context, .. } => {
+                LinkOutput::NotOffered { key, .. } => self.not_offered.push(key.htlc_id),
+                LinkOutput::Screen { number, htlc, request, context, .. } => {
                     let key = mux_raft::types::CircuitKey {
                         node: NODE,
                         chan_id: htlc.chan_id,
@@ -286,11 +286,11 @@ impl Rig {
                     };
                     self.tell(|core, state, now| core.screened(vec![(number, htlc, result)], state, now));
                 }
-                Output::Alarm { remedy, .. } => {
+                LinkOutput::Alarm { remedy, .. } => {
                     self.alarms += 1;
                     self.remedies.push(remedy);
                 }
-                Output::ForceClose { chan_id, .. } => self.closed_channels.push(chan_id),
+                LinkOutput::ForceClose { chan_id, .. } => self.closed_channels.push(chan_id),
             }
         }
     }
@@ -382,12 +382,12 @@ fn tip(height: u32) -> ChainTip {
 
 fn name(answer: &Answer) -> &'static str {
     match &answer.action {
-        Action::Resume => "resume",
-        Action::GuardedResume => "guard",
-        Action::Settle { .. } => "settle",
-        Action::Fail(_) => "fail",
-        Action::Reject { .. } => "reject",
-        Action::FailStale => "bury",
+        ResponseAction::Resume => "resume",
+        ResponseAction::GuardedResume => "guard",
+        ResponseAction::Settle { .. } => "settle",
+        ResponseAction::Fail(_) => "fail",
+        ResponseAction::Reject { .. } => "reject",
+        ResponseAction::FailStale => "bury",
     }
 }
 

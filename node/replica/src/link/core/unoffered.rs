@@ -4,7 +4,7 @@
 //! pending, and neither a restart nor a reconnect makes LND deliver them. No replica can respond to them, so the link
 //! raises an alarm.
 
-use super::{HtlcId, LinkCore, MonoMs, Output};
+use super::{HtlcId, LinkCore, LinkOutput, MonoMs};
 use mux_raft::machine::State;
 use mux_raft::machine::model::Verdict;
 use mux_raft::types::CircuitKey;
@@ -52,7 +52,7 @@ impl LinkCore {
             if *lists != LISTS_MIN {
                 continue;
             }
-            self.outputs.push_back(Output::NotOffered {
+            self.outputs.push_back(LinkOutput::NotOffered {
                 key: known.key,
                 hash: known.hash,
                 incoming_expiry: known.incoming_expiry,

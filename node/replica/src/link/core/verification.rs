@@ -15,7 +15,7 @@
 //! that is still pending on the same channel. The response therefore waits until the channel has no other pending HTLC.
 
 use super::stream::OfferStage;
-use super::{Action, Answer, HtlcId, LinkCore, MonoMs, Output, REJECTED_RETRY_MS};
+use super::{Answer, HtlcId, LinkCore, LinkOutput, MonoMs, REJECTED_RETRY_MS, ResponseAction};
 use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::mutant::{Mutant, planted};
@@ -44,7 +44,7 @@ const UNCLEAR_RETRY_MAX_MS: MonoMs = 30_000;
 /// the stream.
 const DEADLINE_SLACK_BLOCKS: u32 = 3;
 
-/// A delivered HTLC that may be stale.
+/// A delivered HTLC that LND has not yet confirmed as pending. It may be a replay of a resolved HTLC.
 #[derive(Debug)]
 pub(super) struct UnverifiedHtlc {
     hash: PaymentHash,
@@ -88,7 +88,7 @@ pub(crate) enum HtlcStatus {
     Unclear,
 }
 
-/// The way to handle a stale HTLC at this moment.
+/// What to do now with a stale HTLC (one that LND replayed although it is already resolved).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StaleHtlcAction {
     /// Postpone the response, because other HTLCs may be pending on the channel.
@@ -166,7 +166,7 @@ impl LinkCore {
         }
         stream.lookup = Some(number);
         self.next_id = number.wrapping_add(1);
-        self.outputs.push_back(Output::LookUp { number, with_list, htlcs });
+        self.outputs.push_back(LinkOutput::LookUp { number, with_list, htlcs });
     }
 
     /// Handles a new commitment that the channel's peer signed. LND sends this event before it delivers the
@@ -309,9 +309,9 @@ impl LinkCore {
         {
             let request = self.stream.as_mut().and_then(|stream| stream.stale_forwards.remove(&htlc));
             if let Some(request) = request.filter(|_| stale_action == StaleHtlcAction::Answer) {
-                let (action, at) = (Action::FailStale, state.applied());
+                let (action, at) = (ResponseAction::FailStale, state.applied());
                 let answer = Answer { htlc, request, action, waited_ms: 0, at, span: Span::none() };
-                self.outputs.push_back(Output::Send(answer));
+                self.outputs.push_back(LinkOutput::Send(answer));
             }
         }
     }
@@ -339,11 +339,11 @@ impl LinkCore {
     }
 
     /// Chooses between a plain and a guarded resume for a forward.
-    pub(super) fn resume_action(&self, htlc: HtlcId, is_first: bool) -> Action {
+    pub(super) fn resume_action(&self, htlc: HtlcId, is_first: bool) -> ResponseAction {
         if self.is_new(htlc, is_first) || planted(Mutant::LinkResumesReplay) {
-            Action::Resume
+            ResponseAction::Resume
         } else {
-            Action::GuardedResume
+            ResponseAction::GuardedResume
         }
     }
 
@@ -351,7 +351,7 @@ impl LinkCore {
     pub(super) fn resume(&mut self, htlc: HtlcId, is_first: bool, request: Arc<HtlcRequest>, state: &State) {
         let (action, at) = (self.resume_action(htlc, is_first), state.applied());
         let answer = Answer { htlc, request, action, waited_ms: 0, at, span: Span::none() };
-        self.outputs.push_back(Output::Send(answer));
+        self.outputs.push_back(LinkOutput::Send(answer));
     }
 }
 

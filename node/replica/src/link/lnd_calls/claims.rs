@@ -25,7 +25,8 @@ use spends::SpendProof;
 use std::collections::{BTreeMap, btree_map::Entry};
 use tokio::sync::{mpsc, watch};
 
-/// Confirmations after which a spend is final although LND has no record of it, or a contrary one.
+/// Number of confirmations after which a spend counts as final, even if LND has no record of it or its record
+/// disagrees.
 const CONFIRMATIONS: BlockHeight = 6;
 
 /// An unresolved HTLC that has an output on a confirmed commitment.
@@ -38,8 +39,8 @@ pub(super) struct OnChainClaim {
     pub(super) funding: Option<OutPoint>,
 }
 
-/// Verifies each list of claims that the lookups publish. It runs separately from them because it waits for the chain
-/// backend.
+/// Verifies the on-chain HTLCs that the resolution lookups (`finals`) publish. This is a separate task because it waits
+/// for LND's chain backend.
 pub(super) async fn verify(
     client: &LndClient,
     blocking: &Blocking,
@@ -93,9 +94,10 @@ impl ClaimVerifier<'_> {
         }
         tracing::warn!(
             circuit_key = %htlc.key, payment_hash = %htlc.hash, %reason,
-            "LND reports an HTLC as settled on chain, but the peer may have timed it out: it is not counted without proof"
+            "LND reports an HTLC as settled on chain, but the peer may have timed it out: the HTLC does not count as paid without proof from the chain"
         );
-        // Only a restore leaves an expired HTLC undecided. It stays in doubt: an outcome would reopen an invoice that may be paid.
+        // An expired HTLC can be undecided only after a restore. Leave it in doubt, because recording an outcome would
+        // reopen an invoice that may be paid.
         htlc.verdict.map(|_| FinalOutcome::Unconfirmed)
     }
 

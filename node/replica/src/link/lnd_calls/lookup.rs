@@ -100,9 +100,13 @@ mod tests {
         };
         assert_eq!(says(7, 1, 1), ListStatus::Pending);
         assert_eq!(says(7, 4, 4), ListStatus::Pending);
-        assert_eq!(says(7, 1, 9), ListStatus::Leaving, "another HTLC under its number");
-        assert_eq!(says(7, 2, 2), ListStatus::Leaving, "its peer has revoked what had it");
-        assert_eq!(says(7, 3, 3), ListStatus::No { is_open: true }, "an outgoing one has numbers of its own");
+        assert_eq!(says(7, 1, 9), ListStatus::Leaving, "a different HTLC has this index");
+        assert_eq!(
+            says(7, 2, 2),
+            ListStatus::Leaving,
+            "the peer has revoked the commitment that contained the HTLC"
+        );
+        assert_eq!(says(7, 3, 3), ListStatus::No { is_open: true }, "outgoing HTLCs are numbered separately");
         assert_eq!(says(8, 1, 1), ListStatus::No { is_open: false });
         let listing = listing(&channels);
         assert_eq!(listing.pending[&7].keys().collect::<Vec<_>>(), [&1, &4]);

@@ -11,13 +11,14 @@ use mux_raft::machine::command::ChainTip;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Number of blocks within [`CATCHING_UP_WITHIN`] that means that the node is catching up, if LND also reports that it
-/// is not synced.
+/// A node counts as catching up if it receives this many blocks within [`CATCHING_UP_WITHIN`] and LND also reports that
+/// it is not synced.
 const CATCHING_UP_BLOCKS: usize = 4;
 const CATCHING_UP_WITHIN: Duration = Duration::from_secs(60);
 
-/// Number of blocks since the last `GetInfo` response above which a node that receives blocks quickly counts as behind,
-/// even if it reported being synced. `GetInfo` may not respond while LND catches up with thousands of blocks.
+/// A node that receives blocks quickly counts as behind once more than this many have arrived since the last `GetInfo`
+/// response, even if that response said it was synced. `GetInfo` may not respond while LND catches up with thousands of
+/// blocks.
 const UNTOLD_BLOCKS_MAX: u32 = 24;
 
 /// Age of the last mainnet block at which an unsynced node counts as behind. At Bitcoin's block rate, such a gap occurs
@@ -118,7 +119,10 @@ mod tests {
     fn a_height_is_known_though_the_last_block_is_hours_old() {
         let mut tips = TipTracker::new("mainnet");
         assert!(tips.info(&info(100, false, 3), seconds(1), NOW).unwrap().synced);
-        assert!(!tips.info(&info(100, false, 5), seconds(2), NOW).unwrap().synced, "it has lost the chain");
+        assert!(
+            !tips.info(&info(100, false, 5), seconds(2), NOW).unwrap().synced,
+            "the node is unsynced and its last block is hours old"
+        );
         let mut tips = TipTracker::new("testnet");
         assert!(tips.info(&info(100, false, 5), seconds(1), NOW).unwrap().synced);
         assert!(!tips.info(&info(100, false, 25), seconds(2), NOW).unwrap().synced);
@@ -144,7 +148,10 @@ mod tests {
         let synced = (101..1_000).filter(|height| tips.epoch(&epoch(*height), seconds(2)).unwrap().synced);
         assert_eq!(synced.count(), 24);
         assert!(tips.info(&info(1_000, true, 0), seconds(3), NOW).unwrap().synced);
-        assert!(tips.epoch(&epoch(1_001), seconds(4)).unwrap().synced, "it was after they had come");
+        assert!(
+            tips.epoch(&epoch(1_001), seconds(4)).unwrap().synced,
+            "LND reported being synced after those blocks arrived"
+        );
     }
 
     #[test]

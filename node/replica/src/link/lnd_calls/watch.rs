@@ -346,7 +346,7 @@ mod tests {
         let channel = |active| Channel { active, remote_balance: 5, ..Default::default() };
         let NodeUpdate::Channels { room, .. } = summarise(&[true, false, true].map(channel), Instant::now())
         else {
-            panic!("it tells of channels")
+            panic!("expected a channel update")
         };
         assert_eq!(room, InboundLiquidity { active: 2, inactive: 1, receivable_msat: 10_000 });
     }
@@ -369,7 +369,7 @@ mod tests {
             (vec![], true),
         ] {
             let NodeUpdate::Channels { is_public, .. } = summarise(&channels, Instant::now()) else {
-                panic!("it tells of channels")
+                panic!("expected a channel update")
             };
             assert_eq!(is_public, expected, "{channels:?}");
         }

@@ -1,9 +1,9 @@
 //! Converts the core's responses to HTLC resolutions for LND. This is the only place where a link derives preimages.
 
-use crate::link::core::{Action, Answer};
+use crate::link::core::{Answer, ResponseAction};
 use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
 use muxd_front_node::guarded_resume;
-use muxd_lightning::htlc::{Changes, Failure, HtlcAction, Resolution};
+use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, Resolution};
 use muxd_lightning::onion::FAILURE_PACKET_BYTES;
 use muxd_lightning::screen::HtlcScreener;
 
@@ -12,16 +12,16 @@ use muxd_lightning::screen::HtlcScreener;
 #[error("no valid preimage for a decided HTLC: the seed is different or the invoice record is damaged")]
 pub(super) struct NoPreimage;
 
-/// Builds the resolution. `Action::Fail` needs slow elliptic-curve operations, so do not build it on an async thread.
+/// Builds the resolution. `ResponseAction::Fail` needs slow elliptic-curve operations, so do not build it on an async thread.
 pub(super) fn response(answer: &Answer, screener: &dyn HtlcScreener) -> Result<Resolution, NoPreimage> {
     let fail = |failure| HtlcAction::Fail(Some(failure));
     let action = match &answer.action {
-        Action::Resume => HtlcAction::Resume(Changes::default()),
-        Action::GuardedResume => guarded_resume(&answer.request),
-        Action::FailStale => fail(Failure::Message(Box::new([0; FAILURE_PACKET_BYTES]))),
-        Action::Fail(reason) => fail(screener.failure(&answer.request, *reason)),
-        Action::Reject { failure, cause: _ } => fail(failure.clone()),
-        Action::Settle { hash, secret, preimage: stored } => {
+        ResponseAction::Resume => HtlcAction::Resume(HtlcChanges::default()),
+        ResponseAction::GuardedResume => guarded_resume(&answer.request),
+        ResponseAction::FailStale => fail(Failure::Message(Box::new([0; FAILURE_PACKET_BYTES]))),
+        ResponseAction::Fail(reason) => fail(screener.failure(&answer.request, *reason)),
+        ResponseAction::Reject { failure, cause: _ } => fail(failure.clone()),
+        ResponseAction::Settle { hash, secret, preimage: stored } => {
             HtlcAction::Settle(preimage(hash, secret, stored.as_ref(), screener)?)
         }
     };

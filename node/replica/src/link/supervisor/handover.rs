@@ -53,6 +53,6 @@ mod tests {
         log.commit(Command::AssignLink { node: NODES[1], replica: Some(3) }, None);
         assert_eq!(next(), Some((NODES[2], 1)));
         log.commit(Command::AssignLink { node: NODES[2], replica: Some(1) }, None);
-        assert_eq!(next(), None, "any stream is better than none");
+        assert_eq!(next(), None, "the replica keeps a link that no other replica can take");
     }
 }

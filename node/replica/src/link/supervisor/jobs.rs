@@ -1,5 +1,5 @@
 //! The background work of a link: consensus calls, slow LND calls and elliptic-curve operations. Each result returns to
-//! the supervisor as an [`JobResult`].
+//! the supervisor as a [`JobResult`].
 
 use super::answers;
 use crate::link::core::{Answer, EndangeredHtlc, HtlcId, LookupResult, ScreenResult};
@@ -39,7 +39,7 @@ const HEAR_TRIES: u32 = 10;
 /// Delay after `HEAR_TRIES` failed attempts, before the next series.
 const HEAR_PAUSE: Duration = Duration::from_secs(1);
 
-/// Time after LND's response by which the events that preceded it have reached the supervisor.
+/// Time to wait after LND's response, so that the events that LND sent before it reach the supervisor first.
 const HEARD_AFTER: Duration = Duration::from_millis(10);
 
 /// The result of a background job.
@@ -74,7 +74,7 @@ pub(super) struct ScreenJob {
 }
 
 /// Starts background jobs. Each job has a timeout, and its result is discarded if the link has stopped.
-pub(super) struct Jobs {
+pub(super) struct JobSpawner {
     pub(super) consensus: Arc<dyn Consensus>,
     pub(super) screener: Arc<dyn HtlcScreener>,
     pub(super) blocking: Blocking,
@@ -83,7 +83,7 @@ pub(super) struct Jobs {
     pub(super) listing: Option<AbortOnDropHandle<()>>,
 }
 
-impl Jobs {
+impl JobSpawner {
     /// Proposes a command. `htlcs` contains the spans of its HTLCs if tracing is enabled.
     pub(super) fn propose(&self, id: u64, htlcs: &[Span], command: Command) {
         let (consensus, events) = (Arc::clone(&self.consensus), self.events.clone());
@@ -98,8 +98,8 @@ impl Jobs {
         tokio::spawn(trace::scope(context, proposing).instrument(span));
     }
 
-    /// Proposes a command without reporting the result. The caller derives the command from the state again if it has
-    /// no effect.
+    /// Proposes a command without reporting the result. If the proposal is lost, the caller notices from the unchanged
+    /// state and proposes it again.
     pub(super) fn try_propose(&self, command: Command) {
         let consensus = Arc::clone(&self.consensus);
         tokio::spawn(async move {

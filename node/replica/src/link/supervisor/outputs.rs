@@ -3,7 +3,7 @@
 use super::Supervisor;
 use super::answers;
 use super::jobs::ScreenJob;
-use crate::link::core::{Action, Answer, Output};
+use crate::link::core::{Answer, LinkOutput, ResponseAction};
 use crate::link::spans;
 
 impl Supervisor {
@@ -11,22 +11,22 @@ impl Supervisor {
         let mut screen: Vec<ScreenJob> = Vec::new();
         while let Some(output) = self.core.next_output() {
             match output {
-                Output::Send(answer) => self.send(answer),
-                Output::Propose { id, spans, command } => self.jobs.propose(id, &spans, command),
-                Output::Barrier { stream } => self.jobs.barrier(stream),
-                Output::Hear { number } => {
+                LinkOutput::Send(answer) => self.send(answer),
+                LinkOutput::Propose { id, spans, command } => self.jobs.propose(id, &spans, command),
+                LinkOutput::Barrier { stream } => self.jobs.barrier(stream),
+                LinkOutput::Hear { number } => {
                     // Without a connection, the stream is about to end and the round trip is not needed.
                     if let Some(client) = self.client.clone() {
                         self.jobs.hear(client, self.parts.config.timing.answer_timeout, number);
                     }
                 }
-                Output::LookUp { number, with_list, htlcs } => {
+                LinkOutput::LookUp { number, with_list, htlcs } => {
                     // Without a connection, the stream is about to end and the lookup is not needed.
                     if let Some(client) = self.client.clone() {
                         self.jobs.look_up(client, (number, with_list), htlcs);
                     }
                 }
-                Output::NotOffered { key, hash, incoming_expiry, is_decided } => {
+                LinkOutput::NotOffered { key, hash, incoming_expiry, is_decided } => {
                     self.measure.not_offered(self.core.not_offered());
                     let what_happens = if is_decided {
                         "it cannot be settled off chain; a force-close before its expiry is needed to claim it on chain"
@@ -39,10 +39,10 @@ impl Supervisor {
                         "ALARM: LND no longer delivers a pending HTLC to the interceptor: {what_happens}"
                     );
                 }
-                Output::Screen { number, htlc, request, context, span } => {
+                LinkOutput::Screen { number, htlc, request, context, span } => {
                     screen.push(ScreenJob { number, htlc, request, context, span });
                 }
-                Output::Alarm { key, hash, incoming_expiry, height, remedy } => {
+                LinkOutput::Alarm { key, hash, incoming_expiry, height, remedy } => {
                     self.measure.alarm();
                     let remedy = remedy.text();
                     tracing::error!(
@@ -50,7 +50,7 @@ impl Supervisor {
                         "CRITICAL: a settled HTLC is not final and about to expire; {remedy}"
                     );
                 }
-                Output::ForceClose { chan_id, htlcs } => match self.client.clone() {
+                LinkOutput::ForceClose { chan_id, htlcs } => match self.client.clone() {
                     Some(client) => {
                         self.jobs.force_close(client, self.parts.front.alias.clone(), chan_id, &htlcs);
                     }
@@ -66,11 +66,11 @@ impl Supervisor {
     fn send(&mut self, answer: Answer) {
         let Some(stream) = &self.stream else { return };
         self.measure.answered(&answer);
-        if !matches!(answer.action, Action::Resume) {
+        if !matches!(answer.action, ResponseAction::Resume) {
             spans::answered(&self.parts.front, &answer);
         }
         let answers = stream.answers.clone();
-        if matches!(answer.action, Action::Fail(_)) {
+        if matches!(answer.action, ResponseAction::Fail(_)) {
             return self.jobs.answer(answer, answers);
         }
         match answers::response(&answer, &*self.parts.screener) {

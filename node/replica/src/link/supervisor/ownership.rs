@@ -11,7 +11,7 @@ const NON_OWNER_DELAY_MS: MonoMs = 5_000;
 /// releases it for a replica that has a quorum. If no replica takes it, this replica holds it in degraded mode so that
 /// forwards continue, and releases it periodically in case a replica with a quorum has returned.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ownership {
+pub(super) struct OwnershipPolicy {
     quorum_timeout_ms: MonoMs,
     degraded_after_ms: MonoMs,
     hold_ms: MonoMs,
@@ -36,7 +36,7 @@ fn ms(duration: Duration) -> MonoMs {
     u64::try_from(duration.as_millis()).unwrap_or(MonoMs::MAX)
 }
 
-impl Ownership {
+impl OwnershipPolicy {
     pub(super) fn new(timing: &LinkTiming) -> Self {
         Self {
             quorum_timeout_ms: ms(timing.quorum_timeout),
@@ -84,8 +84,8 @@ impl Ownership {
 mod tests {
     use super::*;
 
-    fn ownership() -> Ownership {
-        Ownership::new(&LinkTiming::default())
+    fn ownership() -> OwnershipPolicy {
+        OwnershipPolicy::new(&LinkTiming::default())
     }
 
     #[test]
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(
             own.desired(false, true, true, 1),
             DesiredStreamState::Closed,
-            "the former owner closes at once"
+            "the former owner closes its stream immediately"
         );
     }
 
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(
             own.desired(true, true, false, 43_300),
             DesiredStreamState::Keep,
-            "a new loss begins anew"
+            "losing the quorum again restarts the timeout"
         );
     }
 
@@ -131,13 +131,13 @@ mod tests {
             assert_eq!(
                 own.desired(true, false, false, now),
                 DesiredStreamState::Closed,
-                "removed while it was cut off"
+                "the replica was removed while it had no quorum"
             );
         }
         assert_eq!(
             own.desired(true, false, true, 60_001),
             DesiredStreamState::Normal,
-            "the log's word counts"
+            "the assignment in the Raft log takes precedence"
         );
     }
 

@@ -12,8 +12,8 @@ use mux_raft::types::{LogIndex, ReplicaId};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time after which the replica that the proxy serves claims the link from a live owner, which evidently cannot reach
-/// the proxy.
+/// If the proxy delivers HTLCs to this replica for this long although another live replica owns the link, this replica
+/// claims the link. The owner evidently cannot reach the proxy.
 const CLAIM_AFTER: Duration = Duration::from_secs(1);
 
 /// The assignment of a link, as of the log index `at`.
@@ -79,7 +79,7 @@ impl Supervisor {
         let is_gone = owner.is_none_or(|owner| self.gone.contains(&owner));
         let at = self.held_since.map_or_else(Instant::now, |since| since + CLAIM_AFTER);
         if is_gone || Instant::now() >= at {
-            tracing::info!(front_node = %self.parts.front.alias, ?owner, "claiming the link: the proxy serves this replica instead of the owner");
+            tracing::info!(front_node = %self.parts.front.alias, ?owner, "claiming the link: the proxy delivers HTLCs to this replica instead of the link owner");
             self.tell(LinkCore::claim);
         } else {
             self.wake_at = Some(at);

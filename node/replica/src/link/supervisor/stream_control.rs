@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time that a draining replica leaves the leader to move a link before proposing the move itself, and the retry
-/// interval.
+/// How long a draining replica waits for the leader to move a link before it proposes the move itself. Also the
+/// interval between its retries.
 const HANDOVER_RETRY: Duration = Duration::from_millis(500);
 
 impl Supervisor {

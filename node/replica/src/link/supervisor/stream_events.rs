@@ -36,7 +36,7 @@ impl Supervisor {
         let in_place_of = self.take_over.as_ref().map(|take_over| take_over.owner);
         tracing::info!(
             front_node = %self.parts.front.alias, degraded = !self.raft.quorum, ?in_place_of,
-            empty_ms = empty_for.map(|empty_for| empty_for.as_secs_f64() * 1e3), "interceptor stream held"
+            empty_ms = empty_for.map(|empty_for| empty_for.as_secs_f64() * 1e3), "acquired the interceptor stream"
         );
         self.parts.status.write().last_error = None;
         self.told.forget();
@@ -99,7 +99,7 @@ impl Supervisor {
     pub(super) fn next_try(&mut self, error: &LndError, held_for: Option<Duration>) -> Instant {
         let now = Instant::now();
         if error.is_slot_taken() {
-            // The slot is occupied, so a gap can only start after now.
+            // Another client holds the interceptor slot, so the slot cannot have been empty before now.
             self.empty_since = Some(now);
             if let Some(take_over) = &mut self.take_over {
                 take_over.tried();

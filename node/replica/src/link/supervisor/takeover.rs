@@ -21,7 +21,7 @@ const LATER: Duration = Duration::from_millis(250);
 /// Delay between the first attempts of consecutive standbys. The previous standby usually has the stream by then.
 const NEXT_STANDBY: Duration = Duration::from_millis(20);
 
-/// Initial interval between the attempts of the successor of a live owner.
+/// Initial interval between a new owner's attempts to open the stream while the previous owner is still running.
 const KNOCK: Duration = Duration::from_millis(2);
 
 /// Time for which the initial interval applies. The owner has usually released the stream by then.
@@ -173,9 +173,13 @@ mod tests {
             };
             (1..=3).map(place).collect()
         };
-        assert_eq!(places(2, &[1]), [None, Some(1), Some(0)], "the third has no link yet");
+        assert_eq!(
+            places(2, &[1]),
+            [None, Some(1), Some(0)],
+            "replica 3 has no link yet, so it starts first"
+        );
         assert_eq!(places(3, &[1]), [None, Some(0), Some(1)]);
         assert_eq!(places(2, &[1, 3]), [None, Some(0), None]);
-        assert_eq!(places(4, &[1]), [None, None, None], "not a node of his");
+        assert_eq!(places(4, &[1]), [None, None, None], "the crashed replica does not own this link");
     }
 }

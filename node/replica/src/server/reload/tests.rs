@@ -16,7 +16,7 @@ use tokio_stream::StreamExt as _;
 /// A certificate and its key, in PEM.
 type Pair = (String, String);
 
-struct Rig {
+struct ReloadFixture {
     dir: TempDir,
     reloader: Reloader,
     api: ServerTls,
@@ -34,7 +34,7 @@ fn pair() -> Pair {
     (cert.unwrap().pem(), key.serialize_pem())
 }
 
-impl Rig {
+impl ReloadFixture {
     /// Writes the API's certificate and key, and an LND certificate and macaroon, to a temporary directory.
     fn new((cert, key): &Pair) -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -107,7 +107,7 @@ impl Rig {
 #[tokio::test]
 async fn a_pair_is_used_when_both_files_fit_and_what_cannot_be_used_is_told_once_and_changes_nothing() {
     let (old, new) = (pair(), pair());
-    let mut rig = Rig::new(&old);
+    let mut rig = ReloadFixture::new(&old);
     assert_eq!(rig.look(), (0, 0), "what was read at the start is no news");
     rig.write("api.pem", &new.0);
     assert_eq!(rig.look(), (0, 1), "the certificate came first: the key does not fit");
@@ -131,7 +131,7 @@ async fn a_pair_is_used_when_both_files_fit_and_what_cannot_be_used_is_told_once
 #[tokio::test]
 async fn what_was_exchanged_between_the_start_and_the_first_look_is_used() {
     let (old, new) = (pair(), pair());
-    let mut rig = Rig::new(&old);
+    let mut rig = ReloadFixture::new(&old);
     rig.write("api.pem", &new.0);
     rig.write("api.key", &new.1);
     rig.look();
@@ -141,7 +141,7 @@ async fn what_was_exchanged_between_the_start_and_the_first_look_is_used() {
 #[tokio::test]
 async fn a_symlink_that_is_swapped_is_an_exchange() {
     let (old, new) = (pair(), pair());
-    let mut rig = Rig::new(&old);
+    let mut rig = ReloadFixture::new(&old);
     let dir = rig.dir.path().to_owned();
     for (version, pair) in [("v1", &old), ("v2", &new)] {
         std::fs::create_dir(dir.join(version)).unwrap();
@@ -163,7 +163,7 @@ async fn a_symlink_that_is_swapped_is_an_exchange() {
 
 #[test]
 fn what_the_replicas_show_each_other_is_told_once_for_each_change() {
-    let mut rig = Rig::new(&pair());
+    let mut rig = ReloadFixture::new(&pair());
     rig.look();
     let broken = || Err("raft.pem: not a certificate".to_owned());
     rig.raft.lock().extend([Ok(true), broken(), broken(), Err("raft.pem: gone".into()), Ok(false), broken()]);
@@ -173,7 +173,7 @@ fn what_the_replicas_show_each_other_is_told_once_for_each_change() {
 
 #[test]
 fn a_mistake_in_a_front_nodes_files_shows_before_the_link_needs_them() {
-    let mut rig = Rig::new(&pair());
+    let mut rig = ReloadFixture::new(&pair());
     assert_eq!(rig.look(), (0, 0));
     rig.write("lnd.cert", &pair().0);
     rig.write("macaroon", "two");
@@ -190,9 +190,9 @@ fn a_mistake_in_a_front_nodes_files_shows_before_the_link_needs_them() {
 #[test]
 fn the_date_on_which_a_certificate_ends_follows_an_exchange() {
     let old = pair();
-    let mut rig = Rig::new(&old);
+    let mut rig = ReloadFixture::new(&old);
     rig.look();
-    let end = |rig: &Rig| rig.value("certificate_expiry_timestamp_seconds");
+    let end = |rig: &ReloadFixture| rig.value("certificate_expiry_timestamp_seconds");
     let before = end(&rig);
     assert!(before > 0);
     let key = rcgen::KeyPair::generate().unwrap();
@@ -207,7 +207,7 @@ fn the_date_on_which_a_certificate_ends_follows_an_exchange() {
 
 #[test]
 fn the_certificate_of_a_front_node_that_is_added_is_watched_from_the_next_look_on() {
-    let mut rig = Rig::new(&pair());
+    let mut rig = ReloadFixture::new(&pair());
     rig.look();
     let series = "certificate=\"lnd-carol\"";
     assert!(!rig.metrics.render().contains(series));
@@ -220,11 +220,11 @@ fn the_certificate_of_a_front_node_that_is_added_is_watched_from_the_next_look_o
 
 #[test]
 fn the_certificate_of_a_front_node_that_was_removed_alarms_nobody() {
-    let mut rig = Rig::new(&pair());
+    let mut rig = ReloadFixture::new(&pair());
     let carol = CertificateFile { name: "lnd-carol".into(), source: CertificateSource::Log(pair().0) };
     rig.ending.lock().push(carol.clone());
     rig.look();
-    let shown = |rig: &Rig| -> f64 {
+    let shown = |rig: &ReloadFixture| -> f64 {
         let page = rig.metrics.render();
         let line = page.lines().find(|line| line.contains("certificate=\"lnd-carol\"")).unwrap();
         line.rsplit_once(' ').unwrap().1.parse().unwrap()

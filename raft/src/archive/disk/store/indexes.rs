@@ -2,14 +2,14 @@
 
 use super::super::check::{CheckProgress, lost};
 use super::{
-    EVENTS, HASHES, HTLCS, HashKey, HtlcKey, NUMBERS, Reader, StoreError, StoredRecord, digest_of, hash_key,
-    key_of, tag,
+    EVENTS, HASHES, HTLCS, HashKey, HtlcKey, NUMBERS, StoreError, StoreReader, StoredRecord, digest_of,
+    hash_key, key_of, tag,
 };
 use crate::archive::RecordKeys;
 use redb::{ReadOnlyTable, ReadTransaction};
 use std::ops::Range;
 
-impl Reader {
+impl StoreReader {
     /// Checks that up to `most` records in the range exist, are intact, and can be found through all their indexes.
     pub(in super::super) fn check(
         &self,
@@ -17,7 +17,7 @@ impl Reader {
         most: usize,
     ) -> Result<CheckProgress, StoreError> {
         let nothing = CheckProgress { records: 0, next: None };
-        // Records before the base may be missing legitimately.
+        // Records before `base` may be missing, because the archive resumed there after a gap.
         let ((base, _), Some(first)) = (self.base()?, self.first()?) else { return Ok(nothing) };
         let (records, indexes) = (self.records()?, Indexes::open(&self.transaction)?);
         let mut seen = nothing;

@@ -75,7 +75,7 @@ fn whatever_makes_a_file_of_the_archive_grow_its_size_is_durable_before_anything
         let record = ArchiveRecord::Events(Vec::new());
         let new = NewRecord { number, bytes: vec![7; 100_000], hash_after: [1; 32], record };
         let durable = number % 2 == 0;
-        store.write(&Changes { records: vec![Arc::new(new)], base: None, durable }).unwrap();
+        store.write(&StoreChanges { records: vec![Arc::new(new)], base: None, durable }).unwrap();
     }
     drop(store);
     assert!(seen.grown.load(Ordering::Relaxed) > made + 1, "one that is written to grows");

@@ -58,7 +58,7 @@ fn a_node_that_catches_up_tells_every_block_and_is_not_synced_before_the_last() 
     assert_eq!(heights(&mut fixture), (HEIGHT + 1..=HEIGHT + 3_000).collect::<Vec<_>>());
 }
 
-/// lnwallet/btcwallet/btcwallet.go, `IsSynced`.
+/// Mirrors `IsSynced` in LND's lnwallet/btcwallet/btcwallet.go.
 #[test]
 fn after_two_hours_without_a_block_the_node_is_not_synced_and_goes_on() {
     let mut fixture = Fixture::new();
@@ -74,7 +74,7 @@ fn after_two_hours_without_a_block_the_node_is_not_synced_and_goes_on() {
     assert!(fixture.core.get_info().synced_to_chain);
 }
 
-/// lnd.go, "Waiting for chain backend to finish sync".
+/// Mirrors "Waiting for chain backend to finish sync" in LND's lnd.go.
 #[test]
 fn a_node_that_is_behind_starts_its_links_once_it_is_not() {
     let mut fixture = Fixture::new();

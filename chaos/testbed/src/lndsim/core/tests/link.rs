@@ -177,7 +177,7 @@ fn a_resolution_is_found_only_if_the_flag_was_on_when_it_happened_and_is_now() {
     assert_eq!(fixture.final_events(forgotten), [(true, true)], "the event does not need the flag");
 }
 
-/// htlcswitch/link.go, `NotifyChannelUpdate`. Only LND 0.21 emits these events.
+/// Mirrors `NotifyChannelUpdate` in LND's htlcswitch/link.go. Only LND 0.21 emits these events.
 #[test]
 fn a_channel_event_comes_with_every_commitment() {
     let mut fixture = Fixture::new();

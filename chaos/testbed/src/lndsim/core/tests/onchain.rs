@@ -305,7 +305,7 @@ fn lnd_0_20_acts_on_a_close_with_its_first_block() {
     assert_eq!(fixture.take_offers(), [key]);
 }
 
-/// htlcswitch/interceptable_switch.go, `FailWithCode`.
+/// Mirrors `FailWithCode` in LND's htlcswitch/interceptable_switch.go.
 #[test]
 fn a_failure_by_code_needs_the_channels_update_which_a_spent_channel_has_not() {
     let mut fixture = Fixture::new();

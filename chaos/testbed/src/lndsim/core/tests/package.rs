@@ -128,7 +128,7 @@ fn with_foreign_ghost() -> (Fixture, StreamId, HtlcKey) {
     (fixture, stream, keys[1])
 }
 
-/// htlcswitch/circuit_map.go, `CommitCircuits`.
+/// Mirrors `CommitCircuits` in LND's htlcswitch/circuit_map.go.
 #[test]
 fn a_foreign_ghost_that_is_resumed_is_paid_on_a_second_time() {
     let (mut fixture, stream, foreign) = with_foreign_ghost();
@@ -212,7 +212,7 @@ fn a_foreign_ghost_is_listed_and_paid_on_a_second_time_while_its_peer_has_not_si
     }
 }
 
-/// htlcswitch/link.go, `CheckHtlcForward`.
+/// Mirrors `CheckHtlcForward` in LND's htlcswitch/link.go.
 #[test]
 fn a_lowered_incoming_amount_prevents_a_forward_and_keeps_an_earlier_settle() {
     for limit in [None, Some(ctl::Stage::Signed), Some(ctl::Stage::Final)] {

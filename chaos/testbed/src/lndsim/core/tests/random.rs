@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug)]
-enum Step {
+enum RandomInput {
     Connect,
     Disconnect,
     Add(u8),
@@ -26,26 +26,26 @@ enum Step {
     Wait(u64),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = RandomInput> {
     prop_oneof![
-        4 => Just(Step::Connect),
-        1 => Just(Step::Disconnect),
-        8 => (0_u8..6).prop_map(Step::Add),
-        6 => (0_usize..20).prop_map(Step::Settle),
-        3 => (0_usize..20).prop_map(Step::Fail),
-        2 => (0_usize..20).prop_map(Step::Resume),
-        3 => (1_u32..60).prop_map(Step::Mine),
-        1 => Just(Step::Reorg),
-        2 => Just(Step::Flap),
-        1 => Just(Step::Leave),
-        1 => Just(Step::Crash),
-        1 => Just(Step::Kill),
-        2 => (2_i32..=7).prop_map(Step::StageLimit),
-        1 => (1_i32..=3).prop_map(Step::Close),
-        1 => any::<bool>().prop_map(Step::Flags),
-        2 => any::<bool>().prop_map(Step::Reading),
-        1 => (0_u64..50).prop_map(Step::Cut),
-        1 => (1_u64..100).prop_map(Step::Wait),
+        4 => Just(RandomInput::Connect),
+        1 => Just(RandomInput::Disconnect),
+        8 => (0_u8..6).prop_map(RandomInput::Add),
+        6 => (0_usize..20).prop_map(RandomInput::Settle),
+        3 => (0_usize..20).prop_map(RandomInput::Fail),
+        2 => (0_usize..20).prop_map(RandomInput::Resume),
+        3 => (1_u32..60).prop_map(RandomInput::Mine),
+        1 => Just(RandomInput::Reorg),
+        2 => Just(RandomInput::Flap),
+        1 => Just(RandomInput::Leave),
+        1 => Just(RandomInput::Crash),
+        1 => Just(RandomInput::Kill),
+        2 => (2_i32..=7).prop_map(RandomInput::StageLimit),
+        1 => (1_i32..=3).prop_map(RandomInput::Close),
+        1 => any::<bool>().prop_map(RandomInput::Flags),
+        2 => any::<bool>().prop_map(RandomInput::Reading),
+        1 => (0_u64..50).prop_map(RandomInput::Cut),
+        1 => (1_u64..100).prop_map(RandomInput::Wait),
     ]
 }
 
@@ -65,63 +65,67 @@ fn add(fixture: &mut Fixture, n: u8, keys: &mut Vec<(HtlcKey, u8)>) {
     }
 }
 
-fn perform(fixture: &mut Fixture, step: Step, keys: &mut Vec<(HtlcKey, u8)>) {
+fn perform(fixture: &mut Fixture, step: RandomInput, keys: &mut Vec<(HtlcKey, u8)>) {
     let stream = StreamId(fixture.streams);
     let try_give = |fixture: &mut Fixture, command| drop(fixture.give(Input::Command(Box::new(command))));
     match step {
-        Step::Connect => {
+        RandomInput::Connect => {
             fixture.streams += 1;
             drop(fixture.give(Input::StreamOpened(StreamId(fixture.streams))));
         }
-        Step::Disconnect => drop(fixture.give(Input::StreamClosed(stream))),
-        Step::Add(n) => add(fixture, n, keys),
-        Step::Settle(at) => {
+        RandomInput::Disconnect => drop(fixture.give(Input::StreamClosed(stream))),
+        RandomInput::Add(n) => add(fixture, n, keys),
+        RandomInput::Settle(at) => {
             if let Some((key, n)) = keys.get(at).copied() {
                 fixture.settle(stream, key, n);
             }
         }
-        Step::Fail(at) => {
+        RandomInput::Fail(at) => {
             if let Some((key, _)) = keys.get(at).copied() {
                 fixture.fail(stream, key);
             }
         }
-        Step::Resume(at) => {
+        RandomInput::Resume(at) => {
             if let Some((key, _)) = keys.get(at).copied() {
                 fixture.resume(stream, key);
             }
         }
-        Step::Mine(blocks) => fixture.mine(blocks),
-        Step::Reorg => drop(fixture.command(Command::Reorg(ctl::ReorgRequest { depth: 3, new_blocks: 1 }))),
-        Step::Flap => fixture.flap(),
-        Step::Leave => drop(fixture.command(Command::PeerDisconnect(ctl::ChannelRef { chan_id: CHAN }))),
-        Step::Crash => fixture.crash(),
-        Step::Kill => fixture.kill(),
-        Step::StageLimit(limit) if limit != 6 => {
+        RandomInput::Mine(blocks) => fixture.mine(blocks),
+        RandomInput::Reorg => {
+            drop(fixture.command(Command::Reorg(ctl::ReorgRequest { depth: 3, new_blocks: 1 })))
+        }
+        RandomInput::Flap => fixture.flap(),
+        RandomInput::Leave => {
+            drop(fixture.command(Command::PeerDisconnect(ctl::ChannelRef { chan_id: CHAN })))
+        }
+        RandomInput::Crash => fixture.crash(),
+        RandomInput::Kill => fixture.kill(),
+        RandomInput::StageLimit(limit) if limit != 6 => {
             let request = ctl::SetStageLimitRequest { chan_id: 0, limit, release_after_ms: 30 };
             fixture.command(Command::SetStageLimit(request));
         }
-        Step::StageLimit(_) => {}
-        Step::Close(commitment) => try_give(
+        RandomInput::StageLimit(_) => {}
+        RandomInput::Close(commitment) => try_give(
             fixture,
             Command::ForceClose(ctl::ForceCloseRequest { chan_id: CHAN, commitment, wait_for_block: true }),
         ),
-        Step::Flags(on) => {
+        RandomInput::Flags(on) => {
             fixture.flags(ctl::SetFlagsRequest { require_interceptor: Some(on), ..Default::default() });
         }
-        Step::Reading(on) => {
+        RandomInput::Reading(on) => {
             fixture.reading = on;
             if on {
                 drop(fixture.give(Input::StreamSent(stream)));
             }
         }
-        Step::Cut(hold_slot_ms) => {
+        RandomInput::Cut(hold_slot_ms) => {
             try_give(
                 fixture,
                 Command::CutStreams(ctl::CutStreamsRequest { hold_slot_ms, ..Default::default() }),
             );
             drop(fixture.give(Input::StreamClosed(stream)));
         }
-        Step::Wait(ms) => {
+        RandomInput::Wait(ms) => {
             fixture.now_ms += ms;
             drop(fixture.give(Input::Tick));
         }

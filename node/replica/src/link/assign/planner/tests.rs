@@ -10,7 +10,7 @@ const LEADER: ReplicaId = 1;
 struct Cluster {
     log: LocalConsensus,
     raft: RaftStatus,
-    planner: Planner,
+    planner: AssignmentPlanner,
     /// Whether the leader is draining.
     draining: bool,
     /// Whether all replicas report all nodes as reachable, even while no stream is up.
@@ -52,7 +52,14 @@ impl Cluster {
             ..RaftStatus::default()
         };
         let log = LocalConsensus::new(LEADER, 1_000_000);
-        Self { log, raft, planner: Planner::new(Arc::new(config)), draining: false, all_reach: false, now: 0 }
+        Self {
+            log,
+            raft,
+            planner: AssignmentPlanner::new(Arc::new(config)),
+            draining: false,
+            all_reach: false,
+            now: 0,
+        }
     }
 
     /// Advances time and returns the planned commands. Replicas in `alive` acknowledge all entries. Replicas in `up`
@@ -222,7 +229,8 @@ fn a_changed_policy_is_announced_under_its_own_scid_and_the_former_one_is_honour
     let former = front(1, "").policy;
     let changed = FrontNodePolicy { scid: former.scid + 1, fee_base_msat: 7, ..former };
     let fronts = vec![FrontNodeConfig { policy: changed, ..front(1, "") }];
-    cluster.planner = Planner::new(Arc::new(LinksConfig { front_nodes: fronts, ..LinksConfig::default() }));
+    cluster.planner =
+        AssignmentPlanner::new(Arc::new(LinksConfig { front_nodes: fronts, ..LinksConfig::default() }));
     cluster.pass(1_500, &[2, 3], &[1, 2, 3]);
     cluster.log.state().read(|state| {
         let known = state.front_node(&node(1)).unwrap();

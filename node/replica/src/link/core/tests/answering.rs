@@ -338,7 +338,7 @@ fn what_was_checked_together_is_proposed_together() {
         }
         let outputs = std::iter::from_fn(|| rig.core.next_output());
         let screen = |output| match output {
-            Output::Screen { number, htlc, request, context, .. } => {
+            LinkOutput::Screen { number, htlc, request, context, .. } => {
                 (number, htlc, ScreenResult::Screened(rig.screener.screen(&request, &context)))
             }
             other => panic!("{other:?}"),

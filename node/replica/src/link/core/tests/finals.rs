@@ -166,7 +166,7 @@ fn no_channel_is_closed_for_dust_which_that_would_lose() {
     assert_eq!((rig.alarms, rig.closed_channels.len()), (5, 0));
 }
 
-/// Otherwise the report could decide a set that contains a part that LND has failed.
+/// If the link report came first, it could decide a set that contains a part that LND has failed.
 #[test]
 fn an_end_is_in_the_log_before_a_report_confirms_the_session_in_a_new_term() {
     let mut rig = Rig::up();
@@ -233,7 +233,7 @@ fn after_a_standstill_nothing_is_vouched_for_before_lnd_was_heard() {
     assert!(rig.verdict(1).is_none() && rig.sent.is_empty(), "the set lacks a part: {:?}", rig.sent);
 }
 
-/// LND's database may be busy for longer than one series of attempts lasts.
+/// LND's database may stay busy until all retries of one round trip have failed.
 #[test]
 fn lnd_is_asked_until_it_was_heard() {
     let mut rig = Rig::up();

@@ -34,7 +34,7 @@ fn only_the_links_owner_closes_a_channel() {
         inactive_channels: Vec::new(),
     });
     rig.pass(1_000);
-    assert_eq!((rig.remedies.as_slice(), rig.closed_channels.len()), ([Remedy::Owner].as_slice(), 0));
+    assert_eq!((rig.remedies.as_slice(), rig.closed_channels.len()), ([RescueRemedy::Owner].as_slice(), 0));
 }
 
 #[test]
@@ -43,10 +43,13 @@ fn without_the_permission_an_operator_is_told_to_close_the_channel() {
     assert!(!rig.core.closing_permitted(true), "as long as LND did not say no, it is taken for a yes");
     assert!(rig.core.closing_permitted(false) && !rig.core.closing_permitted(false), "told once");
     set_height(&mut rig, EXPIRY - 20);
-    assert_eq!((rig.remedies.as_slice(), rig.closed_channels.len()), ([Remedy::Operator].as_slice(), 0));
+    assert_eq!(
+        (rig.remedies.as_slice(), rig.closed_channels.len()),
+        ([RescueRemedy::Operator].as_slice(), 0)
+    );
     assert!(rig.core.closing_permitted(true), "with another macaroon");
     set_height(&mut rig, EXPIRY - 19);
-    assert_eq!(rig.remedies.last(), Some(&Remedy::Close));
+    assert_eq!(rig.remedies.last(), Some(&RescueRemedy::Close));
     assert_eq!(rig.closed_channels, [CHANNEL]);
 }
 
@@ -113,7 +116,7 @@ fn what_lnd_claims_on_chain_is_known_to_all_and_no_alarm_after_its_expiry() {
     let recorded = |rig: &Rig| rig.log.state().read(|state| state.htlc(&key(0)).cloned().unwrap());
     assert!(recorded(&rig).on_chain && recorded(&rig).verdict == Some(Verdict::Settle));
     set_height(&mut rig, EXPIRY - 12);
-    assert_eq!(rig.remedies, [Remedy::Close, Remedy::Claim]);
+    assert_eq!(rig.remedies, [RescueRemedy::Close, RescueRemedy::Claim]);
     for height in [EXPIRY, EXPIRY + 1, EXPIRY + 1_000] {
         set_height(&mut rig, height);
     }

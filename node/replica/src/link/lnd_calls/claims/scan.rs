@@ -1,6 +1,6 @@
 //! Finds a closed channel's commitment transaction, and reads the blocks from there on.
 
-use super::spends::{HtlcTerms, SpendProof, Spends, spender};
+use super::spends::{CommitmentSpends, HtlcTerms, SpendProof, spender};
 use super::{CONFIRMATIONS, OnChainClaim};
 use bitcoin::{Block, OutPoint};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use mux_raft::types::BlockHeight;
 use muxd_front_node::{LndClient, LndError};
 use tonic::Code;
 
-/// Limits the search for the commitment before an HTLC's expiry, and for the spend after it.
+/// Maximum number of blocks to search: before an HTLC's expiry for the commitment, and after it for the spend.
 const SEARCH_BLOCKS: BlockHeight = 2_016;
 
 /// Reads blocks from a front node's best chain.
@@ -46,7 +46,7 @@ impl BlockReader<'_> {
 
 /// The progress of the block scan for one channel.
 pub(super) struct ChannelScan {
-    spends: Spends,
+    spends: CommitmentSpends,
     first: BlockHeight,
     /// The last block that was read, and its hash.
     last: Option<(BlockHeight, Bytes)>,
@@ -55,7 +55,11 @@ pub(super) struct ChannelScan {
 impl ChannelScan {
     /// Starts a few blocks before the commitment, which a reorganization may move.
     fn new(funding: OutPoint, close_height: BlockHeight) -> Self {
-        Self { spends: Spends::new(funding), first: close_height.saturating_sub(CONFIRMATIONS), last: None }
+        Self {
+            spends: CommitmentSpends::new(funding),
+            first: close_height.saturating_sub(CONFIRMATIONS),
+            last: None,
+        }
     }
 
     /// Finds the block at which to start. Returns `None` if the funding output is unknown, which lasts until LND lists

@@ -24,7 +24,7 @@ impl From<&Htlc> for HtlcTerms {
     }
 }
 
-/// The on-chain outcome of an HTLC. A height is that of the last spend that the proof needs.
+/// The on-chain outcome of an HTLC. Each height is that of the block with the last spend that the proof relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SpendProof {
     /// The commitment is not found yet, or an output that may be the HTLC's is unspent.
@@ -38,7 +38,7 @@ pub(super) enum SpendProof {
 }
 
 /// The outputs of a channel's commitment transaction, and their spends. Not `Debug`: witnesses contain preimages.
-pub(super) struct Spends {
+pub(super) struct CommitmentSpends {
     funding: OutPoint,
     outputs: BTreeMap<OutPoint, (TxOut, Option<Spend>)>,
 }
@@ -69,7 +69,7 @@ pub(super) fn spender(transactions: &[Transaction], output: OutPoint) -> Option<
     transactions.iter().find(|tx| tx.input.iter().any(|input| input.previous_output == output))
 }
 
-impl Spends {
+impl CommitmentSpends {
     pub(super) fn new(funding: OutPoint) -> Self {
         Self { funding, outputs: BTreeMap::new() }
     }

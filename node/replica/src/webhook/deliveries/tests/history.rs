@@ -8,7 +8,7 @@ use proptest::prelude::*;
 const BATCH: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum DeliveryAction {
     Read,
     Send,
     /// The receiver accepts the in-flight attempt with this index. The flag is whether the leader gets the response.
@@ -29,19 +29,19 @@ enum Step {
     Wait(u64),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = DeliveryAction> {
     prop_oneof![
-        4 => Just(Step::Read),
-        6 => Just(Step::Send),
-        8 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(which, is_heard)| Step::Take(which, is_heard)),
-        5 => (any::<usize>(), 0.0..1.0).prop_map(|(which, chance)| Step::Refuse(which, chance)),
-        3 => Just(Step::Note),
-        1 => Just(Step::ProposeUnconfirmed),
-        1 => any::<usize>().prop_map(Step::Arrive),
-        1 => any::<usize>().prop_map(Step::Lose),
-        1 => Just(Step::Elect),
-        1 => Just(Step::Resign),
-        4 => (0..20_u64).prop_map(Step::Wait),
+        4 => Just(DeliveryAction::Read),
+        6 => Just(DeliveryAction::Send),
+        8 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(which, is_heard)| DeliveryAction::Take(which, is_heard)),
+        5 => (any::<usize>(), 0.0..1.0).prop_map(|(which, chance)| DeliveryAction::Refuse(which, chance)),
+        3 => Just(DeliveryAction::Note),
+        1 => Just(DeliveryAction::ProposeUnconfirmed),
+        1 => any::<usize>().prop_map(DeliveryAction::Arrive),
+        1 => any::<usize>().prop_map(DeliveryAction::Lose),
+        1 => Just(DeliveryAction::Elect),
+        1 => Just(DeliveryAction::Resign),
+        4 => (0..20_u64).prop_map(DeliveryAction::Wait),
     ]
 }
 
@@ -50,7 +50,7 @@ struct Leader {
     under_way: Vec<u64>,
 }
 
-struct World {
+struct DeliverySimulation {
     events: Vec<Option<Change>>,
     rules: DeliveryPolicy,
     now: Duration,
@@ -64,7 +64,7 @@ struct World {
     got: Vec<u64>,
 }
 
-impl World {
+impl DeliverySimulation {
     fn new(invoices: &[Option<u64>]) -> Self {
         let rules = DeliveryPolicy {
             window: 7,
@@ -101,21 +101,21 @@ impl World {
     }
 
     /// Runs one step. `leader` is an index that counts from the newest leader.
-    fn take(&mut self, leader: usize, step: Step) {
+    fn take(&mut self, leader: usize, step: DeliveryAction) {
         let at = self.leaders.len() - 1 - leader % self.leaders.len();
         let Leader { deliveries, under_way } = &mut self.leaders[at];
         let ended = |which: usize, under_way: &mut Vec<u64>| {
             (!under_way.is_empty()).then(|| under_way.remove(which % under_way.len()))
         };
         match step {
-            Step::Read => {
+            DeliveryAction::Read => {
                 let Some(after) = deliveries.wants() else { return };
                 for (at, change) in (1..).zip(&self.events).skip(after as usize).take(BATCH) {
                     deliveries.offer(at, change.clone());
                 }
             }
-            Step::Send => under_way.extend(deliveries.next(self.now).map(|change| change.sequence)),
-            Step::Take(which, is_heard) => {
+            DeliveryAction::Send => under_way.extend(deliveries.next(self.now).map(|change| change.sequence)),
+            DeliveryAction::Take(which, is_heard) => {
                 let Some(sequence) = ended(which, under_way) else { return };
                 self.got.push(sequence);
                 if is_heard {
@@ -124,31 +124,31 @@ impl World {
                     deliveries.failed(sequence, refused(), self.now, 0.5);
                 }
             }
-            Step::Refuse(which, chance) => {
+            DeliveryAction::Refuse(which, chance) => {
                 let Some(sequence) = ended(which, under_way) else { return };
                 let failure = Failure { is_absent: chance < 0.2, ..refused() };
                 deliveries.failed(sequence, failure, self.now, chance);
             }
-            Step::Note => {
+            DeliveryAction::Note => {
                 let Some(progress) = deliveries.progress() else { return };
                 deliveries.noted(&progress);
                 self.enter(&progress);
             }
-            Step::ProposeUnconfirmed => self.unconfirmed.extend(deliveries.progress()),
-            Step::Arrive(which) => {
+            DeliveryAction::ProposeUnconfirmed => self.unconfirmed.extend(deliveries.progress()),
+            DeliveryAction::Arrive(which) => {
                 if let Some(at) = which.checked_rem(self.unconfirmed.len()) {
                     let progress = self.unconfirmed.remove(at);
                     self.enter(&progress);
                 }
             }
-            Step::Lose(which) => {
+            DeliveryAction::Lose(which) => {
                 if let Some(at) = which.checked_rem(self.unconfirmed.len()) {
                     self.unconfirmed.remove(at);
                 }
             }
-            Step::Elect => self.elect(),
-            Step::Resign => drop(self.leaders.drain(..self.leaders.len() - 1)),
-            Step::Wait(seconds) => self.now += Duration::from_secs(seconds),
+            DeliveryAction::Elect => self.elect(),
+            DeliveryAction::Resign => drop(self.leaders.drain(..self.leaders.len() - 1)),
+            DeliveryAction::Wait(seconds) => self.now += Duration::from_secs(seconds),
         }
     }
 
@@ -156,7 +156,13 @@ impl World {
     fn end(&mut self) -> Result<(), TestCaseError> {
         self.elect();
         for _ in 0..1_000 {
-            for step in [Step::Read, Step::Send, Step::Take(0, true), Step::Note, Step::Wait(3_600)] {
+            for step in [
+                DeliveryAction::Read,
+                DeliveryAction::Send,
+                DeliveryAction::Take(0, true),
+                DeliveryAction::Note,
+                DeliveryAction::Wait(3_600),
+            ] {
                 self.take(0, step);
             }
             let Leader { deliveries, under_way } = self.leaders.last_mut().unwrap();
@@ -199,10 +205,10 @@ proptest! {
         invoices in prop::collection::vec(prop::option::weighted(0.8, 0..5_u64), 1..40),
         steps in prop::collection::vec((0..3_usize, step()), 0..300),
     ) {
-        let mut world = World::new(&invoices);
+        let mut world = DeliverySimulation::new(&invoices);
         for (leader, step) in steps {
             world.take(leader, step);
-            if matches!(step, Step::Note | Step::Arrive(_)) {
+            if matches!(step, DeliveryAction::Note | DeliveryAction::Arrive(_)) {
                 world.check_log()?;
             }
         }

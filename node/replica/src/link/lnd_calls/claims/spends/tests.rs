@@ -36,12 +36,12 @@ fn prove(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Spen
 }
 
 /// Builds a commitment with outputs of these amounts, and spends them in order.
-fn spends(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> Spends {
+fn spends(version: u8, amounts: &[u64], spent: &[(BlockHeight, Witness)]) -> CommitmentSpends {
     let script_pubkey = ScriptBuf::from([&[version, 32][..], &[7; 32]].concat());
     let output = |sat: &u64| TxOut { value: Amount::from_sat(*sat), script_pubkey: script_pubkey.clone() };
     let commitment = transaction(OutPoint::null(), Witness::new(), amounts.iter().map(output).collect());
     let txid = commitment.compute_txid();
-    let mut spends = Spends::new(OutPoint::null());
+    let mut spends = CommitmentSpends::new(OutPoint::null());
     spends.add_block(80, &[commitment]);
     for ((height, witness), index) in spent.iter().zip(0..) {
         spends.add_block(*height, &[transaction(OutPoint::new(txid, index), witness.clone(), Vec::new())]);
