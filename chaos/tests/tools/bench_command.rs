@@ -44,6 +44,7 @@ fn assert_saturation(value: &Value, parts: u64) {
 }
 
 #[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
 fn latency_and_throughput_are_reported_and_their_sums_add_up() {
     let report = bench(&["latency", "--quick", "--json"]);
     assert_quantiles(&report["machine"]["fsync"], 300);
@@ -76,6 +77,7 @@ fn assert_catch_up(catch_up: &Value) {
 }
 
 #[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
 fn a_replica_that_has_lost_its_disk_comes_back_by_itself() {
     let report = bench(&["lost-disk", "--quick", "--json"]);
     assert_eq!(count(&report["lost_disk"], "invoices"), 500);
@@ -83,6 +85,7 @@ fn a_replica_that_has_lost_its_disk_comes_back_by_itself() {
 }
 
 #[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
 fn an_idle_cluster_is_measured_by_replica() {
     let report = bench(&["idle", "--quick", "--json"]);
     let idle = &report["idle"];
@@ -93,6 +96,7 @@ fn an_idle_cluster_is_measured_by_replica() {
 }
 
 #[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
 fn every_kind_of_failover_is_measured_once() {
     let report = bench(&["failover", "--quick", "--json"]);
     let kinds = report["failover"].as_array().unwrap();
@@ -109,6 +113,7 @@ fn every_kind_of_failover_is_measured_once() {
 }
 
 #[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
 fn a_history_is_measured_and_adds_up() {
     let report = bench(&["history", "--quick", "--json"]);
     let history = &report["history"];
@@ -133,6 +138,7 @@ fn a_history_is_measured_and_adds_up() {
 }
 
 #[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
 fn clients_are_all_served_and_silent_ones_shown_out() {
     let report = bench(&["clients", "--quick", "--json"]);
     let clients = &report["clients"];
@@ -144,6 +150,7 @@ fn clients_are_all_served_and_silent_ones_shown_out() {
 }
 
 #[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
 fn open_invoices_are_measured_and_none_is_lost() {
     let report = bench(&["open", "--quick", "--json"]);
     let open = &report["open"];

@@ -48,7 +48,8 @@ impl World {
         self.set_downstream(at, Behaviour::Settle);
     }
 
-    /// Makes the peer cooperate again. LND persists its peers' behaviour, so this waits until the node runs.
+    /// Makes the peer cooperate again. Retries later if the simulated LND is down, because the peer's behaviour
+    /// survives a restart.
     pub(super) fn release_forwards(&mut self, at: usize) {
         if self.lnds[at].running().is_none() {
             return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::ReleaseForwards(at));

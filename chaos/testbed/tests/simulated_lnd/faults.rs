@@ -120,7 +120,7 @@ async fn cut_with_htlc(config: Config, cut: ctl::CutStreamsRequest) -> (RunningN
     let node = Server::start(config).await.unwrap();
     let stream = intercept(&connect(&node).await);
     wait(&node, |state| state.interceptor_connected).await;
-    // Without an `await` in between, the node cannot notice the cut before it has the HTLC.
+    // No `await` separates these commands, so the node receives the HTLC before it detects the disconnect.
     node.command(Command::CutStreams(cut)).unwrap();
     node.command(Command::AddHtlc(htlc(1, 800))).unwrap();
     (node, stream)

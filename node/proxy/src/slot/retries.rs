@@ -6,8 +6,8 @@ use tokio::time::{Instant, sleep};
 /// The delay before retrying a failed connection or call to LND.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
 
-/// The first delay after LND rejects the interceptor stream. It is short because the slot may be released at any
-/// moment, and then doubles.
+/// The initial retry delay, doubled each time LND rejects the interceptor stream. It is short because LND may release
+/// the slot at any moment.
 const RETRY_MIN: Duration = Duration::from_millis(2);
 
 /// The period during which the retry delay is capped at [`RETRY_SOON`]. A replica that took the slot while the proxy
