@@ -21,7 +21,7 @@ frontNodes:
     existingSecret: lnd-bob
     endpoints: [bob.example]
 config:
-  links: {rescue: false}
+  links: {rescue: true, rescue_margin_blocks: 22}
   telemetry: {otlp: {endpoint: "http://collector.monitoring:4317", sample_ratio: 0.05}}
 certManager:
   enabled: true
