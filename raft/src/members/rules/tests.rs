@@ -159,6 +159,6 @@ fn who_drains_already_does_not_count_as_staying() {
     draining.members[1].leaving = true;
     let refusal = judge_drain(&draining.members, 3, false).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::NeedsForce, "{}", refusal.text);
-    assert!(refusal.text.contains("replica 2 is draining: wait until"), "{}", refusal.text);
+    assert!(refusal.text.contains("replica 2 is draining: retry"), "{}", refusal.text);
     assert!(judge_drain(&list(3, &[]).members, 3, false).is_ok());
 }
