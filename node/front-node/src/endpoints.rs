@@ -123,15 +123,11 @@ impl Dialer {
     /// Reads the macaroon file again if LND has rejected this connection's macaroon, and switches to the new one if LND
     /// accepts it. Returns whether the macaroon was replaced.
     pub async fn exchange_macaroon(&self, client: &LndClient) -> bool {
-        let other = if client.is_refused() {
-            Macaroon::read(&*self.net, &self.config.macaroon).await.ok()
-        } else {
-            None
-        };
-        match other {
-            Some(other) => client.exchange_macaroon(other).await,
-            None => false,
+        if !client.is_refused() {
+            return false;
         }
+        let Ok(other) = Macaroon::read(&*self.net, &self.config.macaroon).await else { return false };
+        client.exchange_macaroon(other).await
     }
 
     /// Removes a refused node from the cache, so that the next connection to any of its addresses runs the preflight

@@ -80,8 +80,8 @@ impl Answers {
         self.write(OutboundMessage::Claim(at));
     }
 
-    fn write(&self, word: OutboundMessage) {
-        if let Err(mpsc::error::TrySendError::Full(_)) = self.queue.try_send(word) {
+    fn write(&self, message: OutboundMessage) {
+        if let Err(mpsc::error::TrySendError::Full(_)) = self.queue.try_send(message) {
             self.overflow.cancel();
         }
     }
@@ -144,10 +144,7 @@ impl Stream {
 
 /// Waits for at least one item, and returns a batch. Never returns if `stream` is `None`.
 pub async fn next_items(stream: &mut Option<Stream>) -> Option<Vec<StreamItem>> {
-    let stream = match stream {
-        Some(stream) => stream,
-        None => return std::future::pending().await,
-    };
+    let Some(stream) = stream else { return std::future::pending().await };
     let mut items = Vec::new();
     let taken = stream.items.recv_many(&mut items, REQUESTS_PER_TURN).await;
     (taken > 0).then_some(items)
@@ -155,7 +152,7 @@ pub async fn next_items(stream: &mut Option<Stream>) -> Option<Vec<StreamItem>> 
 
 async fn read(
     client: LndClient,
-    words: mpsc::Receiver<OutboundMessage>,
+    messages: mpsc::Receiver<OutboundMessage>,
     items: &mpsc::Sender<StreamItem>,
 ) -> LndError {
     let put = |item| {
@@ -163,24 +160,21 @@ async fn read(
             |_| client.error(CALL, &Status::resource_exhausted("too many unprocessed HTLCs are queued"));
         items.try_send(item).map_err(full)
     };
-    let read = if client.is_shared() {
-        read_from_proxy(&client, words, &put).await
+    let Err(error) = if client.is_shared() {
+        read_from_proxy(&client, messages, &put).await
     } else {
-        read_from_lnd(&client, words, &put).await
+        read_from_lnd(&client, messages, &put).await
     };
-    match read {
-        Err(error) => error,
-        Ok(never) => match never {},
-    }
+    error
 }
 
 /// Reads the interceptor stream directly from LND.
 async fn read_from_lnd(
     client: &LndClient,
-    words: mpsc::Receiver<OutboundMessage>,
+    messages: mpsc::Receiver<OutboundMessage>,
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
-    let answers = ReceiverStream::new(words).filter_map(|word| match word {
+    let answers = ReceiverStream::new(messages).filter_map(|message| match message {
         OutboundMessage::Answer(answer) => Some(resolution_to_lnd(answer)),
         OutboundMessage::Claim(_) => None,
     });
@@ -210,16 +204,16 @@ async fn read_from_lnd(
 /// because the work in flight on this stream is then obsolete.
 async fn read_from_proxy(
     client: &LndClient,
-    words: mpsc::Receiver<OutboundMessage>,
+    messages: mpsc::Receiver<OutboundMessage>,
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
-    let words = ReceiverStream::new(words).map(|word| match word {
+    let messages = ReceiverStream::new(messages).map(|message| match message {
         OutboundMessage::Answer(answer) => sit_request::Word::Answer(resolution_to_lnd(answer)),
         OutboundMessage::Claim(at) => sit_request::Word::Claim(at),
     });
-    let mut stream = client.sit(words.map(|word| SitRequest { word: Some(word) })).await?;
-    while let Some(told) = stream.message().await.map_err(|status| client.error(SIT, &status))? {
-        match told.word {
+    let mut stream = client.sit(messages.map(|word| SitRequest { word: Some(word) })).await?;
+    while let Some(response) = stream.message().await.map_err(|status| client.error(SIT, &status))? {
+        match response.word {
             Some(sit_response::Word::IsServed(true)) => put(StreamItem::Held)?,
             Some(sit_response::Word::IsServed(false)) => return Err(LndError::Replaced),
             Some(sit_response::Word::Offer(request)) => {

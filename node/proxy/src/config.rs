@@ -150,11 +150,8 @@ impl ProxyConfig {
     fn check(&self) -> (Vec<Problem>, Vec<Problem>) {
         let (mut problems, mut files) = (Vec::new(), FileChecker::default());
         if let Err(error) = Address::parse(&self.lnd.address, None) {
-            problems.push(Problem::new(
-                "lnd.address",
-                error.to_string(),
-                "use the \"host:port\" of LND's gRPC listener",
-            ));
+            let remedy = "use the \"host:port\" of LND's gRPC listener";
+            problems.push(Problem::new("lnd.address", error.to_string(), remedy));
         }
         let [cert, key, macaroon] = FILES_OF_LND;
         files.key_pair((cert, &self.lnd.tls_cert), (key, &self.lnd.tls_key));
@@ -167,11 +164,8 @@ impl ProxyConfig {
         self.check_interceptors(&mut problems);
         let filter = filter_of_environment();
         if let Err(why) = check_filter(filter.as_deref().unwrap_or(&self.log.filter)) {
-            problems.push(Problem::new(
-                "log.filter",
-                format!("invalid log filter: {why}"),
-                "use a filter such as \"info\"",
-            ));
+            let remedy = "use a filter such as \"info\"";
+            problems.push(Problem::new("log.filter", format!("invalid log filter: {why}"), remedy));
         }
         problems.append(&mut files.problems);
         (problems, files.warnings)
@@ -213,11 +207,8 @@ impl ProxyConfig {
         for (at, Interceptor { name, answer_within_ms, .. }) in self.interceptors.iter().enumerate() {
             let key = format!("interceptors[{at}].name");
             if let Some(wrong) = wrong_alias(name) {
-                problems.push(Problem::new(
-                    &key,
-                    format!("{name:?} {wrong}"),
-                    "use a short name, like \"firewall\"",
-                ));
+                let remedy = "use a short name, like \"firewall\"";
+                problems.push(Problem::new(&key, format!("{name:?} {wrong}"), remedy));
             } else if let Some(first) = names.insert(name, at) {
                 let wrong = format!("{name:?} is already the name of interceptors[{first}]");
                 problems.push(Problem::new(&key, wrong, "give each interceptor a unique name"));

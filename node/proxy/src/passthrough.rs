@@ -86,16 +86,12 @@ impl Passthrough {
                 "this call already passed through a proxy: set that proxy's lnd.address to LND itself",
             ));
         }
-        let connection_info = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
+        let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
+        let connection = connection.map(TlsConnectInfo::get_ref);
         if !self.allows_remote_unlock {
-            access::refuse_remote_unlock(
-                request.uri().path(),
-                connection_info.and_then(|connection_info| connection_info.get_ref().address),
-            )?;
+            access::refuse_remote_unlock(request.uri().path(), connection.and_then(|info| info.address))?;
         }
-        let client = connection_info
-            .map(|connection_info| connection_info.get_ref().calls.connection())
-            .unwrap_or_default();
+        let client = connection.map(|info| info.calls.connection()).unwrap_or_default();
         let mut upstream = self.upstream_for(&client).await?;
         if access::needs_macaroon(request.uri().path()) {
             upstream.require_macaroons().await?;

@@ -41,3 +41,6 @@ pub(crate) use lnd::{answer_elsewhere, fail_payments};
 pub use lnmux::LnmuxService;
 pub use services::{Cluster, Invoices};
 pub use webhooks::Webhooks;
+
+/// The result of a gRPC handler.
+type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;

@@ -177,26 +177,17 @@ pub fn wrong_issuer(ca: &CertificateChain, own: &CertificateChain, id: u64) -> O
     let (end_entity, intermediates) = own.split_first()?;
     let wrong =
         verifier.verify_server_cert(end_entity, intermediates, &server, &[], UnixTime::now()).err()?;
-    match wrong {
-        rustls::Error::InvalidCertificate(
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => {
+    let rustls::Error::InvalidCertificate(error) = wrong else { return None };
+    match error {
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            let wrong = format!("the certificate was not issued for replica {id}");
             let remedy = format!("use this replica's certificate, which must contain the DNS name {name}");
-            Some(Problem::new(
-                "raft.tls_cert",
-                format!("the certificate was not issued for replica {id}"),
-                remedy,
-            ))
+            Some(Problem::new("raft.tls_cert", wrong, remedy))
         }
-        rustls::Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            let wrong = "the certificate was not issued by the CA in raft.tls_ca";
             let remedy = "use a certificate and a CA from the same run of `muxd init`";
-            Some(Problem::new(
-                "raft.tls_cert",
-                "the certificate was not issued by the CA in raft.tls_ca",
-                remedy,
-            ))
+            Some(Problem::new("raft.tls_cert", wrong, remedy))
         }
         // An expired or not yet valid certificate is not an error here, because the clock may be wrong. Expiry causes a
         // warning.

@@ -50,6 +50,10 @@ impl AddressError {
     fn new(wrong: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { wrong: wrong.into(), remedy: remedy.into(), was_taken: false }
     }
+
+    fn malformed(wrong: impl Into<String>) -> Self {
+        Self::new(wrong, "write host:port")
+    }
 }
 
 impl Address {
@@ -64,10 +68,7 @@ impl Address {
             Some((scheme, rest)) if is_transport(scheme) => rest,
             // Quote only the scheme in the error. The rest may be secret: an lndconnect URI contains the macaroon.
             Some((scheme, _)) => {
-                return Err(AddressError::new(
-                    format!("the scheme {scheme:?} is not supported"),
-                    "write host:port",
-                ));
+                return Err(AddressError::malformed(format!("the scheme {scheme:?} is not supported")));
             }
             None => plain.as_str(),
         }
@@ -79,26 +80,23 @@ impl Address {
                 let wrong = "this is a node URI for Lightning peers";
                 AddressError::new(wrong, format!("write the node's gRPC address, usually {host}:{GRPC_PORT}"))
             } else {
-                AddressError::new("the address must not contain a user name", "write host:port")
+                AddressError::malformed("the address must not contain a user name")
             });
         }
-        let (host, port) = divided(rest)?;
+        let (host, port) = split_host_port(rest)?;
         if !is_host(&host) {
             let wrong =
                 format!("invalid address {text:?}: {host:?} is neither a host name nor an IP address");
             let seen = |c: char| !c.is_whitespace() && !matches!(c, '/' | '?' | '#' | '"' | ',' | '*');
             let was_taken = !host.is_empty() && host.chars().all(seen);
-            return Err(AddressError { was_taken, ..AddressError::new(wrong, "write host:port") });
+            return Err(AddressError { was_taken, ..AddressError::malformed(wrong) });
         }
         let port = match port {
             Some(port) => port.parse().ok().filter(|port| *port > 0).ok_or_else(|| {
-                AddressError::new(
-                    format!("invalid address {text:?}: {port:?} is not a valid port"),
-                    "write host:port",
-                )
+                AddressError::malformed(format!("invalid address {text:?}: {port:?} is not a valid port"))
             })?,
             None => default_port.ok_or_else(|| {
-                AddressError::new(format!("invalid address {text:?}: the port is missing"), "write host:port")
+                AddressError::malformed(format!("invalid address {text:?}: the port is missing"))
             })?,
         };
         Ok(Self { host, port })
@@ -247,7 +245,7 @@ fn is_host(host: &str) -> bool {
 }
 
 /// Splits `text` into host and port. An IPv6 address needs no brackets if it is clear whether the last group is a port.
-fn divided(text: &str) -> Result<(String, Option<&str>), AddressError> {
+fn split_host_port(text: &str) -> Result<(String, Option<&str>), AddressError> {
     if text.starts_with('[') {
         let (host, rest) = text.split_once(']').unwrap_or((text, ""));
         let bracketed = format!("{host}]");
@@ -270,7 +268,7 @@ fn divided(text: &str) -> Result<(String, Option<&str>), AddressError> {
             format!("{text:?} is ambiguous, because its last group could be a port"),
             format!("write [{host}]:{port} or [{text}]:PORT"),
         )),
-        (false, false) => Err(AddressError::new(format!("invalid address {text:?}"), "write host:port")),
+        (false, false) => Err(AddressError::malformed(format!("invalid address {text:?}"))),
     }
 }
 

@@ -13,19 +13,19 @@ const HEIGHT: u32 = 800_000;
 const EXPIRY: u32 = HEIGHT + 100;
 
 /// A router with a required interceptor, followed by an optional one.
-struct Rig {
+struct RouterFixture {
     router: HtlcRouter,
     now: Duration,
     clients: u64,
     /// The `RouterOutput::Served` notifications so far.
-    told: Vec<(ClientId, bool)>,
+    served: Vec<(ClientId, bool)>,
 }
 
-impl Rig {
+impl RouterFixture {
     fn new() -> Self {
         let mut router = HtlcRouter::new(vec![WaitPolicy::Required, WaitPolicy::Optional(LIMIT)], true);
         router.block(HEIGHT);
-        Self { router, now: Duration::ZERO, clients: 0, told: Vec::new() }
+        Self { router, now: Duration::ZERO, clients: 0, served: Vec::new() }
     }
 
     /// Creates a rig in which HTLCs count as new: the first channel list is empty, and the channel has a later
@@ -52,7 +52,7 @@ impl Rig {
         is_asked
     }
 
-    fn list(&mut self, pending: &[u64], forwarded: &[u64]) -> Vec<Sent> {
+    fn list(&mut self, pending: &[u64], forwarded: &[u64]) -> Vec<OutputSummary> {
         assert!(self.try_list(pending, forwarded), "nobody asks");
         self.sent()
     }
@@ -63,28 +63,28 @@ impl Rig {
         ClientId(self.clients)
     }
 
-    fn offer(&mut self, offer: HtlcRequest) -> Vec<Sent> {
+    fn offer(&mut self, offer: HtlcRequest) -> Vec<OutputSummary> {
         self.router.offered(self.now, Arc::new(offer));
         self.sent()
     }
 
-    fn answer(&mut self, client: ClientId, answer: Resolution) -> Vec<Sent> {
+    fn answer(&mut self, client: ClientId, answer: Resolution) -> Vec<OutputSummary> {
         self.router.answered(self.now, client, Ok(answer));
         self.sent()
     }
 
-    fn pass(&mut self, time: Duration) -> Vec<Sent> {
+    fn pass(&mut self, time: Duration) -> Vec<OutputSummary> {
         self.now += time;
         self.router.tick(self.now);
         self.sent()
     }
 
-    fn sent(&mut self) -> Vec<Sent> {
-        let (mut sent, told) = (Vec::new(), &mut self.told);
+    fn sent(&mut self) -> Vec<OutputSummary> {
+        let (mut sent, served) = (Vec::new(), &mut self.served);
         for output in self.router.take_outputs() {
             match output {
-                RouterOutput::Served(client, is_served) => told.push((client, is_served)),
-                other => sent.push(Sent::from(other)),
+                RouterOutput::Served(client, is_served) => served.push((client, is_served)),
+                other => sent.push(OutputSummary::from(other)),
             }
         }
         sent
@@ -93,7 +93,7 @@ impl Rig {
 
 /// A summary of an output.
 #[derive(Clone, Debug, PartialEq)]
-enum Sent {
+enum OutputSummary {
     Lnd(u64, ActionKind),
     /// A guarded resume.
     Guard(u64),
@@ -101,7 +101,7 @@ enum Sent {
     End(ClientId, String),
 }
 
-impl From<RouterOutput> for Sent {
+impl From<RouterOutput> for OutputSummary {
     fn from(output: RouterOutput) -> Self {
         match output {
             RouterOutput::Answer(answer) => {
@@ -114,7 +114,7 @@ impl From<RouterOutput> for Sent {
             }
             RouterOutput::Offer(client, offer) => Self::Offer(client, offer.id.unwrap().htlc_id),
             RouterOutput::End(client, status) => Self::End(client, status.message().to_owned()),
-            RouterOutput::Served(..) => unreachable!("see `Rig::sent`"),
+            RouterOutput::Served(..) => unreachable!("see `RouterFixture::sent`"),
         }
     }
 }
@@ -176,6 +176,7 @@ enum ActionKind {
 }
 
 use ActionKind::{Fail, Resume, ResumeModified, Settle};
+use OutputSummary::{End, Guard, Lnd, Offer};
 
 fn kind(answer: &Resolution) -> ActionKind {
     match &answer.action {
@@ -188,21 +189,21 @@ fn kind(answer: &Resolution) -> ActionKind {
 
 #[test]
 fn interceptors_are_asked_in_their_order_and_the_first_that_ends_an_htlc_ends_it() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
-    assert_eq!(rig.offer(foreign(1)), [Sent::Offer(opener, 1)]);
-    assert_eq!(rig.answer(opener, resume(1)), [Sent::Offer(firewall, 1)]);
-    assert_eq!(rig.answer(firewall, resume(1)), [Sent::Lnd(1, Resume)]);
-    assert_eq!(rig.offer(foreign(2)), [Sent::Offer(opener, 2)]);
-    assert_eq!(rig.answer(opener, settle(2)), [Sent::Lnd(2, Settle)]);
-    assert_eq!(rig.offer(foreign(3)), [Sent::Offer(opener, 3)]);
-    assert_eq!(rig.answer(opener, resume(3)), [Sent::Offer(firewall, 3)]);
-    assert_eq!(rig.answer(firewall, fail(3)), [Sent::Lnd(3, Fail)]);
+    assert_eq!(rig.offer(foreign(1)), [Offer(opener, 1)]);
+    assert_eq!(rig.answer(opener, resume(1)), [Offer(firewall, 1)]);
+    assert_eq!(rig.answer(firewall, resume(1)), [Lnd(1, Resume)]);
+    assert_eq!(rig.offer(foreign(2)), [Offer(opener, 2)]);
+    assert_eq!(rig.answer(opener, settle(2)), [Lnd(2, Settle)]);
+    assert_eq!(rig.offer(foreign(3)), [Offer(opener, 3)]);
+    assert_eq!(rig.answer(opener, resume(3)), [Offer(firewall, 3)]);
+    assert_eq!(rig.answer(firewall, fail(3)), [Lnd(3, Fail)]);
 }
 
 #[test]
 fn changes_add_up_and_the_next_one_sees_them() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
     rig.offer(foreign(1));
     let changed = |out_amount_msat, record: u8| {
@@ -224,44 +225,44 @@ fn changes_add_up_and_the_next_one_sees_them() {
 
 #[test]
 fn htlcs_wait_for_who_is_required_and_pass_who_is_not() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     assert_eq!(rig.offer(foreign(1)), []);
     assert_eq!(rig.pass(LIMIT * 100), []);
     let opener = rig.connect(OPENER);
-    assert_eq!(rig.sent(), [Sent::Offer(opener, 1)]);
-    assert_eq!(rig.answer(opener, resume(1)), [Sent::Lnd(1, Resume)], "the firewall is away");
+    assert_eq!(rig.sent(), [Offer(opener, 1)]);
+    assert_eq!(rig.answer(opener, resume(1)), [Lnd(1, Resume)], "the firewall is away");
     let firewall = rig.connect(FIREWALL);
     rig.offer(foreign(2));
-    assert_eq!(rig.answer(opener, resume(2)), [Sent::Offer(firewall, 2)]);
+    assert_eq!(rig.answer(opener, resume(2)), [Offer(firewall, 2)]);
     assert_eq!(rig.pass(LIMIT / 2), []);
-    assert_eq!(rig.pass(LIMIT / 2), [Sent::Lnd(2, Resume)], "its time is over");
+    assert_eq!(rig.pass(LIMIT / 2), [Lnd(2, Resume)], "its time is over");
     assert_eq!(rig.answer(firewall, fail(2)), [], "too late, and no reason to end its stream");
     // HTLCs wait for a required interceptor that disconnects, and skip an optional one.
     rig.offer(foreign(3));
     rig.router.disconnect(rig.now, opener);
     assert_eq!(rig.sent(), []);
     let again = rig.connect(OPENER);
-    assert_eq!(rig.sent(), [Sent::Offer(again, 3)]);
-    assert_eq!(rig.answer(again, resume(3)), [Sent::Offer(firewall, 3)]);
+    assert_eq!(rig.sent(), [Offer(again, 3)]);
+    assert_eq!(rig.answer(again, resume(3)), [Offer(firewall, 3)]);
     rig.router.disconnect(rig.now, firewall);
-    assert_eq!(rig.sent(), [Sent::Lnd(3, Resume)]);
+    assert_eq!(rig.sent(), [Lnd(3, Resume)]);
 }
 
 #[test]
 fn htlcs_for_the_virtual_node_are_the_replicas_alone() {
-    let mut rig = Rig::new();
+    let mut rig = RouterFixture::new();
     let opener = rig.connect(OPENER);
     assert_eq!(rig.offer(ours(1)), [], "also before LND has told what it has");
     let replica = rig.connect(ClientRole::Replica { claim: 5 });
-    assert_eq!(rig.sent(), [Sent::Offer(replica, 1)]);
+    assert_eq!(rig.sent(), [Offer(replica, 1)]);
     let unknown = "forward does not exist: (Chan ID=0:0:7, HTLC ID=1)".to_owned();
-    assert_eq!(rig.answer(opener, settle(1)), [Sent::End(opener, unknown)]);
-    assert_eq!(rig.answer(replica, fail(1)), [Sent::Lnd(1, Fail)]);
+    assert_eq!(rig.answer(opener, settle(1)), [End(opener, unknown)]);
+    assert_eq!(rig.answer(replica, fail(1)), [Lnd(1, Fail)]);
 }
 
 #[test]
 fn the_latest_claim_counts_and_who_was_replaced_may_only_settle() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     let first = rig.connect(ClientRole::Replica { claim: 5 });
     for id in 1..=4 {
         rig.offer(ours(id));
@@ -269,46 +270,46 @@ fn the_latest_claim_counts_and_who_was_replaced_may_only_settle() {
     let standby = rig.connect(ClientRole::Replica { claim: 3 });
     assert_eq!(rig.sent(), [], "an earlier claim");
     let second = rig.connect(ClientRole::Replica { claim: 9 });
-    assert_eq!(rig.sent(), [1, 2, 3, 4].map(|id| Sent::Offer(second, id)));
+    assert_eq!(rig.sent(), [1, 2, 3, 4].map(|id| Offer(second, id)));
     assert_eq!(rig.answer(first, fail(1)), []);
     assert_eq!(rig.answer(first, resume(1)), []);
-    assert_eq!(rig.answer(first, settle(2)), [Sent::Lnd(2, Settle)]);
+    assert_eq!(rig.answer(first, settle(2)), [Lnd(2, Settle)]);
     assert_eq!(rig.answer(second, settle(2)), [], "it could not know");
-    assert_eq!(rig.answer(second, settle(1)), [Sent::Lnd(1, Settle)]);
+    assert_eq!(rig.answer(second, settle(1)), [Lnd(1, Settle)]);
     assert_eq!(rig.answer(first, settle(1)), [], "LND has it");
     rig.router.disconnect(rig.now, second);
-    assert_eq!(rig.sent(), [3, 4].map(|id| Sent::Offer(first, id)), "at once");
+    assert_eq!(rig.sent(), [3, 4].map(|id| Offer(first, id)), "at once");
     rig.router.disconnect(rig.now, first);
-    assert_eq!(rig.sent(), [3, 4].map(|id| Sent::Offer(standby, id)));
+    assert_eq!(rig.sent(), [3, 4].map(|id| Offer(standby, id)));
 }
 
 #[test]
 fn whoever_has_no_claim_is_served_only_while_nobody_has_one() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     let standby = ClientRole::Replica { claim: 0 };
     let [first, second, third] = [(); 3].map(|()| rig.connect(standby));
     rig.offer(ours(1));
-    assert_eq!(std::mem::take(&mut rig.told), [(first, true)], "who came later takes nothing away");
+    assert_eq!(std::mem::take(&mut rig.served), [(first, true)], "who came later takes nothing away");
     rig.router.claimed(third, 7);
-    assert_eq!(rig.sent(), [Sent::Offer(third, 1)]);
-    assert_eq!(std::mem::take(&mut rig.told), [(first, false), (third, true)]);
+    assert_eq!(rig.sent(), [Offer(third, 1)]);
+    assert_eq!(std::mem::take(&mut rig.served), [(first, false), (third, true)]);
     rig.router.claimed(third, 0);
-    assert_eq!(rig.sent(), [Sent::Offer(first, 1)]);
+    assert_eq!(rig.sent(), [Offer(first, 1)]);
     rig.router.disconnect(rig.now, first);
-    assert_eq!(rig.sent(), [Sent::Offer(second, 1)]);
-    assert_eq!(rig.told, [(third, false), (first, true), (second, true)]);
+    assert_eq!(rig.sent(), [Offer(second, 1)]);
+    assert_eq!(rig.served, [(third, false), (first, true), (second, true)]);
 }
 
 #[test]
 fn there_is_one_of_each() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     rig.connect(OPENER);
     let standby = rig.connect(ClientRole::Replica { claim: 0 });
     let alone = rig.connect(ClientRole::Exclusive);
     rig.offer(ours(1));
     assert_eq!(rig.sent(), [], "it was sent already");
-    assert_eq!(rig.told, [(standby, true), (standby, false)], "one of an older version holds the link");
-    let refused = |rig: &mut Rig, role| {
+    assert_eq!(rig.served, [(standby, true), (standby, false)], "one of an older version holds the link");
+    let refused = |rig: &mut RouterFixture, role| {
         let refusal = rig.router.connect(rig.now, ClientId(99), role).unwrap_err();
         assert_eq!(refusal.message(), "interceptor already exists");
     };
@@ -322,51 +323,47 @@ fn there_is_one_of_each() {
 
 #[test]
 fn nothing_that_was_let_through_is_failed() {
-    let mut rig = Rig::new();
+    let mut rig = RouterFixture::new();
     let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
     for id in 1..=2 {
         assert_eq!(rig.offer(foreign(id)), [], "before LND has told what it has");
     }
-    assert_eq!(
-        rig.list(&[1, 2], &[1]),
-        [Sent::Guard(1), Sent::Offer(opener, 2)],
-        "nobody is asked about the first"
-    );
-    assert_eq!(rig.answer(opener, fail(2)), [Sent::Offer(firewall, 2)], "it may have been let through");
-    assert_eq!(rig.answer(firewall, fail(2)), [Sent::Guard(2)]);
+    assert_eq!(rig.list(&[1, 2], &[1]), [Guard(1), Offer(opener, 2)], "nobody is asked about the first");
+    assert_eq!(rig.answer(opener, fail(2)), [Offer(firewall, 2)], "it may have been let through");
+    assert_eq!(rig.answer(firewall, fail(2)), [Guard(2)]);
     rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2, 3] });
-    assert_eq!(rig.offer(foreign(3)), [Sent::Offer(opener, 3)], "that one is new");
-    assert_eq!(rig.answer(opener, resume(3)), [Sent::Offer(firewall, 3)]);
-    assert_eq!(rig.answer(firewall, resume(3)), [Sent::Lnd(3, Resume)]);
+    assert_eq!(rig.offer(foreign(3)), [Offer(opener, 3)], "that one is new");
+    assert_eq!(rig.answer(opener, resume(3)), [Offer(firewall, 3)]);
+    assert_eq!(rig.answer(firewall, resume(3)), [Lnd(3, Resume)]);
     // The channel reconnects, and LND replays the HTLC.
     assert_eq!(rig.offer(foreign(3)), []);
     rig.pass(Duration::from_secs(1));
-    assert_eq!(rig.list(&[1, 2, 3], &[3]), [Sent::Guard(3)]);
+    assert_eq!(rig.list(&[1, 2, 3], &[3]), [Guard(3)]);
 }
 
 #[test]
 fn a_preimage_beats_the_refusal_of_who_was_asked_before_if_an_htlc_comes_again() {
-    let mut rig = Rig::new();
+    let mut rig = RouterFixture::new();
     let (first, second) = (rig.connect(OPENER), rig.connect(FIREWALL));
     rig.offer(foreign(1));
-    assert_eq!(rig.list(&[1], &[]), [Sent::Offer(first, 1)]);
-    assert_eq!(rig.answer(first, fail(1)), [Sent::Offer(second, 1)], "who may have paid for it before");
-    assert_eq!(rig.answer(second, settle(1)), [Sent::Lnd(1, Settle)]);
+    assert_eq!(rig.list(&[1], &[]), [Offer(first, 1)]);
+    assert_eq!(rig.answer(first, fail(1)), [Offer(second, 1)], "who may have paid for it before");
+    assert_eq!(rig.answer(second, settle(1)), [Lnd(1, Settle)]);
     // No interceptor can have paid for a new HTLC yet, so the first failure counts.
     rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![2] });
-    assert_eq!(rig.offer(foreign(2)), [Sent::Offer(first, 2)]);
-    assert_eq!(rig.answer(first, fail(2)), [Sent::Lnd(2, Fail)]);
+    assert_eq!(rig.offer(foreign(2)), [Offer(first, 2)]);
+    assert_eq!(rig.answer(first, fail(2)), [Lnd(2, Fail)]);
 }
 
 #[test]
 fn what_has_ended_is_neither_let_go_nor_failed() {
-    let mut rig = Rig::new();
+    let mut rig = RouterFixture::new();
     let opener = rig.connect(OPENER);
     // LND replays three HTLCs. One is resolved, and one is already forwarded.
     for id in 1..=3 {
         rig.offer(foreign(id));
     }
-    assert_eq!(rig.list(&[2, 3], &[3]), [Sent::Offer(opener, 2), Sent::Guard(3)]);
+    assert_eq!(rig.list(&[2, 3], &[3]), [Offer(opener, 2), Guard(3)]);
     assert_eq!(rig.pass(UNVERIFIED_TIMEOUT * 3), []);
     assert_eq!(rig.router.htlcs.keys().copied().collect::<Vec<_>>(), [key(2)]);
     // An HTLC with a listed index but a different payment hash is not pending.
@@ -380,32 +377,32 @@ fn what_has_ended_is_neither_let_go_nor_failed() {
 
 #[test]
 fn htlcs_for_others_go_on_when_lnd_does_not_say_what_it_has() {
-    let mut rig = Rig::new();
+    let mut rig = RouterFixture::new();
     let opener = rig.connect(OPENER);
     assert!(rig.router.asks_for_list(rig.now));
     rig.offer(foreign(1));
     assert_eq!(rig.pass(UNVERIFIED_TIMEOUT - Duration::from_secs(1)), []);
-    assert_eq!(rig.pass(Duration::from_secs(1)), [Sent::Offer(opener, 1)]);
+    assert_eq!(rig.pass(Duration::from_secs(1)), [Offer(opener, 1)]);
     assert!(!rig.router.asks_for_list(rig.now), "it is asked already");
-    assert_eq!(rig.answer(opener, resume(1)), [Sent::Guard(1)]);
+    assert_eq!(rig.answer(opener, resume(1)), [Guard(1)]);
 }
 
 #[test]
 fn what_may_have_been_let_through_goes_on_before_lnd_fails_it() {
-    let mut rig = Rig::new();
+    let mut rig = RouterFixture::new();
     rig.offer(foreign(1));
     rig.offer(foreign(2));
-    assert_eq!(rig.list(&[1, 2], &[2]), [Sent::Guard(2)], "the opener is required, and away");
+    assert_eq!(rig.list(&[1, 2], &[2]), [Guard(2)], "the opener is required, and away");
     rig.router.block(EXPIRY - 22);
     assert_eq!(rig.sent(), []);
     rig.router.block(EXPIRY - 21);
-    assert_eq!(rig.sent(), [Sent::Guard(1)]);
+    assert_eq!(rig.sent(), [Guard(1)]);
 }
 
 #[test]
 fn a_refusal_that_ended_lnds_stream_twice_is_not_sent_again() {
-    let mut rig = Rig::new();
-    for expected in [vec![Sent::Lnd(1, Fail)], vec![Sent::Lnd(1, Fail)], vec![]] {
+    let mut rig = RouterFixture::new();
+    for expected in [vec![Lnd(1, Fail)], vec![Lnd(1, Fail)], vec![]] {
         let replica = rig.connect(ClientRole::Replica { claim: 1 });
         rig.offer(ours(1));
         assert_eq!(rig.answer(replica, fail(1)), expected);
@@ -415,37 +412,37 @@ fn a_refusal_that_ended_lnds_stream_twice_is_not_sent_again() {
     let replica = rig.connect(ClientRole::Replica { claim: 1 });
     rig.offer(ours(1));
     let message = Resolution::new(key(1), HtlcAction::Fail(Some(Failure::Message(Box::new([0; 292])))));
-    assert_eq!(rig.answer(replica, message), [Sent::Lnd(1, Fail)], "LND needs no update for that");
+    assert_eq!(rig.answer(replica, message), [Lnd(1, Fail)], "LND needs no update for that");
 }
 
 #[test]
 fn without_a_cluster_virtual_scids_are_anybodys() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     rig.router.has_cluster = false;
     let opener = rig.connect(OPENER);
-    assert_eq!(rig.offer(ours(1)), [Sent::Offer(opener, 1)]);
+    assert_eq!(rig.offer(ours(1)), [Offer(opener, 1)]);
 }
 
 #[test]
 fn a_new_stream_of_lnd_begins_anew_for_all() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     let (opener, replica) = (rig.connect(OPENER), rig.connect(ClientRole::Replica { claim: 1 }));
     rig.offer(foreign(1));
     rig.offer(ours(2));
     rig.answer(opener, resume(1));
     rig.router.stream_ended(rig.now, &Status::unavailable("LND is gone"));
-    let gone = |client| Sent::End(client, "LND is gone".into());
+    let gone = |client| End(client, "LND is gone".into());
     assert_eq!(rig.sent(), [gone(opener), gone(replica)]);
     assert_eq!(rig.answer(replica, settle(2)), [], "it was meant for the stream that has ended");
     rig.connect(OPENER);
     assert_eq!(rig.offer(foreign(1)), []);
-    assert_eq!(rig.list(&[1], &[1]), [Sent::Guard(1)]);
+    assert_eq!(rig.list(&[1], &[1]), [Guard(1)]);
     assert_eq!(rig.router.clients_as(OPENER), 1);
 }
 
 #[test]
 fn near_the_end_only_a_preimage_is_passed_on() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     let (opener, replica) = (rig.connect(OPENER), rig.connect(ClientRole::Replica { claim: 1 }));
     for id in [1, 2] {
         rig.offer(foreign(id));
@@ -457,7 +454,7 @@ fn near_the_end_only_a_preimage_is_passed_on() {
     assert_eq!(rig.answer(opener, fail(1)), []);
     assert_eq!(rig.answer(opener, resume(2)), []);
     assert_eq!(rig.answer(replica, fail(11)), []);
-    assert_eq!(rig.answer(replica, settle(11)), [Sent::Lnd(11, Settle)]);
+    assert_eq!(rig.answer(replica, settle(11)), [Lnd(11, Settle)]);
     rig.router.block(EXPIRY - 19);
     assert_eq!(rig.answer(replica, fail(12)), [], "LND has failed it, and nobody's stream ends for that");
     assert!(rig.router.htlcs.is_empty());
@@ -465,25 +462,25 @@ fn near_the_end_only_a_preimage_is_passed_on() {
 
 #[test]
 fn on_chain_everybody_may_settle_and_nobody_can_do_anything_else() {
-    let mut rig = Rig::up();
+    let mut rig = RouterFixture::up();
     let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
     let replica = rig.connect(ClientRole::Replica { claim: 1 });
     rig.offer(foreign(1));
-    assert_eq!(rig.offer(on_chain(foreign(1))), [Sent::Offer(opener, 1), Sent::Offer(firewall, 1)]);
+    assert_eq!(rig.offer(on_chain(foreign(1))), [Offer(opener, 1), Offer(firewall, 1)]);
     assert_eq!(rig.answer(opener, resume(1)), [], "it was on its way");
     let refusal = "cannot resume held htlc in the on-chain flow".to_owned();
-    assert_eq!(rig.answer(opener, resume(1)), [Sent::End(opener, refusal)]);
-    assert_eq!(rig.answer(firewall, settle(1)), [Sent::Lnd(1, Settle)]);
+    assert_eq!(rig.answer(opener, resume(1)), [End(opener, refusal)]);
+    assert_eq!(rig.answer(firewall, settle(1)), [Lnd(1, Settle)]);
     rig.offer(ours(2));
-    assert_eq!(rig.offer(on_chain(ours(2))), [Sent::Offer(firewall, 2), Sent::Offer(replica, 2)]);
+    assert_eq!(rig.offer(on_chain(ours(2))), [Offer(firewall, 2), Offer(replica, 2)]);
     rig.router.block(EXPIRY - 1);
     assert_eq!(rig.answer(replica, fail(2)), [], "it was on its way");
-    assert_eq!(rig.answer(replica, settle(2)), [Sent::Lnd(2, Settle)]);
+    assert_eq!(rig.answer(replica, settle(2)), [Lnd(2, Settle)]);
 }
 
 #[test]
 fn what_no_replica_has_seen_is_given_back_after_two_minutes() {
-    let mut rig = Rig::new();
+    let mut rig = RouterFixture::new();
     rig.offer(ours(1));
     rig.list(&[1], &[]);
     rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2] });
@@ -495,23 +492,23 @@ fn what_no_replica_has_seen_is_given_back_after_two_minutes() {
     rig.offer(ours(1));
     rig.sent();
     assert_eq!(rig.pass(FAIL_BACK_AFTER - Duration::from_secs(1)), []);
-    assert_eq!(rig.pass(Duration::from_secs(1)), [Sent::Lnd(3, Fail), Sent::Lnd(4, Fail)]);
+    assert_eq!(rig.pass(Duration::from_secs(1)), [Lnd(3, Fail), Lnd(4, Fail)]);
     assert_eq!(rig.pass(FAIL_BACK_AFTER * 100), [], "a replica may have settled the others");
 }
 
 #[test]
 fn a_wrong_answer_ends_its_own_stream_in_lnds_words() {
     let wrong = |answer: Result<Resolution, Status>| {
-        let mut rig = Rig::up();
+        let mut rig = RouterFixture::up();
         let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
         rig.offer(foreign(1));
         rig.router.answered(rig.now, opener, answer);
         let sent = rig.sent();
-        let [Sent::End(client, why)] = &sent[..] else { panic!("{sent:?}") };
+        let [End(client, why)] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!(*client, opener);
         let again = rig.connect(OPENER);
-        assert_eq!(rig.sent(), [Sent::Offer(again, 1)], "nothing is lost");
-        assert_eq!(rig.answer(again, resume(1)), [Sent::Offer(firewall, 1)]);
+        assert_eq!(rig.sent(), [Offer(again, 1)], "nothing is lost");
+        assert_eq!(rig.answer(again, resume(1)), [Offer(firewall, 1)]);
         why.clone()
     };
     assert_eq!(wrong(Err(Status::unknown("missing preimage"))), "missing preimage");

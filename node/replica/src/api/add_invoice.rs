@@ -1,6 +1,7 @@
 //! Creates invoices. A stored invoice is written to the Raft log before it is returned. A stateless invoice needs no
 //! quorum and reaches the Raft log with its first HTLC.
 
+use super::RpcResult;
 use super::context::{Context, deadline, fresh_request, record_payment_hash};
 use super::error::ApiError;
 use super::hints;
@@ -19,7 +20,7 @@ use muxd_lightning::secrets::Label;
 use sha2::{Digest as _, Sha256};
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// Maximum length of an idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 64;
@@ -91,7 +92,7 @@ pub(super) struct CreatedInvoice {
 pub(super) async fn add_invoice(
     context: &Context,
     request: Request<proto::AddInvoiceRequest>,
-) -> Result<Response<proto::AddInvoiceResponse>, Status> {
+) -> RpcResult<proto::AddInvoiceResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     let origin = origin(&request)?;

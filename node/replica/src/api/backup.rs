@@ -1,5 +1,6 @@
 //! Streams backups and reports the status of a restore.
 
+use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
@@ -20,10 +21,7 @@ const QUEUE: usize = 4;
 pub(super) type BackupStream = ReceiverStream<Result<proto::SaveBackupResponse, Status>>;
 
 /// `mux.v1.ClusterService/SaveBackup`
-pub(super) async fn save_backup(
-    context: &Arc<Context>,
-    without_quorum: bool,
-) -> Result<Response<BackupStream>, Status> {
+pub(super) async fn save_backup(context: &Arc<Context>, without_quorum: bool) -> RpcResult<BackupStream> {
     // The read barrier ensures that the backup contains everything that was acknowledged before the call.
     match context.consensus.read_barrier().await {
         Ok(_) => {}
@@ -97,7 +95,7 @@ fn begin(context: &Context) -> BackupFrames {
 pub(super) async fn accept_restoration(
     context: &Context,
     request: Request<proto::AcceptRestorationRequest>,
-) -> Result<Response<proto::AcceptRestorationResponse>, Status> {
+) -> RpcResult<proto::AcceptRestorationResponse> {
     let deadline = deadline(request.metadata());
     context.submit(Command::AcceptRestoration, fresh_request(), deadline).await?;
     let given_up = context.read(|state| {

@@ -1,5 +1,6 @@
 //! Cancels an invoice, or only the HTLC set that is held for it.
 
+use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use mux_proto::mux::v1 as proto;
@@ -8,13 +9,13 @@ use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::model::InvoiceKind;
 use mux_raft::types::{PaymentHash, SetId};
 use muxd_lightning::invoice;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// `mux.v1.InvoiceService/CancelInvoice`
 pub(super) async fn cancel_invoice(
     context: &Context,
     request: Request<proto::CancelInvoiceRequest>,
-) -> Result<Response<proto::CancelInvoiceResponse>, Status> {
+) -> RpcResult<proto::CancelInvoiceResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     let command = if request.payment_request.is_empty() {
@@ -56,9 +57,10 @@ pub(super) fn payment_hash(bytes: &[u8]) -> Result<PaymentHash, ApiError> {
 
 /// Parses a request's `set_id` field. Returns `None` if it is empty.
 pub(super) fn optional_set_id(bytes: &[u8]) -> Result<Option<SetId>, ApiError> {
-    if bytes.is_empty() {
-        return Ok(None);
-    }
-    let id = SetId::try_from(bytes).map_err(|error| ApiError::Invalid(format!("set_id: {error}")))?;
-    Ok(Some(id))
+    if bytes.is_empty() { Ok(None) } else { set_id(bytes).map(Some) }
+}
+
+/// Parses a request's required `set_id` field.
+pub(super) fn set_id(bytes: &[u8]) -> Result<SetId, ApiError> {
+    SetId::try_from(bytes).map_err(|error| ApiError::Invalid(format!("set_id: {error}")))
 }

@@ -1,5 +1,6 @@
 //! Shuts this replica down gracefully at an operator's request.
 
+use super::RpcResult;
 use super::context::Context;
 use super::error::ApiError;
 use mux_proto::mux::v1 as proto;
@@ -8,7 +9,7 @@ use mux_raft::types::ReplicaId;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tonic::{Response, Status};
+use tonic::Response;
 
 /// The allowed range of drain timeouts, in seconds. A shorter timeout would leave no time to close the stores.
 const TIMEOUT_SECS: RangeInclusive<u32> = 5..=3_600;
@@ -38,7 +39,7 @@ pub struct DrainReport {
 pub(super) async fn drain(
     context: &Context,
     request: proto::DrainRequest,
-) -> Result<Response<proto::DrainResponse>, Status> {
+) -> RpcResult<proto::DrainResponse> {
     let seconds = if request.timeout_secs == 0 { TIMEOUT_SECS_DEFAULT } else { request.timeout_secs };
     if !TIMEOUT_SECS.contains(&seconds) {
         let (least, most) = (TIMEOUT_SECS.start(), TIMEOUT_SECS.end());

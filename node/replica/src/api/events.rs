@@ -4,7 +4,7 @@
 use super::cancel_invoice::payment_hash;
 use super::context::Context;
 use super::error::ApiError;
-use super::view;
+use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::machine::model::Event;
 use mux_raft::types::PaymentHash;
@@ -28,7 +28,7 @@ pub(super) type EventStream = ReceiverStream<Result<proto::SubscribeEventsRespon
 pub(super) async fn subscribe_events(
     context: &Arc<Context>,
     request: Request<proto::SubscribeEventsRequest>,
-) -> Result<Response<EventStream>, Status> {
+) -> RpcResult<EventStream> {
     let request = request.into_inner();
     let only = if request.hash.is_empty() { None } else { Some(payment_hash(&request.hash)?) };
     let after = if request.from_now {
@@ -79,19 +79,12 @@ async fn deliver(
     mut after: u64,
     only: Option<PaymentHash>,
     sender: &mpsc::Sender<Result<proto::SubscribeEventsResponse, Status>>,
-) {
+) -> Result<(), ApiError> {
     let mut applied = context.consensus.state().watch();
     loop {
         // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
-        let batch = match next_events(context, after).await {
-            Ok(batch) => batch,
-            Err(error) => {
-                // Sending fails if the subscriber has disconnected.
-                let _ = sender.send(Err(error.into())).await;
-                return;
-            }
-        };
+        let batch = next_events(context, after).await?;
         if let Some(first) = batch.first()
             && first.sequence > after.saturating_add(1)
         {
@@ -99,29 +92,20 @@ async fn deliver(
                 "events before {} are no longer kept: list the invoices, then subscribe from there",
                 first.sequence
             );
-            // Sending fails if the subscriber has disconnected.
-            let _ = sender.send(Err(ApiError::OutOfRange(why).into())).await;
-            return;
+            return Err(ApiError::OutOfRange(why));
         }
         let full = batch.len() == BATCH;
         let is_wanted = |event: &&Event| only.is_none_or(|hash| hash == event.hash);
-        let addresses = match context.addresses_of(batch.iter().filter(is_wanted)).await {
-            Ok(addresses) => addresses,
-            Err(error) => {
-                // Sending fails if the subscriber has disconnected.
-                let _ = sender.send(Err(error.into())).await;
-                return;
-            }
-        };
+        let addresses = context.addresses_of(batch.iter().filter(is_wanted)).await?;
         after = batch.last().map_or(after, |last| last.sequence);
         for event in batch.iter().filter(is_wanted) {
             let address = addresses.get(&event.hash).cloned().unwrap_or_default();
             if sender.send(Ok(view::event(event, address))).await.is_err() {
-                return;
+                return Ok(());
             }
         }
         if !full && applied.changed().await.is_err() {
-            return;
+            return Ok(());
         }
     }
 }

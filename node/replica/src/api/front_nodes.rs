@@ -2,7 +2,7 @@
 
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
-use super::view;
+use super::{RpcResult, view};
 use crate::NodeWiring;
 use crate::config::{ALIAS_LEN_MAX, wrong_alias};
 use crate::link::{LinkStatus, from_log};
@@ -19,7 +19,7 @@ use muxd_lightning::invoice::blocks_needed;
 use muxd_lightning::keys::policy_version;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// Maximum number of endpoints per front node.
 const ENDPOINTS_MAX: usize = 8;
@@ -42,7 +42,7 @@ pub(super) fn list_front_nodes(context: &Context) -> Response<proto::ListFrontNo
 pub(super) async fn add_front_node(
     context: &Context,
     request: Request<proto::AddFrontNodeRequest>,
-) -> Result<Response<proto::AddFrontNodeResponse>, Status> {
+) -> RpcResult<proto::AddFrontNodeResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     let node = pubkey(&request.pub_key)?;
@@ -75,7 +75,7 @@ pub(super) async fn add_front_node(
 pub(super) async fn set_front_node_mode(
     context: &Context,
     request: Request<proto::SetFrontNodeModeRequest>,
-) -> Result<Response<proto::SetFrontNodeModeResponse>, Status> {
+) -> RpcResult<proto::SetFrontNodeModeResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     let node = pubkey(&request.pub_key)?;
@@ -93,7 +93,7 @@ pub(super) async fn set_front_node_mode(
 pub(super) async fn remove_front_node(
     context: &Context,
     request: Request<proto::RemoveFrontNodeRequest>,
-) -> Result<Response<proto::RemoveFrontNodeResponse>, Status> {
+) -> RpcResult<proto::RemoveFrontNodeResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     let node = pubkey(&request.pub_key)?;

@@ -3,27 +3,22 @@
 use super::cancel_invoice::payment_hash;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
-use super::view;
+use super::invoices::page_size;
+use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::machine::Command;
 use mux_raft::machine::model::Htlc;
 use mux_raft::types::{CircuitKey, NodePubkey};
-use tonic::{Request, Response, Status};
-
-const PAGE_DEFAULT: usize = 100;
-const PAGE_MAX: usize = 1_000;
+use tonic::{Request, Response};
 
 /// `mux.v1.ClusterService/ListHtlcs`
 pub(super) async fn list_htlcs(
     context: &Context,
     request: proto::ListHtlcsRequest,
-) -> Result<Response<proto::ListHtlcsResponse>, Status> {
+) -> RpcResult<proto::ListHtlcsResponse> {
     let only = if request.hash.is_empty() { None } else { Some(payment_hash(&request.hash)?) };
     let at = if request.front_node.is_empty() { None } else { Some(front_node(&request.front_node)?) };
-    let limit = match usize::try_from(request.limit).unwrap_or(PAGE_MAX) {
-        0 => PAGE_DEFAULT,
-        limit => limit.min(PAGE_MAX),
-    };
+    let limit = page_size(request.limit);
     context.barrier(proto::Consistency::Unspecified.into()).await?;
     let is_wanted = |htlc: &&Htlc| {
         only.is_none_or(|hash| hash == htlc.hash)
@@ -53,7 +48,7 @@ pub(super) async fn list_htlcs(
 pub(super) async fn resolve_htlc(
     context: &Context,
     request: Request<proto::ResolveHtlcRequest>,
-) -> Result<Response<proto::ResolveHtlcResponse>, Status> {
+) -> RpcResult<proto::ResolveHtlcResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     let node = front_node(&request.front_node)?;

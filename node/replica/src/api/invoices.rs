@@ -3,13 +3,13 @@
 use super::cancel_invoice::payment_hash;
 use super::context::Context;
 use super::error::ApiError;
-use super::view;
+use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::model::InvoiceState;
-use tonic::{Response, Status};
+use tonic::Response;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
@@ -25,11 +25,10 @@ const SCAN_BATCHES_MAX: usize = 20;
 pub(super) async fn get_invoice(
     context: &Context,
     request: proto::GetInvoiceRequest,
-) -> Result<Response<proto::GetInvoiceResponse>, Status> {
+) -> RpcResult<proto::GetInvoiceResponse> {
     let hash = payment_hash(&request.hash)?;
     context.barrier(request.consistency).await?;
-    let found = context.find_invoice(hash).await?;
-    let Some(found) = found else {
+    let Some(found) = context.find_invoice(hash).await? else {
         let why = format!(
             "no invoice {hash} was found; a stateless invoice is not stored until its first HTLC arrives"
         );
@@ -42,8 +41,8 @@ pub(super) async fn get_invoice(
 pub(super) async fn list_invoices(
     context: &Context,
     request: proto::ListInvoicesRequest,
-) -> Result<Response<proto::ListInvoicesResponse>, Status> {
-    let limit = page(request.limit);
+) -> RpcResult<proto::ListInvoicesResponse> {
+    let limit = page_size(request.limit);
     let wanted = states(&request.states)?;
     context.barrier(request.consistency).await?;
     let scan =
@@ -108,7 +107,8 @@ impl InvoiceScan {
     }
 }
 
-fn page(limit: u32) -> usize {
+/// Applies the default and the maximum to a requested page size.
+pub(super) fn page_size(limit: u32) -> usize {
     match usize::try_from(limit).unwrap_or(PAGE_MAX) {
         0 => PAGE_DEFAULT,
         limit => limit.min(PAGE_MAX),

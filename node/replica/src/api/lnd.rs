@@ -33,6 +33,7 @@ pub(crate) use elsewhere::answer_elsewhere;
 pub(super) use feed::Feed;
 pub(crate) use payments::fail_payments;
 
+use super::RpcResult;
 use super::context::{Context, deadline};
 use crate::macaroon::calls;
 use invoice_stream::InvoiceStream;
@@ -43,7 +44,7 @@ use mux_proto::lndapi::verrpc::versioner_server::Versioner;
 use mux_proto::lndapi::{invoicesrpc, lnrpc, verrpc};
 use state::StateStream;
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// The implementation of the LND-compatible services.
 #[derive(Clone)]
@@ -53,66 +54,55 @@ pub struct LndServices(pub Arc<Context>);
 impl Lightning for LndServices {
     type SubscribeInvoicesStream = InvoiceStream;
 
-    async fn get_info(
-        &self,
-        _request: Request<lnrpc::GetInfoRequest>,
-    ) -> Result<Response<lnrpc::GetInfoResponse>, Status> {
+    async fn get_info(&self, _: Request<lnrpc::GetInfoRequest>) -> RpcResult<lnrpc::GetInfoResponse> {
         Ok(Response::new(info::get_info(&self.0)))
     }
 
     async fn channel_balance(
         &self,
-        _request: Request<lnrpc::ChannelBalanceRequest>,
-    ) -> Result<Response<lnrpc::ChannelBalanceResponse>, Status> {
+        _: Request<lnrpc::ChannelBalanceRequest>,
+    ) -> RpcResult<lnrpc::ChannelBalanceResponse> {
         balances::channel_balance(&self.0)
     }
 
     async fn wallet_balance(
         &self,
-        _request: Request<lnrpc::WalletBalanceRequest>,
-    ) -> Result<Response<lnrpc::WalletBalanceResponse>, Status> {
-        Ok(Response::new(balances::wallet_balance()))
+        _: Request<lnrpc::WalletBalanceRequest>,
+    ) -> RpcResult<lnrpc::WalletBalanceResponse> {
+        // The balance is zero, because the cluster has no on-chain wallet.
+        Ok(Response::new(lnrpc::WalletBalanceResponse::default()))
     }
 
-    async fn add_invoice(
-        &self,
-        request: Request<lnrpc::Invoice>,
-    ) -> Result<Response<lnrpc::AddInvoiceResponse>, Status> {
+    async fn add_invoice(&self, request: Request<lnrpc::Invoice>) -> RpcResult<lnrpc::AddInvoiceResponse> {
         add::add_invoice(&self.0, request).await
     }
 
     async fn list_invoices(
         &self,
         request: Request<lnrpc::ListInvoiceRequest>,
-    ) -> Result<Response<lnrpc::ListInvoiceResponse>, Status> {
+    ) -> RpcResult<lnrpc::ListInvoiceResponse> {
         list::list_invoices(&self.0, request.into_inner()).await
     }
 
-    async fn lookup_invoice(
-        &self,
-        request: Request<lnrpc::PaymentHash>,
-    ) -> Result<Response<lnrpc::Invoice>, Status> {
+    async fn lookup_invoice(&self, request: Request<lnrpc::PaymentHash>) -> RpcResult<lnrpc::Invoice> {
         lookup::lookup_invoice(&self.0, request.get_ref(), deadline(request.metadata())).await
     }
 
     async fn subscribe_invoices(
         &self,
         request: Request<lnrpc::InvoiceSubscription>,
-    ) -> Result<Response<InvoiceStream>, Status> {
+    ) -> RpcResult<InvoiceStream> {
         invoice_stream::subscribe_invoices(&self.0, request.into_inner()).await
     }
 
     async fn delete_canceled_invoice(
         &self,
         request: Request<lnrpc::DelCanceledInvoiceReq>,
-    ) -> Result<Response<lnrpc::DelCanceledInvoiceResp>, Status> {
+    ) -> RpcResult<lnrpc::DelCanceledInvoiceResp> {
         delete::delete_canceled_invoice(&self.0, request).await
     }
 
-    async fn decode_pay_req(
-        &self,
-        request: Request<lnrpc::PayReqString>,
-    ) -> Result<Response<lnrpc::PayReq>, Status> {
+    async fn decode_pay_req(&self, request: Request<lnrpc::PayReqString>) -> RpcResult<lnrpc::PayReq> {
         let decoded = decode::decode(self.0.config.network, &request.into_inner().pay_req)?;
         Ok(Response::new(decoded))
     }
@@ -120,35 +110,35 @@ impl Lightning for LndServices {
     async fn bake_macaroon(
         &self,
         request: Request<lnrpc::BakeMacaroonRequest>,
-    ) -> Result<Response<lnrpc::BakeMacaroonResponse>, Status> {
+    ) -> RpcResult<lnrpc::BakeMacaroonResponse> {
         macaroons::bake_macaroon(&self.0, request).await
     }
 
     async fn list_macaroon_i_ds(
         &self,
-        _request: Request<lnrpc::ListMacaroonIDsRequest>,
-    ) -> Result<Response<lnrpc::ListMacaroonIDsResponse>, Status> {
+        _: Request<lnrpc::ListMacaroonIDsRequest>,
+    ) -> RpcResult<lnrpc::ListMacaroonIDsResponse> {
         macaroons::list_macaroon_ids(&self.0).await
     }
 
     async fn delete_macaroon_id(
         &self,
         request: Request<lnrpc::DeleteMacaroonIdRequest>,
-    ) -> Result<Response<lnrpc::DeleteMacaroonIdResponse>, Status> {
+    ) -> RpcResult<lnrpc::DeleteMacaroonIdResponse> {
         macaroons::delete_macaroon_id(&self.0, request).await
     }
 
     async fn list_permissions(
         &self,
-        _request: Request<lnrpc::ListPermissionsRequest>,
-    ) -> Result<Response<lnrpc::ListPermissionsResponse>, Status> {
+        _: Request<lnrpc::ListPermissionsRequest>,
+    ) -> RpcResult<lnrpc::ListPermissionsResponse> {
         Ok(Response::new(calls::list_permissions()))
     }
 
     async fn check_macaroon_permissions(
         &self,
         request: Request<lnrpc::CheckMacPermRequest>,
-    ) -> Result<Response<lnrpc::CheckMacPermResponse>, Status> {
+    ) -> RpcResult<lnrpc::CheckMacPermResponse> {
         macaroons::check_macaroon_permissions(&self.0, request).await
     }
 }
@@ -157,17 +147,11 @@ impl Lightning for LndServices {
 impl State for LndServices {
     type SubscribeStateStream = StateStream;
 
-    async fn subscribe_state(
-        &self,
-        _request: Request<lnrpc::SubscribeStateRequest>,
-    ) -> Result<Response<StateStream>, Status> {
+    async fn subscribe_state(&self, _: Request<lnrpc::SubscribeStateRequest>) -> RpcResult<StateStream> {
         Ok(state::subscribe_state(&self.0))
     }
 
-    async fn get_state(
-        &self,
-        _request: Request<lnrpc::GetStateRequest>,
-    ) -> Result<Response<lnrpc::GetStateResponse>, Status> {
+    async fn get_state(&self, _: Request<lnrpc::GetStateRequest>) -> RpcResult<lnrpc::GetStateResponse> {
         Ok(state::get_state(&self.0))
     }
 }
@@ -179,35 +163,35 @@ impl Invoices for LndServices {
     async fn subscribe_single_invoice(
         &self,
         request: Request<invoicesrpc::SubscribeSingleInvoiceRequest>,
-    ) -> Result<Response<InvoiceStream>, Status> {
+    ) -> RpcResult<InvoiceStream> {
         single::subscribe_single_invoice(&self.0, &request.into_inner()).await
     }
 
     async fn cancel_invoice(
         &self,
         request: Request<invoicesrpc::CancelInvoiceMsg>,
-    ) -> Result<Response<invoicesrpc::CancelInvoiceResp>, Status> {
+    ) -> RpcResult<invoicesrpc::CancelInvoiceResp> {
         settle::cancel_invoice(&self.0, request).await
     }
 
     async fn add_hold_invoice(
         &self,
         request: Request<invoicesrpc::AddHoldInvoiceRequest>,
-    ) -> Result<Response<invoicesrpc::AddHoldInvoiceResp>, Status> {
+    ) -> RpcResult<invoicesrpc::AddHoldInvoiceResp> {
         add::add_hold_invoice(&self.0, request).await
     }
 
     async fn settle_invoice(
         &self,
         request: Request<invoicesrpc::SettleInvoiceMsg>,
-    ) -> Result<Response<invoicesrpc::SettleInvoiceResp>, Status> {
+    ) -> RpcResult<invoicesrpc::SettleInvoiceResp> {
         settle::settle_invoice(&self.0, request).await
     }
 
     async fn lookup_invoice_v2(
         &self,
         request: Request<invoicesrpc::LookupInvoiceMsg>,
-    ) -> Result<Response<lnrpc::Invoice>, Status> {
+    ) -> RpcResult<lnrpc::Invoice> {
         let deadline = deadline(request.metadata());
         lookup::lookup_invoice_v2(&self.0, request.into_inner(), deadline).await
     }
@@ -215,10 +199,7 @@ impl Invoices for LndServices {
 
 #[tonic::async_trait]
 impl Versioner for LndServices {
-    async fn get_version(
-        &self,
-        _request: Request<verrpc::VersionRequest>,
-    ) -> Result<Response<verrpc::Version>, Status> {
+    async fn get_version(&self, _: Request<verrpc::VersionRequest>) -> RpcResult<verrpc::Version> {
         Ok(Response::new(version::get_version()))
     }
 }

@@ -7,8 +7,9 @@
 mod accepted;
 mod decided;
 
+use super::RpcResult;
 use super::add_invoice::InvoiceParams;
-use super::cancel_invoice::payment_hash;
+use super::cancel_invoice::{payment_hash, set_id};
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
@@ -17,10 +18,9 @@ use mux_proto::lnmux as proto;
 use mux_proto::lnmux::service_server::Service;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::CancelScope;
-use mux_raft::types::SetId;
 use muxd_lightning::invoice::{self, InvoiceDescription};
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// The implementation of `lnmux.Service`.
 #[derive(Clone)]
@@ -30,10 +30,7 @@ pub struct LnmuxService(pub Arc<Context>);
 impl Service for LnmuxService {
     type SubscribeInvoiceAcceptedStream = AcceptedStream;
 
-    async fn get_info(
-        &self,
-        _request: Request<proto::GetInfoRequest>,
-    ) -> Result<Response<proto::GetInfoResponse>, Status> {
+    async fn get_info(&self, _: Request<proto::GetInfoRequest>) -> RpcResult<proto::GetInfoResponse> {
         let context = &self.0;
         let info = context.read(|state| proto::GetInfoResponse {
             pub_key: bytes(&context.keys.node_pubkey().0),
@@ -47,7 +44,7 @@ impl Service for LnmuxService {
     async fn add_invoice(
         &self,
         request: Request<proto::AddInvoiceRequest>,
-    ) -> Result<Response<proto::AddInvoiceResponse>, Status> {
+    ) -> RpcResult<proto::AddInvoiceResponse> {
         let deadline = deadline(request.metadata());
         let wanted = wanted(request.into_inner())?;
         let made = self.0.make(&wanted, deadline).await?;
@@ -66,22 +63,22 @@ impl Service for LnmuxService {
 
     async fn subscribe_invoice_accepted(
         &self,
-        _request: Request<proto::SubscribeInvoiceAcceptedRequest>,
-    ) -> Result<Response<AcceptedStream>, Status> {
+        _: Request<proto::SubscribeInvoiceAcceptedRequest>,
+    ) -> RpcResult<AcceptedStream> {
         accepted::subscribe(&self.0).await
     }
 
     async fn wait_for_invoice_final_status(
         &self,
         request: Request<proto::WaitForInvoiceFinalStatusRequest>,
-    ) -> Result<Response<proto::WaitForInvoiceFinalStatusResponse>, Status> {
+    ) -> RpcResult<proto::WaitForInvoiceFinalStatusResponse> {
         decided::wait_for_final(&self.0, &request.into_inner()).await
     }
 
     async fn settle_invoice(
         &self,
         request: Request<proto::SettleInvoiceRequest>,
-    ) -> Result<Response<proto::SettleInvoiceResponse>, Status> {
+    ) -> RpcResult<proto::SettleInvoiceResponse> {
         let deadline = deadline(request.metadata());
         let request = request.into_inner();
         let (hash, set_id) = (payment_hash(&request.hash)?, set_id(&request.set_id)?);
@@ -92,7 +89,7 @@ impl Service for LnmuxService {
     async fn cancel_invoice(
         &self,
         request: Request<proto::CancelInvoiceRequest>,
-    ) -> Result<Response<proto::CancelInvoiceResponse>, Status> {
+    ) -> RpcResult<proto::CancelInvoiceResponse> {
         let deadline = deadline(request.metadata());
         let request = request.into_inner();
         let hash = payment_hash(&request.hash)?;
@@ -104,7 +101,7 @@ impl Service for LnmuxService {
     async fn list_invoices(
         &self,
         request: Request<proto::ListInvoicesRequest>,
-    ) -> Result<Response<proto::ListInvoicesResponse>, Status> {
+    ) -> RpcResult<proto::ListInvoicesResponse> {
         decided::list(&self.0, &request.into_inner()).await
     }
 }
@@ -124,8 +121,4 @@ fn wanted(request: proto::AddInvoiceRequest) -> Result<InvoiceParams, ApiError> 
     let expiry_secs = u64::try_from(request.expiry_secs)
         .map_err(|_| ApiError::Invalid(format!("expiry_secs is negative: {}", request.expiry_secs)))?;
     Ok(InvoiceParams { amount_msat, description, expiry_secs, ..InvoiceParams::default() })
-}
-
-fn set_id(bytes: &[u8]) -> Result<SetId, ApiError> {
-    SetId::try_from(bytes).map_err(|error| ApiError::Invalid(format!("set_id: {error}")))
 }

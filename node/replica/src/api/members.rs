@@ -1,5 +1,6 @@
 //! Bootstraps the cluster, and lists, adds, promotes and removes members.
 
+use super::RpcResult;
 use super::context::{Context, deadline};
 use super::error::ApiError;
 use mux_proto::mux::v1 as proto;
@@ -8,21 +9,19 @@ use mux_raft::types::ReplicaId;
 use muxd_common::input::address::Address;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// Delay before retrying a membership change that is not possible yet.
 const NOT_YET_PAUSE: Duration = Duration::from_millis(250);
 
 /// `mux.v1.ClusterService/FoundCluster`
-pub(super) async fn found_cluster(
-    context: &Context,
-) -> Result<Response<proto::FoundClusterResponse>, Status> {
+pub(super) async fn found_cluster(context: &Context) -> RpcResult<proto::FoundClusterResponse> {
     context.consensus.found().await.map_err(ApiError::from)?;
     Ok(Response::new(proto::FoundClusterResponse {}))
 }
 
 /// `mux.v1.ClusterService/ListMembers`
-pub(super) async fn list_members(context: &Context) -> Result<Response<proto::ListMembersResponse>, Status> {
+pub(super) async fn list_members(context: &Context) -> RpcResult<proto::ListMembersResponse> {
     let members = context.consensus.members().await.map_err(ApiError::from)?;
     // The leader has just returned the member list, so this barrier rarely fails. If it does, the desired members may
     // be slightly older than that list.
@@ -35,7 +34,7 @@ pub(super) async fn list_members(context: &Context) -> Result<Response<proto::Li
 pub(super) async fn add_member(
     context: &Context,
     request: Request<proto::AddMemberRequest>,
-) -> Result<Response<proto::AddMemberResponse>, Status> {
+) -> RpcResult<proto::AddMemberResponse> {
     let deadline = deadline(request.metadata());
     let proto::AddMemberRequest { id, address, wait_and_promote } = request.into_inner();
     let parsed = Address::parse(&address, None);
@@ -54,7 +53,7 @@ pub(super) async fn add_member(
 pub(super) async fn promote_member(
     context: &Context,
     request: proto::PromoteMemberRequest,
-) -> Result<Response<proto::PromoteMemberResponse>, Status> {
+) -> RpcResult<proto::PromoteMemberResponse> {
     let warnings = change(context, MemberChange::Promote { id: request.id }).await?;
     Ok(Response::new(proto::PromoteMemberResponse { warnings }))
 }
@@ -63,7 +62,7 @@ pub(super) async fn promote_member(
 pub(super) async fn remove_member(
     context: &Context,
     request: proto::RemoveMemberRequest,
-) -> Result<Response<proto::RemoveMemberResponse>, Status> {
+) -> RpcResult<proto::RemoveMemberResponse> {
     let proto::RemoveMemberRequest { id, force } = request;
     let warnings = change(context, MemberChange::Remove { id, force }).await?;
     Ok(Response::new(proto::RemoveMemberResponse { warnings }))

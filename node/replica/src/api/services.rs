@@ -4,22 +4,14 @@ use super::backup::BackupStream;
 use super::context::Context;
 use super::events::EventStream;
 use super::{
-    add_invoice, backup, cancel_invoice, drain, events, front_nodes, htlcs, invoices, members, settings,
-    settle_invoice, status, want_members,
+    RpcResult, add_invoice, backup, cancel_invoice, drain, events, front_nodes, htlcs, invoices, members,
+    settings, settle_invoice, status, want_members,
 };
-use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::cluster_service_server::ClusterService;
 use mux_proto::mux::v1::invoice_service_server::InvoiceService;
-use mux_proto::mux::v1::{
-    AcceptRestorationRequest, AcceptRestorationResponse, AddInvoiceRequest, AddInvoiceResponse,
-    CancelInvoiceRequest, CancelInvoiceResponse, ConfirmBackupRequest, ConfirmBackupResponse,
-    GetInvoiceRequest, GetInvoiceResponse, GetStatusRequest, GetStatusResponse, ListHtlcsRequest,
-    ListHtlcsResponse, ListInvoicesRequest, ListInvoicesResponse, ResolveHtlcRequest, ResolveHtlcResponse,
-    SaveBackupRequest, SettleInvoiceRequest, SettleInvoiceResponse, SubscribeEventsRequest,
-    TransferLeaderRequest, TransferLeaderResponse, UpdateSettingsRequest, UpdateSettingsResponse,
-};
+use mux_proto::mux::v1::*;
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// The implementation of `mux.v1.ClusterService`.
 #[derive(Clone)]
@@ -33,17 +25,11 @@ pub struct Invoices(pub Arc<Context>);
 impl ClusterService for Cluster {
     type SaveBackupStream = BackupStream;
 
-    async fn save_backup(
-        &self,
-        request: Request<SaveBackupRequest>,
-    ) -> Result<Response<BackupStream>, Status> {
+    async fn save_backup(&self, request: Request<SaveBackupRequest>) -> RpcResult<BackupStream> {
         backup::save_backup(&self.0, request.into_inner().without_quorum).await
     }
 
-    async fn confirm_backup(
-        &self,
-        _request: Request<ConfirmBackupRequest>,
-    ) -> Result<Response<ConfirmBackupResponse>, Status> {
+    async fn confirm_backup(&self, _: Request<ConfirmBackupRequest>) -> RpcResult<ConfirmBackupResponse> {
         backup::record_backup_stored(self.0.wiring.clock.wall_ms());
         Ok(Response::new(ConfirmBackupResponse {}))
     }
@@ -51,119 +37,86 @@ impl ClusterService for Cluster {
     async fn accept_restoration(
         &self,
         request: Request<AcceptRestorationRequest>,
-    ) -> Result<Response<AcceptRestorationResponse>, Status> {
+    ) -> RpcResult<AcceptRestorationResponse> {
         backup::accept_restoration(&self.0, request).await
     }
 
-    async fn get_status(
-        &self,
-        _request: Request<GetStatusRequest>,
-    ) -> Result<Response<GetStatusResponse>, Status> {
+    async fn get_status(&self, _: Request<GetStatusRequest>) -> RpcResult<GetStatusResponse> {
         Ok(status::get_status(&self.0))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<TransferLeaderRequest>,
-    ) -> Result<Response<TransferLeaderResponse>, Status> {
+    ) -> RpcResult<TransferLeaderResponse> {
         status::transfer_leader(&self.0, request.into_inner()).await
     }
 
-    async fn found_cluster(
-        &self,
-        _request: Request<proto::FoundClusterRequest>,
-    ) -> Result<Response<proto::FoundClusterResponse>, Status> {
+    async fn found_cluster(&self, _: Request<FoundClusterRequest>) -> RpcResult<FoundClusterResponse> {
         members::found_cluster(&self.0).await
     }
 
-    async fn list_members(
-        &self,
-        _request: Request<proto::ListMembersRequest>,
-    ) -> Result<Response<proto::ListMembersResponse>, Status> {
+    async fn list_members(&self, _: Request<ListMembersRequest>) -> RpcResult<ListMembersResponse> {
         members::list_members(&self.0).await
     }
 
-    async fn add_member(
-        &self,
-        request: Request<proto::AddMemberRequest>,
-    ) -> Result<Response<proto::AddMemberResponse>, Status> {
+    async fn add_member(&self, request: Request<AddMemberRequest>) -> RpcResult<AddMemberResponse> {
         members::add_member(&self.0, request).await
     }
 
     async fn promote_member(
         &self,
-        request: Request<proto::PromoteMemberRequest>,
-    ) -> Result<Response<proto::PromoteMemberResponse>, Status> {
+        request: Request<PromoteMemberRequest>,
+    ) -> RpcResult<PromoteMemberResponse> {
         members::promote_member(&self.0, request.into_inner()).await
     }
 
-    async fn remove_member(
-        &self,
-        request: Request<proto::RemoveMemberRequest>,
-    ) -> Result<Response<proto::RemoveMemberResponse>, Status> {
+    async fn remove_member(&self, request: Request<RemoveMemberRequest>) -> RpcResult<RemoveMemberResponse> {
         members::remove_member(&self.0, request.into_inner()).await
     }
 
-    async fn want_members(
-        &self,
-        request: Request<proto::WantMembersRequest>,
-    ) -> Result<Response<proto::WantMembersResponse>, Status> {
+    async fn want_members(&self, request: Request<WantMembersRequest>) -> RpcResult<WantMembersResponse> {
         want_members::want_members(&self.0, request).await
     }
 
-    async fn drain(
-        &self,
-        request: Request<proto::DrainRequest>,
-    ) -> Result<Response<proto::DrainResponse>, Status> {
+    async fn drain(&self, request: Request<DrainRequest>) -> RpcResult<DrainResponse> {
         drain::drain(&self.0, request.into_inner()).await
     }
 
-    async fn list_htlcs(
-        &self,
-        request: Request<ListHtlcsRequest>,
-    ) -> Result<Response<ListHtlcsResponse>, Status> {
+    async fn list_htlcs(&self, request: Request<ListHtlcsRequest>) -> RpcResult<ListHtlcsResponse> {
         htlcs::list_htlcs(&self.0, request.into_inner()).await
     }
 
-    async fn resolve_htlc(
-        &self,
-        request: Request<ResolveHtlcRequest>,
-    ) -> Result<Response<ResolveHtlcResponse>, Status> {
+    async fn resolve_htlc(&self, request: Request<ResolveHtlcRequest>) -> RpcResult<ResolveHtlcResponse> {
         htlcs::resolve_htlc(&self.0, request).await
     }
 
     async fn update_settings(
         &self,
         request: Request<UpdateSettingsRequest>,
-    ) -> Result<Response<UpdateSettingsResponse>, Status> {
+    ) -> RpcResult<UpdateSettingsResponse> {
         settings::update_settings(&self.0, request).await
     }
 
-    async fn list_front_nodes(
-        &self,
-        _request: Request<proto::ListFrontNodesRequest>,
-    ) -> Result<Response<proto::ListFrontNodesResponse>, Status> {
+    async fn list_front_nodes(&self, _: Request<ListFrontNodesRequest>) -> RpcResult<ListFrontNodesResponse> {
         Ok(front_nodes::list_front_nodes(&self.0))
     }
 
-    async fn add_front_node(
-        &self,
-        request: Request<proto::AddFrontNodeRequest>,
-    ) -> Result<Response<proto::AddFrontNodeResponse>, Status> {
+    async fn add_front_node(&self, request: Request<AddFrontNodeRequest>) -> RpcResult<AddFrontNodeResponse> {
         front_nodes::add_front_node(&self.0, request).await
     }
 
     async fn set_front_node_mode(
         &self,
-        request: Request<proto::SetFrontNodeModeRequest>,
-    ) -> Result<Response<proto::SetFrontNodeModeResponse>, Status> {
+        request: Request<SetFrontNodeModeRequest>,
+    ) -> RpcResult<SetFrontNodeModeResponse> {
         front_nodes::set_front_node_mode(&self.0, request).await
     }
 
     async fn remove_front_node(
         &self,
-        request: Request<proto::RemoveFrontNodeRequest>,
-    ) -> Result<Response<proto::RemoveFrontNodeResponse>, Status> {
+        request: Request<RemoveFrontNodeRequest>,
+    ) -> RpcResult<RemoveFrontNodeResponse> {
         front_nodes::remove_front_node(&self.0, request).await
     }
 }
@@ -172,45 +125,33 @@ impl ClusterService for Cluster {
 impl InvoiceService for Invoices {
     type SubscribeEventsStream = EventStream;
 
-    async fn add_invoice(
-        &self,
-        request: Request<AddInvoiceRequest>,
-    ) -> Result<Response<AddInvoiceResponse>, Status> {
+    async fn add_invoice(&self, request: Request<AddInvoiceRequest>) -> RpcResult<AddInvoiceResponse> {
         add_invoice::add_invoice(&self.0, request).await
     }
 
-    async fn get_invoice(
-        &self,
-        request: Request<GetInvoiceRequest>,
-    ) -> Result<Response<GetInvoiceResponse>, Status> {
+    async fn get_invoice(&self, request: Request<GetInvoiceRequest>) -> RpcResult<GetInvoiceResponse> {
         invoices::get_invoice(&self.0, request.into_inner()).await
     }
 
-    async fn list_invoices(
-        &self,
-        request: Request<ListInvoicesRequest>,
-    ) -> Result<Response<ListInvoicesResponse>, Status> {
+    async fn list_invoices(&self, request: Request<ListInvoicesRequest>) -> RpcResult<ListInvoicesResponse> {
         invoices::list_invoices(&self.0, request.into_inner()).await
     }
 
-    async fn subscribe_events(
-        &self,
-        request: Request<SubscribeEventsRequest>,
-    ) -> Result<Response<EventStream>, Status> {
+    async fn subscribe_events(&self, request: Request<SubscribeEventsRequest>) -> RpcResult<EventStream> {
         events::subscribe_events(&self.0, request).await
     }
 
     async fn settle_invoice(
         &self,
         request: Request<SettleInvoiceRequest>,
-    ) -> Result<Response<SettleInvoiceResponse>, Status> {
+    ) -> RpcResult<SettleInvoiceResponse> {
         settle_invoice::settle_invoice(&self.0, request).await
     }
 
     async fn cancel_invoice(
         &self,
         request: Request<CancelInvoiceRequest>,
-    ) -> Result<Response<CancelInvoiceResponse>, Status> {
+    ) -> RpcResult<CancelInvoiceResponse> {
         cancel_invoice::cancel_invoice(&self.0, request).await
     }
 }

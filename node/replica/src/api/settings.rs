@@ -1,17 +1,18 @@
 //! Reads and updates the cluster settings, which are stored in the Raft log.
 
+use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use mux_proto::mux::v1 as proto;
 use mux_raft::machine::model::Settings;
 use mux_raft::machine::{Command, State};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// `mux.v1.ClusterService/UpdateSettings`
 pub(super) async fn update_settings(
     context: &Context,
     request: Request<proto::UpdateSettingsRequest>,
-) -> Result<Response<proto::UpdateSettingsResponse>, Status> {
+) -> RpcResult<proto::UpdateSettingsResponse> {
     let deadline = deadline(request.metadata());
     let Some(changes) = request.into_inner().settings else {
         return Err(ApiError::Invalid("the request contains no settings".into()).into());

@@ -4,7 +4,7 @@
 use super::cancel_invoice::{optional_set_id, payment_hash};
 use super::context::{Context, deadline};
 use super::error::ApiError;
-use super::view;
+use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::machine::State;
 use mux_raft::machine::command::Command;
@@ -12,13 +12,13 @@ use mux_raft::machine::model::{FailReason, Invoice, InvoiceState, TemporaryCause
 use mux_raft::machine::reply::{Reply, SettleReply};
 use mux_raft::types::{LogIndex, PaymentHash, Preimage, SetId};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// `mux.v1.InvoiceService/SettleInvoice`
 pub(super) async fn settle_invoice(
     context: &Context,
     request: Request<proto::SettleInvoiceRequest>,
-) -> Result<Response<proto::SettleInvoiceResponse>, Status> {
+) -> RpcResult<proto::SettleInvoiceResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     let hash = payment_hash(&request.hash)?;

@@ -2,14 +2,14 @@
 
 use super::context::Context;
 use super::error::ApiError;
-use super::{backup, settings, view};
+use super::{RpcResult, backup, settings, view};
 use crate::link::LinkStatus;
 use crate::telemetry::invoices_by_state;
 use mux_proto::mux::v1 as proto;
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeMode};
-use tonic::{Response, Status};
+use tonic::Response;
 
 /// `mux.v1.ClusterService/GetStatus`: reads this replica's local state and needs no quorum.
 pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse> {
@@ -46,7 +46,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
 pub(super) async fn transfer_leader(
     context: &Context,
     request: proto::TransferLeaderRequest,
-) -> Result<Response<proto::TransferLeaderResponse>, Status> {
+) -> RpcResult<proto::TransferLeaderResponse> {
     let target = (request.target != 0).then_some(request.target);
     let status = context.consensus.status().borrow().clone();
     match target.map(|target| (target, status.members.get(&target))) {
@@ -54,10 +54,8 @@ pub(super) async fn transfer_leader(
             return Err(ApiError::NotFound(format!("there is no replica {target}")).into());
         }
         Some((target, Some(member))) if !member.voter => {
-            return Err(ApiError::Precondition(format!(
-                "replica {target} is a learner and cannot become the leader"
-            ))
-            .into());
+            let why = format!("replica {target} is a learner and cannot become the leader");
+            return Err(ApiError::Precondition(why).into());
         }
         _ => {}
     }

@@ -33,11 +33,18 @@ impl Context {
     }
 
     /// Runs `deliver` until it returns, the subscriber disconnects, or this replica shuts down or loses its quorum.
+    /// An error from `deliver` is sent to the subscriber.
     pub(super) async fn serve_subscription<T>(
         &self,
         sender: &mpsc::Sender<Result<T, Status>>,
-        deliver: impl Future<Output = ()>,
+        deliver: impl Future<Output = Result<(), ApiError>>,
     ) {
+        let deliver = async {
+            if let Err(error) = deliver.await {
+                // Sending fails if the subscriber has disconnected.
+                let _ = sender.send(Err(error.into())).await;
+            }
+        };
         let error = tokio::select! {
             biased;
             () = self.stop.cancelled() => Status::unavailable("this replica is shutting down; use another replica"),

@@ -7,7 +7,7 @@ use mux_raft::archive::FoundInvoice;
 use mux_raft::machine::model::{
     Event, EventKind, FailReason, FinalState, Htlc, Invoice, InvoiceKind, InvoiceState, Verdict,
 };
-use mux_raft::types::{Msat, Preimage, SetId};
+use mux_raft::types::{Msat, Preimage};
 use muxd_lightning::keys::ClusterKeys;
 
 /// Returns the preimage if the invoice is decided in the applied state. A preimage must never be revealed before the
@@ -139,70 +139,43 @@ pub(super) fn invoice_state(state: InvoiceState) -> proto::InvoiceState {
 
 /// Converts an event to the API message. `address` is the Lightning address that its invoice was created for.
 pub(super) fn event(event: &Event, address: String) -> proto::SubscribeEventsResponse {
-    let fields = EventFields::of(&event.kind);
+    use proto::EventKind as Kind;
+    let (kind, amount_msat) = match event.kind {
+        EventKind::Added => (Kind::Added, Msat::ZERO),
+        EventKind::HtlcJoined { amount_msat, .. } => (Kind::HtlcJoined, amount_msat),
+        EventKind::Accepted { amount_msat, .. } => (Kind::Accepted, amount_msat),
+        EventKind::SetFailed { amount_msat, .. } => (Kind::SetFailed, amount_msat),
+        EventKind::Settling { amount_msat, .. } => (Kind::Settling, amount_msat),
+        EventKind::Settled { received_msat } => (Kind::Settled, received_msat),
+        EventKind::Partial { received_msat } => (Kind::Partial, received_msat),
+        EventKind::Canceled | EventKind::Voided => (Kind::Canceled, Msat::ZERO),
+        EventKind::Expired => (Kind::Expired, Msat::ZERO),
+        EventKind::HtlcFinal { state: FinalState::Unconfirmed, .. } => (Kind::HtlcUnconfirmed, Msat::ZERO),
+        EventKind::HtlcFinal { .. } => (Kind::HtlcFinal, Msat::ZERO),
+    };
+    let set_id = match event.kind {
+        EventKind::Accepted { set_id, .. } | EventKind::Settling { set_id, .. } => bytes(&set_id.0),
+        _ => bytes::Bytes::new(),
+    };
+    let detail = match event.kind {
+        EventKind::HtlcJoined { key, .. } => key.to_string(),
+        EventKind::SetFailed { reason, .. } => fail_reason(reason),
+        EventKind::Voided => {
+            "voided by a restore: the invoice may have been paid after the backup was taken".into()
+        }
+        EventKind::HtlcFinal { key, state } => format!("{key} {}", final_state(state)),
+        _ => String::new(),
+    };
     proto::SubscribeEventsResponse {
         sequence: event.sequence,
-        kind: fields.kind.into(),
+        kind: kind.into(),
         hash: bytes(&event.hash.0),
         log_time_ms: event.time_ms,
         invoice_state: invoice_state(event.state).into(),
-        amount_msat: fields.amount_msat.0,
-        set_id: fields.set_id.map_or_else(Default::default, |id| bytes(&id.0)),
-        detail: fields.detail,
+        amount_msat: amount_msat.0,
+        set_id,
+        detail,
         lightning_address: address,
-    }
-}
-
-/// The message fields that depend on the kind of event.
-struct EventFields {
-    kind: proto::EventKind,
-    amount_msat: Msat,
-    set_id: Option<SetId>,
-    detail: String,
-}
-
-impl EventFields {
-    fn of(kind: &EventKind) -> Self {
-        let plain = |kind| Self { kind, amount_msat: Msat::ZERO, set_id: None, detail: String::new() };
-        match kind {
-            EventKind::Added => plain(proto::EventKind::Added),
-            EventKind::HtlcJoined { key, amount_msat } => Self {
-                amount_msat: *amount_msat,
-                detail: key.to_string(),
-                ..plain(proto::EventKind::HtlcJoined)
-            },
-            EventKind::Accepted { set_id, amount_msat } => {
-                Self { amount_msat: *amount_msat, set_id: Some(*set_id), ..plain(proto::EventKind::Accepted) }
-            }
-            EventKind::SetFailed { reason, amount_msat } => Self {
-                amount_msat: *amount_msat,
-                detail: fail_reason(*reason),
-                ..plain(proto::EventKind::SetFailed)
-            },
-            EventKind::Settling { set_id, amount_msat } => {
-                Self { amount_msat: *amount_msat, set_id: Some(*set_id), ..plain(proto::EventKind::Settling) }
-            }
-            EventKind::Settled { received_msat } => {
-                Self { amount_msat: *received_msat, ..plain(proto::EventKind::Settled) }
-            }
-            EventKind::Partial { received_msat } => {
-                Self { amount_msat: *received_msat, ..plain(proto::EventKind::Partial) }
-            }
-            EventKind::Canceled => plain(proto::EventKind::Canceled),
-            EventKind::Voided => Self {
-                detail: "voided by a restore: the invoice may have been paid after the backup was taken"
-                    .into(),
-                ..plain(proto::EventKind::Canceled)
-            },
-            EventKind::Expired => plain(proto::EventKind::Expired),
-            EventKind::HtlcFinal { key, state } => {
-                let kind = match state {
-                    FinalState::Unconfirmed => proto::EventKind::HtlcUnconfirmed,
-                    _ => proto::EventKind::HtlcFinal,
-                };
-                Self { detail: format!("{key} {}", final_state(*state)), ..plain(kind) }
-            }
-        }
     }
 }
 

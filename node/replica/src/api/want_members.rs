@@ -3,6 +3,7 @@
 //! The call first writes the names to the Raft log, which is rejected if the other members cannot be removed. It then
 //! removes those members one at a time. If the call is interrupted, repeating it continues the removal.
 
+use super::RpcResult;
 use super::context::{Context, deadline};
 use super::error::ApiError;
 use super::members::change_by;
@@ -11,14 +12,14 @@ use mux_proto::mux::v1 as proto;
 use mux_raft::members::{MemberChange, MemberList};
 use mux_raft::types::ReplicaId;
 use std::collections::BTreeMap;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 type NamesBySlot = BTreeMap<ReplicaId, String>;
 
 pub(super) async fn want_members(
     context: &Context,
     request: Request<proto::WantMembersRequest>,
-) -> Result<Response<proto::WantMembersResponse>, Status> {
+) -> RpcResult<proto::WantMembersResponse> {
     let deadline = deadline(request.metadata());
     let proto::WantMembersRequest { names, force, keep_others } = request.into_inner();
     let mut names = by_first_id(names)?;

@@ -1,5 +1,6 @@
 //! `mux.v1.WebhookService`: manages the webhooks that receive invoice state changes.
 
+use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
@@ -10,7 +11,7 @@ use mux_raft::machine::{Command, Rejection, Reply, Webhook};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// The timeout for the DNS lookup when a webhook is registered.
 const LOOK_UP_MAX: Duration = Duration::from_secs(3);
@@ -28,7 +29,7 @@ impl WebhookService for Webhooks {
     async fn add_webhook(
         &self,
         request: Request<proto::AddWebhookRequest>,
-    ) -> Result<Response<proto::AddWebhookResponse>, Status> {
+    ) -> RpcResult<proto::AddWebhookResponse> {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let request = request.into_inner();
         let (url, warnings) = context.validate_url(&request.url).await?;
@@ -45,8 +46,8 @@ impl WebhookService for Webhooks {
 
     async fn list_webhooks(
         &self,
-        _request: Request<proto::ListWebhooksRequest>,
-    ) -> Result<Response<proto::ListWebhooksResponse>, Status> {
+        _: Request<proto::ListWebhooksRequest>,
+    ) -> RpcResult<proto::ListWebhooksResponse> {
         self.0.consensus.read_barrier().await.map_err(ApiError::from)?;
         let webhooks = self
             .0
@@ -57,7 +58,7 @@ impl WebhookService for Webhooks {
     async fn update_webhook(
         &self,
         request: Request<proto::UpdateWebhookRequest>,
-    ) -> Result<Response<proto::UpdateWebhookResponse>, Status> {
+    ) -> RpcResult<proto::UpdateWebhookResponse> {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let proto::UpdateWebhookRequest { id, url, description, paused } = request.into_inner();
         let (url, warnings) = match url {
@@ -79,7 +80,7 @@ impl WebhookService for Webhooks {
     async fn remove_webhook(
         &self,
         request: Request<proto::RemoveWebhookRequest>,
-    ) -> Result<Response<proto::RemoveWebhookResponse>, Status> {
+    ) -> RpcResult<proto::RemoveWebhookResponse> {
         let (deadline, id) = (deadline(request.metadata()), request.get_ref().id);
         self.0.submit(Command::RemoveWebhook { id }, fresh_request(), deadline).await?;
         tracing::info!(webhook = id, "webhook removed");
@@ -89,7 +90,7 @@ impl WebhookService for Webhooks {
     async fn get_webhook_secret(
         &self,
         request: Request<proto::GetWebhookSecretRequest>,
-    ) -> Result<Response<proto::GetWebhookSecretResponse>, Status> {
+    ) -> RpcResult<proto::GetWebhookSecretResponse> {
         let id = self.0.current(request.get_ref().id).await?.id;
         let secret = SigningKey::of(&self.0.keys, id).to_text().to_string();
         Ok(Response::new(proto::GetWebhookSecretResponse { secret }))
@@ -98,7 +99,7 @@ impl WebhookService for Webhooks {
     async fn test_webhook(
         &self,
         request: Request<proto::TestWebhookRequest>,
-    ) -> Result<Response<proto::TestWebhookResponse>, Status> {
+    ) -> RpcResult<proto::TestWebhookResponse> {
         let webhook = self.0.current(request.get_ref().id).await?;
         let message = Message::test(webhook.id, self.0.wiring.clock.wall_ms());
         let attempt = Some(self.0.attempt(&webhook, &message).await?);
@@ -108,7 +109,7 @@ impl WebhookService for Webhooks {
     async fn redeliver_event(
         &self,
         request: Request<proto::RedeliverEventRequest>,
-    ) -> Result<Response<proto::RedeliverEventResponse>, Status> {
+    ) -> RpcResult<proto::RedeliverEventResponse> {
         let is_awaited_until = request.metadata().get("grpc-timeout").map(|_| deadline(request.metadata()));
         let proto::RedeliverEventRequest { id, sequence } = request.into_inner();
         let webhook = self.0.current(id).await?;

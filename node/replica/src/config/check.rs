@@ -297,11 +297,8 @@ impl Config {
         }
         if invoices.hints == 0 || invoices.hints > HINTS_MAX {
             let wrong = format!("{} is out of range", invoices.hints);
-            problems.push(Problem::new(
-                "invoices.hints",
-                wrong,
-                format!("use 1 to {HINTS_MAX}; 3 or 4 is best"),
-            ));
+            let remedy = format!("use 1 to {HINTS_MAX}; 3 or 4 is best");
+            problems.push(Problem::new("invoices.hints", wrong, remedy));
         }
         if !MIN_FINAL_CLTV_RANGE.contains(&invoices.min_final_cltv) {
             let wrong = format!("{} blocks is out of range", invoices.min_final_cltv);

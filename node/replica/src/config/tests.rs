@@ -3,10 +3,10 @@ mod mounted;
 mod printed;
 
 use super::*;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 fn write(dir: &Path, name: &str, text: &str) -> PathBuf {
-    use std::os::unix::fs::PermissionsExt as _;
     let path = dir.join(name);
     std::fs::write(&path, text).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
@@ -25,46 +25,37 @@ fn dir_with_files() -> tempfile::TempDir {
     dir
 }
 
-fn problems(text: &str, overrides: &[&str]) -> Vec<Problem> {
+/// Creates a directory with all required files, and returns it with the path of its configuration file.
+fn dir_with_config(text: &str) -> (tempfile::TempDir, PathBuf) {
     let dir = dir_with_files();
     let file = write(dir.path(), "muxd.toml", text);
+    (dir, file)
+}
+
+fn problems(text: &str, overrides: &[&str]) -> Vec<Problem> {
+    let (_dir, file) = dir_with_config(text);
     let overrides: Vec<_> = overrides.iter().map(ToString::to_string).collect();
     Config::load(&file, &overrides).err().map(|error| error.problems).unwrap_or_default()
 }
 
+fn keys_of(problems: &[Problem]) -> Vec<&str> {
+    problems.iter().map(|problem| problem.key.as_str()).collect()
+}
+
 #[test]
 fn the_example_is_accepted_and_says_the_defaults() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", &full_example());
+    let (dir, file) = dir_with_config(&full_example());
     let config = Config::load(&file, &[]).unwrap();
     assert_eq!(config.front_nodes[0].macaroon, dir.path().join("alice.macaroon"), "relative to the file");
     // Keep only the keys that have no default. The defaults must produce the same configuration.
-    const NEEDED: [&str; 18] = [
-        "names",
-        "name",
-        "network",
-        "seed_file",
-        "replica_id",
-        "initial_members",
-        "listen",
-        "tls_ca",
-        "tls_cert",
-        "tls_key",
-        "data_dir",
-        "pubkey",
-        "alias",
-        "endpoints",
-        "address",
-        "macaroon",
-        "front_nodes",
-        "1",
-    ];
+    const NEEDED: &str = "names name network seed_file replica_id initial_members listen tls_ca tls_cert tls_key \
+                          data_dir pubkey alias endpoints address macaroon front_nodes 1";
     let mut table: toml::Table = full_example().parse().unwrap();
     for name in ["metrics", "log", "lnmux", "invoices", "links", "telemetry", "webhooks"] {
         table.remove(name).unwrap();
     }
     for (name, value) in &mut table {
-        let keep = |key: &str| NEEDED.contains(&key);
+        let keep = |key: &str| NEEDED.split(' ').any(|needed| needed == key);
         let tables = match value {
             toml::Value::Table(table) => vec![table],
             toml::Value::Array(list) => list.iter_mut().filter_map(toml::Value::as_table_mut).collect(),
@@ -79,28 +70,16 @@ fn the_example_is_accepted_and_says_the_defaults() {
 /// Until the feature level is raised, a replica can be rolled back to the previous version, which rejects unknown keys.
 #[test]
 fn what_init_writes_is_read_by_earlier_versions() {
-    const OF_0_3_0: [&str; 11] = [
-        "api",
-        "cluster",
-        "front_nodes",
-        "invoices",
-        "links",
-        "lnmux",
-        "log",
-        "metrics",
-        "raft",
-        "shutdown",
-        "telemetry",
-    ];
+    const OF_0_3_0: &str = "api cluster front_nodes invoices links lnmux log metrics raft shutdown telemetry";
     let written: toml::Table = EXAMPLE.parse().unwrap();
-    let newer: Vec<_> = written.keys().filter(|key| !OF_0_3_0.contains(&key.as_str())).collect();
+    let newer: Vec<_> =
+        written.keys().filter(|key| !OF_0_3_0.split(' ').any(|known| known == *key)).collect();
     assert!(newer.is_empty(), "write {newer:?} as comments");
 }
 
 #[test]
 fn the_example_documents_every_key_and_no_other() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", &full_example());
+    let (_dir, file) = dir_with_config(&full_example());
     let config = Config::load(&file, &[]).unwrap();
     let written = toml::Value::try_from(&config).unwrap();
     let example: toml::Value = full_example().parse::<toml::Table>().unwrap().into();
@@ -160,8 +139,7 @@ fn a_missing_key_is_named_with_its_variable() {
 
 #[test]
 fn flags_win_over_the_file() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (_dir, file) = dir_with_config(EXAMPLE);
     let overrides = ["api.listen=127.0.0.1:5".to_owned(), "invoices.hints=2".to_owned()];
     let config = Config::load(&file, &overrides).unwrap();
     assert_eq!(config.api.listen.port(), 5);
@@ -172,8 +150,7 @@ fn flags_win_over_the_file() {
 
 #[test]
 fn a_list_may_be_a_text_with_commas_where_there_is_nothing_else() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (_dir, file) = dir_with_config(EXAMPLE);
     let allowed = |given: &str| {
         let config = Config::load(&file, &[format!("webhooks.allow={given}")]).unwrap();
         config.webhooks.allow.iter().map(ToString::to_string).collect::<Vec<_>>()
@@ -226,9 +203,7 @@ fn every_mistake_is_told_at_once() {
 
 #[test]
 fn a_seed_open_to_everybody_is_refused() {
-    use std::os::unix::fs::PermissionsExt as _;
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (dir, file) = dir_with_config(EXAMPLE);
     let seed = dir.path().join("seed");
     std::fs::set_permissions(&seed, std::fs::Permissions::from_mode(0o644)).unwrap();
     let error = Config::load(&file, &[]).unwrap_err();
@@ -259,8 +234,7 @@ fn nobody_looks_further_after_a_hundred_mistakes() {
 
 #[test]
 fn a_data_directory_that_leads_to_itself_is_refused() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (dir, file) = dir_with_config(EXAMPLE);
     std::os::unix::fs::symlink("loop", dir.path().join("loop")).unwrap();
     let mut examined = Config::examine(&file, &["raft.data_dir=loop".to_owned()]).unwrap();
     examined.examine_machine(true);
@@ -279,7 +253,7 @@ fn mistakes_of_every_layer_are_told_together_with_their_places() {
         .replace("data_dir = \"data\"\n", "")
         .replace("name = \"mux\"", "name = \"My Cluster\"");
     let wrong = problems(&text, &["metrics.listen=here", "nonsense.key=1", "invoices.hints=0"]);
-    let keys: Vec<_> = wrong.iter().map(|problem| problem.key.as_str()).collect();
+    let keys = keys_of(&wrong);
     for key in [
         "invoices.expiry_secs",
         "invoices.expiri",
@@ -317,8 +291,7 @@ fn a_pubkey_that_is_no_point_is_refused() {
 
 #[test]
 fn certificates_and_keys_must_be_sound_and_fit() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", &full_example());
+    let (dir, file) = dir_with_config(&full_example());
     let found = || {
         let problems = Config::load(&file, &[]).err().map(|error| error.problems).unwrap_or_default();
         problems.into_iter().map(|problem| problem.key).collect::<Vec<_>>()
@@ -345,10 +318,8 @@ fn certificates_and_keys_must_be_sound_and_fit() {
 
 #[test]
 fn what_works_but_is_probably_not_meant_is_warned_of() {
-    use std::os::unix::fs::PermissionsExt as _;
-    let dir = dir_with_files();
     let text = full_example().replace("3 = \"127.0.0.1:7403\"\n", "");
-    let file = write(dir.path(), "muxd.toml", &text);
+    let (dir, file) = dir_with_config(&text);
     let open = std::fs::Permissions::from_mode(0o644);
     std::fs::set_permissions(dir.path().join("alice.macaroon"), open).unwrap();
     let mut params = rcgen::CertificateParams::new(vec!["x".to_owned()]).unwrap();
@@ -374,8 +345,7 @@ fn a_filter_that_run_would_refuse_is_refused() {
 #[test]
 fn a_tilde_is_no_home_directory_here() {
     let wrong = problems(EXAMPLE, &["raft.data_dir=~/data", "api.tls_cert=~/api.pem"]);
-    let keys: Vec<_> = wrong.iter().map(|problem| problem.key.as_str()).collect();
-    assert_eq!(keys, ["raft.data_dir", "api.tls_cert"], "{wrong:?}");
+    assert_eq!(keys_of(&wrong), ["raft.data_dir", "api.tls_cert"], "{wrong:?}");
     assert!(wrong.iter().all(|problem| problem.remedy.contains("write the full path")), "{wrong:?}");
     let dir = dir_with_files();
     std::fs::create_dir_all(dir.path().join("~/data")).unwrap();
@@ -389,24 +359,21 @@ fn a_tilde_is_no_home_directory_here() {
 fn impossible_addresses_of_lnd_are_refused() {
     for address in ["host;10009", "10009", "10.0.0.300:10009", "10.0.0:10009", "host..x:10009"] {
         let wrong = problems(&full_example().replace("alice.example:10009", address), &[]);
-        let keys: Vec<_> = wrong.iter().map(|problem| problem.key.as_str()).collect();
-        assert_eq!(keys, ["front_nodes[0].endpoints[0].address"], "{address}: {wrong:?}");
+        assert_eq!(keys_of(&wrong), ["front_nodes[0].endpoints[0].address"], "{address}: {wrong:?}");
     }
 }
 
 #[test]
 fn what_earlier_versions_took_stops_no_replica_that_runs() {
-    let dir = dir_with_files();
     let text = full_example().replace("\"alice\"", "\"alice\\n\"").replace("alice.example", "10.0.0.300");
-    let file = write(dir.path(), "muxd.toml", &text);
-    let keys = |problems: &[Problem]| problems.iter().map(|problem| problem.key.clone()).collect::<Vec<_>>();
+    let (dir, file) = dir_with_config(&text);
     let odd = ["front_nodes[0].alias", "front_nodes[0].endpoints[0].address"];
-    assert_eq!(keys(&Config::examine(&file, &[]).unwrap().problems), odd);
+    assert_eq!(keys_of(&Config::examine(&file, &[]).unwrap().problems), odd);
     std::fs::create_dir_all(dir.path().join("data")).unwrap();
     let examined = Config::examine(&file, &[]).unwrap();
-    assert_eq!(keys(&examined.problems), [""; 0]);
-    let warned = keys(&examined.warnings);
-    assert!(odd.iter().all(|key| warned.contains(&(*key).to_owned())), "{warned:?}");
+    assert_eq!(keys_of(&examined.problems), [""; 0]);
+    let warned = keys_of(&examined.warnings);
+    assert!(odd.iter().all(|key| warned.contains(key)), "{warned:?}");
 }
 
 #[test]
@@ -423,17 +390,14 @@ fn fees_that_nobody_pays_are_warned_of() {
 
 #[test]
 fn a_word_in_the_filter_that_chooses_nothing_is_warned_of() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (_dir, file) = dir_with_config(EXAMPLE);
     let examined = Config::examine(&file, &["log.filter=loud".to_owned()]).unwrap();
-    let warnings: Vec<_> = examined.warnings.iter().map(|warning| warning.key.as_str()).collect();
-    assert_eq!((examined.problems.len(), warnings.as_slice()), (0, &["log.filter"][..]));
+    assert_eq!((examined.problems.len(), keys_of(&examined.warnings)), (0, vec!["log.filter"]));
 }
 
 #[test]
 fn a_disabled_or_late_force_close_is_accepted_with_a_warning() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (_dir, file) = dir_with_config(EXAMPLE);
     for (setting, text) in [
         ("links.rescue=false", "hold invoices are unprotected"),
         ("links.rescue_margin_blocks=4", "4 is raised to 8"),
@@ -491,8 +455,7 @@ fn numbers_and_switches_may_be_in_quotes() {
 
 #[test]
 fn a_key_that_was_pasted_into_one_line_is_taken_and_never_shown() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (dir, file) = dir_with_config(EXAMPLE);
     let key = std::fs::read_to_string(dir.path().join("api.key")).unwrap();
     write(dir.path(), "api.key", &key.replace('\n', " "));
     Config::load(&file, &[]).unwrap();
@@ -506,11 +469,12 @@ fn a_key_that_was_pasted_into_one_line_is_taken_and_never_shown() {
 
 #[test]
 fn where_something_listens_is_no_address_for_others() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", &EXAMPLE.replace("2 = \"127.0.0.1", "2 = \"0.0.0.0"));
+    let (_dir, file) = dir_with_config(&EXAMPLE.replace("2 = \"127.0.0.1", "2 = \"0.0.0.0"));
     let examined = Config::examine(&file, &[]).unwrap();
-    let warnings: Vec<_> = examined.warnings.iter().map(|warning| warning.key.as_str()).collect();
-    assert_eq!((examined.problems.len(), warnings.as_slice()), (0, &["cluster.initial_members.2"][..]));
+    assert_eq!(
+        (examined.problems.len(), keys_of(&examined.warnings)),
+        (0, vec!["cluster.initial_members.2"])
+    );
     for endpoint in ["collector:4317", "http://collector:4318/v1/traces", "http://collector"] {
         let wrong = problems(EXAMPLE, &[&format!("telemetry.otlp.endpoint={endpoint:?}")]);
         assert!(wrong[0].remedy.contains("http://host:4317"), "{wrong:?}");
@@ -540,8 +504,7 @@ fn a_first_member_does_not_join() {
 
 #[test]
 fn a_data_directory_of_another_name_or_replica_is_told() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (dir, file) = dir_with_config(EXAMPLE);
     let found = |overrides: &[&str]| {
         let free = ["raft", "api", "metrics"].map(|section| format!("{section}.listen='127.0.0.1:0'"));
         let overrides: Vec<_> = free.into_iter().chain(overrides.iter().map(ToString::to_string)).collect();
@@ -562,8 +525,7 @@ fn a_data_directory_of_another_name_or_replica_is_told() {
 
 #[test]
 fn ports_and_the_data_directory_are_looked_at() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (_dir, file) = dir_with_config(EXAMPLE);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = listener.local_addr().unwrap().to_string();
     let overrides = [
@@ -574,9 +536,8 @@ fn ports_and_the_data_directory_are_looked_at() {
     ];
     let mut examined = Config::examine(&file, &overrides).unwrap();
     examined.examine_machine(true);
-    let keys: Vec<_> = examined.problems.iter().map(|problem| problem.key.as_str()).collect();
     assert_eq!(
-        keys,
+        keys_of(&examined.problems),
         ["raft.data_dir", "raft.listen", "api.listen", "metrics.listen"],
         "{:?}",
         examined.problems

@@ -5,7 +5,7 @@ use super::files::{Secrecy, new_dir, write_new};
 use super::pki::{Authority, api_certificate, covers};
 use super::{InitError, ReplicaFiles, ReplicaPlan, file_error, render};
 use mux_raft::text_file;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The parameters of `muxd add-replica`.
@@ -188,7 +188,7 @@ fn push_rest(text: &mut String, values: &mut BTreeMap<(&str, &str), String>, sec
 }
 
 /// Returns the front node macaroons and certificates that are in the same directory as the configuration.
-fn front_node_files(like: &toml::Table) -> Vec<String> {
+fn front_node_files(like: &toml::Table) -> BTreeSet<String> {
     let nodes = like.get("front_nodes").and_then(|nodes| nodes.as_array()).into_iter().flatten();
     let mut files = Vec::new();
     for node in nodes {
@@ -198,16 +198,7 @@ fn front_node_files(like: &toml::Table) -> Vec<String> {
         files.extend(endpoints.map(|endpoint| endpoint.get("tls_cert")));
     }
     let beside = |name: &&str| Path::new(name).components().count() == 1;
-    let mut files: Vec<String> = files
-        .into_iter()
-        .flatten()
-        .filter_map(|file| file.as_str())
-        .filter(beside)
-        .map(str::to_owned)
-        .collect();
-    files.sort();
-    files.dedup();
-    files
+    files.into_iter().flatten().filter_map(|file| file.as_str()).filter(beside).map(str::to_owned).collect()
 }
 
 fn api_hosts(replica: &ReplicaPlan, further: &[String]) -> Vec<String> {
@@ -217,8 +208,6 @@ fn api_hosts(replica: &ReplicaPlan, further: &[String]) -> Vec<String> {
     if !ip.is_unspecified() {
         hosts.push(ip.to_string());
     }
-    hosts.sort();
-    hosts.dedup();
     hosts
 }
 

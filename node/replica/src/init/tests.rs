@@ -7,35 +7,39 @@ fn mode(path: &Path) -> u32 {
     std::fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
-fn plan(dir: &Path) -> ClusterPlan {
-    let mut plan = ClusterPlan::loopback(dir.join("cluster"), 3);
+fn temporary_plan() -> (tempfile::TempDir, ClusterPlan) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut plan = ClusterPlan::loopback(dir.path().join("cluster"), 3);
     plan.name = "shop".into();
     plan.network = Network::Signet;
     plan.hosts = vec!["mux.example".into()];
     plan.replicas[1].zone = "b".into();
     plan.settings =
         vec![("raft.election_min_ms".into(), "600".into()), ("raft.election_max_ms".into(), "900".into())];
-    plan
+    (dir, plan)
+}
+
+fn alice(tls_cert: PathBuf, macaroon: PathBuf) -> FrontNode {
+    FrontNode {
+        pubkey: "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798".parse().unwrap(),
+        alias: "alice".into(),
+        endpoints: vec![Endpoint { address: "127.0.0.1:1".into(), tls_cert }],
+        zone: "b".into(),
+        macaroon,
+        fee_base_msat: 1,
+        fee_ppm: 2,
+        cltv_delta: 90,
+    }
 }
 
 #[test]
 fn what_is_written_is_a_configuration_that_is_accepted() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut plan = plan(dir.path());
+    let (dir, mut plan) = temporary_plan();
     let cert = dir.path().join("alice \"1\".cert");
     let key = rcgen::KeyPair::generate().unwrap();
     let params = rcgen::CertificateParams::new(vec!["alice".to_owned()]).unwrap();
     std::fs::write(&cert, params.self_signed(&key).unwrap().pem()).unwrap();
-    plan.front_nodes = vec![FrontNode {
-        pubkey: "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798".parse().unwrap(),
-        alias: "alice".into(),
-        endpoints: vec![Endpoint { address: "127.0.0.1:1".into(), tls_cert: cert.clone() }],
-        zone: "b".into(),
-        macaroon: cert,
-        fee_base_msat: 1,
-        fee_ppm: 2,
-        cltv_delta: 90,
-    }];
+    plan.front_nodes = vec![alice(cert.clone(), cert)];
     let written = write_cluster(&plan).unwrap();
     for (replica, files) in plan.replicas.iter().zip(&written.replicas) {
         let config = Config::load(&files.config, &[]).unwrap();
@@ -60,8 +64,7 @@ fn what_is_written_is_a_configuration_that_is_accepted() {
 
 #[test]
 fn a_section_that_is_a_comment_is_written_for_whoever_sets_a_key_of_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut plan = plan(dir.path());
+    let (_dir, mut plan) = temporary_plan();
     plan.settings = vec![("webhooks.allow".into(), "[\"10.0.0.0/8\"]".into())];
     let files = write_cluster(&plan).unwrap().replicas.remove(0);
     let config = Config::load(&files.config, &[]).unwrap();
@@ -75,8 +78,8 @@ fn a_section_that_is_a_comment_is_written_for_whoever_sets_a_key_of_it() {
 
 #[test]
 fn secrets_are_for_their_owner_alone() {
-    let dir = tempfile::tempdir().unwrap();
-    let written = write_cluster(&plan(dir.path())).unwrap();
+    let (_dir, plan) = temporary_plan();
+    let written = write_cluster(&plan).unwrap();
     assert_eq!(mode(&written.dir), 0o700);
     for secret in [&written.seed, &written.ca_key, &written.admin_macaroon] {
         assert_eq!(mode(secret), 0o600, "{}", secret.display());
@@ -84,15 +87,12 @@ fn secrets_are_for_their_owner_alone() {
     for name in ["seed", "raft.key", "api.key", "admin.macaroon"] {
         assert_eq!(mode(&written.replicas[0].dir.join(name)), 0o600, "{name}");
     }
-    assert!(
-        !next_steps(&plan(dir.path()), &written).contains(&std::fs::read_to_string(&written.seed).unwrap())
-    );
+    assert!(!next_steps(&plan, &written).contains(&std::fs::read_to_string(&written.seed).unwrap()));
 }
 
 #[test]
 fn nothing_is_ever_overwritten() {
-    let dir = tempfile::tempdir().unwrap();
-    let plan = plan(dir.path());
+    let (dir, plan) = temporary_plan();
     let written = write_cluster(&plan).unwrap();
     let seed = std::fs::read(&written.seed).unwrap();
     assert!(matches!(write_cluster(&plan), Err(InitError::NotEmpty(_))));
@@ -107,8 +107,7 @@ fn nothing_is_ever_overwritten() {
 
 #[test]
 fn an_impossible_plan_leaves_nothing_behind() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut plan = plan(dir.path());
+    let (_dir, mut plan) = temporary_plan();
     plan.replicas[1].raft_address = plan.replicas[0].raft_address.clone();
     assert!(matches!(write_cluster(&plan), Err(InitError::Plan(_))));
     plan.replicas[1].raft_address = "127.0.0.1:9".into();
@@ -119,18 +118,8 @@ fn an_impossible_plan_leaves_nothing_behind() {
 
 #[test]
 fn one_more_replica_gets_what_the_others_have_and_its_own_number() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut plan = plan(dir.path());
-    plan.front_nodes = vec![FrontNode {
-        pubkey: "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798".parse().unwrap(),
-        alias: "alice".into(),
-        endpoints: vec![Endpoint { address: "127.0.0.1:1".into(), tls_cert: "alice.cert".into() }],
-        zone: "b".into(),
-        macaroon: "alice.macaroon".into(),
-        fee_base_msat: 1,
-        fee_ppm: 2,
-        cltv_delta: 90,
-    }];
+    let (_dir, mut plan) = temporary_plan();
+    plan.front_nodes = vec![alice("alice.cert".into(), "alice.macaroon".into())];
     let written = write_cluster(&plan).unwrap();
     let api = std::fs::read(&written.api_cert).unwrap();
     std::fs::write(written.replicas[0].dir.join("alice.cert"), &api).unwrap();
@@ -171,8 +160,7 @@ fn one_more_replica_gets_what_the_others_have_and_its_own_number() {
 
 #[test]
 fn a_replica_for_a_cluster_that_got_another_name_is_issued_by_the_same_authority() {
-    let dir = tempfile::tempdir().unwrap();
-    let plan = plan(dir.path());
+    let (_dir, plan) = temporary_plan();
     let written = write_cluster(&plan).unwrap();
     // Rename the cluster, as an operator does when restoring a backup.
     let like = written.replicas[0].config.clone();
@@ -188,8 +176,7 @@ fn a_replica_for_a_cluster_that_got_another_name_is_issued_by_the_same_authority
 
 #[test]
 fn replicas_with_names_are_configured_by_them() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut plan = plan(dir.path());
+    let (dir, mut plan) = temporary_plan();
     for (at, replica) in plan.replicas.iter_mut().enumerate() {
         replica.name = Some(format!("mux-{at}"));
     }
@@ -210,8 +197,8 @@ fn replicas_with_names_are_configured_by_them() {
 
 #[test]
 fn every_replica_gets_the_order_to_found_the_cluster() {
-    let dir = tempfile::tempdir().unwrap();
-    let written = write_cluster(&plan(dir.path())).unwrap();
+    let (_dir, plan) = temporary_plan();
+    let written = write_cluster(&plan).unwrap();
     let order = std::fs::read_to_string(written.dir.join("founding-order")).unwrap();
     for files in &written.replicas {
         assert_eq!(std::fs::read_to_string(files.dir.join("founding-order")).unwrap(), order);
@@ -220,8 +207,7 @@ fn every_replica_gets_the_order_to_found_the_cluster() {
 
 #[test]
 fn the_secret_for_the_chart_has_what_pods_need_and_not_the_authority() {
-    let dir = tempfile::tempdir().unwrap();
-    let plan = plan(dir.path());
+    let (_dir, plan) = temporary_plan();
     let name = SecretName { name: "mux-cluster".into(), namespace: Some("pay".into()) };
     let parsed = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
     let new = parsed(&secret_of_new_cluster(&plan, &name).unwrap());

@@ -81,19 +81,14 @@ pub(super) async fn make(
     }
     let Ok(response) = routes.call(request).await;
     let (parts, body) = response.into_parts();
+    let decoder = DynamicMessageDecoder(answer);
     if let Some(status) = Status::from_header_map(&parts.headers) {
         return match status.code() {
-            Code::Ok => Ok((parts.headers, ResponseStream::new_empty(DynamicMessageDecoder(answer), body))),
+            Code::Ok => Ok((parts.headers, ResponseStream::new_empty(decoder, body))),
             _ => Err(unusable.get().cloned().unwrap_or_else(|| status.into())),
         };
     }
-    let answers = ResponseStream::new_response(
-        DynamicMessageDecoder(answer),
-        body,
-        parts.status,
-        None,
-        Some(ANSWER_BYTES_MAX),
-    );
+    let answers = ResponseStream::new_response(decoder, body, parts.status, None, Some(ANSWER_BYTES_MAX));
     Ok((parts.headers, answers))
 }
 
@@ -101,18 +96,14 @@ pub(super) async fn make(
 pub(super) async fn call_unserved(mut routes: Routes, call: &str, metadata: HeaderMap) -> Refusal {
     let path = PathAndQuery::try_from(format!("/{call}")).unwrap_or_else(|_| PathAndQuery::from_static("/"));
     let Ok(response) = routes.call(request(path, metadata, Empty::<Bytes>::new())).await;
-    let said = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
-    said.map_or_else(
+    let status = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
+    status.map_or_else(
         || Refusal::new(Code::Unimplemented, "this call is not served here; send it to a front node"),
         Refusal::from,
     )
 }
 
-fn request<RequestBody>(
-    path: PathAndQuery,
-    metadata: HeaderMap,
-    body: RequestBody,
-) -> http::Request<RequestBody> {
+fn request<B>(path: PathAndQuery, metadata: HeaderMap, body: B) -> http::Request<B> {
     let mut request = http::Request::new(body);
     *request.method_mut() = Method::POST;
     *request.version_mut() = Version::HTTP_2;

@@ -126,18 +126,12 @@ fn wrong_number(reader: &str, text: &str, why: &str) -> String {
 /// Splits a number into its digits and its radix.
 fn digits(text: &str, base: IntegerBase) -> (&str, u32) {
     let IntegerBase::Any = base else { return (text, 10) };
-    let prefixed = |prefix: &str| text.get(..2).filter(|start| start.eq_ignore_ascii_case(prefix));
-    let rest = text.get(2..).unwrap_or_default();
-    if prefixed("0x").is_some() {
-        (rest, 16)
-    } else if prefixed("0b").is_some() {
-        (rest, 2)
-    } else if prefixed("0o").is_some() {
-        (rest, 8)
-    } else if text.len() > 1 && text.starts_with('0') {
-        (text, 8)
-    } else {
-        (text, 10)
+    match text.as_bytes() {
+        [b'0', b'x' | b'X', ..] => (&text[2..], 16),
+        [b'0', b'b' | b'B', ..] => (&text[2..], 2),
+        [b'0', b'o' | b'O', ..] => (&text[2..], 8),
+        [b'0', _, ..] => (text, 8),
+        _ => (text, 10),
     }
 }
 

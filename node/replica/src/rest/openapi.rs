@@ -4,9 +4,7 @@ use super::json::MessageDescriptors;
 use super::table::{RestRoute, field_of, rules};
 use crate::rpc::{RPCS, Verb};
 use prost_reflect::prost_types::FileDescriptorProto;
-use prost_reflect::{
-    EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor,
-};
+use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};
 
 /// The RPCs that accept the `Idempotency-Key` header.
@@ -217,16 +215,12 @@ impl Schemas<'_> {
                 json!({ "type": "string", "format": "uint64", "pattern": "^(0|[1-9][0-9]{0,19})$" })
             }
             Kind::Enum(kind) => {
-                let names: Vec<String> = names_of(kind);
+                let names: Vec<String> = kind.values().map(|value| value.name().to_owned()).collect();
                 json!({ "type": "string", "enum": names })
             }
             Kind::Message(message) => self.message(message),
         }
     }
-}
-
-fn names_of(kind: &EnumDescriptor) -> Vec<String> {
-    kind.values().map(|value| value.name().to_owned()).collect()
 }
 
 /// Returns the leading comment of an item in a `.proto` file, joined into one line.

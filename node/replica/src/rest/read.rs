@@ -6,7 +6,7 @@
 use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Number;
 use std::collections::HashMap;
@@ -26,7 +26,7 @@ pub(super) fn read(kind: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessa
     }
     // serde_json rejects nesting deeper than 128 levels.
     let mut reader = serde_json::Deserializer::from_slice(text);
-    Message(kind).deserialize(&mut reader).map_err(|error| said(&error.to_string()))
+    Message(kind).deserialize(&mut reader).map_err(|error| position_first(&error.to_string()))
 }
 
 /// Returns whether unknown JSON fields are ignored for this message type, which is true for outgoing payment requests.
@@ -36,7 +36,7 @@ pub(super) fn ignores_unknown_fields(kind: &MessageDescriptor) -> bool {
 }
 
 /// Moves the line and column to the start of a serde_json error message, as in LND's messages.
-fn said(error: &str) -> String {
+fn position_first(error: &str) -> String {
     match error.rsplit_once(" at line ") {
         Some((what, place)) => format!("proto: (line {}): {what}", place.replace(" column ", ":")),
         None => format!("proto: {error}"),
@@ -153,7 +153,7 @@ impl<'de> Visitor<'de> for MapVisitor<'_> {
         let (keys, values) = (self.0.map_entry_key_field().kind(), self.0.map_entry_value_field().kind());
         let mut map = HashMap::new();
         while let Some(name) = entries.next_key::<String>()? {
-            let key = one(&keys, Scalar::Text(&name)).and_then(key);
+            let key = value_of(&keys, Scalar::Text(&name)).and_then(Value::into_map_key);
             let key =
                 key.ok_or_else(|| A::Error::custom(format!("invalid value for {keys:?} key: {name:?}")))?;
             if map.insert(key, entries.next_value_seed(SingleValue(&values))?).is_some() {
@@ -161,18 +161,6 @@ impl<'de> Visitor<'de> for MapVisitor<'_> {
             }
         }
         Ok(Value::Map(map))
-    }
-}
-
-fn key(value: Value) -> Option<MapKey> {
-    match value {
-        Value::Bool(key) => Some(MapKey::Bool(key)),
-        Value::I32(key) => Some(MapKey::I32(key)),
-        Value::I64(key) => Some(MapKey::I64(key)),
-        Value::U32(key) => Some(MapKey::U32(key)),
-        Value::U64(key) => Some(MapKey::U64(key)),
-        Value::String(key) => Some(MapKey::String(key)),
-        _ => None,
     }
 }
 
@@ -191,8 +179,9 @@ impl<'de> DeserializeSeed<'de> for SingleValue<'_> {
 }
 
 impl SingleValue<'_> {
-    fn take<E: Error>(&self, said: Scalar<'_>) -> Result<Value, E> {
-        one(self.0, said).ok_or_else(|| E::custom(format!("invalid value for {:?} type: {said}", self.0)))
+    fn take<E: Error>(&self, scalar: Scalar<'_>) -> Result<Value, E> {
+        value_of(self.0, scalar)
+            .ok_or_else(|| E::custom(format!("invalid value for {:?} type: {scalar}", self.0)))
     }
 }
 
@@ -244,8 +233,8 @@ impl fmt::Display for Scalar<'_> {
     }
 }
 
-fn one(kind: &Kind, said: Scalar<'_>) -> Option<Value> {
-    match (kind, said) {
+fn value_of(kind: &Kind, scalar: Scalar<'_>) -> Option<Value> {
+    match (kind, scalar) {
         (Kind::Bool, Scalar::Bool(value)) => Some(Value::Bool(value)),
         (Kind::String, Scalar::Text(text)) => Some(Value::String(text.to_owned())),
         (Kind::Bytes, Scalar::Text(text)) => {
@@ -255,11 +244,11 @@ fn one(kind: &Kind, said: Scalar<'_>) -> Option<Value> {
         (Kind::Enum(kind), Scalar::Text(text)) => {
             kind.get_value_by_name(text).map(|value| Value::EnumNumber(value.number()))
         }
-        (Kind::Enum(_), _) => integer(said)?.try_into().ok().map(Value::EnumNumber),
-        (Kind::Int32 | Kind::Sint32 | Kind::Sfixed32, _) => integer(said)?.try_into().ok().map(Value::I32),
-        (Kind::Int64 | Kind::Sint64 | Kind::Sfixed64, _) => integer(said)?.try_into().ok().map(Value::I64),
-        (Kind::Uint32 | Kind::Fixed32, _) => integer(said)?.try_into().ok().map(Value::U32),
-        (Kind::Uint64 | Kind::Fixed64, _) => integer(said)?.try_into().ok().map(Value::U64),
+        (Kind::Enum(_), _) => integer(scalar)?.try_into().ok().map(Value::EnumNumber),
+        (Kind::Int32 | Kind::Sint32 | Kind::Sfixed32, _) => integer(scalar)?.try_into().ok().map(Value::I32),
+        (Kind::Int64 | Kind::Sint64 | Kind::Sfixed64, _) => integer(scalar)?.try_into().ok().map(Value::I64),
+        (Kind::Uint32 | Kind::Fixed32, _) => integer(scalar)?.try_into().ok().map(Value::U32),
+        (Kind::Uint64 | Kind::Fixed64, _) => integer(scalar)?.try_into().ok().map(Value::U64),
         // None of the messages served today has a float field.
         (Kind::Double, Scalar::Float(value)) => Some(Value::F64(value)),
         _ => None,
@@ -267,8 +256,8 @@ fn one(kind: &Kind, said: Scalar<'_>) -> Option<Value> {
 }
 
 /// Converts a JSON number or numeric string, which may have an exponent, to an integer.
-fn integer(said: Scalar<'_>) -> Option<i128> {
-    match said {
+fn integer(scalar: Scalar<'_>) -> Option<i128> {
+    match scalar {
         Scalar::Bool(_) => None,
         Scalar::Integer(value) => Some(value),
         // An integer that overflows 64 bits arrives as a float, possibly rounded to `i64::MIN`, so the bounds are

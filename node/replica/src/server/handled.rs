@@ -68,7 +68,7 @@ where
         let header = request.headers().get(trace::HEADER).and_then(|header| header.to_str().ok());
         let caller = header.and_then(TraceContext::parse);
         let (span, context) = call_span(method, caller);
-        let Ok(place) = place(&request) else {
+        let Ok(place) = reserve_call_slot(&request) else {
             count(method, "ResourceExhausted", Duration::ZERO);
             return Box::pin(async { Ok(too_many().into_http()) });
         };
@@ -78,11 +78,11 @@ where
             let mut answer = tokio::select! {
                 biased;
                 answer = answer => answer?,
-                () = last_moment(stop) => {
+                () = shutdown_deadline(stop) => {
                     Status::aborted("outcome unknown: this replica is shutting down; use another replica").into_http()
                 }
             };
-            blame_the_caller(answer.headers_mut());
+            reclassify_undecodable_request(answer.headers_mut());
             let code = answer.headers().get("grpc-status").and_then(|code| code.to_str().ok());
             let code = code.and_then(|code| code.parse().ok()).map_or(tonic::Code::Ok, tonic::Code::from_i32);
             let code = format!("{code:?}");
@@ -111,7 +111,7 @@ const UNREADABLE: [&str; 2] =
 
 /// Changes the status of an undecodable request to INVALID_ARGUMENT, because the client is at fault and a retry cannot
 /// succeed.
-fn blame_the_caller(headers: &mut http::HeaderMap) {
+fn reclassify_undecodable_request(headers: &mut http::HeaderMap) {
     let said = headers.get("grpc-message").and_then(|said| said.to_str().ok());
     if said.is_some_and(|said| UNREADABLE.iter().any(|known| said.starts_with(known))) {
         let code = HeaderValue::from(tonic::Code::InvalidArgument as i32);
@@ -121,7 +121,7 @@ fn blame_the_caller(headers: &mut http::HeaderMap) {
 
 /// Reserves one of the connection's call slots, or fails if all are taken. Returns `None` if the request has no
 /// connection info.
-fn place<RequestBody>(request: &http::Request<RequestBody>) -> Result<Option<Call>, ()> {
+fn reserve_call_slot<RequestBody>(request: &http::Request<RequestBody>) -> Result<Option<Call>, ()> {
     let Some(connection) = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>() else {
         return Ok(None);
     };
@@ -142,7 +142,7 @@ fn count(method: &'static str, code: impl Into<metrics::SharedString>, handling:
 }
 
 /// Completes [`SHUTDOWN_GRACE`] after shutdown begins.
-async fn last_moment(stop: CancellationToken) {
+async fn shutdown_deadline(stop: CancellationToken) {
     stop.cancelled_owned().await;
     tokio::time::sleep(SHUTDOWN_GRACE).await;
 }

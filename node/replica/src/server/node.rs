@@ -104,58 +104,52 @@ impl Node {
         readiness: Arc<Readiness>,
         wiring: NodeWiring,
     ) -> BoxFuture<'static, Result<Self, String>> {
-        Box::pin(Self::begin(config, keys, consensus, readiness, wiring))
-    }
-
-    async fn begin(
-        config: NodeConfig,
-        keys: Arc<ClusterKeys>,
-        consensus: Arc<dyn Consensus>,
-        readiness: Arc<Readiness>,
-        wiring: NodeWiring,
-    ) -> Result<Self, String> {
-        let raft = consensus.status();
-        readiness.watch_raft(raft.clone());
-        let screener = Arc::new(ClusterScreener::new(Arc::clone(&keys)));
-        let links = Links::spawn(config.links, Arc::clone(&consensus), screener, wiring.clone());
-        let shown = links.clone();
-        let view: LinkView = Arc::new(move || shown.status());
-        let (streams, clock) = (CancellationToken::new(), Arc::clone(&wiring.clock));
-        let revoked = Arc::clone(&consensus);
-        let is_revoked =
-            move |id| revoked.state().read(|state| state.root_keys().get(&id).is_some_and(|key| key.revoked));
-        let admission = match config.auth {
-            ApiAuth::Macaroon => {
-                Admission::by_macaroon(Bakery::new(&keys), Arc::new(is_revoked), Arc::clone(&clock))
-            }
-            ApiAuth::None => Admission::of_everybody(),
-        };
-        let dispatcher = Dispatcher {
-            setup: wiring.webhooks.clone(),
-            keys: Arc::clone(&keys),
-            addresses: Arc::new(Addresses::new(&config.api.payees, Arc::clone(&keys))),
-            consensus: Arc::clone(&consensus),
-            clock: Arc::clone(&clock),
-            blocking: wiring.blocking.clone(),
-        };
-        let context = Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
-        let drains = context.drain_orders();
-        let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
-        let _webhooks = AbortOnDropHandle::new(tokio::spawn(webhook::run(dispatcher, streams.clone())));
-        readiness.set_serving();
-        let housekeeping = keep_house(Arc::clone(&consensus), clock, api.clone(), Arc::clone(&readiness));
-        let _housekeeping = AbortOnDropHandle::new(tokio::spawn(housekeeping));
-        Ok(Self {
-            consensus,
-            links,
-            api,
-            context,
-            drains,
-            raft,
-            readiness,
-            streams,
-            _housekeeping,
-            _webhooks,
+        Box::pin(async move {
+            let raft = consensus.status();
+            readiness.watch_raft(raft.clone());
+            let screener = Arc::new(ClusterScreener::new(Arc::clone(&keys)));
+            let links = Links::spawn(config.links, Arc::clone(&consensus), screener, wiring.clone());
+            let shown = links.clone();
+            let view: LinkView = Arc::new(move || shown.status());
+            let (streams, clock) = (CancellationToken::new(), Arc::clone(&wiring.clock));
+            let revoked = Arc::clone(&consensus);
+            let is_revoked = move |id| {
+                revoked.state().read(|state| state.root_keys().get(&id).is_some_and(|key| key.revoked))
+            };
+            let admission = match config.auth {
+                ApiAuth::Macaroon => {
+                    Admission::by_macaroon(Bakery::new(&keys), Arc::new(is_revoked), Arc::clone(&clock))
+                }
+                ApiAuth::None => Admission::of_everybody(),
+            };
+            let dispatcher = Dispatcher {
+                setup: wiring.webhooks.clone(),
+                keys: Arc::clone(&keys),
+                addresses: Arc::new(Addresses::new(&config.api.payees, Arc::clone(&keys))),
+                consensus: Arc::clone(&consensus),
+                clock: Arc::clone(&clock),
+                blocking: wiring.blocking.clone(),
+            };
+            let context =
+                Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
+            let drains = context.drain_orders();
+            let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
+            let _webhooks = AbortOnDropHandle::new(tokio::spawn(webhook::run(dispatcher, streams.clone())));
+            readiness.set_serving();
+            let housekeeping = keep_house(Arc::clone(&consensus), clock, api.clone(), Arc::clone(&readiness));
+            let _housekeeping = AbortOnDropHandle::new(tokio::spawn(housekeeping));
+            Ok(Self {
+                consensus,
+                links,
+                api,
+                context,
+                drains,
+                raft,
+                readiness,
+                streams,
+                _housekeeping,
+                _webhooks,
+            })
         })
     }
 

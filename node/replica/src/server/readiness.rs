@@ -166,12 +166,14 @@ mod tests {
     use super::*;
 
     fn failed(readiness: &Readiness) -> Vec<&'static str> {
-        readiness
-            .checks_for(Work::Any)
-            .into_iter()
-            .filter(|check| !check.ok)
-            .map(|check| check.name)
-            .collect()
+        let checks = readiness.checks_for(Work::Any);
+        checks.into_iter().filter(|check| !check.ok).map(|check| check.name).collect()
+    }
+
+    #[track_caller]
+    fn assert_reports(readiness: &Readiness, line: &str) {
+        let text = readiness.text(Work::Any);
+        assert!(text.contains(line), "{text}");
     }
 
     #[test]
@@ -187,7 +189,7 @@ mod tests {
         });
         assert_eq!(failed(&readiness), ["leader", "quorum", "peers"]);
         let told = "[-]peers failed: replica 2 refuses: this is replica 2 of cluster ab\n";
-        assert!(readiness.text(Work::Any).contains(told), "{}", readiness.text(Work::Any));
+        assert_reports(&readiness, told);
         sender.send_modify(|raft| {
             raft.leader = Some(2);
             raft.quorum = true;
@@ -200,13 +202,7 @@ mod tests {
             ["leader", "quorum"],
             "the leader is down, or this replica is in a minority"
         );
-        assert!(
-            readiness
-                .text(Work::Any)
-                .contains("[-]leader failed: lost contact with the last leader, replica 2"),
-            "{}",
-            readiness.text(Work::Any)
-        );
+        assert_reports(&readiness, "[-]leader failed: lost contact with the last leader, replica 2");
         sender.send_modify(|raft| raft.quorum = true);
         sender.send_modify(|raft| raft.committed = APPLY_LAG_MAX + 1);
         assert_eq!(failed(&readiness), ["applied"]);
@@ -228,11 +224,7 @@ mod tests {
         sender.send_modify(|raft| raft.removed = None);
         readiness.drain();
         assert_eq!(failed(&readiness), ["not-draining"]);
-        assert!(
-            readiness.text(Work::Any).contains("[-]not-draining failed"),
-            "{}",
-            readiness.text(Work::Any)
-        );
+        assert_reports(&readiness, "[-]not-draining failed");
     }
 
     #[test]

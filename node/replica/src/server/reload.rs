@@ -80,7 +80,7 @@ impl Reloader {
     fn reload_api(&mut self) -> bool {
         let tls = ApiTls::read(&self.targets.api_cert, &self.targets.api_key);
         let first = !self.seen.contains_key("api");
-        if !self.is_news("api", &digest_of(&tls)) {
+        if !self.has_changed("api", &digest_of(&tls)) {
             return false;
         }
         match tls.and_then(|tls| self.targets.api.replace(&tls.cert, &tls.key, None)) {
@@ -98,7 +98,7 @@ impl Reloader {
             }
             Ok(true) => report("raft", Ok(())),
             // Log each distinct error once, not at every check.
-            Err(why) => self.is_news("raft", &sha256(&[why.as_bytes()])) && report("raft", Err(why)),
+            Err(why) => self.has_changed("raft", &sha256(&[why.as_bytes()])) && report("raft", Err(why)),
         }
     }
 
@@ -135,10 +135,10 @@ impl Reloader {
         let first = !self.seen.contains_key(what);
         // Do not report on the first check, which has no earlier digest to compare with. The link itself reports a file
         // that is invalid at startup.
-        self.is_news(what, &digest) && !first && report(what, read.map(drop))
+        self.has_changed(what, &digest) && !first && report(what, read.map(drop))
     }
 
-    fn is_news(&mut self, what: &str, digest: &[u8; 32]) -> bool {
+    fn has_changed(&mut self, what: &str, digest: &[u8; 32]) -> bool {
         self.seen.insert(what.to_owned(), *digest).as_ref() != Some(digest)
     }
 }

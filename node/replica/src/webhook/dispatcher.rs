@@ -63,7 +63,7 @@ pub(crate) async fn run(dispatcher: Dispatcher, stop: CancellationToken) {
             _ = status.wait_for(|status| !status.leads) => {}
             () = dispatcher.lead() => {}
         }
-        show(Duration::ZERO, 0);
+        set_gauges(Duration::ZERO, 0);
     }
 }
 
@@ -106,7 +106,7 @@ impl Dispatcher {
                 is_behind |= self.read(*id, route).await;
                 self.start(*id, route, &mut sent);
             }
-            self.note(&mut routes).await;
+            self.checkpoint(&mut routes).await;
             self.show_oldest(&routes);
             if is_behind {
                 // There are more events to read. Let other tasks run first.
@@ -257,7 +257,7 @@ impl Dispatcher {
         metrics::counter!("mux_webhook_deliveries_total", "result" => result).increment(1);
     }
 
-    async fn note(&self, routes: &mut BTreeMap<u64, WebhookState>) {
+    async fn checkpoint(&self, routes: &mut BTreeMap<u64, WebhookState>) {
         let now = self.clock.monotonic();
         for (id, route) in routes {
             if now.saturating_sub(route.noted_at) < CHECKPOINT_INTERVAL {
@@ -265,7 +265,7 @@ impl Dispatcher {
             }
             let Some(progress) = route.deliveries.progress() else { continue };
             route.noted_at = now;
-            let command = self.told(*id, &progress);
+            let command = self.checkpoint_command(*id, &progress);
             match timeout(CHECKPOINT_TIMEOUT, self.consensus.propose(command, None)).await {
                 Ok(Ok(_)) => route.deliveries.noted(&progress),
                 Ok(Err(error)) => tracing::debug!(%error, "could not checkpoint a webhook's delivery cursor"),
@@ -274,13 +274,13 @@ impl Dispatcher {
         }
     }
 
-    fn told(&self, id: u64, progress: &Progress) -> Command {
+    fn checkpoint_command(&self, id: u64, progress: &Progress) -> Command {
         let time_ms = self.consensus.state().read(mux_raft::machine::State::time_ms);
         let dead = progress.dead.iter().map(|dead| DeadLetter {
             sequence: dead.sequence,
             hash: dead.hash,
             attempts: dead.attempts,
-            error: short(&dead.error),
+            error: truncate_error(&dead.error),
             time_ms,
         });
         Command::NoteDeliveries { id, told: progress.told.clone(), dead: dead.collect() }
@@ -306,16 +306,16 @@ impl Dispatcher {
         let oldest = oldest.map(|change| self.clock.wall_ms().saturating_sub(change.time_ms)).max();
         let dead =
             self.consensus.state().read(|state| state.webhooks().map(|webhook| webhook.dead.len()).sum());
-        show(Duration::from_millis(oldest.unwrap_or(0)), dead);
+        set_gauges(Duration::from_millis(oldest.unwrap_or(0)), dead);
     }
 }
 
 /// Truncates an error message to the length that the state machine accepts.
-fn short(error: &str) -> String {
+fn truncate_error(error: &str) -> String {
     error[..error.floor_char_boundary(WEBHOOK_TEXT_BYTES_MAX)].to_owned()
 }
 
-fn show(oldest: Duration, dead: usize) {
+fn set_gauges(oldest: Duration, dead: usize) {
     metrics::gauge!("mux_webhook_dead_letters").set(dead as f64);
     metrics::gauge!("mux_webhook_oldest_undelivered_seconds").set(oldest.as_secs_f64());
 }

@@ -245,14 +245,14 @@ impl Sender {
                 .map_err(|error| absent(format!("the URL cannot be asked for: {error}")))
         };
         if let Some(connection) = idle.take()
-            && let Ok(answered) = ask(connection, request()?, time_s, idle).await
+            && let Ok(answered) = send_request(connection, request()?, time_s, idle).await
         {
             return answered;
         }
         // There was no idle connection, or the receiver had closed it.
         let connection = timeout(CONNECT_MAX, self.connect(target)).await;
         let connection = connection.map_err(|_| absent("it cannot be connected to in time".into()))?;
-        match ask(connection.map_err(absent)?, request()?, time_s, idle).await {
+        match send_request(connection.map_err(absent)?, request()?, time_s, idle).await {
             Ok(answered) => answered,
             Err(error) => Err(absent(format!("it closed the connection without an answer: {error}"))),
         }
@@ -293,7 +293,7 @@ async fn open(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> i
 ///
 /// # Errors
 /// Fails if the connection is broken. The request may succeed on another connection.
-async fn ask(
+async fn send_request(
     mut connection: Connection,
     request: Request<Full<Bytes>>,
     time_s: u64,
@@ -304,8 +304,7 @@ async fn ask(
         connection.requests.send_request(request).await
     };
     let answer = match timeout(ANSWER_MAX, asked).await {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(error)) => return Err(error),
+        Ok(answer) => answer?,
         Err(_) => return Ok(Err(absent(format!("no answer within {} seconds", ANSWER_MAX.as_secs())))),
     };
     let judged = judge(&answer, time_s);

@@ -2,6 +2,7 @@
 //! request.
 
 use super::error::{LndError, bytes_32};
+use crate::api::RpcResult;
 use crate::api::add_invoice::{CreatedInvoice, InvoiceParams, PreimageSource};
 use crate::api::context::{Context, deadline};
 use crate::api::view::bytes;
@@ -12,7 +13,7 @@ use muxd_lightning::invoice::{
     DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, FallbackAddress, HINTS_MAX, InvoiceDescription, MIN_FINAL_CLTV_RANGE,
 };
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// The gRPC metadata key for idempotency. The same value with the same request returns the same invoice.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -43,7 +44,7 @@ struct AddRequest {
 pub(super) async fn add_invoice(
     context: &Context,
     request: Request<lnrpc::Invoice>,
-) -> Result<Response<lnrpc::AddInvoiceResponse>, Status> {
+) -> RpcResult<lnrpc::AddInvoiceResponse> {
     let invoice = request.get_ref();
     if invoice.is_amp {
         return Err(refused("AMP invoices are not supported by this cluster").into());
@@ -56,22 +57,18 @@ pub(super) async fn add_invoice(
         preimage => given(bytes_32("preimage", preimage)?)?,
     };
     let (metadata, _, invoice) = request.into_parts();
-    let made = make(
-        context,
-        &metadata,
-        AddRequest {
-            origin,
-            memo: invoice.memo,
-            description_hash: invoice.description_hash,
-            value: invoice.value,
-            value_msat: invoice.value_msat,
-            expiry: invoice.expiry,
-            fallback_addr: invoice.fallback_addr,
-            cltv_expiry: invoice.cltv_expiry,
-            route_hints: invoice.route_hints,
-        },
-    )
-    .await?;
+    let asked = AddRequest {
+        origin,
+        memo: invoice.memo,
+        description_hash: invoice.description_hash,
+        value: invoice.value,
+        value_msat: invoice.value_msat,
+        expiry: invoice.expiry,
+        fallback_addr: invoice.fallback_addr,
+        cltv_expiry: invoice.cltv_expiry,
+        route_hints: invoice.route_hints,
+    };
+    let made = make(context, &metadata, asked).await?;
     Ok(Response::new(lnrpc::AddInvoiceResponse {
         r_hash: bytes(&made.hash.0),
         payment_request: made.payment_request,
@@ -84,28 +81,24 @@ pub(super) async fn add_invoice(
 pub(super) async fn add_hold_invoice(
     context: &Context,
     request: Request<invoicesrpc::AddHoldInvoiceRequest>,
-) -> Result<Response<invoicesrpc::AddHoldInvoiceResp>, Status> {
+) -> RpcResult<invoicesrpc::AddHoldInvoiceResp> {
     let (metadata, _, invoice) = request.into_parts();
     let hash = PaymentHash(bytes_32("hash", &invoice.hash)?);
     if hash == Preimage([0; 32]).payment_hash() {
         return Err(refused("cannot use hash of all-zeroes preimage").into());
     }
-    let made = make(
-        context,
-        &metadata,
-        AddRequest {
-            origin: PreimageSource::Hold(hash),
-            memo: invoice.memo,
-            description_hash: invoice.description_hash,
-            value: invoice.value,
-            value_msat: invoice.value_msat,
-            expiry: invoice.expiry,
-            fallback_addr: invoice.fallback_addr,
-            cltv_expiry: invoice.cltv_expiry,
-            route_hints: invoice.route_hints,
-        },
-    )
-    .await?;
+    let asked = AddRequest {
+        origin: PreimageSource::Hold(hash),
+        memo: invoice.memo,
+        description_hash: invoice.description_hash,
+        value: invoice.value,
+        value_msat: invoice.value_msat,
+        expiry: invoice.expiry,
+        fallback_addr: invoice.fallback_addr,
+        cltv_expiry: invoice.cltv_expiry,
+        route_hints: invoice.route_hints,
+    };
+    let made = make(context, &metadata, asked).await?;
     Ok(Response::new(invoicesrpc::AddHoldInvoiceResp {
         payment_request: made.payment_request,
         add_index: made.add_index,
@@ -246,7 +239,7 @@ fn min_final_cltv(blocks: u64) -> Result<u32, LndError> {
 mod tests {
     use super::*;
 
-    fn told<T: std::fmt::Debug>(answer: Result<T, LndError>) -> String {
+    fn error_text<T: std::fmt::Debug>(answer: Result<T, LndError>) -> String {
         answer.unwrap_err().to_string()
     }
 
@@ -255,20 +248,20 @@ mod tests {
         assert_eq!(amount(5, 0), Ok(Msat(5_000)));
         assert_eq!(amount(0, 5_001), Ok(Msat(5_001)));
         assert_eq!(amount(0, 0), Ok(Msat(0)));
-        assert_eq!(told(amount(1, 1)), "sat and msat arguments are mutually exclusive");
-        assert_eq!(told(amount(0, -1)), "amount cannot be negative");
+        assert_eq!(error_text(amount(1, 1)), "sat and msat arguments are mutually exclusive");
+        assert_eq!(error_text(amount(0, -1)), "amount cannot be negative");
         let most = BTC_MAX * SAT_PER_BTC;
         assert!(amount(most, 0).is_ok());
         let text = "invoice amount 100001 BTC is too large, max is 100000 BTC";
-        assert_eq!(told(amount(most + SAT_PER_BTC, 0)), text);
+        assert_eq!(error_text(amount(most + SAT_PER_BTC, 0)), text);
         assert!(amount(i64::MAX, 0).is_err());
         assert_eq!(expiry(-5), Ok(0));
         let text = "expiry of 3.1536001e+07 seconds greater than max expiry of 3.1536e+07 seconds";
-        assert_eq!(told(expiry(31_536_001)), text);
+        assert_eq!(error_text(expiry(31_536_001)), text);
         assert_eq!(min_final_cltv(0), Ok(0));
-        assert_eq!(told(min_final_cltv(23)), "CLTV delta of 23 must be greater than minimum of 24");
+        assert_eq!(error_text(min_final_cltv(23)), "CLTV delta of 23 must be greater than minimum of 24");
         assert_eq!(
-            told(min_final_cltv(1 << 40)),
+            error_text(min_final_cltv(1 << 40)),
             "CLTV delta of 1099511627776 is too large, max accepted is: 1008"
         );
     }
@@ -280,9 +273,12 @@ mod tests {
         let (shown, kept) = description("x".repeat(1_024), &[7; 32]).unwrap();
         assert_eq!((shown, kept.len()), (InvoiceDescription::Hash([7; 32]), 1_024));
         let text = "memo too large: 1025 bytes (maxsize=1024)";
-        assert_eq!(told(description("x".repeat(1_025), &[])), text);
-        assert_eq!(told(description(String::new(), &[1; 31])), "description hash is 31 bytes, must be 32");
+        assert_eq!(error_text(description("x".repeat(1_025), &[])), text);
+        assert_eq!(
+            error_text(description(String::new(), &[1; 31])),
+            "description hash is 31 bytes, must be 32"
+        );
         let text = "data length too big to fit within 10 bits: 1024";
-        assert_eq!(told(description("x".repeat(640), &[])), text);
+        assert_eq!(error_text(description("x".repeat(640), &[])), text);
     }
 }

@@ -1,5 +1,6 @@
 //! Reports the total channel balance of the front nodes.
 
+use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::link::ChannelSums;
 use mux_proto::lndapi::lnrpc;
@@ -12,7 +13,7 @@ const MSAT_PER_SAT: u64 = 1_000;
 
 /// `lnrpc.Lightning/ChannelBalance`: uses the links' cached balances, which are at most 30 s old while LND is
 /// reachable.
-pub(super) fn channel_balance(context: &Context) -> Result<Response<lnrpc::ChannelBalanceResponse>, Status> {
+pub(super) fn channel_balance(context: &Context) -> RpcResult<lnrpc::ChannelBalanceResponse> {
     let links = (context.links)();
     let known: Vec<ChannelSums> = links.iter().filter_map(|link| link.channels).collect();
     if known.is_empty() {
@@ -44,11 +45,6 @@ pub(super) fn channel_balance(context: &Context) -> Result<Response<lnrpc::Chann
         response.metadata_mut().insert(MISSING, missing);
     }
     Ok(response)
-}
-
-/// `lnrpc.Lightning/WalletBalance`: returns zero, because the cluster has no on-chain wallet.
-pub(super) fn wallet_balance() -> lnrpc::WalletBalanceResponse {
-    lnrpc::WalletBalanceResponse::default()
 }
 
 fn amount(sat: u64) -> Option<lnrpc::Amount> {

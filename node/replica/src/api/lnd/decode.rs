@@ -141,6 +141,7 @@ pub(super) fn feature(bit: u32) -> lnrpc::Feature {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lightning_invoice::{RawTaggedField::KnownSemantics, TaggedField::Description};
 
     /// The donation example from BOLT 11.
     const DONATION: &str = "lnbc1pvjluezsp5zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zygspp5qqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqypqdpl2pkx2ctnv5sxxmmwwd5kgetjypeh2ursdae8g6twvus8g6rfwvs8qun0dfjkxaq9qrsgq357wnc5r2ueh7ck6q93dj32dlqnls087fxdwk8qakdyafkq3yap9us6v52vjjsrvywa6rt52cm9r9zqt8r2t7mlcwspyetp5h2tztugp9lfyql";
@@ -182,15 +183,7 @@ mod tests {
         });
         assert_eq!(told(Network::Mainnet, &odd), "amount 15 pBTC not expressible in msat");
         let silent = signed(|mut raw| {
-            let is_description = |field: &lightning_invoice::RawTaggedField| {
-                matches!(
-                    field,
-                    lightning_invoice::RawTaggedField::KnownSemantics(
-                        lightning_invoice::TaggedField::Description(_)
-                    )
-                )
-            };
-            raw.data.tagged_fields.retain(|field| !is_description(field));
+            raw.data.tagged_fields.retain(|field| !matches!(field, KnownSemantics(Description(_))));
             raw
         });
         assert_eq!(told(Network::Mainnet, &silent), "neither description nor description hash set");

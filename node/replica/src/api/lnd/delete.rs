@@ -1,17 +1,18 @@
 //! Deletes a cancelled invoice.
 
 use super::error::LndError;
+use crate::api::RpcResult;
 use crate::api::context::{Context, deadline};
 use mux_proto::lndapi::lnrpc;
 use mux_raft::machine::Command;
 use mux_raft::types::PaymentHash;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// `lnrpc.Lightning/DeleteCanceledInvoice`
 pub(super) async fn delete_canceled_invoice(
     context: &Context,
     request: Request<lnrpc::DelCanceledInvoiceReq>,
-) -> Result<Response<lnrpc::DelCanceledInvoiceResp>, Status> {
+) -> RpcResult<lnrpc::DelCanceledInvoiceResp> {
     let deadline = deadline(request.metadata());
     let hash = hash(&request.get_ref().invoice_hash)?;
     if context.read(|state| state.is_deleted(&hash)) {

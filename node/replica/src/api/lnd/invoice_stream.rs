@@ -8,6 +8,7 @@
 //! of an earlier invoice.)
 
 use super::feed::{Feed, IndexKind, IndexedInvoice, InvoiceIndexes, indexed_at_ms};
+use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::lnrpc;
@@ -128,7 +129,7 @@ impl InvoiceSender {
 pub(super) async fn subscribe_invoices(
     context: &Arc<Context>,
     request: lnrpc::InvoiceSubscription,
-) -> Result<Response<InvoiceStream>, Status> {
+) -> RpcResult<InvoiceStream> {
     let mut at = InvoiceIndexes { added: request.add_index, settled: request.settle_index };
     let mut last = context.read(InvoiceIndexes::of);
     let is_known = |at: u64, last: u64| (1..=last).contains(&at);

@@ -3,12 +3,13 @@
 
 use super::error::LndError;
 use super::view;
+use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::lnrpc;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::model::InvoiceState;
-use tonic::{Response, Status};
+use tonic::Response;
 
 /// The page size if the request has none.
 const COUNT_DEFAULT: u64 = 100;
@@ -24,7 +25,7 @@ const BATCH: usize = 1_000;
 pub(super) async fn list_invoices(
     context: &Context,
     request: lnrpc::ListInvoiceRequest,
-) -> Result<Response<lnrpc::ListInvoiceResponse>, Status> {
+) -> RpcResult<lnrpc::ListInvoiceResponse> {
     let (start, end) = (request.creation_date_start, request.creation_date_end);
     if start != 0 && end != 0 && start >= end {
         return Err(LndError::Refused(format!("start date({start}) must be before end date({end})")).into());

@@ -2,6 +2,7 @@
 
 use super::error::{LndError, bytes_32};
 use super::{resolution, view};
+use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::invoicesrpc::LookupModifier;
@@ -16,7 +17,7 @@ pub(super) async fn lookup_invoice(
     context: &Context,
     request: &lnrpc::PaymentHash,
     deadline: Instant,
-) -> Result<Response<lnrpc::Invoice>, Status> {
+) -> RpcResult<lnrpc::Invoice> {
     #[allow(deprecated, reason = "clients still send text")]
     let text = &request.r_hash_str;
     let named = if text.is_empty() {
@@ -41,7 +42,7 @@ pub(super) async fn lookup_invoice_v2(
     context: &Context,
     request: invoicesrpc::LookupInvoiceMsg,
     deadline: Instant,
-) -> Result<Response<lnrpc::Invoice>, Status> {
+) -> RpcResult<lnrpc::Invoice> {
     let modifier = request.lookup_modifier();
     let mut invoice = match request.invoice_ref {
         Some(InvoiceRef::PaymentHash(hash)) => {

@@ -1,6 +1,7 @@
 //! The parts of LND's macaroon calls that read and write the replicated state. The remaining logic is in [`calls`].
 
 use super::error::LndError;
+use crate::api::RpcResult;
 use crate::api::context::{Context, deadline};
 use crate::api::error::ApiError;
 use crate::macaroon::{Bakery, Caller, CallerAddress, REVOCATION_LEASE, RootKeys, calls};
@@ -9,9 +10,7 @@ use mux_raft::machine::Command;
 use mux_raft::network::InboundConnectionInfo;
 use tokio::time::Instant;
 use tonic::transport::server::TlsConnectInfo;
-use tonic::{Request, Response, Status};
-
-type RpcResult<T> = Result<Response<T>, Status>;
+use tonic::{Request, Response};
 
 /// `lnrpc.Lightning/BakeMacaroon`: commits the root key id first, so that the returned macaroon can be revoked.
 pub(super) async fn bake_macaroon(
@@ -20,7 +19,7 @@ pub(super) async fn bake_macaroon(
 ) -> RpcResult<lnrpc::BakeMacaroonResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
-    fresh(context).await?;
+    read_barrier(context).await?;
     let bakery = Bakery::new(&context.keys);
     let baked = calls::bake(&bakery, &request, &revoked(context), &rand::random())?;
     let id = request.root_key_id;
@@ -32,7 +31,7 @@ pub(super) async fn bake_macaroon(
 
 /// `lnrpc.Lightning/ListMacaroonIDs`
 pub(super) async fn list_macaroon_ids(context: &Context) -> RpcResult<lnrpc::ListMacaroonIDsResponse> {
-    fresh(context).await?;
+    read_barrier(context).await?;
     Ok(Response::new(calls::list_ids(logged(context), &revoked(context))))
 }
 
@@ -43,7 +42,7 @@ pub(super) async fn delete_macaroon_id(
 ) -> RpcResult<lnrpc::DeleteMacaroonIdResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
-    fresh(context).await?;
+    read_barrier(context).await?;
     let deleted = calls::delete_id(&request, logged(context), &revoked(context))?;
     set_root_key(context, request.root_key_id, true, deadline).await?;
     // Wait until every replica's cached read barrier from before the revocation has expired, so that none still accepts
@@ -57,7 +56,7 @@ pub(super) async fn check_macaroon_permissions(
     context: &Context,
     request: Request<lnrpc::CheckMacPermRequest>,
 ) -> RpcResult<lnrpc::CheckMacPermResponse> {
-    fresh(context).await?;
+    read_barrier(context).await?;
     let passed_on = request.extensions().get::<CallerAddress>().map(|caller| caller.0);
     let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
     let connected = connection.and_then(|connection| connection.get_ref().address).map(|at| at.ip());
@@ -66,7 +65,7 @@ pub(super) async fn check_macaroon_permissions(
     calls::check_permissions(&bakery, request.get_ref(), &caller, &revoked(context)).map(Response::new)
 }
 
-async fn fresh(context: &Context) -> Result<(), ApiError> {
+async fn read_barrier(context: &Context) -> Result<(), ApiError> {
     context.consensus.read_barrier().await?;
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use super::error::{LndError, bytes_32};
 use super::resolution;
+use crate::api::RpcResult;
 use crate::api::context::{Context, deadline, fresh_request};
 use crate::api::error::ApiError;
 use mux_proto::lndapi::invoicesrpc;
@@ -9,13 +10,13 @@ use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::{Command, Rejection};
 use mux_raft::types::{PaymentHash, Preimage};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 /// `invoicesrpc.Invoices/SettleInvoice`: succeeds once the decision is committed, after a bounded wait for the final resolution.
 pub(super) async fn settle_invoice(
     context: &Context,
     request: Request<invoicesrpc::SettleInvoiceMsg>,
-) -> Result<Response<invoicesrpc::SettleInvoiceResp>, Status> {
+) -> RpcResult<invoicesrpc::SettleInvoiceResp> {
     let deadline = deadline(request.metadata());
     let preimage = Preimage(bytes_32("preimage", &request.get_ref().preimage)?);
     let hash = preimage.payment_hash();
@@ -49,7 +50,7 @@ async fn is_canceled(context: &Context, hash: PaymentHash) -> Result<bool, ApiEr
 pub(super) async fn cancel_invoice(
     context: &Context,
     request: Request<invoicesrpc::CancelInvoiceMsg>,
-) -> Result<Response<invoicesrpc::CancelInvoiceResp>, Status> {
+) -> RpcResult<invoicesrpc::CancelInvoiceResp> {
     let deadline = deadline(request.metadata());
     let hash = PaymentHash(bytes_32("hash", &request.get_ref().payment_hash)?);
     if context.read(|state| state.is_deleted(&hash)) {

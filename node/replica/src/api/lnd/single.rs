@@ -4,19 +4,20 @@ use super::error::bytes_32;
 use super::feed::{Feed, InvoiceSubscriber};
 use super::invoice_stream::{InvoiceSender, InvoiceStream, StreamEnd};
 use super::{resolution, view};
+use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use mux_proto::lndapi::invoicesrpc;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::types::PaymentHash;
 use std::sync::Arc;
-use tonic::{Response, Status};
+use tonic::Response;
 
 /// `invoicesrpc.Invoices/SubscribeSingleInvoice`: if the invoice does not exist yet, the stream waits for it.
 pub(super) async fn subscribe_single_invoice(
     context: &Arc<Context>,
     request: &invoicesrpc::SubscribeSingleInvoiceRequest,
-) -> Result<Response<InvoiceStream>, Status> {
+) -> RpcResult<InvoiceStream> {
     let hash = PaymentHash(bytes_32("hash", &request.r_hash)?);
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let (outlet, stream) = InvoiceSender::new(&context.stop);

@@ -1,5 +1,6 @@
 //! The stream of accepted HTLC sets: first the sets that are currently waiting, then each new one.
 
+use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::events::{BATCH, next_events};
@@ -19,7 +20,7 @@ const QUEUE: usize = 256;
 type Item = Result<SubscribeInvoiceAcceptedResponse, Status>;
 pub(super) type AcceptedStream = ReceiverStream<Item>;
 
-pub(super) async fn subscribe(context: &Arc<Context>) -> Result<Response<AcceptedStream>, Status> {
+pub(super) async fn subscribe(context: &Arc<Context>) -> RpcResult<AcceptedStream> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     // Read both from the same state, so that no set is missed between the current sets and the later events.
     let (waiting, sequence) = context.read(|state| (accepted(state), state.event_sequence()));
@@ -41,31 +42,22 @@ async fn deliver(
     waiting: Vec<(PaymentHash, SetId)>,
     mut after: u64,
     sender: &mpsc::Sender<Item>,
-) {
+) -> Result<(), ApiError> {
     for (hash, set_id) in waiting {
         if sender.send(Ok(response(hash, set_id))).await.is_err() {
-            return;
+            return Ok(());
         }
     }
     let mut applied = context.consensus.state().watch();
     loop {
         // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
-        let batch = match next_events(context, after).await {
-            Ok(batch) => batch,
-            Err(error) => {
-                // Sending fails if the subscriber has disconnected.
-                let _ = sender.send(Err(error.into())).await;
-                return;
-            }
-        };
+        let batch = next_events(context, after).await?;
         let first = batch.first().map(|event| event.sequence);
         if first.is_some_and(|first| first > after.saturating_add(1)) {
             let why =
                 "the subscriber was too slow and missed events that are no longer kept; subscribe again";
-            // Sending fails if the subscriber has disconnected.
-            let _ = sender.send(Err(ApiError::OutOfRange(why.into()).into())).await;
-            return;
+            return Err(ApiError::OutOfRange(why.into()));
         }
         let full = batch.len() == BATCH;
         for event in batch {
@@ -73,11 +65,11 @@ async fn deliver(
             if let EventKind::Accepted { set_id, .. } = event.kind
                 && sender.send(Ok(response(event.hash, set_id))).await.is_err()
             {
-                return;
+                return Ok(());
             }
         }
         if !full && applied.changed().await.is_err() {
-            return;
+            return Ok(());
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Lists and waits for decided invoices. The lnmux API does not expose undecided invoices.
 
+use crate::api::RpcResult;
 use crate::api::cancel_invoice::payment_hash;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
@@ -24,7 +25,7 @@ const BATCH: usize = 1_000;
 pub(super) async fn wait_for_final(
     context: &Context,
     request: &proto::WaitForInvoiceFinalStatusRequest,
-) -> Result<Response<proto::WaitForInvoiceFinalStatusResponse>, Status> {
+) -> RpcResult<proto::WaitForInvoiceFinalStatusResponse> {
     let hash = payment_hash(&request.hash)?;
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let mut applied = context.consensus.state().watch();
@@ -55,7 +56,7 @@ pub(super) async fn wait_for_final(
 pub(super) async fn list(
     context: &Context,
     request: &proto::ListInvoicesRequest,
-) -> Result<Response<proto::ListInvoicesResponse>, Status> {
+) -> RpcResult<proto::ListInvoicesResponse> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let read = async |page| {
         let decided = context.look_up(move |cell| cell.list_invoices(page)).await?;

@@ -30,8 +30,7 @@ fn files_from_windows_are_what_they_were() {
 
 #[test]
 fn another_encoding_is_told_as_such() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", "");
+    let (_dir, file) = dir_with_config("");
     std::fs::write(&file, b"[cluster]\nname = \"Caf\xe9\"\n").unwrap();
     let said = Config::load(&file, &[]).unwrap_err().to_string();
     assert!(said.contains("line 2 is neither UTF-8") && said.contains("save the file as UTF-8"), "{said}");
@@ -49,8 +48,7 @@ fn what_only_looks_like_a_blank_or_a_quotation_mark_is_named() {
 
 #[test]
 fn nobody_with_a_seed_that_cannot_be_read_is_told_to_make_another() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", EXAMPLE);
+    let (dir, file) = dir_with_config(EXAMPLE);
     for content in [Some("no seed"), Some(""), None] {
         match content {
             Some(content) => drop(write(dir.path(), "seed", content)),
@@ -90,9 +88,8 @@ fn addresses_are_taken_as_they_are_copied_or_told_with_what_to_write() {
 
 #[test]
 fn times_and_listeners_are_taken_as_people_write_them() {
-    let dir = dir_with_files();
     let text = EXAMPLE.replace("expiry_secs = 3600", "expiry_secs = \"2 days\"");
-    let file = write(dir.path(), "muxd.toml", &text);
+    let (_dir, file) = dir_with_config(&text);
     let given = ["links.degraded_after_ms=15s", "shutdown.grace_secs=1min", "metrics.listen=localhost:5"];
     let config = Config::load(&file, &given.map(str::to_owned)).unwrap();
     assert_eq!(config.invoices.expiry_secs, 172_800);

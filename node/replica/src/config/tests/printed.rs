@@ -4,11 +4,10 @@ use super::*;
 
 #[test]
 fn with_mistakes_the_rest_is_printed_all_the_same() {
-    let dir = dir_with_files();
     let text = full_example()
         .replace("hints = 3", "hints = \"three\"")
         .replace("address = \"alice.example:10009\"", "address = 5");
-    let file = write(dir.path(), "muxd.toml", &text);
+    let (_dir, file) = dir_with_config(&text);
     let examined = Config::examine(&file, &["api.listen=127.0.0.1:5".to_owned()]).unwrap();
     let printed = examined.print();
     for line in [
@@ -25,8 +24,7 @@ fn with_mistakes_the_rest_is_printed_all_the_same() {
 
 #[test]
 fn what_is_printed_can_be_read_back_and_shows_no_secret() {
-    let dir = dir_with_files();
-    let file = write(dir.path(), "muxd.toml", &full_example());
+    let (dir, file) = dir_with_config(&full_example());
     let printed = Config::examine(&file, &["api.listen=127.0.0.1:5".to_owned()]).unwrap().print();
     assert!(printed.contains("listen = \"127.0.0.1:5\" # flag --set api.listen"), "{printed}");
     assert!(printed.contains("heartbeat_ms = 100 # file"), "{printed}");

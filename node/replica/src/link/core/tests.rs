@@ -15,9 +15,11 @@ use super::{
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::command::{ChainTip, HtlcOffer};
-use mux_raft::machine::model::{FailReason, FrontNodePolicy, InvoiceKind, InvoiceTerms, Settings, Verdict};
+use mux_raft::machine::model::{
+    FailReason, FrontNodePolicy, InvoiceKind, InvoiceState, InvoiceTerms, Settings, Verdict,
+};
 use mux_raft::machine::{Command, RequestId, State};
-use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, ReplicaId};
+use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, ReplicaId};
 use muxd_front_node::ChannelSnapshot;
 use muxd_lightning::htlc::{Failure, FrontNodeCode, HtlcRequest};
 use muxd_lightning::screen::{HtlcScreener, RejectCause, ScreenContext, Screened};
@@ -49,8 +51,8 @@ fn htlc(index: u64) -> HtlcId {
     HtlcId { chan_id: CHANNEL, htlc_id: index }
 }
 
-fn key(index: u64) -> mux_raft::types::CircuitKey {
-    mux_raft::types::CircuitKey { node: NODE, chan_id: CHANNEL, htlc_id: index }
+fn key(index: u64) -> CircuitKey {
+    CircuitKey { node: NODE, chan_id: CHANNEL, htlc_id: index }
 }
 
 /// A screener that rejects payment numbers of 200 and above.
@@ -129,7 +131,7 @@ fn foreign(index: u64) -> HtlcRequest {
 }
 
 /// A link core with a real state machine. Outputs are executed immediately, unless a `keep_*` flag holds them back.
-struct Rig {
+struct CoreFixture {
     log: LocalConsensus,
     core: LinkCore,
     screener: Arc<TestScreener>,
@@ -141,9 +143,9 @@ struct Rig {
     kept: Vec<(u64, Command)>,
     keep_barriers: bool,
     barriers: Vec<u64>,
-    /// Whether round trips to LND are held in `hearing` instead of completing.
-    keep_hearing: bool,
-    hearing: Vec<u64>,
+    /// Whether round trips to LND are held in `round_trips` instead of completing.
+    keep_round_trips: bool,
+    round_trips: Vec<u64>,
     proposed: Vec<Command>,
     /// The lookup result for each HTLC index. HTLCs without an entry are pending.
     looked_up: BTreeMap<u64, HtlcStatus>,
@@ -160,7 +162,7 @@ struct Rig {
     closed_channels: Vec<u64>,
 }
 
-impl Rig {
+impl CoreFixture {
     fn new() -> Self {
         Self::with(LocalConsensus::new(ME, TIME), false)
     }
@@ -184,8 +186,8 @@ impl Rig {
             kept: Vec::new(),
             keep_barriers: false,
             barriers: Vec::new(),
-            keep_hearing: false,
-            hearing: Vec::new(),
+            keep_round_trips: false,
+            round_trips: Vec::new(),
             proposed: Vec::new(),
             looked_up: BTreeMap::new(),
             others_pending: BTreeSet::new(),
@@ -198,7 +200,7 @@ impl Rig {
             remedies: Vec::new(),
             closed_channels: Vec::new(),
         };
-        rig.tell(|core, state, now| core.quorum(true, state, now));
+        rig.set_quorum(true);
         rig.tell(|core, state, now| core.tip(Some(tip(HEIGHT)), state, now));
         rig.tell(|core, state, now| core.channels(BTreeSet::from([CHANNEL]), state, now));
         rig
@@ -212,10 +214,31 @@ impl Rig {
         rig
     }
 
+    fn up_without_auto_settle() -> Self {
+        let mut rig = Self::up();
+        rig.no_auto_settle();
+        rig
+    }
+
     fn tell(&mut self, what: impl FnOnce(&mut LinkCore, &State, MonoMs)) {
         let (core, now) = (&mut self.core, self.now);
         self.log.state().read(|state| what(core, state, now));
         self.run();
+    }
+
+    fn set_quorum(&mut self, has_quorum: bool) {
+        self.tell(|core, state, now| core.quorum(has_quorum, state, now));
+    }
+
+    fn reopen(&mut self) {
+        self.close();
+        self.open();
+    }
+
+    /// Passes the core a channel list in which the HTLCs with these indexes are pending.
+    fn list(&mut self, alive: BTreeSet<u64>) {
+        let pending = self.pending(alive);
+        self.tell(|core, state, now| core.listed(&pending, state, now));
     }
 
     fn open(&mut self) {
@@ -258,8 +281,8 @@ impl Rig {
                     }
                 }
                 LinkOutput::Hear { number } => {
-                    self.hearing.push(number);
-                    if !self.keep_hearing {
+                    self.round_trips.push(number);
+                    if !self.keep_round_trips {
                         self.hear();
                     }
                 }
@@ -273,11 +296,7 @@ impl Rig {
                 }
                 LinkOutput::NotOffered { key, .. } => self.not_offered.push(key.htlc_id),
                 LinkOutput::Screen { number, htlc, request, context, .. } => {
-                    let key = mux_raft::types::CircuitKey {
-                        node: NODE,
-                        chan_id: htlc.chan_id,
-                        htlc_id: htlc.htlc_id,
-                    };
+                    let key = CircuitKey { node: NODE, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
                     let cell = self.log.state();
                     let tip = cell.read(|state| *state.archive_tip());
                     let result = match cell.archive().invoice_of(&tip, &key).unwrap() {
@@ -304,6 +323,12 @@ impl Rig {
         self.tell(LinkCore::state_changed);
     }
 
+    /// Commits the held proposals, and stops holding new ones.
+    fn resume_commits(&mut self) {
+        self.keep_proposals = false;
+        self.commit_kept();
+    }
+
     /// Fails the held proposals with this error, without committing them.
     fn fail_kept(&mut self, error: &ProposeError) {
         for (id, _) in std::mem::take(&mut self.kept) {
@@ -326,7 +351,7 @@ impl Rig {
             let alive =
                 found.iter().filter(|(_, said)| *said == HtlcStatus::Alive).map(|(htlc, _)| htlc.htlc_id);
             let pending = Some(self.pending(alive.collect()));
-            self.tell(|core, state, now| core.looked_up(number, vetted(pending, found), state, now));
+            self.tell(|core, state, now| core.looked_up(number, lookup_result(pending, found), state, now));
         }
     }
 
@@ -338,7 +363,7 @@ impl Rig {
     }
 
     fn hear(&mut self) {
-        for number in std::mem::take(&mut self.hearing) {
+        for number in std::mem::take(&mut self.round_trips) {
             self.tell(|core, state, now| core.heard(number, state, now));
         }
     }
@@ -347,6 +372,15 @@ impl Rig {
     fn apply(&mut self, command: Command) {
         self.log.commit(command, None);
         self.tell(LinkCore::state_changed);
+    }
+
+    fn give_session_to_other(&mut self) {
+        self.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
+        self.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([90; 16]) });
+    }
+
+    fn invoice_state(&self, payment: u8) -> Option<InvoiceState> {
+        self.log.state().find_invoice(&hash(payment)).unwrap().map(|found| found.invoice.state)
     }
 
     fn verdict(&self, index: u64) -> Option<Verdict> {
@@ -362,17 +396,16 @@ impl Rig {
     }
 
     fn settle(&mut self, payment: u8) {
-        self.apply(Command::SettleInvoice {
-            hash: hash(payment),
-            set_id: None,
-            preimage: None,
-            keep_intent: false,
-        });
+        self.apply(settle_command(payment));
     }
 }
 
+fn settle_command(payment: u8) -> Command {
+    Command::SettleInvoice { hash: hash(payment), set_id: None, preimage: None, keep_intent: false }
+}
+
 /// Builds a complete (not partial) lookup result.
-fn vetted(pending: Option<ChannelSnapshot>, found: Vec<(HtlcId, HtlcStatus)>) -> LookupResult {
+fn lookup_result(pending: Option<ChannelSnapshot>, found: Vec<(HtlcId, HtlcStatus)>) -> LookupResult {
     LookupResult { pending, is_partial: false, found }
 }
 

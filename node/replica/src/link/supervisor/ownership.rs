@@ -83,6 +83,7 @@ impl OwnershipPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use DesiredStreamState::{Closed, Degraded, Keep, Normal};
 
     fn ownership() -> OwnershipPolicy {
         OwnershipPolicy::new(&LinkTiming::default())
@@ -91,10 +92,10 @@ mod tests {
     #[test]
     fn with_a_quorum_the_assignment_decides() {
         let mut own = ownership();
-        assert_eq!(own.desired(true, true, true, 0), DesiredStreamState::Normal);
+        assert_eq!(own.desired(true, true, true, 0), Normal);
         assert_eq!(
             own.desired(false, true, true, 1),
-            DesiredStreamState::Closed,
+            Closed,
             "the former owner closes its stream immediately"
         );
     }
@@ -102,23 +103,19 @@ mod tests {
     #[test]
     fn without_a_quorum_the_slot_is_freed_then_held_degraded_with_pauses() {
         let mut own = ownership();
-        assert_eq!(own.desired(true, true, true, 0), DesiredStreamState::Normal);
-        assert_eq!(own.desired(true, true, false, 100), DesiredStreamState::Keep);
-        assert_eq!(own.desired(true, true, false, 3_099), DesiredStreamState::Keep);
-        assert_eq!(own.desired(true, true, false, 3_100), DesiredStreamState::Closed);
-        assert_eq!(own.desired(true, true, false, 13_099), DesiredStreamState::Closed);
-        assert_eq!(own.desired(true, true, false, 13_100), DesiredStreamState::Degraded);
-        assert_eq!(own.desired(true, true, false, 41_099), DesiredStreamState::Degraded);
-        assert_eq!(
-            own.desired(true, true, false, 41_100),
-            DesiredStreamState::Closed,
-            "the slot is freed for 2 s"
-        );
-        assert_eq!(own.desired(true, true, false, 43_100), DesiredStreamState::Degraded);
-        assert_eq!(own.desired(true, true, true, 43_200), DesiredStreamState::Normal);
+        assert_eq!(own.desired(true, true, true, 0), Normal);
+        assert_eq!(own.desired(true, true, false, 100), Keep);
+        assert_eq!(own.desired(true, true, false, 3_099), Keep);
+        assert_eq!(own.desired(true, true, false, 3_100), Closed);
+        assert_eq!(own.desired(true, true, false, 13_099), Closed);
+        assert_eq!(own.desired(true, true, false, 13_100), Degraded);
+        assert_eq!(own.desired(true, true, false, 41_099), Degraded);
+        assert_eq!(own.desired(true, true, false, 41_100), Closed, "the slot is freed for 2 s");
+        assert_eq!(own.desired(true, true, false, 43_100), Degraded);
+        assert_eq!(own.desired(true, true, true, 43_200), Normal);
         assert_eq!(
             own.desired(true, true, false, 43_300),
-            DesiredStreamState::Keep,
+            Keep,
             "losing the quorum again restarts the timeout"
         );
     }
@@ -127,16 +124,16 @@ mod tests {
     fn a_replica_without_a_vote_never_holds_a_stream_without_a_quorum() {
         let mut own = ownership();
         for now in [0, 3_100, 18_000, 60_000] {
-            assert_eq!(own.desired(false, false, false, now), DesiredStreamState::Closed);
+            assert_eq!(own.desired(false, false, false, now), Closed);
             assert_eq!(
                 own.desired(true, false, false, now),
-                DesiredStreamState::Closed,
+                Closed,
                 "the replica was removed while it had no quorum"
             );
         }
         assert_eq!(
             own.desired(true, false, true, 60_001),
-            DesiredStreamState::Normal,
+            Normal,
             "the assignment in the Raft log takes precedence"
         );
     }
@@ -144,8 +141,8 @@ mod tests {
     #[test]
     fn a_replica_that_is_not_assigned_steps_in_later() {
         let mut own = ownership();
-        assert_eq!(own.desired(false, true, false, 0), DesiredStreamState::Closed);
-        assert_eq!(own.desired(false, true, false, 17_999), DesiredStreamState::Closed);
-        assert_eq!(own.desired(false, true, false, 18_000), DesiredStreamState::Degraded);
+        assert_eq!(own.desired(false, true, false, 0), Closed);
+        assert_eq!(own.desired(false, true, false, 17_999), Closed);
+        assert_eq!(own.desired(false, true, false, 18_000), Degraded);
     }
 }

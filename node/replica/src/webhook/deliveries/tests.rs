@@ -26,7 +26,7 @@ fn offered(rules: DeliveryPolicy, invoices: &[u64]) -> Deliveries {
 }
 
 /// Starts all deliveries that are due, and returns their sequence numbers.
-fn all(deliveries: &mut Deliveries, now: Duration) -> Vec<u64> {
+fn start_due(deliveries: &mut Deliveries, now: Duration) -> Vec<u64> {
     std::iter::from_fn(|| deliveries.next(now)).map(|change| change.sequence).collect()
 }
 
@@ -37,17 +37,17 @@ fn refused() -> Failure {
 #[test]
 fn an_invoices_changes_go_one_after_the_other_and_others_do_not_wait() {
     let mut deliveries = offered(DeliveryPolicy::default(), &[1, 1, 2, 1]);
-    assert_eq!(all(&mut deliveries, SECOND), [1, 3]);
+    assert_eq!(start_due(&mut deliveries, SECOND), [1, 3]);
     assert!(!deliveries.failed(1, refused(), SECOND, 0.0));
     deliveries.delivered(3, SECOND);
-    assert_eq!(all(&mut deliveries, SECOND), [0; 0]);
+    assert_eq!(start_due(&mut deliveries, SECOND), [0; 0]);
     assert_eq!(deliveries.next_at(), Some(3 * SECOND));
-    assert_eq!(all(&mut deliveries, 3 * SECOND), [1]);
+    assert_eq!(start_due(&mut deliveries, 3 * SECOND), [1]);
     deliveries.delivered(1, 3 * SECOND);
-    assert_eq!(all(&mut deliveries, 3 * SECOND), [2]);
+    assert_eq!(start_due(&mut deliveries, 3 * SECOND), [2]);
 }
 
-fn told(until: u64, open: impl IntoIterator<Item = u64>) -> DeliveryCursor {
+fn cursor(until: u64, open: impl IntoIterator<Item = u64>) -> DeliveryCursor {
     DeliveryCursor { until, open: open.into_iter().collect() }
 }
 
@@ -55,22 +55,22 @@ fn told(until: u64, open: impl IntoIterator<Item = u64>) -> DeliveryCursor {
 fn the_log_hears_exactly_what_is_done() {
     let mut deliveries = offered(DeliveryPolicy::default(), &[1, 2, 3, 4]);
     assert_eq!(deliveries.progress(), None);
-    all(&mut deliveries, SECOND);
+    start_due(&mut deliveries, SECOND);
     deliveries.delivered(2, SECOND);
     let progress = deliveries.progress().unwrap();
-    assert_eq!(progress, Progress { told: told(2, [1]), dead: Vec::new() });
+    assert_eq!(progress, Progress { told: cursor(2, [1]), dead: Vec::new() });
     deliveries.noted(&progress);
     assert_eq!(deliveries.progress(), None);
     deliveries.delivered(4, SECOND);
-    assert_eq!(deliveries.progress().unwrap().told, told(4, [1, 3]));
+    assert_eq!(deliveries.progress().unwrap().told, cursor(4, [1, 3]));
     deliveries.delivered(1, SECOND);
     deliveries.delivered(3, SECOND);
-    assert_eq!(deliveries.progress().unwrap().told, told(4, []));
+    assert_eq!(deliveries.progress().unwrap().told, cursor(4, []));
 }
 
 #[test]
 fn a_next_leader_sends_what_is_open_before_what_is_new_and_nothing_else() {
-    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &told(9, [3, 7]));
+    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &cursor(9, [3, 7]));
     let offer = |deliveries: &mut Deliveries, events: std::ops::RangeInclusive<u64>| {
         events.for_each(|sequence| deliveries.offer(sequence, Some(change(sequence, sequence))));
     };
@@ -79,21 +79,21 @@ fn a_next_leader_sends_what_is_open_before_what_is_new_and_nothing_else() {
     assert_eq!(deliveries.wants(), Some(6));
     offer(&mut deliveries, 7..=11);
     assert_eq!(deliveries.wants(), Some(11));
-    assert_eq!(all(&mut deliveries, SECOND), [3, 7, 10, 11]);
+    assert_eq!(start_due(&mut deliveries, SECOND), [3, 7, 10, 11]);
     deliveries.delivered(10, SECOND);
-    assert_eq!(deliveries.progress().unwrap().told, told(10, [3, 7]));
+    assert_eq!(deliveries.progress().unwrap().told, cursor(10, [3, 7]));
 }
 
 #[test]
 fn what_is_no_longer_kept_is_left_out_and_done() {
-    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &told(9, [3, 7, 8]));
+    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &cursor(9, [3, 7, 8]));
     assert_eq!(deliveries.skip_to(3), None);
     assert_eq!(deliveries.skip_to(5), Some((3, 3)));
     assert_eq!(deliveries.wants(), Some(6));
     assert_eq!(deliveries.skip_to(20), Some((7, 19)));
     assert_eq!(deliveries.skip_to(20), None);
     assert_eq!(deliveries.wants(), Some(19));
-    assert_eq!(deliveries.progress().unwrap().told, told(19, []));
+    assert_eq!(deliveries.progress().unwrap().told, cursor(19, []));
 }
 
 #[test]
@@ -118,16 +118,16 @@ fn nothing_is_given_up_before_the_log_can_hear_of_it() {
     let last = OPEN_EVENTS_MAX as u64 + 1;
     let rules = DeliveryPolicy { parallel: 2 * OPEN_EVENTS_MAX, ..DeliveryPolicy::default() };
     let mut deliveries = offered(rules, &(1..=last).collect::<Vec<_>>());
-    assert_eq!(all(&mut deliveries, SECOND).len() as u64, last);
+    assert_eq!(start_due(&mut deliveries, SECOND).len() as u64, last);
     let mut now = SECOND + rules.give_up_after;
     assert!(!deliveries.failed(last, refused(), now, 0.0), "a note cannot name all that are open before it");
     assert_eq!(deliveries.progress(), None);
     deliveries.delivered(1, now);
     now = deliveries.next_at().unwrap();
-    assert_eq!(all(&mut deliveries, now), [last]);
+    assert_eq!(start_due(&mut deliveries, now), [last]);
     assert!(deliveries.failed(last, refused(), now, 0.0));
     let progress = deliveries.progress().unwrap();
-    assert_eq!((&progress.told, progress.dead.len()), (&told(last, 2..last), 1));
+    assert_eq!((&progress.told, progress.dead.len()), (&cursor(last, 2..last), 1));
     deliveries.noted(&progress);
     assert_eq!(deliveries.progress(), None);
 }
@@ -138,7 +138,7 @@ fn events_of_no_interest_are_noted_when_they_are_many() {
     (1..IDLE_STEP).for_each(|sequence| deliveries.offer(sequence, None));
     assert_eq!(deliveries.progress(), None);
     deliveries.offer(IDLE_STEP, None);
-    assert_eq!(deliveries.progress().unwrap().told, told(IDLE_STEP, []));
+    assert_eq!(deliveries.progress().unwrap().told, cursor(IDLE_STEP, []));
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn pauses_grow_and_after_some_days_it_is_a_dead_letter() {
     let mut deliveries = offered(rules, &[1, 1]);
     let (mut now, mut pauses) = (SECOND, Vec::new());
     loop {
-        assert_eq!(all(&mut deliveries, now), [1]);
+        assert_eq!(start_due(&mut deliveries, now), [1]);
         if deliveries.failed(1, refused(), now, 1.0) {
             break;
         }
@@ -159,11 +159,11 @@ fn pauses_grow_and_after_some_days_it_is_a_dead_letter() {
     assert!(pauses.iter().all(|pause| *pause <= rules.longest_pause * 3 / 2));
     assert!(now >= rules.give_up_after && now <= rules.give_up_after + rules.longest_pause * 2);
     assert!(pauses.len() < 100, "{}", pauses.len());
-    assert_eq!(all(&mut deliveries, now), [0; 0], "the next leader would try 1 again, after 2");
+    assert_eq!(start_due(&mut deliveries, now), [0; 0], "the next leader would try 1 again, after 2");
     let progress = deliveries.progress().unwrap();
-    assert_eq!((&progress.told, progress.dead.len()), (&told(1, []), 1));
+    assert_eq!((&progress.told, progress.dead.len()), (&cursor(1, []), 1));
     deliveries.noted(&progress);
-    assert_eq!(all(&mut deliveries, now), [2], "the invoice goes on");
+    assert_eq!(start_due(&mut deliveries, now), [2], "the invoice goes on");
     assert_eq!(progress.dead[0].attempts as usize, pauses.len() + 1);
     assert_eq!(progress.dead[0].error, "500");
 }
@@ -171,11 +171,11 @@ fn pauses_grow_and_after_some_days_it_is_a_dead_letter() {
 #[test]
 fn failures_leave_room_for_what_is_new() {
     let mut deliveries = offered(DeliveryPolicy::default(), &[1, 2, 3, 4, 5, 6, 7, 8]);
-    for sequence in all(&mut deliveries, SECOND) {
+    for sequence in start_due(&mut deliveries, SECOND) {
         deliveries.failed(sequence, refused(), SECOND, 0.0);
     }
     (9..20).for_each(|sequence| deliveries.offer(sequence, Some(change(sequence, sequence))));
-    let sent = all(&mut deliveries, 60 * SECOND);
+    let sent = start_due(&mut deliveries, 60 * SECOND);
     assert_eq!(sent, [1, 2, 3, 4, 9, 10, 11, 12]);
 }
 
@@ -185,26 +185,26 @@ fn who_is_back_gets_what_he_missed_without_waiting_for_an_hour() {
     let mut now = SECOND;
     let away = || Failure { is_absent: true, ..refused() };
     for _ in 0..12 {
-        for sequence in all(&mut deliveries, now) {
+        for sequence in start_due(&mut deliveries, now) {
             deliveries.failed(sequence, away(), now, 0.0);
         }
         now = deliveries.next_at().unwrap();
     }
     deliveries.offer(3, Some(change(3, 3)));
     let back = now - Duration::from_secs(1_800);
-    assert_eq!(all(&mut deliveries, back), [3]);
+    assert_eq!(start_due(&mut deliveries, back), [3]);
     deliveries.delivered(3, back);
-    assert_eq!(all(&mut deliveries, back), [1, 2]);
+    assert_eq!(start_due(&mut deliveries, back), [1, 2]);
 }
 
 #[test]
 fn who_is_resumed_after_a_week_is_not_given_up_at_the_first_failure() {
     let mut deliveries = offered(DeliveryPolicy::default(), &[1]);
-    all(&mut deliveries, SECOND);
+    start_due(&mut deliveries, SECOND);
     deliveries.failed(1, refused(), SECOND, 0.0);
     let later = Duration::from_secs(7 * 24 * 3_600);
     deliveries.hurry(later);
-    assert_eq!(all(&mut deliveries, later), [1]);
+    assert_eq!(start_due(&mut deliveries, later), [1]);
     assert!(!deliveries.failed(1, refused(), later, 0.0));
 }
 
@@ -212,7 +212,7 @@ fn who_is_resumed_after_a_week_is_not_given_up_at_the_first_failure() {
 fn who_is_resumed_often_is_still_tried_again() {
     let mut deliveries = offered(DeliveryPolicy::default(), &[1, 2, 3, 4]);
     for turn in 1..10 {
-        assert_eq!(all(&mut deliveries, turn * SECOND).len(), 4, "{turn}");
+        assert_eq!(start_due(&mut deliveries, turn * SECOND).len(), 4, "{turn}");
         (1..=4).for_each(|sequence| {
             deliveries.failed(sequence, refused(), turn * SECOND, 0.0);
         });
@@ -223,11 +223,11 @@ fn who_is_resumed_often_is_still_tried_again() {
 #[test]
 fn a_receiver_that_asks_for_patience_gets_it_within_reason() {
     let mut deliveries = offered(DeliveryPolicy::default(), &[1]);
-    all(&mut deliveries, SECOND);
+    start_due(&mut deliveries, SECOND);
     let busy = |seconds| Failure { retry_after: Some(Duration::from_secs(seconds)), ..refused() };
     deliveries.failed(1, busy(100), SECOND, 0.0);
     assert_eq!(deliveries.next_at(), Some(101 * SECOND));
-    all(&mut deliveries, 101 * SECOND);
+    start_due(&mut deliveries, 101 * SECOND);
     deliveries.failed(1, busy(u64::MAX), 101 * SECOND, 0.0);
     assert_eq!(deliveries.next_at(), Some(101 * SECOND + DeliveryPolicy::default().longest_pause));
 }
@@ -247,7 +247,7 @@ fn with_refused(
             deliveries.offer(sequence, Some(change(sequence, sequence)));
             assert!(deliveries.waiting.len() <= rules.window);
         }
-        for sent in all(&mut deliveries, now) {
+        for sent in start_due(&mut deliveries, now) {
             if !is_refused(sent) {
                 deliveries.delivered(sent, now);
             } else if deliveries.failed(sent, failure.clone(), now, 0.5) {
@@ -280,7 +280,7 @@ fn memory_is_bounded_and_bad_messages_do_not_stop_the_rest() {
 fn a_failure_is_not_given_up_early_while_others_only_wait_for_their_turn() {
     let rules = DeliveryPolicy { window: 10, overtaken: 0, ..DeliveryPolicy::default() };
     let mut deliveries = offered(rules, &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
-    assert_eq!(all(&mut deliveries, SECOND).len(), 8);
+    assert_eq!(start_due(&mut deliveries, SECOND).len(), 8);
     deliveries.failed(1, refused(), SECOND, 0.0);
     assert_eq!(deliveries.wants(), None);
     assert_eq!(deliveries.next_at(), Some(3 * SECOND));

@@ -23,18 +23,14 @@ fn node(number: u8) -> NodePubkey {
 }
 
 fn front(number: u8, zone: &str) -> FrontNodeConfig {
+    let scid = (9_000_000 << 40) | u64::from(number);
     FrontNodeConfig {
         node: node(number),
         alias: format!("n{number}"),
         endpoints: Vec::new(),
         macaroon: "/nowhere".into(),
         zone: zone.into(),
-        policy: FrontNodePolicy {
-            scid: (9_000_000 << 40) | u64::from(number),
-            fee_base_msat: 0,
-            fee_ppm: 0,
-            cltv_delta: 80,
-        },
+        policy: FrontNodePolicy { scid, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 },
     }
 }
 
@@ -52,14 +48,28 @@ impl Cluster {
             ..RaftStatus::default()
         };
         let log = LocalConsensus::new(LEADER, 1_000_000);
-        Self {
-            log,
-            raft,
-            planner: AssignmentPlanner::new(Arc::new(config)),
-            draining: false,
-            all_reach: false,
-            now: 0,
-        }
+        let planner = AssignmentPlanner::new(Arc::new(config));
+        Self { log, raft, planner, draining: false, all_reach: false, now: 0 }
+    }
+
+    /// Creates a cluster without zones, and runs it with this number of front nodes.
+    fn healthy_for(by_ms: u64, front_nodes: u8) -> Self {
+        let mut cluster = Self::new((1..=front_nodes).map(|number| front(number, "")).collect(), &[]);
+        cluster.pass_healthy(by_ms);
+        cluster
+    }
+
+    /// Creates a cluster at the highest feature level, in which replica 2 owns the only link.
+    fn upgraded_with_owner_2() -> Self {
+        let mut cluster = Self::new(vec![front(1, "b")], &[(2, "b")]);
+        cluster.log.commit(Command::raise_feature_level(), None);
+        cluster.pass_healthy(5_000);
+        assert_eq!(cluster.owner(1), Some(2));
+        cluster
+    }
+
+    fn pass_healthy(&mut self, by_ms: u64) -> Vec<Command> {
+        self.pass(by_ms, &[2, 3], &[1, 2, 3])
     }
 
     /// Advances time and returns the planned commands. Replicas in `alive` acknowledge all entries. Replicas in `up`
@@ -121,25 +131,24 @@ impl Cluster {
 
 #[test]
 fn front_nodes_are_registered_and_spread_evenly() {
-    let mut cluster = Cluster::new(vec![front(1, ""), front(2, ""), front(3, "")], &[]);
-    cluster.pass(500, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::healthy_for(500, 3);
     let owners: BTreeSet<_> = [1, 2, 3].map(|number| cluster.owner(number)).into();
     assert_eq!(owners, BTreeSet::from([Some(1), Some(2), Some(3)]));
-    assert_eq!(cluster.pass(60_000, &[2, 3], &[1, 2, 3]), [], "nothing moves while all is well");
+    assert_eq!(cluster.pass_healthy(60_000), [], "nothing moves while all is well");
 }
 
 #[test]
 fn a_replica_in_the_nodes_zone_is_preferred() {
     let zones = [(1, "a"), (2, "b"), (3, "c")];
     let mut cluster = Cluster::new(vec![front(1, "c"), front(2, "a"), front(3, "b")], &zones);
-    cluster.pass(500, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(500);
     assert_eq!([1, 2, 3].map(|number| cluster.owner(number)), [Some(3), Some(1), Some(2)]);
 }
 
 #[test]
 fn a_dead_owner_is_replaced_within_a_second() {
     let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
-    cluster.pass(5_000, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(5_000);
     assert_eq!(cluster.owner(1), Some(2));
     cluster.pass(800, &[3], &[1, 3]);
     assert_ne!(cluster.owner(1), Some(2));
@@ -147,10 +156,7 @@ fn a_dead_owner_is_replaced_within_a_second() {
 
 #[test]
 fn standbys_have_a_moment_to_claim_the_links_of_a_dead_owner_before_the_leader_moves_them() {
-    let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
-    cluster.log.commit(Command::raise_feature_level(), None);
-    cluster.pass(5_000, &[2, 3], &[1, 2, 3]);
-    assert_eq!(cluster.owner(1), Some(2));
+    let mut cluster = Cluster::upgraded_with_owner_2();
     assert_eq!(cluster.pass(1_200, &[3], &[1, 3]), []);
     assert_eq!(cluster.pass(400, &[3], &[1, 3]).len(), 1, "nobody did");
 }
@@ -158,12 +164,10 @@ fn standbys_have_a_moment_to_claim_the_links_of_a_dead_owner_before_the_leader_m
 /// Each move briefly leaves LND without an interceptor.
 #[test]
 fn an_owner_that_reports_keeps_its_links_though_its_disk_is_slow() {
-    let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
-    cluster.log.commit(Command::raise_feature_level(), None);
-    cluster.pass(5_000, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::upgraded_with_owner_2();
     for _ in 0..10 {
         assert_eq!(cluster.pass(2_500, &[3], &[1, 2, 3]), []);
-        assert_eq!(cluster.pass(500, &[2, 3], &[1, 2, 3]), []);
+        assert_eq!(cluster.pass_healthy(500), []);
     }
     assert_eq!(cluster.owner(1), Some(2));
 }
@@ -171,10 +175,7 @@ fn an_owner_that_reports_keeps_its_links_though_its_disk_is_slow() {
 /// The owner does not appear to have crashed: its connections are open, and it reported recently.
 #[test]
 fn an_owner_that_does_not_answer_when_asked_loses_its_links_at_once() {
-    let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
-    cluster.log.commit(Command::raise_feature_level(), None);
-    cluster.pass(5_000, &[2, 3], &[1, 2, 3]);
-    assert_eq!(cluster.owner(1), Some(2));
+    let mut cluster = Cluster::upgraded_with_owner_2();
     cluster.raft.silent = BTreeSet::from([2]);
     assert_eq!(cluster.pass(100, &[3], &[1, 3]).len(), 1);
     assert_ne!(cluster.owner(1), Some(2));
@@ -202,7 +203,7 @@ fn an_owner_that_cannot_bring_the_link_up_is_replaced_and_each_replica_gets_a_tu
 #[test]
 fn an_owner_that_falls_silent_is_replaced() {
     let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
-    cluster.pass(15_000, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(15_000);
     assert_eq!(cluster.owner(1), Some(2));
     cluster.pass(3_500, &[2, 3], &[1, 3]);
     assert_ne!(cluster.owner(1), Some(2));
@@ -210,14 +211,13 @@ fn an_owner_that_falls_silent_is_replaced() {
 
 #[test]
 fn a_lasting_imbalance_is_evened_out_one_link_at_a_time() {
-    let mut cluster = Cluster::new(vec![front(1, ""), front(2, ""), front(3, "")], &[]);
-    cluster.pass(500, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::healthy_for(500, 3);
     for number in [1, 2, 3] {
         cluster.log.commit(Command::AssignLink { node: node(number), replica: Some(2) }, None);
     }
-    assert_eq!(cluster.pass(110_000, &[2, 3], &[1, 2, 3]), []);
-    assert_eq!(cluster.pass(60_000, &[2, 3], &[1, 2, 3]).len(), 1, "a move costs a moment without a stream");
-    cluster.pass(120_000, &[2, 3], &[1, 2, 3]);
+    assert_eq!(cluster.pass_healthy(110_000), []);
+    assert_eq!(cluster.pass_healthy(60_000).len(), 1, "a move costs a moment without a stream");
+    cluster.pass_healthy(120_000);
     let owners: BTreeSet<_> = [1, 2, 3].map(|number| cluster.owner(number)).into();
     assert_eq!(owners.len(), 3, "{owners:?}");
 }
@@ -225,20 +225,20 @@ fn a_lasting_imbalance_is_evened_out_one_link_at_a_time() {
 #[test]
 fn a_changed_policy_is_announced_under_its_own_scid_and_the_former_one_is_honoured() {
     let mut cluster = Cluster::new(vec![front(1, "")], &[]);
-    cluster.pass(500, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(500);
     let former = front(1, "").policy;
     let changed = FrontNodePolicy { scid: former.scid + 1, fee_base_msat: 7, ..former };
     let fronts = vec![FrontNodeConfig { policy: changed, ..front(1, "") }];
     cluster.planner =
         AssignmentPlanner::new(Arc::new(LinksConfig { front_nodes: fronts, ..LinksConfig::default() }));
-    cluster.pass(1_500, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(1_500);
     cluster.log.state().read(|state| {
         let known = state.front_node(&node(1)).unwrap();
         assert_eq!(known.policy, changed);
         assert_eq!(known.policy_of(former.scid), Some(&former));
     });
     let puts = |command: &Command| matches!(command, Command::PutFrontNode { .. });
-    assert!(!cluster.pass(5_000, &[2, 3], &[1, 2, 3]).iter().any(puts), "and once is enough");
+    assert!(!cluster.pass_healthy(5_000).iter().any(puts), "and once is enough");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn a_draining_replica_gets_no_links() {
     // Without the drain, the leader would be preferred: it is in the nodes' zone and has no link.
     let mut cluster = Cluster::new(fronts(), &[(LEADER, "a")]);
     cluster.draining = true;
-    cluster.pass(60_000, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(60_000);
     let owners = |cluster: &Cluster| [1, 2, 3, 4].map(|number| cluster.owner(number).unwrap());
     assert!(!owners(&cluster).contains(&LEADER), "nor to even out: {:?}", owners(&cluster));
     // The draining replica gets no link even when another replica fails.
@@ -263,24 +263,23 @@ fn a_draining_replica_gets_no_links() {
 #[test]
 fn a_draining_replica_loses_its_links_to_others() {
     let mut cluster = Cluster::new((1..=3).map(|number| front(number, "a")).collect(), &[(LEADER, "a")]);
-    cluster.pass(15_000, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(15_000);
     let own = |cluster: &Cluster| [1, 2, 3].into_iter().any(|number| cluster.owner(number) == Some(LEADER));
     assert!(own(&cluster));
     cluster.draining = true;
-    cluster.pass(200, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(200);
     assert!(!own(&cluster), "at once");
 }
 
 #[test]
 fn a_replica_that_is_about_to_stop_gives_its_links_away_and_gets_none() {
-    let mut cluster = Cluster::new(vec![front(1, ""), front(2, ""), front(3, "")], &[]);
-    cluster.pass(1_000, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::healthy_for(1_000, 3);
     let owners = |cluster: &Cluster| -> Vec<ReplicaId> {
         cluster.log.state().read(|state| state.front_nodes().filter_map(|front| front.assigned).collect())
     };
     assert!(owners(&cluster).contains(&2));
     cluster.raft.leaving.insert(2);
-    cluster.pass(1_500, &[2, 3], &[1, 2, 3]);
+    cluster.pass_healthy(1_500);
     assert!(!owners(&cluster).contains(&2), "{:?}", owners(&cluster));
     // The draining replica does not get the link of a failed replica either.
     cluster.pass(5_000, &[2], &[1, 2]);
@@ -289,40 +288,32 @@ fn a_replica_that_is_about_to_stop_gives_its_links_away_and_gets_none() {
 
 #[test]
 fn links_are_given_away_one_after_the_other() {
-    let mut cluster = Cluster::new((1..=6).map(|number| front(number, "")).collect(), &[]);
-    cluster.pass(3_000, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::healthy_for(3_000, 6);
     cluster.all_reach = true;
     cluster.raft.leaving.insert(2);
-    assert_eq!(cluster.pass(100, &[2, 3], &[1, 2, 3]).len(), 1);
+    assert_eq!(cluster.pass_healthy(100).len(), 1);
     assert_eq!(cluster.pass(500, &[2, 3], &[]).len(), 0, "nobody holds the first one's stream yet");
     assert_eq!(cluster.pass(100, &[2, 3], &[]).len(), 1, "and the other one cannot wait for ever");
 
-    let mut cluster = Cluster::new((1..=6).map(|number| front(number, "")).collect(), &[]);
-    cluster.pass(3_000, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::healthy_for(3_000, 6);
     cluster.raft.leaving.insert(2);
-    assert_eq!(
-        cluster.pass(200, &[2, 3], &[1, 2, 3]).len(),
-        1,
-        "whom the first one refused tries the second"
-    );
-    assert_eq!(cluster.pass(300, &[2, 3], &[1, 2, 3]).len(), 1, "soon after it is up");
+    assert_eq!(cluster.pass_healthy(200).len(), 1, "whom the first one refused tries the second");
+    assert_eq!(cluster.pass_healthy(300).len(), 1, "soon after it is up");
 }
 
 #[test]
 fn a_link_that_its_owner_gave_away_himself_is_followed_by_the_next_one_after_a_pause() {
-    let mut cluster = Cluster::new((1..=6).map(|number| front(number, "")).collect(), &[]);
-    cluster.pass(3_000, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::healthy_for(3_000, 6);
     let of_2 = (1..=6).find(|number| cluster.owner(*number) == Some(2)).unwrap();
     cluster.raft.leaving.insert(2);
     cluster.log.commit(Command::AssignLink { node: node(of_2), replica: Some(3) }, None);
-    assert_eq!(cluster.pass(200, &[2, 3], &[1, 2, 3]).len(), 0);
-    assert_eq!(cluster.pass(300, &[2, 3], &[1, 2, 3]).len(), 1);
+    assert_eq!(cluster.pass_healthy(200).len(), 0);
+    assert_eq!(cluster.pass_healthy(300).len(), 1);
 }
 
 #[test]
 fn a_link_that_is_on_its_way_keeps_the_next_one_back() {
-    let mut cluster = Cluster::new((1..=6).map(|number| front(number, "")).collect(), &[]);
-    cluster.pass(3_000, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::healthy_for(3_000, 6);
     cluster.raft.leaving.insert(2);
     // Simulate a slow disk: none of the planned commands is committed.
     let mut plan = |at: u64| {
@@ -345,7 +336,7 @@ fn no_stream_is_taken_from_its_owner_for_a_replica_that_brings_no_link_up() {
 fn a_replica_that_is_about_to_stop_gives_its_stream_to_one_that_reaches_the_node_or_keeps_it() {
     for (reach, owner) in [(vec![1, 2, 3], 3), (vec![1, 2], 1), (vec![2], 2)] {
         let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
-        cluster.pass(5_000, &[2, 3], &[1, 2, 3]);
+        cluster.pass_healthy(5_000);
         assert_eq!(cluster.owner(1), Some(2));
         cluster.raft.leaving.insert(2);
         cluster.pass(1_500, &[2, 3], &reach);
@@ -355,14 +346,13 @@ fn a_replica_that_is_about_to_stop_gives_its_stream_to_one_that_reaches_the_node
 
 #[test]
 fn a_link_that_was_moved_for_balance_and_does_not_come_up_is_soon_with_another() {
-    let mut cluster = Cluster::new(vec![front(1, ""), front(2, ""), front(3, "")], &[]);
-    cluster.pass(15_000, &[2, 3], &[1, 2, 3]);
+    let mut cluster = Cluster::healthy_for(15_000, 3);
     for number in [1, 2, 3] {
         cluster.log.commit(Command::AssignLink { node: node(number), replica: Some(2) }, None);
     }
     let mut moved = Vec::new();
     while moved.is_empty() {
-        moved = cluster.pass(100, &[2, 3], &[1, 2, 3]);
+        moved = cluster.pass_healthy(100);
     }
     let [Command::AssignLink { node, replica: Some(target) }] = moved[..] else { panic!("{moved:?}") };
     let others: Vec<ReplicaId> = [1, 2, 3].into_iter().filter(|id| *id != target).collect();

@@ -5,7 +5,7 @@ use mux_raft::machine::command::{FinalOutcome, HtlcFinal};
 
 #[test]
 fn a_payment_is_settled_once_its_offer_is_applied() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!(rig.sent, [], "nothing before the entry is applied");
@@ -15,7 +15,7 @@ fn a_payment_is_settled_once_its_offer_is_applied() {
 
 #[test]
 fn at_most_one_answer_per_offer_and_stream() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     for _ in 0..5 {
         rig.pass(1_000);
@@ -29,15 +29,14 @@ fn at_most_one_answer_per_offer_and_stream() {
 
 #[test]
 fn an_htlc_of_a_finished_invoice_gets_its_settle_without_being_judged() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     let finals = vec![HtlcFinal { chan_id: CHANNEL, htlc_id: 0, outcome: FinalOutcome::Settled }];
     rig.apply(Command::HtlcFinals { node: NODE, finals });
     assert!(rig.log.state().read(|state| state.htlc(&key(0)).is_none()), "it is in the archive");
     rig.screener = Arc::new(TestScreener { rejects_all: true });
     let proposed = rig.offers_proposed();
-    rig.close();
-    rig.open();
+    rig.reopen();
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(0), "settle")]);
     assert_eq!(rig.offers_proposed(), proposed, "the recorded verdict comes before consensus");
@@ -45,14 +44,12 @@ fn an_htlc_of_a_finished_invoice_gets_its_settle_without_being_judged() {
 
 #[test]
 fn an_htlc_whose_invoice_is_finished_while_it_is_outstanding_is_settled() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     rig.commit_kept();
     // The invoice is decided and finished before the core next reads the state.
-    let settle = Command::SettleInvoice { hash: hash(1), set_id: None, preimage: None, keep_intent: false };
-    rig.log.commit(settle, None);
+    rig.log.commit(settle_command(1), None);
     let finals = vec![HtlcFinal { chan_id: CHANNEL, htlc_id: 0, outcome: FinalOutcome::Settled }];
     rig.log.commit(Command::HtlcFinals { node: NODE, finals }, None);
     rig.pass(2_000);
@@ -61,11 +58,9 @@ fn an_htlc_whose_invoice_is_finished_while_it_is_outstanding_is_settled() {
 
 #[test]
 fn nothing_is_answered_for_a_key_that_is_not_outstanding_on_this_stream() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
-    rig.close();
-    rig.open();
+    rig.reopen();
     rig.settle(1);
     rig.pass(2_000);
     assert_eq!(rig.sent, [], "LND has not offered it on the new stream yet");
@@ -73,9 +68,9 @@ fn nothing_is_answered_for_a_key_that_is_not_outstanding_on_this_stream() {
 
 #[test]
 fn foreign_htlcs_are_resumed_at_once_without_quorum_session_or_barrier() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.keep_barriers = true;
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.set_quorum(false);
     rig.open();
     rig.offer(foreign(0));
     assert_eq!(rig.sent, [(htlc(0), "resume")]);
@@ -85,7 +80,7 @@ fn foreign_htlcs_are_resumed_at_once_without_quorum_session_or_barrier() {
 
 #[test]
 fn foreign_htlcs_on_chain_are_left_alone() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(on_chain(foreign(0)));
     rig.pass(2_000);
     assert_eq!(rig.sent, []);
@@ -93,20 +88,19 @@ fn foreign_htlcs_on_chain_are_left_alone() {
 
 #[test]
 fn a_virtual_scid_that_was_never_announced_is_resumed_but_only_once_that_is_certain() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.keep_proposals = true;
     rig.open();
     let strange = HtlcRequest { outgoing_requested_chan_id: UNANNOUNCED_SCID, ..request(1, 0, AMOUNT) };
     rig.offer(strange);
     assert_eq!(rig.sent, [], "a lagging replica may not know the scid yet");
-    rig.keep_proposals = false;
-    rig.commit_kept();
+    rig.resume_commits();
     assert_eq!(rig.sent, [(htlc(0), "resume")]);
 }
 
 #[test]
 fn nothing_of_ours_is_answered_before_the_barrier() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(2, 1, 3 * AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(1), "fail")]);
@@ -129,9 +123,9 @@ fn nothing_of_ours_is_answered_before_the_barrier() {
 #[test]
 fn a_lagging_replica_does_not_misjudge_the_replay_of_a_settled_htlc() {
     // This replica lags behind: the HTLC was offered and settled through another replica.
-    let mut ahead = Rig::up();
+    let mut ahead = CoreFixture::up();
     ahead.offer(request(1, 0, AMOUNT));
-    let mut rig = Rig::with(LocalConsensus::new(ME, TIME), true);
+    let mut rig = CoreFixture::with(LocalConsensus::new(ME, TIME), true);
     rig.keep_barriers = true;
     rig.keep_proposals = true;
     rig.open();
@@ -148,15 +142,11 @@ fn a_lagging_replica_does_not_misjudge_the_replay_of_a_settled_htlc() {
 
 #[test]
 fn a_snapshot_that_brings_the_verdict_of_a_held_htlc_gets_it_settled() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!((rig.verdict(0), rig.core.held()), (None, 1));
     // Replace the whole state, as a snapshot does. The core never sees the individual entry.
-    rig.log.commit(
-        Command::SettleInvoice { hash: hash(1), set_id: None, preimage: None, keep_intent: false },
-        None,
-    );
+    rig.log.commit(settle_command(1), None);
     let bytes = rig.log.state().read(|state| state.clone());
     let now = rig.now;
     rig.core.state_changed(&bytes, now);
@@ -166,14 +156,13 @@ fn a_snapshot_that_brings_the_verdict_of_a_held_htlc_gets_it_settled() {
 
 #[test]
 fn a_known_key_is_never_judged_again() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(2, 1, AMOUNT));
     rig.settle(2);
     assert_eq!(rig.sent, [(htlc(1), "settle")]);
     // Simulate a change of fees or keys, after which validation would reject every HTLC.
-    let mut changed = Rig::with(rig.log, true);
+    let mut changed = CoreFixture::with(rig.log, true);
     changed.open();
     changed.offer(request(1, 0, AMOUNT));
     changed.offer(request(2, 1, AMOUNT));
@@ -184,28 +173,27 @@ fn a_known_key_is_never_judged_again() {
 
 #[test]
 fn a_failed_htlc_gets_its_fail_again_on_replay() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, 3 * AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "fail")]);
-    rig.close();
-    rig.open();
+    rig.reopen();
     rig.offer(request(1, 0, 3 * AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "fail"), (htlc(0), "fail")]);
 }
 
 #[test]
 fn a_stateless_reject_needs_session_and_quorum() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.keep_proposals = true;
     rig.open();
     rig.offer(request(201, 0, AMOUNT));
     rig.pass(100);
     assert_eq!(rig.sent, [], "no session: it might be known to others");
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.set_quorum(false);
     rig.commit_kept();
     rig.pass(100);
     assert_eq!(rig.sent, [], "no quorum means hold, not fail");
-    rig.tell(|core, state, now| core.quorum(true, state, now));
+    rig.set_quorum(true);
     rig.pass(100);
     assert_eq!(rig.sent, [], "its answer has to name a height, which the log does not know yet");
     rig.commit_kept();
@@ -214,7 +202,7 @@ fn a_stateless_reject_needs_session_and_quorum() {
 
 #[test]
 fn a_trouble_of_ours_is_not_told_before_payers_had_time_to_wait_for_its_end() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.apply(Command::Configure(Settings {
         auto_settle: false,
         held_per_channel_max: 1,
@@ -234,8 +222,8 @@ fn a_trouble_of_ours_is_not_told_before_payers_had_time_to_wait_for_its_end() {
 
 #[test]
 fn without_a_quorum_unknown_htlcs_are_held_and_offered_later() {
-    let mut rig = Rig::up();
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    let mut rig = CoreFixture::up();
+    rig.set_quorum(false);
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     rig.fail_kept(&unavailable());
@@ -243,22 +231,21 @@ fn without_a_quorum_unknown_htlcs_are_held_and_offered_later() {
     rig.fail_kept(&unavailable());
     assert_eq!(rig.sent, []);
     rig.keep_proposals = false;
-    rig.tell(|core, state, now| core.quorum(true, state, now));
+    rig.set_quorum(true);
     rig.pass(100);
     assert_eq!(rig.sent, [(htlc(0), "settle")]);
 }
 
 #[test]
 fn degraded_settles_what_is_decided_and_holds_the_rest() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(2, 1, AMOUNT));
     rig.offer(request(3, 2, 3 * AMOUNT));
     rig.settle(2);
     rig.close();
     rig.sent.clear();
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.set_quorum(false);
     rig.open_as(StreamMode::Degraded);
     for replay in [request(1, 0, AMOUNT), request(2, 1, AMOUNT), request(3, 2, 3 * AMOUNT)] {
         rig.offer(replay);
@@ -268,7 +255,7 @@ fn degraded_settles_what_is_decided_and_holds_the_rest() {
     rig.offer(foreign(5));
     rig.pass(10_000);
     assert_eq!(rig.sent, [(htlc(1), "settle"), (htlc(5), "resume")]);
-    rig.tell(|core, state, now| core.quorum(true, state, now));
+    rig.set_quorum(true);
     rig.pass(1_000);
     let answers: BTreeSet<_> = rig.sent.iter().skip(2).copied().collect();
     assert_eq!(answers, BTreeSet::from([(htlc(2), "fail"), (htlc(3), "reject")]));
@@ -277,17 +264,16 @@ fn degraded_settles_what_is_decided_and_holds_the_rest() {
 
 #[test]
 fn the_replay_of_a_settled_htlc_needs_no_quorum_once_the_barrier_has_passed() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.set_quorum(false);
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(0), "settle")]);
 }
 
 #[test]
 fn an_undecided_htlc_that_goes_on_chain_fails_its_set_in_silence() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT / 2));
     rig.offer(request(1, 1, AMOUNT / 2));
     assert_eq!(rig.sent, []);
@@ -299,7 +285,7 @@ fn an_undecided_htlc_that_goes_on_chain_fails_its_set_in_silence() {
 
 #[test]
 fn a_decided_htlc_that_goes_on_chain_is_settled_there() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(on_chain(request(1, 0, AMOUNT)));
     assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(0), "settle")]);
@@ -307,7 +293,7 @@ fn a_decided_htlc_that_goes_on_chain_is_settled_there() {
 
 #[test]
 fn htlcs_first_seen_on_chain_are_never_answered() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(on_chain(request(1, 0, AMOUNT)));
     rig.offer(on_chain(request(201, 1, AMOUNT)));
     rig.pass(2_000);
@@ -316,8 +302,7 @@ fn htlcs_first_seen_on_chain_are_never_answered() {
 
 #[test]
 fn an_htlc_that_lnd_failed_is_not_answered() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
     rig.tell(|core, state, now| core.htlc_event(&super::finals::forward_fail(0), state, now));
     rig.settle(1);
@@ -327,7 +312,7 @@ fn an_htlc_that_lnd_failed_is_not_answered() {
 
 #[test]
 fn what_was_checked_together_is_proposed_together() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(9, 0, AMOUNT));
     rig.sent.clear();
     let (now, before) = (rig.now, rig.offers_proposed());
@@ -353,7 +338,7 @@ fn what_was_checked_together_is_proposed_together() {
 
 #[test]
 fn nothing_is_offered_to_the_log_while_no_height_is_known_to_judge_it_by() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.tell(|core, state, now| core.tip(Some(ChainTip { synced: false, ..tip(HEIGHT - 500) }), state, now));
     rig.offer(request(1, 0, AMOUNT));
     (0..100).for_each(|_| rig.pass(50));

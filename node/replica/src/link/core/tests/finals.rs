@@ -2,7 +2,7 @@
 
 use super::*;
 use mux_raft::machine::command::FinalOutcome;
-use mux_raft::machine::model::{FinalState, InvoiceState};
+use mux_raft::machine::model::FinalState;
 use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 
 pub(super) fn event(index: u64, kind: HtlcEventKind) -> HtlcEvent {
@@ -17,15 +17,15 @@ pub(super) fn final_event(index: u64, settled: bool) -> HtlcEvent {
     event(index, HtlcEventKind::Final { settled, offchain: true })
 }
 
-fn tell(rig: &mut Rig, event: &HtlcEvent) {
+fn tell(rig: &mut CoreFixture, event: &HtlcEvent) {
     rig.tell(|core, state, now| core.htlc_event(event, state, now));
 }
 
-fn final_state(rig: &Rig, index: u64) -> FinalState {
+fn final_state(rig: &CoreFixture, index: u64) -> FinalState {
     rig.log.state().find_htlc(&key(index)).unwrap().unwrap().final_state
 }
 
-fn finals(rig: &Rig) -> Vec<FinalOutcome> {
+fn finals(rig: &CoreFixture) -> Vec<FinalOutcome> {
     rig.proposed
         .iter()
         .filter_map(|command| match command {
@@ -38,19 +38,17 @@ fn finals(rig: &Rig) -> Vec<FinalOutcome> {
 
 #[test]
 fn only_the_final_event_makes_it_settled() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     tell(&mut rig, &event(0, HtlcEventKind::Other));
     assert_eq!(final_state(&rig, 0), FinalState::Open, "a settle event is no proof");
     tell(&mut rig, &final_event(0, true));
-    let found = rig.log.state().find_invoice(&hash(1)).unwrap();
-    let state = found.map(|found| found.invoice.state);
-    assert_eq!(state, Some(InvoiceState::Settled));
+    assert_eq!(rig.invoice_state(1), Some(InvoiceState::Settled));
 }
 
 #[test]
 fn an_on_chain_result_is_not_proposed_before_it_is_verified() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(2, 1, AMOUNT / 2));
     for htlc_id in 0..2 {
@@ -66,7 +64,7 @@ fn an_on_chain_result_is_not_proposed_before_it_is_verified() {
 
 #[test]
 fn finals_of_foreign_htlcs_are_not_proposed() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(foreign(0));
     rig.offer(request(201, 1, AMOUNT));
     for index in 0..2 {
@@ -78,7 +76,7 @@ fn finals_of_foreign_htlcs_are_not_proposed() {
 
 #[test]
 fn an_undecided_htlc_that_lnd_failed_leaves_its_set() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT / 2));
     tell(&mut rig, &forward_fail(0));
     assert_eq!(finals(&rig), [FinalOutcome::FailedByLnd]);
@@ -91,7 +89,7 @@ fn an_undecided_htlc_that_lnd_failed_leaves_its_set() {
 
 #[test]
 fn the_forward_fail_event_of_our_own_fail_is_no_news() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, 3 * AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "fail")]);
     tell(&mut rig, &forward_fail(0));
@@ -100,8 +98,7 @@ fn the_forward_fail_event_of_our_own_fail_is_no_news() {
 
 #[test]
 fn an_end_does_not_overtake_the_offer_that_it_ends() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     tell(&mut rig, &final_event(0, false));
@@ -114,7 +111,7 @@ fn an_end_does_not_overtake_the_offer_that_it_ends() {
 
 #[test]
 fn an_end_that_is_not_committed_is_told_again() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     rig.keep_proposals = true;
     tell(&mut rig, &final_event(0, true));
@@ -126,16 +123,14 @@ fn an_end_that_is_not_committed_is_told_again() {
 
 #[test]
 fn the_end_of_a_key_that_the_log_does_not_know_yet_is_retried() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     let offer = rig.kept.clone();
     tell(&mut rig, &final_event(0, false));
     // The offer's outcome is unknown, and it commits after the resolution was first proposed.
     rig.fail_kept(&unknown());
-    rig.keep_proposals = false;
-    rig.commit_kept();
+    rig.resume_commits();
     assert_eq!(finals(&rig).len(), 1);
     for (_, command) in offer {
         rig.log.commit(command, None);
@@ -146,7 +141,7 @@ fn the_end_of_a_key_that_the_log_does_not_know_yet_is_retried() {
 
 #[test]
 fn look_ups_of_what_is_final_are_no_news() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     for _ in 0..3 {
         rig.tell(|core, state, now| core.final_known(htlc(0), FinalOutcome::Settled, state, now));
@@ -157,7 +152,7 @@ fn look_ups_of_what_is_final_are_no_news() {
 /// A dust HTLC has no on-chain output.
 #[test]
 fn no_channel_is_closed_for_dust_which_that_would_lose() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(HtlcRequest { incoming_amount_msat: 353_999, ..request(1, 0, AMOUNT) });
     for height in EXPIRY - 20..EXPIRY - 15 {
         rig.tell(|core, state, now| core.tip(Some(tip(height)), state, now));
@@ -169,7 +164,7 @@ fn no_channel_is_closed_for_dust_which_that_would_lose() {
 /// If the link report came first, it could decide a set that contains a part that LND has failed.
 #[test]
 fn an_end_is_in_the_log_before_a_report_confirms_the_session_in_a_new_term() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT / 2));
     rig.keep_proposals = true;
     tell(&mut rig, &forward_fail(0));
@@ -189,34 +184,33 @@ fn an_end_is_in_the_log_before_a_report_confirms_the_session_in_a_new_term() {
 /// Resolutions also precede the report when the quorum returns without a leader change.
 #[test]
 fn an_end_is_in_the_log_before_a_report_that_comes_after_a_time_without_quorum() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT / 2));
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.set_quorum(false);
     tell(&mut rig, &forward_fail(0));
     for _ in 0..100 {
         rig.pass(50);
     }
     rig.keep_proposals = true;
     let before = rig.proposed.len();
-    rig.tell(|core, state, now| core.quorum(true, state, now));
+    rig.set_quorum(true);
     let end = |command: &Command| matches!(command, Command::HtlcFinals { .. });
     assert!(rig.proposed.len() == before + 1 && rig.proposed.last().is_some_and(end), "no report beside it");
-    rig.keep_proposals = false;
-    rig.commit_kept();
+    rig.resume_commits();
     assert!(matches!(rig.proposed.last(), Some(Command::LinkReport { .. })));
 }
 
 /// LND failed a part while this process was stopped. The event is still unread in the socket when the process resumes.
 #[test]
 fn after_a_standstill_nothing_is_vouched_for_before_lnd_was_heard() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT / 2));
-    rig.keep_hearing = true;
+    rig.keep_round_trips = true;
     let before = rig.proposed.len();
     rig.pass(4_000);
     rig.offer(request(1, 1, AMOUNT / 2));
     rig.pass(50);
-    assert_eq!(rig.hearing.len(), 1, "LND is asked, once");
+    assert_eq!(rig.round_trips.len(), 1, "LND is asked, once");
     assert_eq!(rig.proposed.len(), before, "neither a report nor an offer");
     rig.keep_proposals = true;
     tell(&mut rig, &forward_fail(0));
@@ -225,8 +219,7 @@ fn after_a_standstill_nothing_is_vouched_for_before_lnd_was_heard() {
     let told: Vec<_> = rig.proposed[before..].iter().map(std::mem::discriminant).collect();
     let end = std::mem::discriminant(&Command::HtlcFinals { node: NODE, finals: Vec::new() });
     assert_eq!(told, [end], "the end first, and nothing beside it");
-    rig.keep_proposals = false;
-    rig.commit_kept();
+    rig.resume_commits();
     rig.pass(50);
     assert!(rig.proposed[before + 1..].iter().any(|command| matches!(command, Command::LinkReport { .. })));
     assert_eq!(rig.offers_proposed(), 2, "the offer that waited");
@@ -236,29 +229,28 @@ fn after_a_standstill_nothing_is_vouched_for_before_lnd_was_heard() {
 /// LND's database may stay busy until all retries of one round trip have failed.
 #[test]
 fn lnd_is_asked_until_it_was_heard() {
-    let mut rig = Rig::up();
-    rig.keep_hearing = true;
+    let mut rig = CoreFixture::up();
+    rig.keep_round_trips = true;
     rig.pass(4_000);
     rig.offer(request(1, 0, AMOUNT));
-    let number = rig.hearing.remove(0);
+    let number = rig.round_trips.remove(0);
     rig.tell(|core, _, _| core.not_heard(number));
-    assert_eq!((rig.hearing.len(), rig.sent.len()), (1, 0));
+    assert_eq!((rig.round_trips.len(), rig.sent.len()), (1, 0));
     rig.hear();
     assert_eq!(rig.sent, [(htlc(0), "settle")]);
     rig.tell(|core, _, _| core.not_heard(number));
-    assert!(rig.hearing.is_empty(), "that is over");
+    assert!(rig.round_trips.is_empty(), "that is over");
 }
 
 #[test]
 fn a_stream_that_ended_in_a_standstill_holds_nothing_up() {
-    let mut rig = Rig::up();
-    rig.keep_hearing = true;
+    let mut rig = CoreFixture::up();
+    rig.keep_round_trips = true;
     rig.pass(4_000);
-    rig.close();
-    rig.open();
+    rig.reopen();
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "settle")]);
     rig.hear();
     rig.pass(900);
-    assert!(rig.hearing.is_empty(), "a pause of less than a second is none");
+    assert!(rig.round_trips.is_empty(), "a pause of less than a second is none");
 }

@@ -7,7 +7,7 @@ use muxd_lightning::htlc::HtlcEventKind;
 #[test]
 fn a_replay_is_guarded_whether_or_not_its_resolution_was_reported() {
     for event in [None, Some(event(0, HtlcEventKind::Other)), Some(forward_fail(0))] {
-        let mut rig = Rig::up();
+        let mut rig = CoreFixture::up();
         rig.offer(foreign(0));
         if let Some(event) = &event {
             rig.tell(|core, state, now| core.htlc_event(event, state, now));
@@ -21,7 +21,7 @@ fn a_replay_is_guarded_whether_or_not_its_resolution_was_reported() {
 #[test]
 fn a_forward_that_predates_the_stream_is_guarded() {
     for outgoing_requested_chan_id in [FOREIGN_SCID, UNANNOUNCED_SCID] {
-        let mut rig = Rig::new();
+        let mut rig = CoreFixture::new();
         rig.others_pending.insert(0);
         rig.open();
         for index in [0, 1] {
@@ -33,7 +33,7 @@ fn a_forward_that_predates_the_stream_is_guarded() {
 
 #[test]
 fn a_forward_is_guarded_when_lnd_does_not_list_its_channels_in_time() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_look_ups = true;
     rig.offer(foreign(0));
     rig.pass(9_999);

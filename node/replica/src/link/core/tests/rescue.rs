@@ -3,8 +3,8 @@
 use super::*;
 
 /// Creates a rig with a non-dust HTLC that got its SETTLE response, but whose peer does not sign the settlement.
-fn stranded() -> Rig {
-    let mut rig = Rig::up();
+fn stranded() -> CoreFixture {
+    let mut rig = CoreFixture::up();
     rig.offer(with_an_output());
     rig
 }
@@ -13,7 +13,7 @@ fn with_an_output() -> HtlcRequest {
     HtlcRequest { incoming_amount_msat: 354_000, ..request(1, 0, AMOUNT) }
 }
 
-fn set_height(rig: &mut Rig, height: u32) {
+fn set_height(rig: &mut CoreFixture, height: u32) {
     rig.tell(|core, state, now| core.tip(Some(tip(height)), state, now));
     rig.pass(50);
     rig.pass(1_000);
@@ -23,9 +23,7 @@ fn set_height(rig: &mut Rig, height: u32) {
 fn only_the_links_owner_closes_a_channel() {
     let mut rig = stranded();
     rig.close();
-    // Give the session to another replica.
-    rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
-    rig.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([9; 16]) });
+    rig.give_session_to_other();
     let session = rig.log.state().read(|state| state.front_node(&NODE).unwrap().session.clone().unwrap().id);
     rig.apply(Command::LinkReport {
         node: NODE,
@@ -76,7 +74,7 @@ fn a_connected_peer_gets_time_to_settle_off_chain_until_the_last_safe_block() {
 #[test]
 fn a_close_is_repeated_until_the_htlc_is_on_chain() {
     let mut rig = stranded();
-    let end_attempt = |rig: &mut Rig| rig.tell(|core, _, now| core.force_close_ended(CHANNEL, now));
+    let end_attempt = |rig: &mut CoreFixture| rig.tell(|core, _, now| core.force_close_ended(CHANNEL, now));
     set_height(&mut rig, EXPIRY - 22);
     end_attempt(&mut rig);
     rig.pass(50);
@@ -97,7 +95,7 @@ fn a_close_is_repeated_until_the_htlc_is_on_chain() {
 #[test]
 fn a_decided_htlc_is_collected_without_a_quorum() {
     let mut rig = stranded();
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.set_quorum(false);
     rig.close();
     rig.open_as(StreamMode::Degraded);
     set_height(&mut rig, EXPIRY - 24);
@@ -113,7 +111,7 @@ fn what_lnd_claims_on_chain_is_known_to_all_and_no_alarm_after_its_expiry() {
     set_height(&mut rig, EXPIRY - 20);
     rig.offer(on_chain(with_an_output()));
     assert_eq!(rig.sent.len(), 2, "it is settled there");
-    let recorded = |rig: &Rig| rig.log.state().read(|state| state.htlc(&key(0)).cloned().unwrap());
+    let recorded = |rig: &CoreFixture| rig.log.state().read(|state| state.htlc(&key(0)).cloned().unwrap());
     assert!(recorded(&rig).on_chain && recorded(&rig).verdict == Some(Verdict::Settle));
     set_height(&mut rig, EXPIRY - 12);
     assert_eq!(rig.remedies, [RescueRemedy::Close, RescueRemedy::Claim]);
@@ -125,8 +123,7 @@ fn what_lnd_claims_on_chain_is_known_to_all_and_no_alarm_after_its_expiry() {
 
 #[test]
 fn an_on_chain_htlc_without_its_channel_id_is_settled_after_the_decision() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(with_an_output());
     let mut replay = on_chain(with_an_output());
     replay.id.as_mut().unwrap().chan_id = 0;
@@ -136,21 +133,21 @@ fn an_on_chain_htlc_without_its_channel_id_is_settled_after_the_decision() {
     assert!(rig.sent.contains(&(HtlcId { chan_id: 0, htlc_id: 0 }, "settle")), "{:?}", rig.sent);
 }
 
-fn is_on_chain(rig: &Rig) -> bool {
+fn is_on_chain(rig: &CoreFixture) -> bool {
     rig.log.state().read(|state| state.htlc(&key(0)).unwrap().on_chain)
 }
 
 #[test]
 fn an_htlc_that_was_settled_on_chain_without_a_quorum_is_recorded_later() {
     let mut rig = stranded();
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.set_quorum(false);
     rig.close();
     rig.open_as(StreamMode::Degraded);
     rig.offer(on_chain(with_an_output()));
     rig.pass(1_000);
     assert!(!is_on_chain(&rig));
     rig.close();
-    rig.tell(|core, state, now| core.quorum(true, state, now));
+    rig.set_quorum(true);
     rig.open();
     rig.pass(1_000);
     assert!(is_on_chain(&rig));

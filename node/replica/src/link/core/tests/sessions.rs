@@ -3,21 +3,21 @@
 use super::*;
 use mux_raft::machine::command::OFFERS_PER_ENTRY_MAX;
 
-fn last_report(rig: &Rig) -> Option<&Command> {
+fn last_report(rig: &CoreFixture) -> Option<&Command> {
     rig.proposed.iter().rev().find(|command| matches!(command, Command::LinkReport { .. }))
 }
 
-fn reports(rig: &Rig) -> usize {
+fn reports(rig: &CoreFixture) -> usize {
     rig.proposed.iter().filter(|command| matches!(command, Command::LinkReport { .. })).count()
 }
 
 #[test]
 fn offers_wait_for_the_session_and_its_first_report() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.keep_proposals = true;
     rig.open();
     rig.offer(request(1, 0, AMOUNT));
-    let order = |rig: &Rig| {
+    let order = |rig: &CoreFixture| {
         rig.proposed
             .iter()
             .map(|command| match command {
@@ -37,7 +37,7 @@ fn offers_wait_for_the_session_and_its_first_report() {
 
 #[test]
 fn a_take_over_does_not_wait_for_a_report_that_says_nothing_new() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.close();
     rig.keep_proposals = true;
     rig.proposed.clear();
@@ -47,7 +47,7 @@ fn a_take_over_does_not_wait_for_a_report_that_says_nothing_new() {
     assert_eq!(rig.offers_proposed(), 1, "at the same time as the report");
     // Offers must wait for a report that contains a new tip or an inactive channel.
     for news in [0, 1] {
-        let mut rig = Rig::up();
+        let mut rig = CoreFixture::up();
         rig.close();
         rig.keep_proposals = true;
         rig.proposed.clear();
@@ -66,7 +66,7 @@ fn a_take_over_does_not_wait_for_a_report_that_says_nothing_new() {
 
 #[test]
 fn a_stale_offer_is_offered_again_under_the_current_session() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     let first = rig.core.session();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
@@ -76,8 +76,7 @@ fn a_stale_offer_is_offered_again_under_the_current_session() {
         let up = Command::LinkUp { node: NODE, replica: owner, stream: RequestId([stream; 16]) };
         rig.log.commit(up, None);
     }
-    rig.keep_proposals = false;
-    rig.commit_kept();
+    rig.resume_commits();
     rig.pass(100);
     assert_eq!(rig.sent, [(htlc(0), "settle")]);
     assert!(rig.core.session() > first);
@@ -85,8 +84,7 @@ fn a_stale_offer_is_offered_again_under_the_current_session() {
 
 #[test]
 fn held_htlcs_are_offered_again_when_their_session_is_lost_on_the_same_stream() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
     let session = rig.core.session().unwrap();
     rig.apply(Command::LinkDown { node: NODE, session });
@@ -98,7 +96,7 @@ fn held_htlcs_are_offered_again_when_their_session_is_lost_on_the_same_stream() 
 
 #[test]
 fn an_unknown_outcome_is_proposed_again_until_there_is_a_verdict() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     for _ in 0..3 {
@@ -113,7 +111,7 @@ fn an_unknown_outcome_is_proposed_again_until_there_is_a_verdict() {
 
 #[test]
 fn an_offer_that_was_committed_although_its_answer_was_lost_is_answered_from_the_state() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     for (_, command) in rig.kept.clone() {
@@ -129,7 +127,7 @@ fn an_offer_that_was_committed_although_its_answer_was_lost_is_answered_from_the
 
 #[test]
 fn a_change_of_leader_proposes_again_at_once_what_is_not_acknowledged() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     rig.kept.clear();
@@ -144,7 +142,7 @@ fn a_change_of_leader_proposes_again_at_once_what_is_not_acknowledged() {
 #[test]
 fn never_proposed_and_never_in_the_log_is_the_only_way_to_a_reject() {
     // The HTLC is offered with an unknown outcome, and then replayed with an onion that fails validation.
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     rig.fail_kept(&unknown());
@@ -158,12 +156,12 @@ fn never_proposed_and_never_in_the_log_is_the_only_way_to_a_reject() {
 
 #[test]
 fn offers_are_batched_within_an_entrys_limit() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_proposals = true;
     for index in 0..100 {
         rig.offer(request(1, index, 1));
     }
-    let sizes = |rig: &Rig| -> Vec<usize> {
+    let sizes = |rig: &CoreFixture| -> Vec<usize> {
         rig.proposed
             .iter()
             .filter_map(|command| match command {
@@ -183,7 +181,7 @@ fn offers_are_batched_within_an_entrys_limit() {
 
 #[test]
 fn reports_come_once_a_second_and_at_once_after_news() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     let start = reports(&rig);
     rig.pass(500);
     assert_eq!(reports(&rig), start);
@@ -210,7 +208,7 @@ fn reports_come_once_a_second_and_at_once_after_news() {
 
 #[test]
 fn a_report_that_is_due_soon_goes_along_with_what_others_write() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.pass(1_100);
     let start = reports(&rig);
     rig.tell(LinkCore::applied);
@@ -223,7 +221,7 @@ fn a_report_that_is_due_soon_goes_along_with_what_others_write() {
 
 #[test]
 fn a_tip_that_is_not_confirmed_any_more_is_not_reported() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.tell(|core, state, now| core.tip(None, state, now));
     rig.pass(1_100);
     assert!(matches!(last_report(&rig), Some(Command::LinkReport { tip: None, .. })));
@@ -231,7 +229,7 @@ fn a_tip_that_is_not_confirmed_any_more_is_not_reported() {
 
 #[test]
 fn a_stream_that_ends_is_reported_down() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.close();
     let session = rig.log.state().read(|state| state.front_node(&NODE).unwrap().session.clone());
     assert_eq!(session, None, "an owner cut off from its LND says so, and the leader moves the link");
@@ -239,8 +237,8 @@ fn a_stream_that_ends_is_reported_down() {
 
 #[test]
 fn a_session_of_an_earlier_life_is_reported_down() {
-    let rig = Rig::up();
-    let mut again = Rig::with(rig.log, false);
+    let rig = CoreFixture::up();
+    let mut again = CoreFixture::with(rig.log, false);
     again.pass(100);
     let session = again.log.state().read(|state| state.front_node(&NODE).unwrap().session.clone());
     assert_eq!(session, None);
@@ -248,7 +246,7 @@ fn a_session_of_an_earlier_life_is_reported_down() {
 
 #[test]
 fn a_replica_that_is_not_assigned_opens_no_session() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
     rig.open();
     rig.offer(request(1, 0, AMOUNT));
@@ -258,7 +256,7 @@ fn a_replica_that_is_not_assigned_opens_no_session() {
 
 #[test]
 fn an_offer_on_an_inactive_channel_waits_until_the_log_knows_that_it_is() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.tell(|core, state, now| core.channels(BTreeSet::new(), state, now));
     rig.keep_proposals = true;
     rig.proposed.clear();
@@ -277,7 +275,7 @@ fn an_offer_on_an_inactive_channel_waits_until_the_log_knows_that_it_is() {
 /// loop.
 #[test]
 fn a_report_that_was_lost_is_not_repeated_at_once() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.tell(|core, state, now| core.channels(BTreeSet::new(), state, now));
     rig.keep_proposals = true;
     rig.proposed.clear();
@@ -292,30 +290,27 @@ fn a_report_that_was_lost_is_not_repeated_at_once() {
 
 #[test]
 fn a_stream_that_was_taken_from_an_owner_that_is_gone_claims_the_link() {
-    let mut rig = Rig::new();
-    rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
-    rig.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([90; 16]) });
+    let mut rig = CoreFixture::new();
+    rig.give_session_to_other();
     rig.keep_proposals = true;
     rig.open_as(StreamMode::Takeover);
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(foreign(1));
     assert_eq!(rig.sent, [(htlc(1), "resume")], "ours are held until the log knows");
     assert!(rig.core.has_claim());
-    rig.keep_proposals = false;
-    rig.commit_kept();
+    rig.resume_commits();
     assert_eq!(rig.sent, [(htlc(1), "resume"), (htlc(0), "settle")]);
     assert!(!rig.core.has_claim() && rig.core.session().is_some());
 }
 
 #[test]
 fn a_claim_fails_if_somebody_had_the_stream_since() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.keep_proposals = true;
     rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
     rig.open_as(StreamMode::Takeover);
     rig.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([90; 16]) });
-    rig.keep_proposals = false;
-    rig.commit_kept();
+    rig.resume_commits();
     rig.pass(1_000);
     assert_eq!((rig.core.has_claim(), rig.core.session()), (false, None));
     let owner = rig.log.state().read(|state| state.front_node(&NODE).and_then(|front| front.assigned));
@@ -329,14 +324,13 @@ fn a_claim_fails_if_somebody_had_the_stream_since() {
 
 #[test]
 fn a_stream_that_was_held_without_a_quorum_is_claimed_with_one_if_its_owner_is_gone() {
-    let mut rig = Rig::new();
-    rig.apply(Command::AssignLink { node: NODE, replica: Some(OTHER) });
-    rig.apply(Command::LinkUp { node: NODE, replica: OTHER, stream: RequestId([90; 16]) });
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    let mut rig = CoreFixture::new();
+    rig.give_session_to_other();
+    rig.set_quorum(false);
     rig.open_as(StreamMode::Degraded);
     rig.offer(request(1, 0, AMOUNT));
     assert!(!rig.core.may_claim(), "whose it is nobody knows");
-    rig.tell(|core, state, now| core.quorum(true, state, now));
+    rig.set_quorum(true);
     assert!(rig.core.may_claim());
     rig.tell(LinkCore::claim);
     assert_eq!(rig.sent, [(htlc(0), "settle")]);

@@ -3,12 +3,11 @@
 use super::finals::{final_event, forward_fail};
 use super::*;
 use mux_raft::machine::command::FinalOutcome;
-use mux_raft::machine::model::InvoiceState;
 use muxd_front_node::Commitment;
 
 #[test]
 fn an_htlc_that_ended_long_ago_is_not_offered_to_the_log_though_lnd_offers_it() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.looked_up.extend([(0, HtlcStatus::Ended(FinalOutcome::Failed)), (1, HtlcStatus::Gone)]);
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(2, 1, AMOUNT));
@@ -20,7 +19,7 @@ fn an_htlc_that_ended_long_ago_is_not_offered_to_the_log_though_lnd_offers_it() 
 
 #[test]
 fn nothing_of_ours_is_offered_to_the_log_while_lnd_does_not_say_what_is_there() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_look_ups = true;
     rig.offer(request(1, 0, AMOUNT));
     rig.pass(20_000);
@@ -33,8 +32,7 @@ fn nothing_of_ours_is_offered_to_the_log_while_lnd_does_not_say_what_is_there() 
 fn a_part_that_ended_between_two_streams_leaves_its_set() {
     // The state drops final HTLCs together with their session.
     for (end, answer) in [(HtlcStatus::Ended(FinalOutcome::Failed), "bury"), (HtlcStatus::Gone, "fail")] {
-        let mut rig = Rig::up();
-        rig.no_auto_settle();
+        let mut rig = CoreFixture::up_without_auto_settle();
         rig.offer(request(1, 0, AMOUNT));
         rig.close();
         rig.looked_up.insert(0, end);
@@ -42,8 +40,7 @@ fn a_part_that_ended_between_two_streams_leaves_its_set() {
         let before = rig.offers_proposed();
         rig.offer(request(1, 0, AMOUNT));
         assert_eq!(rig.offers_proposed(), before);
-        let state = rig.log.state().find_invoice(&hash(1)).unwrap().map(|found| found.invoice.state);
-        assert_eq!(state, Some(InvoiceState::Open), "its set is not complete any more");
+        assert_eq!(rig.invoice_state(1), Some(InvoiceState::Open), "its set is not complete any more");
         rig.settle(1);
         rig.pass(2_000);
         assert_eq!(rig.sent, [(htlc(0), answer)]);
@@ -52,7 +49,7 @@ fn a_part_that_ended_between_two_streams_leaves_its_set() {
 
 #[test]
 fn an_htlc_of_which_lnd_says_nothing_waits_and_lnd_is_asked_again() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.looked_up.insert(0, HtlcStatus::Unclear);
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!((rig.look_ups, rig.offers_proposed()), (1, 0));
@@ -65,7 +62,7 @@ fn an_htlc_of_which_lnd_says_nothing_waits_and_lnd_is_asked_again() {
 
 #[test]
 fn nobody_is_asked_about_htlcs_that_can_only_be_new() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 5, AMOUNT));
     assert_eq!(rig.look_ups, 1);
     for index in 6..20 {
@@ -75,15 +72,14 @@ fn nobody_is_asked_about_htlcs_that_can_only_be_new() {
     rig.looked_up.insert(3, HtlcStatus::Gone);
     rig.offer(request(30, 3, AMOUNT));
     assert_eq!((rig.look_ups, rig.sent.last()), (2, Some(&(htlc(3), "bury"))), "an old number");
-    rig.close();
-    rig.open();
+    rig.reopen();
     rig.offer(request(31, 25, AMOUNT));
     assert_eq!(rig.look_ups, 3, "what came while another stream was open is not known");
 }
 
 #[test]
 fn a_ghost_is_answered_once_nothing_else_waits_in_its_channel() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.looked_up.insert(0, HtlcStatus::Gone);
     rig.others_pending.insert(9);
     rig.offer(request(1, 0, AMOUNT));
@@ -92,15 +88,14 @@ fn a_ghost_is_answered_once_nothing_else_waits_in_its_channel() {
     rig.others_pending.clear();
     rig.offer(request(2, 10, AMOUNT));
     assert_eq!(rig.sent, [(htlc(10), "settle")]);
-    let nothing = rig.pending(BTreeSet::new());
-    rig.tell(|core, state, now| core.listed(&nothing, state, now));
+    rig.list(BTreeSet::new());
     rig.pass(1_000);
     assert_eq!(rig.sent[1..], [(htlc(0), "bury")]);
 }
 
 #[test]
 fn a_ghost_gets_its_recorded_verdict_also_when_its_invoice_is_finished() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "settle")]);
     rig.tell(|core, state, now| core.final_known(htlc(0), FinalOutcome::Settled, state, now));
@@ -113,13 +108,12 @@ fn a_ghost_gets_its_recorded_verdict_also_when_its_invoice_is_finished() {
         rig.pass(2_000);
         assert_eq!(rig.sent, [(htlc(0), "settle")]);
     }
-    let state = rig.log.state().find_invoice(&hash(1)).unwrap().map(|found| found.invoice.state);
-    assert_eq!(state, Some(InvoiceState::Settled));
+    assert_eq!(rig.invoice_state(1), Some(InvoiceState::Settled));
 }
 
 #[test]
 fn a_ghost_that_lnd_has_dropped_by_itself_is_not_answered() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.looked_up.insert(0, HtlcStatus::Gone);
     let mut late = request(1, 0, AMOUNT);
     late.auto_fail_height = i32::try_from(HEIGHT).unwrap() + 2;
@@ -130,7 +124,7 @@ fn a_ghost_that_lnd_has_dropped_by_itself_is_not_answered() {
 
 #[test]
 fn an_htlc_for_others_that_ended_is_not_let_pass_a_second_time() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.looked_up.insert(0, HtlcStatus::Ended(FinalOutcome::Settled));
     rig.offer(foreign(0));
     rig.offer(foreign(1));
@@ -139,17 +133,12 @@ fn an_htlc_for_others_that_ended_is_not_let_pass_a_second_time() {
 
 #[test]
 fn what_lnd_lists_and_does_not_offer_is_told_once() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(2, 1, AMOUNT));
-    rig.close();
-    rig.open();
+    rig.reopen();
     rig.offer(request(1, 0, AMOUNT));
-    let list = |rig: &mut Rig| {
-        let pending = rig.pending(BTreeSet::from([0, 1]));
-        rig.tell(|core, state, now| core.listed(&pending, state, now));
-    };
+    let list = |rig: &mut CoreFixture| rig.list(BTreeSet::from([0, 1]));
     list(&mut rig);
     assert!(rig.not_offered.is_empty(), "it may still come");
     rig.pass(20_000);
@@ -164,7 +153,7 @@ fn what_lnd_lists_and_does_not_offer_is_told_once() {
 
 #[test]
 fn a_ghost_stays_one_when_the_session_of_its_stream_is_renewed() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.looked_up.insert(0, HtlcStatus::Gone);
     rig.others_pending.insert(9);
     rig.offer(request(1, 0, AMOUNT));
@@ -174,31 +163,27 @@ fn a_ghost_stays_one_when_the_session_of_its_stream_is_renewed() {
     assert!(rig.core.session() > Some(session));
     assert_eq!((rig.offers_proposed(), rig.sent.len()), (0, 0));
     rig.others_pending.clear();
-    let nothing = rig.pending(BTreeSet::new());
-    rig.tell(|core, state, now| core.listed(&nothing, state, now));
+    rig.list(BTreeSet::new());
     rig.pass(2_000);
     assert_eq!(rig.sent, [(htlc(0), "bury")], "and it is answered in the end");
 }
 
 #[test]
 fn an_htlc_in_doubt_is_there_when_its_resolver_offers_it_on_chain() {
-    let mut rig = Rig::up();
-    rig.no_auto_settle();
+    let mut rig = CoreFixture::up_without_auto_settle();
     rig.offer(request(1, 0, AMOUNT));
-    rig.close();
-    rig.open();
+    rig.reopen();
     rig.looked_up.insert(0, HtlcStatus::Unclear);
     rig.offer(request(1, 0, AMOUNT));
     let before = rig.offers_proposed();
     rig.offer(on_chain(request(1, 0, AMOUNT)));
     assert_eq!(rig.offers_proposed(), before + 1, "its set must not wait for it any more");
-    let state = rig.log.state().find_invoice(&hash(1)).unwrap().map(|found| found.invoice.state);
-    assert_eq!((state, rig.sent.len()), (Some(InvoiceState::Open), 0));
+    assert_eq!((rig.invoice_state(1), rig.sent.len()), (Some(InvoiceState::Open), 0));
 }
 
 #[test]
 fn lnd_is_asked_ever_more_rarely_about_what_it_cannot_tell() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.looked_up.insert(0, HtlcStatus::Unclear);
     rig.offer(request(1, 0, AMOUNT));
     (0..1_000).for_each(|_| rig.pass(100));
@@ -208,13 +193,13 @@ fn lnd_is_asked_ever_more_rarely_about_what_it_cannot_tell() {
 /// Without a delay, the call would be retried in a busy loop while LND fails it immediately.
 #[test]
 fn a_list_that_lnd_does_not_give_is_asked_for_again_and_not_at_once() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.keep_look_ups = true;
     rig.open();
     for _ in 0..3 {
         let asked = std::mem::take(&mut rig.kept_look_ups);
         assert_eq!(asked.len(), 1);
-        let nothing = vetted(None, Vec::new());
+        let nothing = lookup_result(None, Vec::new());
         rig.tell(|core, state, now| core.looked_up(asked[0].0, nothing, state, now));
         assert_eq!(rig.kept_look_ups.len(), 0);
         rig.pass(super::super::REJECTED_RETRY_MS);
@@ -225,7 +210,7 @@ fn a_list_that_lnd_does_not_give_is_asked_for_again_and_not_at_once() {
 #[test]
 fn an_htlc_in_doubt_that_lnd_says_has_ended_is_not_offered_to_the_log() {
     for end in [final_event(0, false), final_event(0, true), forward_fail(0)] {
-        let mut rig = Rig::up();
+        let mut rig = CoreFixture::up();
         rig.keep_look_ups = true;
         rig.offer(request(1, 0, AMOUNT));
         rig.tell(|core, state, now| core.htlc_event(&end, state, now));
@@ -238,7 +223,7 @@ fn an_htlc_in_doubt_that_lnd_says_has_ended_is_not_offered_to_the_log() {
 
 #[test]
 fn an_htlc_for_others_is_not_let_pass_a_second_time_either_before_it_is_known_what_lnd_it_is() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.looked_up.insert(0, HtlcStatus::Gone);
     rig.open_as(StreamMode::Unchecked);
     rig.offer(foreign(0));
@@ -255,12 +240,12 @@ fn an_htlc_for_others_is_not_let_pass_a_second_time_either_before_it_is_known_wh
 /// `ListChannels` may block on LND's chain backend, but `LookupHtlcResolution` does not.
 #[test]
 fn what_ended_while_lnd_lists_nothing_neither_passes_nor_is_answered_before_it_does() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_look_ups = true;
     rig.offer(foreign(0));
     let (number, _) = rig.kept_look_ups.remove(0);
     let found = vec![(htlc(0), HtlcStatus::Ended(FinalOutcome::Settled))];
-    rig.tell(|core, state, now| core.looked_up(number, vetted(None, found), state, now));
+    rig.tell(|core, state, now| core.looked_up(number, lookup_result(None, found), state, now));
     rig.pass(20_000);
     assert_eq!(rig.sent, [], "who knows what waits in its channel");
     rig.look_up();
@@ -270,19 +255,20 @@ fn what_ended_while_lnd_lists_nothing_neither_passes_nor_is_answered_before_it_d
 /// With a busy database, `ListChannels` takes minutes.
 #[test]
 fn a_list_that_comes_late_counts_and_no_other_is_asked_for_meanwhile() {
-    let mut rig = Rig::new();
+    let mut rig = CoreFixture::new();
     rig.open();
     let lists = rig.lists;
     rig.keep_look_ups = true;
     rig.offer(request(1, 0, AMOUNT));
     let (number, asked) = rig.kept_look_ups.remove(0);
-    let partly = || LookupResult { is_partial: true, ..vetted(None, vec![(htlc(0), HtlcStatus::Unclear)]) };
+    let partly =
+        || LookupResult { is_partial: true, ..lookup_result(None, vec![(htlc(0), HtlcStatus::Unclear)]) };
     rig.tell(|core, state, now| core.looked_up(number, partly(), state, now));
     for _ in 0..50 {
         rig.pass(1_000);
         for (later, htlcs) in std::mem::take(&mut rig.kept_look_ups) {
             let found = htlcs.iter().map(|(htlc, _)| (*htlc, HtlcStatus::Unclear)).collect();
-            rig.tell(|core, state, now| core.looked_up(later, vetted(None, found), state, now));
+            rig.tell(|core, state, now| core.looked_up(later, lookup_result(None, found), state, now));
         }
     }
     assert_eq!((rig.lists, rig.sent.len()), (lists + 1, 0));
@@ -293,16 +279,16 @@ fn a_list_that_comes_late_counts_and_no_other_is_asked_for_meanwhile() {
 
 #[test]
 fn what_could_not_be_offered_to_the_log_is_given_back_after_a_minute() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_look_ups = true;
     rig.offer(request(1, 0, AMOUNT));
     rig.offer(request(200, 1, AMOUNT));
     rig.pass(59_900);
     assert_eq!(rig.sent, []);
-    rig.tell(|core, state, now| core.quorum(false, state, now));
+    rig.set_quorum(false);
     rig.pass(1_000);
     assert_eq!(rig.sent, [], "the log may know it, and this replica not");
-    rig.tell(|core, state, now| core.quorum(true, state, now));
+    rig.set_quorum(true);
     rig.pass(100);
     assert_eq!(rig.sent, [(htlc(0), "fail"), (htlc(1), "reject")]);
     rig.look_up();
@@ -311,7 +297,7 @@ fn what_could_not_be_offered_to_the_log_is_given_back_after_a_minute() {
 
 #[test]
 fn what_was_offered_to_the_log_is_not_given_back_however_long_that_takes() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.keep_proposals = true;
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!(rig.offers_proposed(), 1);
@@ -325,7 +311,7 @@ fn what_was_offered_to_the_log_is_not_given_back_however_long_that_takes() {
 /// The watcher's `ListChannels` call has a shorter timeout than the lookup's.
 #[test]
 fn channels_that_nobody_told_are_taken_from_a_late_list() {
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.offer(request(1, 0, AMOUNT));
     let lists = rig.lists;
     rig.keep_look_ups = true;
@@ -333,7 +319,7 @@ fn channels_that_nobody_told_are_taken_from_a_late_list() {
     assert_eq!(rig.lists, lists + 1, "asked for without an HTLC that is in doubt");
     let (number, _) = rig.kept_look_ups.remove(0);
     let listing = ChannelSnapshot { active: BTreeSet::from([CHANNEL + 1]), ..ChannelSnapshot::default() };
-    rig.tell(|core, state, now| core.looked_up(number, vetted(Some(listing), Vec::new()), state, now));
+    rig.tell(|core, state, now| core.looked_up(number, lookup_result(Some(listing), Vec::new()), state, now));
     assert_eq!(rig.core.active_channels, Some(BTreeSet::from([CHANNEL + 1])));
 }
 
@@ -341,14 +327,14 @@ fn channels_that_nobody_told_are_taken_from_a_late_list() {
 #[test]
 fn an_offer_that_is_read_before_its_commitment_does_not_wait_for_a_list() {
     let commitment = |height, incoming: &[u64]| Commitment { height, incoming: incoming.to_vec() };
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     let first = ChannelSnapshot {
         commitments: BTreeMap::from([(CHANNEL, commitment(5, &[]))]),
         ..rig.pending(BTreeSet::new())
     };
     rig.tell(|core, state, now| core.listed(&first, state, now));
     rig.keep_look_ups = true;
-    let signed = |rig: &mut Rig, height, incoming: &[u64]| {
+    let signed = |rig: &mut CoreFixture, height, incoming: &[u64]| {
         let commitment = commitment(height, incoming);
         rig.tell(|core, state, now| core.committed(CHANNEL, &commitment, state, now));
     };
@@ -361,7 +347,7 @@ fn an_offer_that_is_read_before_its_commitment_does_not_wait_for_a_list() {
     signed(&mut rig, 7, &[7, 8]);
     assert_eq!(rig.offers_proposed(), 1, "offered again: it may have ended");
 
-    let mut rig = Rig::up();
+    let mut rig = CoreFixture::up();
     rig.tell(|core, state, now| core.listed(&first, state, now));
     rig.keep_look_ups = true;
     rig.offer(request(1, 7, AMOUNT));

@@ -2,6 +2,7 @@
 //! skipped, and the events of each invoice must arrive in order.
 
 use super::*;
+use DeliveryAction::*;
 use proptest::prelude::*;
 
 /// Number of events that a leader reads at a time.
@@ -31,17 +32,17 @@ enum DeliveryAction {
 
 fn step() -> impl Strategy<Value = DeliveryAction> {
     prop_oneof![
-        4 => Just(DeliveryAction::Read),
-        6 => Just(DeliveryAction::Send),
-        8 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(which, is_heard)| DeliveryAction::Take(which, is_heard)),
-        5 => (any::<usize>(), 0.0..1.0).prop_map(|(which, chance)| DeliveryAction::Refuse(which, chance)),
-        3 => Just(DeliveryAction::Note),
-        1 => Just(DeliveryAction::ProposeUnconfirmed),
-        1 => any::<usize>().prop_map(DeliveryAction::Arrive),
-        1 => any::<usize>().prop_map(DeliveryAction::Lose),
-        1 => Just(DeliveryAction::Elect),
-        1 => Just(DeliveryAction::Resign),
-        4 => (0..20_u64).prop_map(DeliveryAction::Wait),
+        4 => Just(Read),
+        6 => Just(Send),
+        8 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(which, is_heard)| Take(which, is_heard)),
+        5 => (any::<usize>(), 0.0..1.0).prop_map(|(which, chance)| Refuse(which, chance)),
+        3 => Just(Note),
+        1 => Just(ProposeUnconfirmed),
+        1 => any::<usize>().prop_map(Arrive),
+        1 => any::<usize>().prop_map(Lose),
+        1 => Just(Elect),
+        1 => Just(Resign),
+        4 => (0..20_u64).prop_map(Wait),
     ]
 }
 
@@ -108,14 +109,14 @@ impl DeliverySimulation {
             (!under_way.is_empty()).then(|| under_way.remove(which % under_way.len()))
         };
         match step {
-            DeliveryAction::Read => {
+            Read => {
                 let Some(after) = deliveries.wants() else { return };
                 for (at, change) in (1..).zip(&self.events).skip(after as usize).take(BATCH) {
                     deliveries.offer(at, change.clone());
                 }
             }
-            DeliveryAction::Send => under_way.extend(deliveries.next(self.now).map(|change| change.sequence)),
-            DeliveryAction::Take(which, is_heard) => {
+            Send => under_way.extend(deliveries.next(self.now).map(|change| change.sequence)),
+            Take(which, is_heard) => {
                 let Some(sequence) = ended(which, under_way) else { return };
                 self.got.push(sequence);
                 if is_heard {
@@ -124,31 +125,31 @@ impl DeliverySimulation {
                     deliveries.failed(sequence, refused(), self.now, 0.5);
                 }
             }
-            DeliveryAction::Refuse(which, chance) => {
+            Refuse(which, chance) => {
                 let Some(sequence) = ended(which, under_way) else { return };
                 let failure = Failure { is_absent: chance < 0.2, ..refused() };
                 deliveries.failed(sequence, failure, self.now, chance);
             }
-            DeliveryAction::Note => {
+            Note => {
                 let Some(progress) = deliveries.progress() else { return };
                 deliveries.noted(&progress);
                 self.enter(&progress);
             }
-            DeliveryAction::ProposeUnconfirmed => self.unconfirmed.extend(deliveries.progress()),
-            DeliveryAction::Arrive(which) => {
+            ProposeUnconfirmed => self.unconfirmed.extend(deliveries.progress()),
+            Arrive(which) => {
                 if let Some(at) = which.checked_rem(self.unconfirmed.len()) {
                     let progress = self.unconfirmed.remove(at);
                     self.enter(&progress);
                 }
             }
-            DeliveryAction::Lose(which) => {
+            Lose(which) => {
                 if let Some(at) = which.checked_rem(self.unconfirmed.len()) {
                     self.unconfirmed.remove(at);
                 }
             }
-            DeliveryAction::Elect => self.elect(),
-            DeliveryAction::Resign => drop(self.leaders.drain(..self.leaders.len() - 1)),
-            DeliveryAction::Wait(seconds) => self.now += Duration::from_secs(seconds),
+            Elect => self.elect(),
+            Resign => drop(self.leaders.drain(..self.leaders.len() - 1)),
+            Wait(seconds) => self.now += Duration::from_secs(seconds),
         }
     }
 
@@ -156,13 +157,7 @@ impl DeliverySimulation {
     fn end(&mut self) -> Result<(), TestCaseError> {
         self.elect();
         for _ in 0..1_000 {
-            for step in [
-                DeliveryAction::Read,
-                DeliveryAction::Send,
-                DeliveryAction::Take(0, true),
-                DeliveryAction::Note,
-                DeliveryAction::Wait(3_600),
-            ] {
+            for step in [Read, Send, Take(0, true), Note, Wait(3_600)] {
                 self.take(0, step);
             }
             let Leader { deliveries, under_way } = self.leaders.last_mut().unwrap();
@@ -208,7 +203,7 @@ proptest! {
         let mut world = DeliverySimulation::new(&invoices);
         for (leader, step) in steps {
             world.take(leader, step);
-            if matches!(step, DeliveryAction::Note | DeliveryAction::Arrive(_)) {
+            if matches!(step, Note | Arrive(_)) {
                 world.check_log()?;
             }
         }
