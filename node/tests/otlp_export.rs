@@ -11,7 +11,7 @@ use mux_proto::mux::v1::AddInvoiceRequest;
 use muxd::config::Config;
 use muxd::telemetry::init_logs;
 use otlp_support::collect;
-use server::{DEADLINE, Server, Setup};
+use server::{DEADLINE, Server};
 use tonic::Request;
 
 const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -20,7 +20,7 @@ const CALLER: &str = "00f067aa0ba902b7";
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_is_a_span_in_its_callers_trace() {
     let (address, mut spans) = collect().await;
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let settings = [
         format!("telemetry.otlp.endpoint=http://{address}"),
         "telemetry.otlp.sample_ratio=0.0".to_owned(),

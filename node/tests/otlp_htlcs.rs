@@ -7,15 +7,13 @@
 mod link_support;
 mod otlp_support;
 
-use link_support::payments::{AMOUNT, CHANNEL, HEIGHT, SCID, TIME, TestScreener, hash, request};
-use link_support::{FakeLnd, MACAROON, NODE, PATIENCE, until};
+use link_support::payments::{AMOUNT, CHANNEL, HEIGHT, TIME, TestScreener, hash, request};
+use link_support::{FakeLnd, PATIENCE, links_config, until};
 use mux_proto::lnrpc::Channel;
 use mux_raft::local::LocalConsensus;
-use mux_raft::machine::model::FrontNodePolicy;
 use muxd::config::Config;
 use muxd::init::{ClusterPlan, write_cluster};
-use muxd::link::{LinkPhase, Links, LinksConfig};
-use muxd::lnd::{EndpointConfig, FrontNodeConfig};
+use muxd::link::{LinkPhase, Links};
 use muxd::telemetry::init_logs;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use otlp_support::collect;
@@ -25,30 +23,7 @@ use std::sync::Arc;
 const SPLIT: u8 = 7;
 const WHOLE: u8 = 8;
 
-/// Starts a link to a scripted LND.
-async fn link(lnd: &FakeLnd, dir: &std::path::Path) -> (Links, link_support::Listener) {
-    let listener = lnd.listen(dir, "tls.cert").await;
-    std::fs::write(dir.join("macaroon"), MACAROON).unwrap();
-    let config = LinksConfig {
-        front_nodes: vec![FrontNodeConfig {
-            node: NODE,
-            alias: "fake".into(),
-            endpoints: vec![EndpointConfig {
-                address: listener.address.to_string(),
-                tls_cert: dir.join("tls.cert").into(),
-            }],
-            macaroon: dir.join("macaroon"),
-            zone: String::new(),
-            policy: FrontNodePolicy { scid: SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 },
-        }],
-        network: "regtest".into(),
-        ..LinksConfig::default()
-    };
-    let log = Arc::new(LocalConsensus::new(1, TIME));
-    (Links::start(config, log as _, Arc::new(TestScreener::default()) as _), listener)
-}
-
-fn told(span: &Span) -> String {
+fn details(span: &Span) -> String {
     format!("{:?} {:?}", span.attributes, span.events)
 }
 
@@ -67,7 +42,9 @@ async fn the_htlcs_of_a_payment_are_spans_of_its_trace_from_the_offer_to_the_ans
     // A multi-part payment settles only if all its channels are active.
     let active = Channel { active: true, chan_id: CHANNEL, ..Channel::default() };
     lnd.script.lock().channels = vec![active];
-    let (links, _listener) = link(&lnd, dir.path()).await;
+    let listener = lnd.listen(dir.path(), "tls.cert").await;
+    let (config, log) = (links_config(dir.path(), &[&listener]), Arc::new(LocalConsensus::new(1, TIME)));
+    let links = Links::start(config, log, Arc::new(TestScreener::default()));
     until("the link is up", || links.status()[0].phase == LinkPhase::Up).await;
 
     let part = |index| {
@@ -106,8 +83,8 @@ async fn the_htlcs_of_a_payment_are_spans_of_its_trace_from_the_offer_to_the_ans
                 hash(payment).0[16..24],
                 "the parent span id is derived from the payment hash"
             );
-            let told = told(htlc);
-            assert!(told.contains("HTLC answered") && told.contains("settle"), "{told}");
+            let details = details(htlc);
+            assert!(details.contains("HTLC answered") && details.contains("settle"), "{details}");
             assert!(screened.iter().any(|screen| screen.parent_span_id == htlc.span_id));
             // Compare only start times. A child span can end after its HTLC, because the entry may be applied before
             // the proposal call returns.

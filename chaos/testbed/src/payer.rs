@@ -150,7 +150,7 @@ pub struct Payer {
     ledger: Arc<Ledger>,
     patience: RetryPolicy,
     /// The wallets of a payer with mission control; `None` for a payer without it.
-    crowd: Option<wallet::WalletPool>,
+    wallets: Option<wallet::WalletPool>,
     rng: Arc<parking_lot::Mutex<StdRng>>,
 }
 
@@ -167,7 +167,7 @@ impl Payer {
             peers: Arc::new(peers),
             ledger,
             patience,
-            crowd: None,
+            wallets: None,
             rng: Arc::new(parking_lot::Mutex::new(StdRng::seed_from_u64(seed))),
         }
     }
@@ -182,13 +182,13 @@ impl Payer {
     /// Like LND, they retry immediately and ignore the retry policy's backoff.
     #[must_use]
     pub fn remembering(self, payers: usize) -> Self {
-        Self { crowd: Some(wallet::WalletPool::of(payers)), ..self }
+        Self { wallets: Some(wallet::WalletPool::of(payers)), ..self }
     }
 
     /// Returns a copy of this payer without mission control, so that it does not avoid failed routes.
     #[must_use]
     pub fn forgiving(&self) -> Self {
-        Self { crowd: None, ..self.clone() }
+        Self { wallets: None, ..self.clone() }
     }
 
     /// Returns the payer's ledger.

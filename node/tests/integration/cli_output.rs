@@ -18,11 +18,27 @@ use std::process::{Command, Output};
 
 /// Runs `muxcli` against the server.
 async fn muxcli(server: &Server, arguments: &[&str]) -> Output {
+    let files = &server.files;
+    run(connecting(&server.address.to_string(), &files.api_cert, &files.admin_macaroon, arguments)).await
+}
+
+/// Builds a `muxcli` command with these connection flags.
+fn connecting(rpc: &str, cert: &Path, macaroon: &Path, arguments: &[&str]) -> Command {
     let mut command = bare(arguments);
-    command.arg("--rpc").arg(server.address.to_string());
-    command.arg("--tls-cert").arg(&server.files.api_cert);
-    command.arg("--macaroon").arg(&server.files.admin_macaroon);
-    run(command).await
+    command.args(["--rpc", rpc]).arg("--tls-cert").arg(cert).arg("--macaroon").arg(macaroon);
+    command
+}
+
+/// Asserts that the command succeeded, and returns its output.
+#[track_caller]
+fn succeeded(output: Output) -> Output {
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    output
+}
+
+#[track_caller]
+fn assert_stderr(output: &Output, part: &str) {
+    assert!(text(&output.stderr).contains(part), "{part:?} is not in {}", text(&output.stderr));
 }
 
 /// Builds a `muxcli` command without connection flags or `MUXCLI_*` variables.

@@ -1,73 +1,21 @@
 //! Tests a replica as a process: probes, metrics and graceful shutdown.
 
-use crate::free;
+use crate::process_support::{DEADLINE, Process, plan, until};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command as LogCommand;
 use mux_raft::machine::command::COMMAND_FORMAT;
-use mux_raft::replica::{
-    BootstrapPolicy, Replica as RaftReplica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths,
-};
+use mux_raft::replica::{BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths};
 use muxd::config::Config;
 use muxd::init::{ClusterPlan, write_cluster};
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-
-const DEADLINE: Duration = Duration::from_secs(60);
+use std::process::Command;
+use std::time::Duration;
 
 /// Maximum number of openraft log lines: two for each kind of warning about an unreachable replica or an election.
 const OPENRAFT_LINES_MAX: usize = 30;
-
-/// A `muxd` process that is killed on drop.
-struct Replica(Child);
-
-impl Drop for Replica {
-    fn drop(&mut self) {
-        // The process has usually exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Replica {
-    fn start(config: &Path, log: &Path) -> Self {
-        let log = std::fs::File::create(log).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_muxd"));
-        command.arg("run").arg("--config").arg(config).env_remove("RUST_LOG");
-        Self(command.stderr(log).stdout(Stdio::null()).spawn().unwrap())
-    }
-
-    fn signal(&self, name: &str) {
-        let sent = Command::new("kill").arg(format!("-{name}")).arg(self.0.id().to_string()).status();
-        assert!(sent.unwrap().success());
-    }
-
-    fn exit_code(&mut self, within: Duration) -> Option<i32> {
-        let until = Instant::now() + within;
-        loop {
-            if let Some(status) = self.0.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(Instant::now() < until, "it does not end");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
-}
-
-/// Plans a cluster of `replicas` replicas on free ports.
-fn plan(dir: &Path, replicas: u16) -> ClusterPlan {
-    let mut plan = ClusterPlan::loopback(dir.join("cluster"), replicas);
-    for replica in &mut plan.replicas {
-        replica.raft_listen = free();
-        replica.raft_address = replica.raft_listen.to_string();
-        replica.api_listen = free();
-        replica.metrics_listen = free();
-    }
-    plan
-}
 
 /// Sends an HTTP GET, and returns the status code and the response. The code is 0 if the request fails.
 fn get(address: SocketAddr, path: &str) -> (u16, String) {
@@ -82,14 +30,6 @@ fn get(address: SocketAddr, path: &str) -> (u16, String) {
     (code, text)
 }
 
-fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + DEADLINE;
-    while !done() {
-        assert!(Instant::now() < until, "{what} takes too long");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 #[test]
 fn a_replica_gets_ready_tells_its_metrics_and_ends_in_order() {
     let dir = tempfile::tempdir().unwrap();
@@ -97,7 +37,7 @@ fn a_replica_gets_ready_tells_its_metrics_and_ends_in_order() {
     plan.settings = vec![("log.format".into(), "\"json\"".into())];
     let written = write_cluster(&plan).unwrap();
     let (log, http) = (dir.path().join("log"), plan.replicas[0].metrics_listen);
-    let mut replica = Replica::start(&written.replicas[0].config, &log);
+    let mut replica = Process::replica(&written.replicas[0].config, &log);
     until("getting ready", || get(http, "/readyz").0 == 200);
     assert_eq!(get(http, "/livez").0, 200);
     let (_, verbose) = get(http, "/readyz?verbose");
@@ -136,7 +76,7 @@ fn a_typing_error_in_the_filter_does_not_silence_the_log() {
     plan.settings = vec![("log.filter".into(), "\"inof\"".into())];
     let written = write_cluster(&plan).unwrap();
     let log = dir.path().join("log");
-    let _replica = Replica::start(&written.replicas[0].config, &log);
+    let _replica = Process::replica(&written.replicas[0].config, &log);
     let says = |text: &str| std::fs::read_to_string(&log).unwrap().contains(text);
     until("the warning", || says("\"inof\\\" is neither a level") || says("\"inof\" is neither a level"));
     until("lines of level info", || says(" INFO "));
@@ -148,7 +88,7 @@ fn without_a_quorum_a_replica_is_alive_but_not_ready_and_still_ends_in_order() {
     let plan = plan(dir.path(), 3);
     let written = write_cluster(&plan).unwrap();
     let http = plan.replicas[1].metrics_listen;
-    let mut replica = Replica::start(&written.replicas[1].config, &dir.path().join("log"));
+    let mut replica = Process::replica(&written.replicas[1].config, &dir.path().join("log"));
     until("listening", || get(http, "/livez").0 == 200);
     let (code, why) = get(http, "/readyz");
     assert_eq!(code, 503);
@@ -163,7 +103,7 @@ fn a_replica_with_an_authority_of_its_own_says_why_nobody_answers() {
     let plan = plan(dir.path(), 3);
     let written = write_cluster(&plan).unwrap();
     let log = |number: usize| dir.path().join(format!("log-{number}"));
-    let start = |number: usize| Replica::start(&written.replicas[number].config, &log(number));
+    let start = |number: usize| Process::replica(&written.replicas[number].config, &log(number));
     let ready = |number: usize| get(plan.replicas[number].metrics_listen, "/readyz").0 == 200;
     let [_first, _second, third] = [0, 1, 2].map(start);
     until("getting ready", || (0..3).all(ready));
@@ -237,7 +177,7 @@ fn a_port_that_is_taken_is_a_mistake_of_configuration() {
     let written = write_cluster(&plan).unwrap();
     let _taken = TcpListener::bind(plan.replicas[0].api_listen).unwrap();
     let log = dir.path().join("log");
-    let mut replica = Replica::start(&written.replicas[0].config, &log);
+    let mut replica = Process::replica(&written.replicas[0].config, &log);
     assert_eq!(replica.exit_code(DEADLINE), Some(64));
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.contains("api.listen"), "{log}");
@@ -274,7 +214,7 @@ async fn a_version_too_old_for_the_cluster_ends_and_its_last_words_name_the_one_
     let path = &written.replicas[0].config;
     let config = consensus_of(&Config::load(path, &[]).unwrap());
     // Simulate a newer version that raised the feature level.
-    let newer = RaftReplica::start(config).await.unwrap();
+    let newer = Replica::start(config).await.unwrap();
     newer.status().wait_for(|status| status.leads).await.unwrap();
     let raise = LogCommand::RaiseFeatureLevel { level: COMMAND_FORMAT + 1, version: "9.8.7".into() };
     // This version cannot apply the entry.
@@ -282,7 +222,7 @@ async fn a_version_too_old_for_the_cluster_ends_and_its_last_words_name_the_one_
     newer.shutdown().await;
     drop(newer);
     let log = dir.path().join("log");
-    let mut replica = Replica::start(path, &log);
+    let mut replica = Process::replica(path, &log);
     let code = tokio::task::spawn_blocking(move || replica.exit_code(DEADLINE)).await.unwrap();
     assert_eq!(code, Some(70));
     let log = std::fs::read_to_string(log).unwrap();

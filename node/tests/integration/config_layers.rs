@@ -34,6 +34,20 @@ fn listen_anywhere(config: &Path) {
     std::fs::write(config, anywhere.join("\n") + "\n").unwrap();
 }
 
+/// Creates a cluster, and returns the configuration file of its first replica.
+fn replica_config() -> (tempfile::TempDir, PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    (dir, config)
+}
+
+/// Asserts that `muxd` exited with a configuration error that contains `part`.
+#[track_caller]
+fn assert_refused(output: &Output, part: &str) {
+    assert_eq!(output.status.code(), Some(64));
+    assert!(stderr(output).contains(part), "{}", stderr(output));
+}
+
 fn stderr(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
@@ -46,8 +60,7 @@ fn check(config: &Path, environment: &[(&str, &str)], flags: &[&str]) -> Output 
 
 #[test]
 fn flags_win_over_the_environment_and_that_over_the_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     assert!(check(&config, &[], &[]).status.success());
     let by_file = String::from_utf8(check(&config, &[], &[]).stdout).unwrap();
     assert!(by_file.contains("replica 1 of \"mux\""), "{by_file}");
@@ -67,8 +80,7 @@ fn flags_win_over_the_environment_and_that_over_the_file() {
 /// The pods of a StatefulSet share one configuration file and differ only in their names.
 #[test]
 fn a_pod_is_the_replica_that_its_name_says() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(&config, text.replace("\nreplica_id = 1\n", "\n")).unwrap();
     let environment = [
@@ -84,22 +96,19 @@ fn a_pod_is_the_replica_that_its_name_says() {
 
 #[test]
 fn a_mistake_in_the_environment_is_named_and_ends_with_64() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     let output = check(&config, &[("MUX__API__LISTNE", "127.0.0.1:1")], &[]);
     assert_eq!(output.status.code(), Some(64));
     let said = stderr(&output);
     assert!(said.contains("api.listne") && said.contains("environment"), "{said}");
     assert!(said.contains("listen"), "the error suggests the correct key: {said}");
     let output = check(&config, &[("MUX__RAFT__HEARTBEAT_MS", "soon")], &[]);
-    assert_eq!(output.status.code(), Some(64));
-    assert!(stderr(&output).contains("raft.heartbeat_ms"), "{}", stderr(&output));
+    assert_refused(&output, "raft.heartbeat_ms");
 }
 
 #[test]
 fn a_variable_with_too_few_underscores_is_warned_of() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     let environment = [
         ("MUX_API__LISTEN", "127.0.0.1:1"),
         ("MUX_TELEMETRY_OTLP_ENDPOINT", ""),
@@ -130,21 +139,17 @@ fn init_takes_the_network_by_the_name_that_the_file_takes() {
 
 #[test]
 fn run_refuses_what_check_refuses() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     let arguments = ["run", "--config", config.to_str().unwrap(), "--set", "api.auth=maybe"];
     let output = muxd(&arguments, &[]);
-    assert_eq!(output.status.code(), Some(64));
-    assert!(stderr(&output).contains("api.auth"), "{}", stderr(&output));
+    assert_refused(&output, "api.auth");
     let output = muxd(&["run", "--config", "/nowhere/muxd.toml"], &[]);
-    assert_eq!(output.status.code(), Some(64));
-    assert!(stderr(&output).contains("muxd init"), "{}", stderr(&output));
+    assert_refused(&output, "muxd init");
 }
 
 #[test]
 fn every_mistake_is_told_in_one_run_with_place_key_and_remedy() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     let text =
         std::fs::read_to_string(&config).unwrap().replace("tls_ca = \"ca.pem\"", "tls_ca = \"gone.pem\"");
     let node = "[[front_nodes]]\npubkey = \"02ab\"\nalias = \"alice\"\nmacaroon = \"none\"\nendpoints = []\n";
@@ -174,8 +179,7 @@ fn every_mistake_is_told_in_one_run_with_place_key_and_remedy() {
 
 #[test]
 fn the_configuration_in_effect_is_printed_with_its_sources() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     for command in ["check-config", "run"] {
         let arguments = ["--config", config.to_str().unwrap(), "--print-config", "--set", "log.format=json"];
         let output = muxd(&[&[command], &arguments[..]].concat(), &[("MUX__INVOICES__HINTS", "2")]);
@@ -195,8 +199,7 @@ fn the_configuration_in_effect_is_printed_with_its_sources() {
 
 #[test]
 fn with_a_mistake_the_rest_is_printed_and_the_mistake_told() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     for command in ["check-config", "run"] {
         let arguments =
             ["--config", config.to_str().unwrap(), "--print-config", "--set", "invoices.hints=many"];
@@ -214,21 +217,18 @@ fn with_a_mistake_the_rest_is_printed_and_the_mistake_told() {
 
 #[test]
 fn rust_log_is_told_where_it_wins_and_where_it_is_wrong() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     let output = check(&config, &[("RUST_LOG", "muxd=trace")], &["--print-config"]);
     let printed = String::from_utf8(output.stdout).unwrap();
     assert!(printed.contains("# file; overridden by RUST_LOG=\"muxd=trace\""), "{printed}");
     let output = check(&config, &[("RUST_LOG", "muxd=loud")], &[]);
-    assert_eq!(output.status.code(), Some(64));
-    assert!(stderr(&output).contains("RUST_LOG overrides this key"), "{}", stderr(&output));
+    assert_refused(&output, "RUST_LOG overrides this key");
     // Occupy the metrics port, so that the replica exits immediately.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = format!("metrics.listen={}", taken.local_addr().unwrap());
     let output =
         muxd(&["run", "--config", config.to_str().unwrap(), "--set", &port, "--set", "log.filter=a=b"], &[]);
-    assert_eq!(output.status.code(), Some(64));
-    assert!(stderr(&output).contains("log.filter: \"a=b\" is not a valid filter"), "{}", stderr(&output));
+    assert_refused(&output, "log.filter: \"a=b\" is not a valid filter");
 }
 
 /// Returns the seed as hex, as Base64 in both alphabets, and as Base64 of the whole file, as in a Kubernetes Secret.
@@ -289,8 +289,7 @@ fn the_seed_is_in_no_message_wherever_it_was_written() {
 
 #[test]
 fn a_line_that_is_no_toml_is_named_without_its_value() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = cluster(dir.path()).join("replica-1/muxd.toml");
+    let (_dir, config) = replica_config();
     let sound = std::fs::read_to_string(&config).unwrap();
     let line = sound.lines().position(|line| line.starts_with("data_dir")).unwrap() + 1;
     std::fs::write(&config, sound.replace("data_dir = \"data\"", "data_dir = /srv/data")).unwrap();
@@ -335,8 +334,7 @@ fn init_does_not_touch_what_is_there() {
     let target = cluster(dir.path());
     let seed = std::fs::read(target.join("seed")).unwrap();
     let output = muxd(&["init", "--dir", target.to_str().unwrap()], &[]);
-    assert_eq!(output.status.code(), Some(64));
-    assert!(stderr(&output).contains("never overwrites"), "{}", stderr(&output));
+    assert_refused(&output, "never overwrites");
     assert_eq!(std::fs::read(target.join("seed")).unwrap(), seed);
 }
 

@@ -155,49 +155,30 @@ fn own_invoices_never_share_a_hash() {
 
 #[test]
 fn impossible_requests_are_refused_by_name() {
-    let refused = |spec: InvoiceSpec| make(&spec).unwrap_err();
-    let long = "x".repeat(640);
-    assert_eq!(
-        refused(InvoiceSpec { description: InvoiceDescription::Plain(long), ..spec() }),
-        InvoiceError::DescriptionTooLong(640)
-    );
+    let refused = |spec: InvoiceSpec, error| assert_eq!(make(&spec).unwrap_err(), error);
+    let described = |text| InvoiceSpec { description: InvoiceDescription::Plain(text), ..spec() };
+    refused(described("x".repeat(640)), InvoiceError::DescriptionTooLong(640));
     // The limit is in bytes, not characters.
-    let long = "☕".repeat(214);
-    assert_eq!(
-        refused(InvoiceSpec { description: InvoiceDescription::Plain(long), ..spec() }),
-        InvoiceError::DescriptionTooLong(642)
-    );
-    assert_eq!(refused(InvoiceSpec { expiry_s: 0, ..spec() }), InvoiceError::Expiry(0));
+    refused(described("☕".repeat(214)), InvoiceError::DescriptionTooLong(642));
+    refused(InvoiceSpec { expiry_s: 0, ..spec() }, InvoiceError::Expiry(0));
     for expiry_s in [31_536_001, u64::MAX] {
-        assert_eq!(refused(InvoiceSpec { expiry_s, ..spec() }), InvoiceError::Expiry(expiry_s));
+        refused(InvoiceSpec { expiry_s, ..spec() }, InvoiceError::Expiry(expiry_s));
     }
     let too_much = 21_000_000 * 100_000_000 * 1000 + 1;
     for amount in [too_much, u64::MAX] {
-        assert_eq!(
-            refused(InvoiceSpec { amount_msat: Msat(amount), ..spec() }),
-            InvoiceError::AmountTooLarge(amount)
-        );
+        refused(InvoiceSpec { amount_msat: Msat(amount), ..spec() }, InvoiceError::AmountTooLarge(amount));
     }
     for min_final_cltv in [0, 23, 1009, u16::MAX] {
-        assert_eq!(
-            refused(InvoiceSpec { min_final_cltv, ..spec() }),
-            InvoiceError::MinFinalCltv(min_final_cltv)
-        );
+        refused(InvoiceSpec { min_final_cltv, ..spec() }, InvoiceError::MinFinalCltv(min_final_cltv));
     }
-    assert_eq!(refused(InvoiceSpec { hints: vec![], ..spec() }), InvoiceError::NoHints);
-    assert_eq!(
-        refused(InvoiceSpec { hints: (1..=21).map(hint).collect(), ..spec() }),
-        InvoiceError::TooManyHints(21)
-    );
-    assert_eq!(
-        refused(InvoiceSpec { hints: vec![hint(1), hint(1)], ..spec() }),
-        InvoiceError::DuplicateHint(hint(1).node)
+    refused(InvoiceSpec { hints: vec![], ..spec() }, InvoiceError::NoHints);
+    refused(InvoiceSpec { hints: (1..=21).map(hint).collect(), ..spec() }, InvoiceError::TooManyHints(21));
+    refused(
+        InvoiceSpec { hints: vec![hint(1), hint(1)], ..spec() },
+        InvoiceError::DuplicateHint(hint(1).node),
     );
     let node = NodePubkey([0xff; 33]);
-    assert_eq!(
-        refused(InvoiceSpec { hints: vec![Hint { node, ..hint(1) }], ..spec() }),
-        InvoiceError::InvalidHint(node)
-    );
+    refused(InvoiceSpec { hints: vec![Hint { node, ..hint(1) }], ..spec() }, InvoiceError::InvalidHint(node));
     for now_s in [u64::MAX, u64::MAX / 1000, 1 << 36] {
         let error = create(&keys(1), Network::Regtest, &spec(), now_s, &mut rng()).unwrap_err();
         assert_eq!(error, InvoiceError::Timestamp(now_s));

@@ -1,7 +1,9 @@
 //! Tests of the links' transport behaviour, over real gRPC against a scripted LND.
 
 use crate::link_support::payments::{CHANNEL, HEIGHT, SCID, TIME, TestScreener, foreign, hash, request};
-use crate::link_support::{ANSWERS_WINDOW_BYTES, FakeLnd, Listener, MACAROON, NARROW_MACAROON, NODE, until};
+use crate::link_support::{
+    ANSWERS_WINDOW_BYTES, FakeLnd, Listener, MACAROON, NARROW_MACAROON, NODE, links_config, until,
+};
 use mux_proto::lnrpc::{Channel, LookupHtlcResolutionResponse, WalletState};
 use mux_proto::routerrpc::ResolveHoldForwardAction::{Fail, Resume, ResumeModified, Settle};
 use mux_raft::consensus::Consensus as _;
@@ -10,7 +12,7 @@ use mux_raft::machine::Command;
 use mux_raft::machine::model::{FrontNodeAccess, FrontNodeEndpoint, FrontNodePolicy, InvoiceState};
 use muxd::NodeWiring;
 use muxd::link::{LinkPhase, LinkTiming, Links, LinksConfig};
-use muxd::lnd::{EndpointConfig, FrontNodeConfig, VerifiedNodes};
+use muxd::lnd::VerifiedNodes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,45 +26,31 @@ struct LinkFixture {
     dir: tempfile::TempDir,
 }
 
-async fn rig() -> LinkFixture {
-    let lnd = FakeLnd::new(HEIGHT);
+/// Starts a link to a new LND, and waits until it is up.
+async fn link_up() -> LinkFixture {
+    let rig = link_to(FakeLnd::new(HEIGHT)).await;
+    rig.until_phase(LinkPhase::Up).await;
+    rig
+}
+
+async fn link_to(lnd: FakeLnd) -> LinkFixture {
     let dir = tempfile::tempdir().unwrap();
     let listener = lnd.listen(dir.path(), "tls.cert").await;
-    let endpoints = vec![(listener.address.to_string(), "tls.cert")];
-    start(lnd, Some(listener), dir, endpoints)
+    let config = links_config(dir.path(), &[&listener]);
+    start(lnd, Some(listener), dir, config)
 }
 
 fn start(
     lnd: FakeLnd,
     listener: Option<Listener>,
     dir: tempfile::TempDir,
-    endpoints: Vec<(String, &str)>,
+    mut config: LinksConfig,
 ) -> LinkFixture {
-    let macaroon = dir.path().join("macaroon");
-    if !macaroon.exists() {
-        std::fs::write(&macaroon, MACAROON).unwrap();
-    }
-    let endpoints = endpoints
-        .into_iter()
-        .map(|(address, cert)| EndpointConfig { address, tls_cert: dir.path().join(cert).into() })
-        .collect();
-    let config = LinksConfig {
-        front_nodes: vec![FrontNodeConfig {
-            node: NODE,
-            alias: "fake".into(),
-            endpoints,
-            macaroon,
-            zone: String::new(),
-            policy: FrontNodePolicy { scid: SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 },
-        }],
-        network: "regtest".into(),
-        timing: LinkTiming {
-            quorum_timeout: Duration::from_millis(300),
-            degraded_after: Duration::from_secs(3),
-            backoff_max: Duration::from_millis(200),
-            ..LinkTiming::default()
-        },
-        ..LinksConfig::default()
+    config.timing = LinkTiming {
+        quorum_timeout: Duration::from_millis(300),
+        degraded_after: Duration::from_secs(3),
+        backoff_max: Duration::from_millis(200),
+        ..LinkTiming::default()
     };
     let log = Arc::new(LocalConsensus::new(1, TIME));
     let screener = Arc::new(TestScreener::default());
@@ -100,8 +88,7 @@ impl LinkFixture {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_session_is_up_although_lnd_sends_no_headers_before_the_first_htlc() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.lnd.offer(request(1, 0));
     until("settled", || rig.lnd.actions() == [(0, Settle)]).await;
     let answer = rig.lnd.script.lock().answers[0].clone();
@@ -112,7 +99,7 @@ async fn the_session_is_up_although_lnd_sends_no_headers_before_the_first_htlc()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_others_hear_whether_this_replica_could_take_the_stream() {
-    let rig = rig().await;
+    let rig = link_to(FakeLnd::new(HEIGHT)).await;
     let reaches = || rig.log.status().borrow().members[&1].reaches(&NODE);
     until("connected", || reaches() == Some(true)).await;
     rig.lnd.script.lock().wallet = WalletState::WaitingToStart;
@@ -127,10 +114,7 @@ async fn the_others_hear_whether_this_replica_could_take_the_stream() {
 async fn a_taken_slot_is_tried_again_until_it_is_free() {
     let lnd = FakeLnd::new(HEIGHT);
     lnd.script.lock().slot_taken = true;
-    let dir = tempfile::tempdir().unwrap();
-    let listener = lnd.listen(dir.path(), "tls.cert").await;
-    let endpoints = vec![(listener.address.to_string(), "tls.cert")];
-    let rig = start(lnd, Some(listener), dir, endpoints);
+    let rig = link_to(lnd).await;
     until("several refusals", || rig.lnd.script.lock().streams_refused >= 3).await;
     // On a busy machine, LND's rejection of the stream can arrive after its response to the link's probe. The link then
     // briefly assumes that it holds the interceptor slot, and must correct that.
@@ -145,8 +129,7 @@ async fn a_taken_slot_is_tried_again_until_it_is_free() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_lnd_ends_is_opened_again_and_replays_are_answered_again() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.lnd.offer(request(1, 0));
     until("settled", || rig.lnd.actions().len() == 1).await;
     for round in 2..5 {
@@ -159,7 +142,7 @@ async fn a_stream_that_lnd_ends_is_opened_again_and_replays_are_answered_again()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_lnd_offers_and_does_not_list_pays_nothing() {
-    let rig = rig().await;
+    let rig = link_to(FakeLnd::new(HEIGHT)).await;
     rig.lnd.script.lock().channels = vec![Channel { active: true, chan_id: CHANNEL, ..Channel::default() }];
     rig.until_phase(LinkPhase::Up).await;
     rig.lnd.offer(request(2, 1));
@@ -173,8 +156,7 @@ async fn what_lnd_offers_and_does_not_list_pays_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_chain_backend_stands_still_is_used_as_ever() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.lnd.script.lock().info_withheld = true;
     rig.lnd.offer(request(1, 0));
     until("settled", || rig.lnd.actions() == [(0, Settle)]).await;
@@ -203,10 +185,7 @@ async fn until_channels_are_listed(lnd: &FakeLnd) {
 async fn an_htlc_for_another_does_not_wait_until_it_is_known_what_lnd_it_is_and_ours_do() {
     let lnd = FakeLnd::new(HEIGHT);
     lnd.script.lock().info_withheld = true;
-    let dir = tempfile::tempdir().unwrap();
-    let listener = lnd.listen(dir.path(), "tls.cert").await;
-    let endpoints = vec![(listener.address.to_string(), "tls.cert")];
-    let rig = start(lnd, Some(listener), dir, endpoints);
+    let rig = link_to(lnd).await;
     until("opened", || rig.lnd.is_held()).await;
     until_channels_are_listed(&rig.lnd).await;
     rig.lnd.offer(request(1, 5));
@@ -223,15 +202,15 @@ async fn an_htlc_for_another_does_not_wait_until_it_is_known_what_lnd_it_is_and_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_starts_while_the_chain_backend_stands_still_knows_the_node_again() {
-    let LinkFixture { lnd, listener, links, dir, .. } = &mut rig().await;
+    let LinkFixture { lnd, listener, links, dir, .. } = &mut link_to(FakeLnd::new(HEIGHT)).await;
     let phase = |links: &Links| links.status()[0].phase;
     until("up", || phase(links) == LinkPhase::Up && dir.path().join("FRONT_NODES").exists()).await;
     links.stop().await;
     until("let go", || !lnd.is_held()).await;
     lnd.script.lock().info_withheld = true;
-    let endpoints = vec![(listener.as_ref().unwrap().address.to_string(), "tls.cert")];
+    let config = links_config(dir.path(), &[listener.as_ref().unwrap()]);
     let (lnd, dir) = (lnd.clone(), std::mem::replace(dir, tempfile::tempdir().unwrap()));
-    let next = start(lnd, None, dir, endpoints);
+    let next = start(lnd, None, dir, config);
     next.until_phase(LinkPhase::Up).await;
     next.lnd.offer(request(1, 0));
     until("settled", || next.lnd.actions() == [(0, Settle)]).await;
@@ -241,8 +220,7 @@ async fn a_replica_that_starts_while_the_chain_backend_stands_still_knows_the_no
 /// `ListChannels` waits for LND's chain backend, as `GetInfo` does. `LookupHtlcResolution` does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_htlc_for_another_that_ended_does_not_pass_though_lnd_does_not_list_its_channels() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.lnd.script.lock().channels_withheld = true;
     let record = LookupHtlcResolutionResponse { settled: true, offchain: true };
     rig.lnd.script.lock().records.insert((CHANNEL, 1), record);
@@ -256,8 +234,7 @@ async fn an_htlc_for_another_that_ended_does_not_pass_though_lnd_does_not_list_i
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_of_lnd_with_a_new_certificate_needs_no_restart() {
-    let mut rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let mut rig = link_up().await;
     let address = rig.listener.take().unwrap().address;
     until("lost", || rig.phase() != LinkPhase::Up).await;
     rig.lnd.script.lock().offers = None;
@@ -274,7 +251,8 @@ async fn an_expired_certificate_of_lnd_is_as_good_and_the_next_one_is_asked_for_
     let dir = tempfile::tempdir().unwrap();
     let listener = lnd.listen_expired(dir.path(), "tls.cert").await;
     let address = listener.address;
-    let mut rig = start(lnd.clone(), Some(listener), dir, vec![(address.to_string(), "tls.cert")]);
+    let config = links_config(dir.path(), &[&listener]);
+    let mut rig = start(lnd.clone(), Some(listener), dir, config);
     rig.until_phase(LinkPhase::Up).await;
     // LND restarts with a newly generated certificate.
     drop(rig.listener.take());
@@ -293,8 +271,7 @@ async fn an_expired_certificate_of_lnd_is_as_good_and_the_next_one_is_asked_for_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_must_not_be_used_is_refused_with_what_to_change() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.lnd.script.lock().info.require_htlc_interceptor = false;
     rig.until_phase(LinkPhase::Refused).await;
     assert!(rig.error().contains("--requireinterceptor"), "{}", rig.error());
@@ -314,11 +291,12 @@ async fn a_node_that_must_not_be_used_is_refused_with_what_to_change() {
 async fn another_certificate_or_macaroon_is_refused_by_name() {
     let lnd = FakeLnd::new(HEIGHT);
     let dir = tempfile::tempdir().unwrap();
-    let listener = lnd.listen(dir.path(), "tls.cert").await;
-    let _other = lnd.listen(dir.path(), "other.cert").await;
+    let mut listener = lnd.listen(dir.path(), "tls.cert").await;
+    let other = lnd.listen(dir.path(), "other.cert").await;
+    listener.cert.clone_from(&other.cert);
     std::fs::write(dir.path().join("macaroon"), b"wrong").unwrap();
-    let endpoints = vec![(listener.address.to_string(), "other.cert")];
-    let rig = start(lnd, Some(listener), dir, endpoints);
+    let config = links_config(dir.path(), &[&listener]);
+    let rig = start(lnd, Some(listener), dir, config);
     rig.until_phase(LinkPhase::Refused).await;
     assert!(rig.error().contains("other.cert"), "{}", rig.error());
     std::fs::copy(rig.dir.path().join("tls.cert"), rig.dir.path().join("other.cert")).unwrap();
@@ -335,8 +313,8 @@ async fn a_macaroon_that_lacks_the_interceptor_is_replaced_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let listener = lnd.listen(dir.path(), "tls.cert").await;
     std::fs::write(dir.path().join("macaroon"), NARROW_MACAROON).unwrap();
-    let endpoints = vec![(listener.address.to_string(), "tls.cert")];
-    let rig = start(lnd, Some(listener), dir, endpoints);
+    let config = links_config(dir.path(), &[&listener]);
+    let rig = start(lnd, Some(listener), dir, config);
     let reaches = || rig.log.status().borrow().members[&1].reaches(&NODE);
     until("refused", || rig.error().contains("permission denied") && reaches() == Some(false)).await;
     std::fs::write(rig.dir.path().join("macaroon"), MACAROON).unwrap();
@@ -346,8 +324,7 @@ async fn a_macaroon_that_lacks_the_interceptor_is_replaced_without_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_macaroon_that_was_replaced_and_withdrawn_costs_no_stream() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     std::fs::write(rig.dir.path().join("macaroon"), NARROW_MACAROON).unwrap();
     let asked = {
         let mut script = rig.lnd.script.lock();
@@ -366,10 +343,7 @@ async fn a_macaroon_that_was_replaced_and_withdrawn_costs_no_stream() {
 async fn a_stream_is_not_given_up_because_lnds_database_is_busy() {
     let lnd = FakeLnd::new(HEIGHT);
     lnd.script.lock().lookups_withheld = true;
-    let dir = tempfile::tempdir().unwrap();
-    let listener = lnd.listen(dir.path(), "tls.cert").await;
-    let endpoints = vec![(listener.address.to_string(), "tls.cert")];
-    let rig = start(lnd, Some(listener), dir, endpoints);
+    let rig = link_to(lnd).await;
     until("asked again", || rig.lnd.script.lock().lookups_asked > 1).await;
     assert_eq!(rig.lnd.script.lock().streams_opened, 1);
     rig.lnd.script.lock().lookups_withheld = false;
@@ -383,8 +357,8 @@ async fn of_several_endpoints_the_active_one_is_followed() {
     let dir = tempfile::tempdir().unwrap();
     let one = first.listen(dir.path(), "one.cert").await;
     let two = second.listen(dir.path(), "two.cert").await;
-    let endpoints = vec![(two.address.to_string(), "two.cert"), (one.address.to_string(), "one.cert")];
-    let rig = start(first.clone(), Some(one), dir, endpoints);
+    let config = links_config(dir.path(), &[&two, &one]);
+    let rig = start(first.clone(), Some(one), dir, config);
     until("the active one is held", || first.is_held() && rig.phase() == LinkPhase::Up).await;
     // LND fails over to its standby.
     first.script.lock().wallet = WalletState::WaitingToStart;
@@ -400,8 +374,7 @@ async fn of_several_endpoints_the_active_one_is_followed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_htlcs_are_drained_whatever_becomes_of_the_answers() {
     const COUNT: u64 = 5_000;
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     until_channels_are_listed(&rig.lnd).await;
     for index in 0..COUNT {
         rig.lnd.offer(foreign(index));
@@ -413,8 +386,7 @@ async fn thousands_of_htlcs_are_drained_whatever_becomes_of_the_answers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reading_goes_on_while_lnd_reads_no_answers() {
     const COUNT: u64 = 3_000;
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.lnd.script.lock().answers_unread = true;
     (0..COUNT).for_each(|index| rig.lnd.offer(foreign(index)));
     rig.lnd.offer(request(1, COUNT));
@@ -435,8 +407,7 @@ async fn reading_goes_on_while_lnd_reads_no_answers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_the_slot_is_freed_and_then_held_degraded() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.lnd.offer(request(1, 0));
     until("settled", || rig.lnd.actions().len() == 1).await;
     until_channels_are_listed(&rig.lnd).await;
@@ -461,8 +432,7 @@ async fn without_a_quorum_the_slot_is_freed_and_then_held_degraded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_end_that_no_event_told_is_looked_up_at_the_next_connect() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.lnd.script.lock().channels = vec![Channel { active: true, chan_id: CHANNEL, ..Channel::default() }];
     rig.lnd.offer(request(1, 0));
     until("settled", || rig.lnd.actions().len() == 1).await;
@@ -478,8 +448,7 @@ async fn an_end_that_no_event_told_is_looked_up_at_the_next_connect() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_removed_and_comes_back_is_served_once_its_former_link_has_ended() {
-    let rig = rig().await;
-    rig.until_phase(LinkPhase::Up).await;
+    let rig = link_up().await;
     rig.screener.hold_up();
     rig.lnd.offer(request(1, 0));
     until("the link is held up", || rig.screener.was_asked()).await;

@@ -1,18 +1,16 @@
 //! Tests the handover of a front node's interceptor stream between two replicas.
 
-use crate::link_support::payments::{HEIGHT, SCID, TIME, TestScreener, request};
-use crate::link_support::{FakeLnd, Listener, MACAROON, NODE, PATIENCE, until};
+use crate::link_support::payments::{HEIGHT, TIME, TestScreener, request};
+use crate::link_support::{FakeLnd, Listener, NODE, PATIENCE, links_config, until};
 use mux_proto::routerrpc::ResolveHoldForwardAction::Settle;
 use mux_raft::consensus::{
     Committed, Consensus, Member, ProposeError, RaftStatus, StateCell, TakeoverRequests,
 };
 use mux_raft::local::LocalConsensus;
-use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::machine::{Command, RequestId};
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use mux_raft::types::{LogIndex, NodePubkey, ReplicaId};
 use muxd::link::{LinkPhase, Links, LinksConfig};
-use muxd::lnd::{EndpointConfig, FrontNodeConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -171,19 +169,7 @@ impl TakeoverFixture {
         let lnd = FakeLnd::new(HEIGHT);
         let dir = tempfile::tempdir().unwrap();
         let listener = lnd.listen(dir.path(), "tls.cert").await;
-        std::fs::write(dir.path().join("macaroon"), MACAROON).unwrap();
-        let endpoint =
-            EndpointConfig { address: listener.address.to_string(), tls_cert: listener.cert.clone().into() };
-        let front = FrontNodeConfig {
-            node: NODE,
-            alias: "fake".into(),
-            endpoints: vec![endpoint],
-            macaroon: dir.path().join("macaroon"),
-            zone: String::new(),
-            policy: FrontNodePolicy { scid: SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 },
-        };
-        let config =
-            LinksConfig { front_nodes: vec![front], network: "regtest".into(), ..LinksConfig::default() };
+        let config = links_config(dir.path(), &[&listener]);
         let log = Arc::new(LocalConsensus::new(1, TIME));
         Self { lnd, log, links: BTreeMap::new(), config, _listener: listener, _dir: dir }
     }

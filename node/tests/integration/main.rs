@@ -18,10 +18,7 @@ mod onion_ldk;
 #[path = "../../../chaos/testbed/src/cluster/ports.rs"]
 #[allow(unreachable_pub, reason = "public in its own crate")]
 mod ports;
+mod process_support;
 mod public_api;
 mod screen_htlcs;
 mod structure;
-
-fn free() -> std::net::SocketAddr {
-    ports::free(1).unwrap()[0]
-}

@@ -28,60 +28,66 @@ pub enum RelayState {
 /// A TCP relay between one replica and one LND. Stops accepting connections when dropped.
 pub struct TcpRelay {
     address: SocketAddr,
-    way: watch::Sender<RelayState>,
+    state: watch::Sender<RelayState>,
     _relay: AbortOnDropHandle<()>,
 }
 
 impl TcpRelay {
-    pub(super) async fn start(target: SocketAddr) -> std::io::Result<Self> {
+    /// Starts a relay to `target` on a free port.
+    ///
+    /// # Errors
+    /// No port can be bound.
+    pub async fn start(target: SocketAddr) -> std::io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
-        let (way, watched) = watch::channel(RelayState::Open);
+        let (state, watched) = watch::channel(RelayState::Open);
         let relay = AbortOnDropHandle::new(tokio::spawn(accept(listener, target, watched)));
-        Ok(Self { address, way, _relay: relay })
+        Ok(Self { address, state, _relay: relay })
     }
 
-    pub(super) fn address(&self) -> SocketAddr {
+    /// Returns the address that clients connect to.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Sets the relay's state, for both existing and new connections.
-    pub fn set(&self, way: RelayState) {
-        self.way.send_replace(way);
+    pub fn set(&self, state: RelayState) {
+        self.state.send_replace(state);
     }
 }
 
-async fn accept(listener: TcpListener, target: SocketAddr, way: watch::Receiver<RelayState>) {
+async fn accept(listener: TcpListener, target: SocketAddr, state: watch::Receiver<RelayState>) {
     loop {
         let Ok((client, _)) = listener.accept().await else { continue };
-        if *way.borrow() == RelayState::Cut {
+        if *state.borrow() == RelayState::Cut {
             continue;
         }
-        tokio::spawn(relay(client, target, way.clone()));
+        tokio::spawn(relay(client, target, state.clone()));
     }
 }
 
 /// Relays one connection until either side closes it or the relay is cut.
-async fn relay(client: TcpStream, target: SocketAddr, mut way: watch::Receiver<RelayState>) {
+async fn relay(client: TcpStream, target: SocketAddr, mut state: watch::Receiver<RelayState>) {
     let Ok(server) = TcpStream::connect(target).await else { return };
     // Disable Nagle's algorithm, because tests measure latency through the relay.
     let _ = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
     let (forth, back) =
-        (pump(from_client, to_server, way.clone()), pump(from_server, to_client, way.clone()));
+        (pump(from_client, to_server, state.clone()), pump(from_server, to_client, state.clone()));
     tokio::select! {
         () = forth => {}
         () = back => {}
-        _ = way.wait_for(|way| *way == RelayState::Cut) => {}
+        _ = state.wait_for(|state| *state == RelayState::Cut) => {}
     }
 }
 
-async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut way: watch::Receiver<RelayState>) {
+async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut state: watch::Receiver<RelayState>) {
     let mut chunk = vec![0; CHUNK];
     loop {
         let read = from.read(&mut chunk).await;
-        if way.wait_for(|way| *way == RelayState::Open).await.is_err() {
+        if state.wait_for(|state| *state == RelayState::Open).await.is_err() {
             return;
         }
         match read {

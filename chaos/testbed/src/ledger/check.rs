@@ -10,11 +10,11 @@ mod replicas;
 #[cfg(test)]
 mod tests;
 
-use super::{ClusterView, InvoiceView, LndView, PaymentRecord};
+use super::{ClusterView, InvoiceView, LndView, PaymentRecord, PaymentSpec};
 use mux_proto::lndsim::v1::{ClientAnswer, HtlcEntry};
 use mux_raft::types::PaymentHash;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum delay in milliseconds until the cluster learns that LND resolved an HTLC. A link polls LND after 2 s of
 /// silence and waits 5 s for the response. The cluster also trusts a link owner's last contact for 3 s (`muxd::link`,
@@ -56,22 +56,22 @@ pub fn check(payments: &[PaymentRecord], view: &ClusterView) -> Vec<Violation> {
             }
         }
     }
-    let mut books = CheckContext { payments, view, by_hash, violations: Vec::new() };
-    payments::one_end_each(&mut books);
-    payments::ends_are_as_they_must_be(&mut books);
-    payments::honest_payments_are_taken(&mut books);
-    payments::one_paid_payment_per_hash(&mut books);
-    payments::preimage_means_decided(&mut books);
-    replicas::preimages_are_shown_when_decided(&mut books);
-    lnd_records::money_agrees(&mut books);
-    lnd_records::sums_agree(&mut books);
-    lnd_records::answers_never_contradict(&mut books);
-    lnd_records::sets_are_whole(&mut books);
-    lnd_records::no_complaints(&mut books);
-    replicas::state_hashes_agree(&mut books);
-    replicas::acknowledged_invoices_are_there(&mut books);
-    replicas::replicas_tell_the_same(&mut books);
-    books.violations
+    let mut cx = CheckContext { payments, view, by_hash, violations: Vec::new() };
+    payments::one_end_each(&mut cx);
+    payments::ends_are_as_they_must_be(&mut cx);
+    payments::honest_payments_are_taken(&mut cx);
+    payments::one_paid_payment_per_hash(&mut cx);
+    payments::preimage_means_decided(&mut cx);
+    replicas::preimages_are_shown_when_decided(&mut cx);
+    lnd_records::money_agrees(&mut cx);
+    lnd_records::sums_agree(&mut cx);
+    lnd_records::answers_never_contradict(&mut cx);
+    lnd_records::sets_are_whole(&mut cx);
+    lnd_records::no_complaints(&mut cx);
+    replicas::state_hashes_agree(&mut cx);
+    replicas::acknowledged_invoices_are_there(&mut cx);
+    replicas::replicas_tell_the_same(&mut cx);
+    cx.violations
 }
 
 impl<'a> CheckContext<'a> {
@@ -103,16 +103,13 @@ impl<'a> CheckContext<'a> {
     }
 
     /// Returns the distinct hashes of payments to the virtual node.
-    fn hashes(&self) -> Vec<PaymentHash> {
-        let mut hashes: Vec<_> = self
-            .payments
-            .iter()
-            .filter(|payment| !payment.order.foreign)
-            .map(|payment| payment.order.hash)
-            .collect();
-        hashes.sort_unstable();
-        hashes.dedup();
-        hashes
+    fn hashes(&self) -> BTreeSet<PaymentHash> {
+        self.hashes_of(|payment| !payment.foreign)
+    }
+
+    fn hashes_of(&self, selected: fn(&PaymentSpec) -> bool) -> BTreeSet<PaymentHash> {
+        let specs = self.payments.iter().map(|payment| &payment.order);
+        specs.filter(|spec| selected(spec)).map(|spec| spec.hash).collect()
     }
 }
 

@@ -35,3 +35,10 @@ pub use running::{ReadyInfo, RunningNode, Server, StartError};
 
 #[cfg(doc)]
 use super::core::Core;
+
+type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
+
+/// Implements each of a node's gRPC services.
+struct NodeService {
+    node: std::sync::Arc<node::Node>,
+}

@@ -2,13 +2,11 @@
 //! always resume them.
 
 use super::{
-    HtlcOutcome, NewHtlc, Payer, PeerError,
+    NewHtlc, Payer, PeerError,
     failure::{self, Action},
     part,
 };
-use crate::ledger::{
-    Expectation, FailureSource, PartFailure, PartOutcome, PartRecord, PaymentId, PaymentOutcome, PaymentSpec,
-};
+use crate::ledger::{Expectation, PartOutcome, PaymentId, PaymentOutcome, PaymentSpec};
 use mux_raft::types::{PaymentHash, Preimage};
 use rand::RngCore as _;
 use tokio::time::Instant;
@@ -97,29 +95,6 @@ async fn send(
         onion: foreign.onion.clone().into(),
         downstream_preimage: foreign.preimage.to_vec().into(),
     };
-    let key = front.add_htlc(htlc).await?;
-    let part = payer.ledger.part_sent(
-        id,
-        PartRecord {
-            front: front.node(),
-            chan_id: key.chan_id,
-            htlc_id: key.htlc_id,
-            amount_msat: foreign.amount_msat,
-            sent_unix_ms: payer.ledger.now_unix_ms(),
-            ended_unix_ms: 0,
-            end: None,
-        },
-    );
-    let outcome = front.outcome(key).await;
-    // The virtual node is not on this route, so a failure packet from it would be a bug.
-    let end = match outcome {
-        HtlcOutcome::Packet(_) => PartOutcome::Failed(PartFailure {
-            source: FailureSource::Unreadable,
-            code: 0,
-            data: String::new(),
-        }),
-        other => part::end_of(other, &foreign.hash, None),
-    };
-    payer.ledger.part_ended(id, part, end.clone());
-    Ok(end)
+    // The virtual node is not on this route, so a failure packet from it would be a bug, and counts as unreadable.
+    part::send_and_record(payer, id, front.as_ref(), htlc, &foreign.hash, None).await
 }

@@ -96,29 +96,30 @@ impl MissionControl {
     /// Returns the cost by which LND ranks a route (lower is better), or `None` if LND would not try it (`findPath`,
     /// pathfind.go).
     #[must_use]
-    pub fn cost(&self, now: Duration, way: &CandidateRoute) -> Option<f64> {
-        let front = Vertex::Node(way.front);
-        let last = self.pair_chance(now, (front, Vertex::Node(way.payee)), way.amount_msat, APRIORI_WEIGHT);
+    pub fn cost(&self, now: Duration, route: &CandidateRoute) -> Option<f64> {
+        let front = Vertex::Node(route.front);
+        let last =
+            self.pair_chance(now, (front, Vertex::Node(route.payee)), route.amount_msat, APRIORI_WEIGHT);
         let chance = last * self.local_chance(now, front);
-        let (amount, fee) = (msat(way.amount_msat), msat(way.fee_msat));
-        let weight = fee + amount * f64::from(way.cltv_delta) * RISK_BILLIONTHS / 1e9;
+        let (amount, fee) = (msat(route.amount_msat), msat(route.fee_msat));
+        let weight = fee + amount * f64::from(route.cltv_delta) * RISK_BILLIONTHS / 1e9;
         (chance >= CHANCE_MIN)
             .then(|| weight + (ATTEMPT_COST_MSAT + amount * ATTEMPT_COST_PPM / 1e6) / chance)
     }
 
     /// Records the outcome of an attempt (`interpretResult` in result_interpretation.go, `applyPaymentResult` in
     /// missioncontrol.go).
-    pub fn learn(&mut self, now: Duration, way: &CandidateRoute, end: &PartOutcome) -> RetryDecision {
+    pub fn learn(&mut self, now: Duration, route: &CandidateRoute, end: &PartOutcome) -> RetryDecision {
         match end {
             PartOutcome::Settled { .. } => {
-                self.own_channel_worked(way);
-                self.last_hop_worked(way);
+                self.own_channel_worked(route);
+                self.last_hop_worked(route);
                 RetryDecision::TryOn
             }
             PartOutcome::Failed(PartFailure { source, code, .. }) => match source {
-                FailureSource::VirtualNode => self.payee_failed(now, way, *code),
+                FailureSource::VirtualNode => self.payee_failed(now, route, *code),
                 FailureSource::FrontNode | FailureSource::Downstream => {
-                    self.front_node_failed(now, way, *code);
+                    self.front_node_failed(now, route, *code);
                     RetryDecision::TryOn
                 }
                 // The HTLC was resolved on chain in the payer's own channel. `processPaymentOutcomeSelf` records
@@ -126,8 +127,8 @@ impl MissionControl {
                 FailureSource::Upstream => RetryDecision::TryOn,
                 // Mirrors LND's `processPaymentOutcomeUnknown`.
                 FailureSource::Unreadable => {
-                    self.pair_failed(now, own_channel(way));
-                    self.pair_failed(now, last_hop(way));
+                    self.pair_failed(now, own_channel(route));
+                    self.pair_failed(now, last_hop(route));
                     RetryDecision::TryOn
                 }
             },
@@ -135,35 +136,35 @@ impl MissionControl {
     }
 
     /// Records a failure from the payee, like LND's `processPaymentOutcomeFinal`.
-    fn payee_failed(&mut self, now: Duration, way: &CandidateRoute, code: u16) -> RetryDecision {
+    fn payee_failed(&mut self, now: Duration, route: &CandidateRoute, code: u16) -> RetryDecision {
         match code {
             bolt4::MPP_TIMEOUT => {
-                self.own_channel_worked(way);
-                self.last_hop_worked(way);
+                self.own_channel_worked(route);
+                self.last_hop_worked(route);
                 RetryDecision::TryOn
             }
             bolt4::INCORRECT_DETAILS | bolt4::INCORRECT_PAYMENT_AMOUNT => {
-                self.own_channel_worked(way);
-                self.last_hop_worked(way);
+                self.own_channel_worked(route);
+                self.last_hop_worked(route);
                 RetryDecision::GiveUp
             }
             bolt4::FINAL_EXPIRY_TOO_SOON => RetryDecision::GiveUp,
             bolt4::FINAL_INCORRECT_CLTV_EXPIRY | bolt4::FINAL_INCORRECT_HTLC_AMOUNT => {
-                self.pair_failed(now, last_hop(way));
-                self.own_channel_worked(way);
+                self.pair_failed(now, last_hop(route));
+                self.own_channel_worked(route);
                 RetryDecision::TryOn
             }
             _ => {
-                self.node_failed(now, Vertex::Node(way.payee));
-                self.pair_failed(now, last_hop(way));
-                self.own_channel_worked(way);
+                self.node_failed(now, Vertex::Node(route.payee));
+                self.pair_failed(now, last_hop(route));
+                self.own_channel_worked(route);
                 RetryDecision::GiveUp
             }
         }
     }
 
     /// Records a failure from the front node, the first of two hops, like LND's `processPaymentOutcomeIntermediate`.
-    fn front_node_failed(&mut self, now: Duration, way: &CandidateRoute, code: u16) {
+    fn front_node_failed(&mut self, now: Duration, route: &CandidateRoute, code: u16) {
         let may_be_outdated = matches!(
             code,
             bolt4::CHANNEL_DISABLED
@@ -171,38 +172,38 @@ impl MissionControl {
                 | bolt4::FEE_INSUFFICIENT
                 | bolt4::INCORRECT_CLTV_EXPIRY
         );
-        if may_be_outdated && self.gets_second_chance(now, last_hop(way)) {
+        if may_be_outdated && self.gets_second_chance(now, last_hop(route)) {
             return;
         }
         match code {
             bolt4::TEMPORARY_CHANNEL_FAILURE => {
-                self.failed(now, last_hop(way), way.amount_msat);
-                self.own_channel_worked(way);
+                self.failed(now, last_hop(route), route.amount_msat);
+                self.own_channel_worked(route);
             }
             bolt4::CHANNEL_DISABLED => {
-                self.pair_failed(now, last_hop(way));
-                self.own_channel_worked(way);
+                self.pair_failed(now, last_hop(route));
+                self.own_channel_worked(route);
             }
             bolt4::UNKNOWN_NEXT_PEER
             | bolt4::PERMANENT_CHANNEL_FAILURE
             | bolt4::INVALID_ONION_VERSION
             | bolt4::INVALID_ONION_HMAC
-            | bolt4::INVALID_ONION_KEY => self.pair_failed(now, last_hop(way)),
+            | bolt4::INVALID_ONION_KEY => self.pair_failed(now, last_hop(route)),
             // Any other failure penalizes the front node itself, because it is the payer's direct peer.
             _ => {
-                self.node_failed(now, Vertex::Node(way.front));
-                self.pair_failed(now, own_channel(way));
-                self.pair_failed(now, last_hop(way));
+                self.node_failed(now, Vertex::Node(route.front));
+                self.pair_failed(now, own_channel(route));
+                self.pair_failed(now, last_hop(route));
             }
         }
     }
 
-    fn own_channel_worked(&mut self, way: &CandidateRoute) {
-        self.worked(own_channel(way), way.amount_msat.saturating_add(way.fee_msat));
+    fn own_channel_worked(&mut self, route: &CandidateRoute) {
+        self.worked(own_channel(route), route.amount_msat.saturating_add(route.fee_msat));
     }
 
-    fn last_hop_worked(&mut self, way: &CandidateRoute) {
-        self.worked(last_hop(way), way.amount_msat);
+    fn last_hop_worked(&mut self, route: &CandidateRoute) {
+        self.worked(last_hop(route), route.amount_msat);
     }
 
     /// Records a success for a node pair, like LND's `setLastPairResult` (missioncontrol_state.go).
@@ -301,12 +302,12 @@ fn msat(amount: u64) -> f64 {
     amount as f64
 }
 
-fn own_channel(way: &CandidateRoute) -> Pair {
-    (Vertex::Payer, Vertex::Node(way.front))
+fn own_channel(route: &CandidateRoute) -> Pair {
+    (Vertex::Payer, Vertex::Node(route.front))
 }
 
-fn last_hop(way: &CandidateRoute) -> Pair {
-    (Vertex::Node(way.front), Vertex::Node(way.payee))
+fn last_hop(route: &CandidateRoute) -> Pair {
+    (Vertex::Node(route.front), Vertex::Node(route.payee))
 }
 
 #[cfg(test)]

@@ -20,7 +20,6 @@ use lightning::{
     util::ser::Writeable as _,
 };
 use mux_raft::types::{BlockHeight, NodePubkey, PaymentHash, PaymentSecret};
-use rand::RngCore as _;
 use secp256k1::{PublicKey, SECP256K1, Scalar, SecretKey, ecdh::SharedSecret};
 use sha2::{Digest as _, Sha256};
 
@@ -106,28 +105,11 @@ pub fn build(hop: &Hop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
     let front = PublicKey::from_slice(&hop.front.0)?;
     let payee = PublicKey::from_slice(&hop.payee.0)?;
     let session_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
-    let mut seed = [0; 32];
-    rand::rng().fill_bytes(&mut seed);
-    let path = Path {
-        hops: vec![
-            route_hop(front, 0, hop.fee_msat, u32::from(hop.cltv_delta)),
-            route_hop(payee, hop.scid, terms.amount_msat, terms.final_cltv),
-        ],
-        blinded_tail: None,
-    };
-    let (packet, incoming_amount_msat, incoming_expiry) = create_payment_onion(
-        SECP256K1,
-        &path,
-        &session_key,
-        terms.total_msat,
-        &RecipientOnionFields::secret_only(payment::PaymentSecret(terms.secret.0)),
-        terms.height,
-        &payment::PaymentHash(terms.hash.0),
-        &None,
-        None,
-        seed,
-    )
-    .map_err(|error| OnionError::Build(format!("{error:?}")))?;
+    let hops = vec![
+        route_hop(front, 0, hop.fee_msat, u32::from(hop.cltv_delta)),
+        route_hop(payee, hop.scid, terms.amount_msat, terms.final_cltv),
+    ];
+    let (packet, incoming_amount_msat, incoming_expiry) = ldk_onion(hops, &session_key, terms)?;
     let layer =
         take_layer_off(&packet, &SharedSecret::new(&front, &session_key).secret_bytes(), &terms.hash)?;
     let order = ForwardPayload::parse(&layer.payload)?;
@@ -150,26 +132,30 @@ pub fn build(hop: &Hop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
 pub fn build_last_hop(hop: &Hop, terms: &PartTerms) -> Result<LastHop, OnionError> {
     let payee = PublicKey::from_slice(&hop.payee.0)?;
     let session_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
-    let mut seed = [0; 32];
-    rand::rng().fill_bytes(&mut seed);
-    let path = Path {
-        hops: vec![route_hop(payee, hop.scid, terms.amount_msat, terms.final_cltv)],
-        blinded_tail: None,
-    };
-    let (packet, amount_msat, expiry) = create_payment_onion(
+    let hops = vec![route_hop(payee, hop.scid, terms.amount_msat, terms.final_cltv)];
+    let (packet, amount_msat, expiry) = ldk_onion(hops, &session_key, terms)?;
+    Ok(LastHop { packet: packet.encode(), amount_msat, expiry })
+}
+
+/// Returns the onion for a route, with the amount and expiry of the first HTLC.
+fn ldk_onion(
+    hops: Vec<RouteHop>,
+    session_key: &SecretKey,
+    terms: &PartTerms,
+) -> Result<(OnionPacket, u64, BlockHeight), OnionError> {
+    create_payment_onion(
         SECP256K1,
-        &path,
-        &session_key,
+        &Path { hops, blinded_tail: None },
+        session_key,
         terms.total_msat,
         &RecipientOnionFields::secret_only(payment::PaymentSecret(terms.secret.0)),
         terms.height,
         &payment::PaymentHash(terms.hash.0),
         &None,
         None,
-        seed,
+        rand::random(),
     )
-    .map_err(|error| OnionError::Build(format!("{error:?}")))?;
-    Ok(LastHop { packet: packet.encode(), amount_msat, expiry })
+    .map_err(|error| OnionError::Build(format!("{error:?}")))
 }
 
 /// The result of [`build_last_hop`].

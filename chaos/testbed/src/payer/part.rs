@@ -1,6 +1,8 @@
 //! Sends one part of a payment: builds the onion, locks in the HTLC, and waits for and decodes the outcome.
 
-use super::{HtlcOutcome, NewHtlc, Payer, PeerError, failure, onion, plan::PaymentParams, wallet::Wallet};
+use super::{
+    FrontPeer, HtlcOutcome, NewHtlc, Payer, PeerError, failure, onion, plan::PaymentParams, wallet::Wallet,
+};
 use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PartRecord, PaymentId};
 use mux_raft::types::{PaymentHash, Preimage};
 use std::{
@@ -36,7 +38,7 @@ pub(super) enum Attempt {
     Ended(PartOutcome),
     NotTaken(PeerError),
     /// The payer has no usable route left.
-    NoWay(Vec<ExcludedRoute>),
+    NoRoute(Vec<ExcludedRoute>),
     /// The payment stopped sending attempts before this one was sent.
     Withdrawn,
 }
@@ -56,7 +58,7 @@ pub(super) async fn send(
     if let Some(wallet) = &run.wallet {
         match wallet.choose(route, piece) {
             Some(hint) => piece.hint = hint,
-            None => return Attempt::NoWay(wallet.closed_ways(route, piece)),
+            None => return Attempt::NoRoute(wallet.excluded_routes(route, piece)),
         }
     }
     match try_send(payer, id, route, piece).await {
@@ -107,30 +109,37 @@ async fn try_send(
         onion: built.packet.into(),
         ..NewHtlc::default()
     };
+    send_and_record(payer, id, peer.as_ref(), htlc, &route.hash, Some(&built.secrets)).await
+}
+
+/// Locks in an HTLC and waits for its outcome. Records both in the ledger.
+pub(super) async fn send_and_record(
+    payer: &Payer,
+    id: PaymentId,
+    peer: &dyn FrontPeer,
+    htlc: NewHtlc,
+    hash: &PaymentHash,
+    secrets: Option<&onion::HopSecrets>,
+) -> Result<PartOutcome, PeerError> {
+    let amount_msat = htlc.outgoing_amount_msat;
     let key = peer.add_htlc(htlc).await?;
-    let part = payer.ledger.part_sent(
-        id,
-        PartRecord {
-            front: hint.front,
-            chan_id: key.chan_id,
-            htlc_id: key.htlc_id,
-            amount_msat: piece.amount_msat,
-            sent_unix_ms: payer.ledger.now_unix_ms(),
-            ended_unix_ms: 0,
-            end: None,
-        },
-    );
-    let end = end_of(peer.outcome(key).await, &route.hash, Some(&built.secrets));
+    let record = PartRecord {
+        front: peer.node(),
+        chan_id: key.chan_id,
+        htlc_id: key.htlc_id,
+        amount_msat,
+        sent_unix_ms: payer.ledger.now_unix_ms(),
+        ended_unix_ms: 0,
+        end: None,
+    };
+    let part = payer.ledger.part_sent(id, record);
+    let end = end_of(peer.outcome(key).await, hash, secrets);
     payer.ledger.part_ended(id, part, end.clone());
     Ok(end)
 }
 
 /// Converts an HTLC outcome for the ledger, by verifying the preimage or decoding the failure.
-pub(super) fn end_of(
-    outcome: HtlcOutcome,
-    hash: &PaymentHash,
-    secrets: Option<&onion::HopSecrets>,
-) -> PartOutcome {
+fn end_of(outcome: HtlcOutcome, hash: &PaymentHash, secrets: Option<&onion::HopSecrets>) -> PartOutcome {
     match outcome {
         HtlcOutcome::Settled(bytes) => PartOutcome::Settled {
             preimage_valid: <[u8; 32]>::try_from(bytes.as_ref())

@@ -33,13 +33,15 @@ pub(super) struct PaymentRun<'a> {
     invalid_preimage: bool,
     last_failure: Option<PartFailure>,
     last_error: String,
-    no_way: Option<Vec<ExcludedRoute>>,
+    excluded_routes: Option<Vec<ExcludedRoute>>,
 }
 
 impl<'a> PaymentRun<'a> {
     pub(super) fn new(payer: &'a Payer, id: PaymentId, route: PaymentParams) -> Self {
-        let wallet =
-            payer.crowd.as_ref().map(|crowd| crowd.member(payer.rng.lock().random_range(0..usize::MAX)));
+        let wallet = payer
+            .wallets
+            .as_ref()
+            .map(|wallets| wallets.member(payer.rng.lock().random_range(0..usize::MAX)));
         Self {
             payer,
             id,
@@ -49,7 +51,7 @@ impl<'a> PaymentRun<'a> {
             invalid_preimage: false,
             last_failure: None,
             last_error: String::new(),
-            no_way: None,
+            excluded_routes: None,
         }
     }
 
@@ -57,18 +59,18 @@ impl<'a> PaymentRun<'a> {
     pub(super) async fn finish(mut self) -> PaymentOutcome {
         let shared = self.shared.clone();
         let (payer, id) = (self.payer, self.id);
-        let mut under_way: FuturesUnordered<BoxFuture<'_, (PaymentPiece, Attempt)>> = FuturesUnordered::new();
+        let mut in_flight: FuturesUnordered<BoxFuture<'_, (PaymentPiece, Attempt)>> = FuturesUnordered::new();
         for piece in self.first_pieces() {
-            under_way.push(attempt(&shared, payer, id, piece));
+            in_flight.push(attempt(&shared, payer, id, piece));
         }
         let deadline = self.started + payer.patience.give_up_after;
         loop {
-            match tokio::time::timeout_at(deadline, under_way.next()).await {
+            match tokio::time::timeout_at(deadline, in_flight.next()).await {
                 Err(_) => return PaymentOutcome::Undecided,
                 Ok(None) => return self.end(),
                 Ok(Some((piece, ended))) => {
                     for piece in self.react(piece, ended) {
-                        under_way.push(attempt(&shared, payer, id, piece));
+                        in_flight.push(attempt(&shared, payer, id, piece));
                     }
                 }
             }
@@ -122,7 +124,7 @@ impl<'a> PaymentRun<'a> {
                     super::PeerError::Refused(_) => (Action::GiveUp, closed),
                 }
             }
-            Attempt::NoWay(ways) => return self.halve(&piece, ways),
+            Attempt::NoRoute(ways) => return self.halve(&piece, ways),
         };
         let patience = &self.payer.patience;
         if action == Action::GiveUp
@@ -171,7 +173,7 @@ impl<'a> PaymentRun<'a> {
             let part = |amount_msat| PaymentPiece { amount_msat, wait: Duration::ZERO, ..piece.clone() };
             return vec![part(half), part(piece.amount_msat - half)];
         }
-        self.no_way.get_or_insert(ways);
+        self.excluded_routes.get_or_insert(ways);
         self.close();
         Vec::new()
     }
@@ -187,9 +189,9 @@ impl<'a> PaymentRun<'a> {
         if self.settled_msat > 0 {
             return PaymentOutcome::Partial;
         }
-        if let Some(ways) = self.no_way {
-            if let (Some(crowd), Some(wallet)) = (&self.payer.crowd, &self.shared.wallet) {
-                crowd.replace(wallet);
+        if let Some(ways) = self.excluded_routes {
+            if let (Some(wallets), Some(wallet)) = (&self.payer.wallets, &self.shared.wallet) {
+                wallets.replace(wallet);
             }
             return PaymentOutcome::NoRoute(ways);
         }

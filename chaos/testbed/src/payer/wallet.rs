@@ -95,7 +95,7 @@ impl Wallet {
     }
 
     /// Returns the reason why each route is excluded for a piece.
-    pub(super) fn closed_ways(&self, route: &PaymentParams, piece: &PaymentPiece) -> Vec<ExcludedRoute> {
+    pub(super) fn excluded_routes(&self, route: &PaymentParams, piece: &PaymentPiece) -> Vec<ExcludedRoute> {
         let memory = self.0.lock();
         let why = |hint: usize, front| {
             let now = piece.closed.get(&hint).cloned().map(ExclusionReason::Unavailable);

@@ -1,71 +1,19 @@
 //! Faults of the simulated LND as a client sees them on the wire.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use crate::support::{
-    AuthenticatedChannel, InterceptorStream, SOON, WithMacaroon, channel_to, connect, control, htlc,
-    intercept, macaroon, preimage, wait,
+    InterceptorStream, SOON, connect, connect_via, control, htlc, intercept, preimage, start_intercepted,
+    take_slot, wait,
 };
 use mux_proto::{
     lndsim::v1 as ctl,
     lnrpc::{self, lightning_client::LightningClient},
 };
+use mux_testbed::cluster::{RelayState, TcpRelay};
 use mux_testbed::lndsim::{Config, RunningNode, Server, core::Command};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{
-        TcpListener, TcpStream,
-        tcp::{OwnedReadHalf, OwnedWriteHalf},
-    },
-    time::Instant,
-};
-use tokio_util::sync::CancellationToken;
+use tokio::time::Instant;
 use tonic::Code;
-
-/// A TCP relay that can stop forwarding without closing either connection.
-struct TcpRelay {
-    addr: SocketAddr,
-    dead: CancellationToken,
-}
-
-impl TcpRelay {
-    async fn to(node: &RunningNode) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addr = listener.local_addr().unwrap();
-        let dead = CancellationToken::new();
-        let alive = dead.clone();
-        let target = node.grpc_addr();
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                let server = TcpStream::connect(target).await.unwrap();
-                let (from_client, to_client) = client.into_split();
-                let (from_server, to_server) = server.into_split();
-                tokio::spawn(Self::copy(from_client, to_server, alive.clone()));
-                tokio::spawn(Self::copy(from_server, to_client, alive.clone()));
-            }
-        });
-        Self { addr, dead }
-    }
-
-    async fn copy(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, dead: CancellationToken) {
-        let mut buffer = vec![0; 16_384];
-        loop {
-            let read = tokio::select! {
-                biased;
-                () = dead.cancelled() => return std::future::pending().await,
-                read = from.read(&mut buffer) => read,
-            };
-            match read {
-                Ok(0) | Err(_) => return,
-                Ok(n) => {
-                    if to.write_all(&buffer[..n]).await.is_err() {
-                        return;
-                    }
-                }
-            }
-        }
-    }
-}
 
 /// A delay that never expires during a test, however slowly the test runs.
 const HOUR_MS: u64 = 3_600_000;
@@ -80,34 +28,29 @@ fn quick_pings() -> Config {
 }
 
 /// Starts a node with an interceptor whose connection then dies without being closed.
-async fn half_open(config: Config) -> (RunningNode, InterceptorStream) {
+async fn half_open(config: Config) -> (RunningNode, InterceptorStream, TcpRelay) {
     let node = Server::start(config).await.unwrap();
-    let wire = TcpRelay::to(&node).await;
-    let channel = channel_to(wire.addr, &node.tls_cert_pem()).await;
-    let stream = intercept(&AuthenticatedChannel::new(channel, WithMacaroon(Some(macaroon(&node)))));
-    wait(&node, |state| state.interceptor_connected).await;
-    wire.dead.cancel();
-    (node, stream)
+    let relay = TcpRelay::start(node.grpc_addr()).await.unwrap();
+    let stream = take_slot(&node, &connect_via(relay.address(), &node).await).await;
+    relay.set(RelayState::Stalled);
+    (node, stream, relay)
 }
 
 #[tokio::test]
 async fn a_half_open_death_holds_the_slot_until_keepalive_frees_it() {
-    let (node, _stream) = half_open(no_pings()).await;
+    let (node, _stream, _relay) = half_open(no_pings()).await;
     let refused = intercept(&connect(&node).await).next().await.unwrap_err();
     assert_eq!(refused.message(), "interceptor already exists");
 
-    let (node, stream) = half_open(quick_pings()).await;
+    let (node, stream, _relay) = half_open(quick_pings()).await;
     wait(&node, |state| !state.interceptor_connected).await;
     assert!(!stream.opening.is_finished(), "the client has not noticed the dead connection");
-    let _next = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
+    let _next = take_slot(&node, &connect(&node).await).await;
 }
 
 #[tokio::test]
 async fn a_living_client_that_says_nothing_keeps_the_slot() {
-    let node = Server::start(quick_pings()).await.unwrap();
-    let mut stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
+    let (node, mut stream) = start_intercepted(quick_pings()).await;
     // Wait longer than the keepalive takes to drop a dead client. The HTTP/2 layer answers the pings.
     tokio::time::sleep(Duration::from_millis(3_500)).await;
     assert!(node.state().interceptor_connected);
@@ -117,9 +60,7 @@ async fn a_living_client_that_says_nothing_keeps_the_slot() {
 
 /// Starts a node with an interceptor, cuts the stream, and delivers one HTLC to the dead stream.
 async fn cut_with_htlc(config: Config, cut: ctl::CutStreamsRequest) -> (RunningNode, InterceptorStream) {
-    let node = Server::start(config).await.unwrap();
-    let stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
+    let (node, stream) = start_intercepted(config).await;
     // No `await` separates these commands, so the node receives the HTLC before it detects the disconnect.
     node.command(Command::CutStreams(cut)).unwrap();
     node.command(Command::AddHtlc(htlc(1, 800))).unwrap();
@@ -158,8 +99,7 @@ async fn a_settle_lost_between_mailbox_and_signature_is_offered_again_after_the_
     let mut control = control(&node).await;
     let limit = |limit: ctl::Stage| ctl::SetStageLimitRequest { limit: limit.into(), ..Default::default() };
     control.set_stage_limit(limit(ctl::Stage::Mailbox)).await.unwrap();
-    let mut stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &connect(&node).await).await;
     control.add_htlc(htlc(1, 800)).await.unwrap();
     let first = stream.next().await.unwrap();
     stream.settle(&first, preimage(1)).await;
@@ -201,9 +141,7 @@ async fn a_node_that_is_down_accepts_nobody() {
 
 #[tokio::test]
 async fn an_orderly_restart_tells_the_client_that_the_switch_is_shutting_down() {
-    let node = Server::start(Config::new("alice")).await.unwrap();
-    let mut stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
+    let (node, mut stream) = start_intercepted(Config::new("alice")).await;
     let restart = ctl::RestartRequest { graceful: true, ..Default::default() };
     control(&node).await.restart(restart).await.unwrap();
     let ended = stream.next().await.unwrap_err();
@@ -214,8 +152,7 @@ async fn an_orderly_restart_tells_the_client_that_the_switch_is_shutting_down() 
 async fn a_client_that_does_not_drain_its_stream_stops_the_whole_node() {
     let node = Server::start(Config { max_accepted_htlcs: 5_000, ..Config::new("alice") }).await.unwrap();
     let channel = connect(&node).await;
-    let mut stream = intercept(&channel);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &channel).await;
     // More HTLCs than fit into the HTTP/2 window and the server's buffer.
     const FLOOD: usize = 3_000;
     for _ in 0..FLOOD {
@@ -245,8 +182,7 @@ async fn a_node_that_reads_no_answers_leaves_them_with_the_client() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let mut control = control(&node).await;
     control.freeze_reads(ctl::FreezeReadsRequest { frozen: true }).await.unwrap();
-    let mut stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &connect(&node).await).await;
     control.add_htlc(htlc(1, 800)).await.unwrap();
     let offer = stream.next().await.unwrap();
     stream.settle(&offer, preimage(1)).await;
@@ -277,8 +213,7 @@ async fn a_node_killed_and_started_again_in_its_directory_keeps_its_ports_and_it
     let config = Config { dir: Some(dir.path().to_owned()), ..Config::new("alice") };
     let node = Server::start(config.clone()).await.unwrap();
     let (grpc, pubkey, cert) = (node.grpc_addr(), node.identity_pubkey().to_owned(), node.tls_cert_pem());
-    let mut stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &connect(&node).await).await;
     node.command(Command::AddHtlc(htlc(1, 800))).unwrap();
     node.command(Command::AddHtlc(htlc(2, 800))).unwrap();
     let offer = stream.next().await.unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::{
     AuthenticatedChannel, SOON, WithMacaroon, channel_to, connect, control, htlc, intercept, macaroon,
-    preimage, try_channel_to, wait,
+    preimage, start_intercepted, take_slot, try_channel_to, wait,
 };
 use mux_proto::{
     chainrpc::{BlockEpoch, chain_notifier_client::ChainNotifierClient},
@@ -38,8 +38,7 @@ async fn an_intercepted_htlc_settles_and_the_payer_and_every_view_learn_it() {
     assert_eq!(blocks.message().await.unwrap().unwrap().height, info.block_height + 1);
     assert_eq!(blocks.message().await.unwrap().unwrap().height, info.block_height + 2);
 
-    let mut stream = intercept(&channel);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &channel).await;
     let added = control.add_htlc(htlc(1, info.block_height)).await.unwrap().into_inner();
     let offer = stream.next().await.unwrap();
     assert_eq!(offer.incoming_circuit_key.unwrap().htlc_id, added.htlc_id);
@@ -72,8 +71,7 @@ async fn an_intercepted_htlc_settles_and_the_payer_and_every_view_learn_it() {
 async fn nothing_is_sent_on_a_fresh_stream_not_even_headers_until_the_first_htlc() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let channel = connect(&node).await;
-    let mut stream = intercept(&channel);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &channel).await;
     // If the node had sent the stream's headers, they would arrive before these responses on the same connection.
     let mut lightning = LightningClient::new(channel.clone());
     for _ in 0..3 {
@@ -89,8 +87,7 @@ async fn nothing_is_sent_on_a_fresh_stream_not_even_headers_until_the_first_htlc
 async fn a_second_client_is_refused_at_once_with_lnds_own_text() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let (first, second) = (connect(&node).await, connect(&node).await);
-    let mut holder = intercept(&first);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut holder = take_slot(&node, &first).await;
     let refused = intercept(&second).next().await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::Unknown, "interceptor already exists"));
     control(&node).await.add_htlc(htlc(1, 800)).await.unwrap();
@@ -101,20 +98,16 @@ async fn a_second_client_is_refused_at_once_with_lnds_own_text() {
 async fn a_client_that_goes_away_before_any_message_frees_the_slot() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let channel = connect(&node).await;
-    let stream = intercept(&channel);
-    wait(&node, |state| state.interceptor_connected).await;
+    let stream = take_slot(&node, &channel).await;
     stream.opening.abort();
     drop(stream);
     wait(&node, |state| !state.interceptor_connected).await;
-    let _again = intercept(&channel);
-    wait(&node, |state| state.interceptor_connected).await;
+    let _again = take_slot(&node, &channel).await;
 }
 
 #[tokio::test]
 async fn half_closing_ends_the_stream_with_eof() {
-    let node = Server::start(Config::new("alice")).await.unwrap();
-    let mut stream = intercept(&connect(&node).await);
-    wait(&node, |state| state.interceptor_connected).await;
+    let (node, mut stream) = start_intercepted(Config::new("alice")).await;
     stream.answers = tokio::sync::mpsc::channel(1).0;
     let ended = stream.next().await.unwrap_err();
     assert_eq!((ended.code(), ended.message()), (Code::Unknown, "EOF"));
@@ -125,8 +118,7 @@ async fn half_closing_ends_the_stream_with_eof() {
 async fn an_unknown_key_kills_the_stream_for_every_htlc_and_a_reconnect_brings_them_back() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let (channel, mut control) = (connect(&node).await, control(&node).await);
-    let mut stream = intercept(&channel);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &channel).await;
     for n in 1..=2 {
         control.add_htlc(htlc(n, 800)).await.unwrap();
     }
@@ -211,8 +203,7 @@ async fn without_its_chain_backend_lnd_answers_what_its_database_knows() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let (channel, mut control) = (connect(&node).await, control(&node).await);
     let mut lightning = LightningClient::new(channel.clone());
-    let mut stream = intercept(&channel);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &channel).await;
     let stand_still = |stop| ctl::StopChainBackendRequest { stop, amid_block: false };
     control.stop_chain_backend(stand_still(true)).await.unwrap();
     control.mine_blocks(ctl::MineBlocksRequest { blocks: 1 }).await.unwrap();
@@ -243,8 +234,7 @@ async fn the_multiplexers_own_copy_of_lnds_messages_reads_what_a_node_sends() {
     let updates = tokio::spawn(async move {
         lightning.subscribe_channel_events(lnrpc::ChannelEventSubscription {}).await.unwrap().into_inner()
     });
-    let mut stream = intercept(&channel);
-    wait(&node, |state| state.interceptor_connected).await;
+    let mut stream = take_slot(&node, &channel).await;
     // The subscription call returns only with its first event, so add HTLCs until a commitment update triggers one.
     let mut next = 1;
     while !updates.is_finished() {

@@ -5,7 +5,8 @@ mod revoking;
 mod standby;
 
 use crate::support::{
-    AuthenticatedChannel, SOON, WithMacaroon, channel_to, connect, control, htlc, macaroon, preimage, wait,
+    AuthenticatedChannel, SOON, WithMacaroon, channel_to, connect, connect_via, control, htlc, macaroon,
+    preimage, wait,
 };
 use metrics_exporter_prometheus::PrometheusBuilder;
 use mux_proto::chainrpc::{BlockEpoch, chain_notifier_client::ChainNotifierClient};
@@ -94,8 +95,7 @@ fn dialer(node: &RunningNode, proxy: &Proxy, met: &VerifiedNodes) -> Dialer {
 }
 
 async fn to(proxy: &Proxy, node: &RunningNode, listener: usize) -> AuthenticatedChannel {
-    let channel = channel_to(proxy.addresses()[listener], &node.tls_cert_pem()).await;
-    InterceptedService::new(channel, WithMacaroon(Some(macaroon(node))))
+    connect_via(proxy.addresses()[listener], node).await
 }
 
 struct Client {

@@ -39,6 +39,19 @@ const PORTS: [u16; 2] = [GRPC_PORT, 443];
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
 pub(super) type ClusterApi = ClusterServiceClient<Channel>;
 
+/// A generated client that [`Client::call`] can create on the channel to any replica.
+pub(super) trait Api {
+    const NEW: fn(Channel) -> Self;
+}
+
+impl Api for InvoiceApi {
+    const NEW: fn(Channel) -> Self = Self::new;
+}
+
+impl Api for ClusterApi {
+    const NEW: fn(Channel) -> Self = Self::new;
+}
+
 /// The candidate endpoints of one replica. An address without a port has one endpoint for each of [`PORTS`].
 type ReplicaEndpoints = Vec<ReplicaEndpoint>;
 
@@ -77,18 +90,18 @@ impl Client {
     ///
     /// # Errors
     /// Returns the final failure, or the combined failures if all replicas were unavailable.
-    pub(super) async fn call<Q: Clone, A>(
+    pub(super) async fn call<C: Api, Q: Clone, A>(
         &mut self,
         effect: CallEffect,
         message: Q,
-        ask: impl AsyncFn(Channel, tonic::Request<Q>) -> Result<tonic::Response<A>, Status>,
+        method: impl AsyncFn(&mut C, tonic::Request<Q>) -> Result<tonic::Response<A>, Status>,
     ) -> Result<A, Failure> {
         let ends = Instant::now() + self.timeout_or(ANSWER_TIMEOUT);
         let left = || ends.saturating_duration_since(Instant::now());
         let mut turns = Failover::new(effect, self.replicas.len());
         loop {
             let request = self.request_within(message.clone(), turns.share(left()));
-            let mut failure = match ask(self.channel.clone(), request).await {
+            let mut failure = match method(&mut C::NEW(self.channel.clone()), request).await {
                 Ok(answer) => return Ok(answer.into_inner()),
                 Err(status) => self.with_address(effect.failure(status)),
             };
@@ -97,7 +110,7 @@ impl Client {
                     NextStep::End(failure) => return Err(failure),
                     NextStep::Ask(pause) => sleep(pause).await,
                 }
-                match self.go_on(turns.share(left())).await {
+                match self.connect_to_next(turns.share(left())).await {
                     Ok(()) => break,
                     Err(why) => failure = Failure::Unavailable(why),
                 }
@@ -107,7 +120,7 @@ impl Client {
 
     /// Tries to connect to the next replica only. With a single replica this does nothing, because its channel
     /// reconnects automatically.
-    async fn go_on(&mut self, limit: Duration) -> Result<(), String> {
+    async fn connect_to_next(&mut self, limit: Duration) -> Result<(), String> {
         if self.replicas.len() > 1 {
             self.replicas.rotate_left(1);
             let endpoints = self.replicas.first().map(Vec::as_slice).unwrap_or_default();

@@ -17,7 +17,7 @@ use serde_json::{Value, json as value};
 pub(super) async fn add(client: &mut Client, args: AddArgs, as_json: bool) -> Result<(), Failure> {
     let AddArgs { terms, stateless, preimage } = args;
     let preimage = preimage.map(|preimage| preimage.get()).transpose()?;
-    let (with_qr, mut request) = (terms.qr, asked(terms));
+    let (with_qr, mut request) = (terms.qr, add_request(terms));
     if stateless {
         request.stateless = true;
         request.idempotency_key = String::new();
@@ -44,7 +44,7 @@ pub(super) async fn hold(client: &mut Client, args: HoldArgs, as_json: bool) -> 
     };
     let hash = hash.or_else(|| preimage.as_ref().map(Preimage::payment_hash));
     let preimage = preimage.map_or_else(String::new, |preimage| hex::encode(preimage.0));
-    let (with_qr, mut request) = (terms.qr, asked(terms));
+    let (with_qr, mut request) = (terms.qr, add_request(terms));
     request.payment_hash = hash.map_or_else(Default::default, |hash| hash.0.to_vec().into());
     // A retry needs the generated preimage, which only this process knows.
     let again = if is_new { format!(" --preimage {preimage}") } else { String::new() };
@@ -59,7 +59,7 @@ pub(super) async fn hold(client: &mut Client, args: HoldArgs, as_json: bool) -> 
     Ok(())
 }
 
-fn asked(terms: InvoiceTermsArgs) -> proto::AddInvoiceRequest {
+fn add_request(terms: InvoiceTermsArgs) -> proto::AddInvoiceRequest {
     proto::AddInvoiceRequest {
         amount_msat: terms.amount.map_or(0, |amount| amount.0),
         expiry_secs: terms.expiry.unwrap_or(0),
@@ -98,17 +98,13 @@ async fn make(
 ) -> Result<CreatedInvoice, Failure> {
     let (key, has_fallback) = (request.idempotency_key.clone(), !request.fallback_address.is_empty());
     let typed_msat = request.amount_msat;
-    let answer = client
-        .call(CallEffect::Idempotent, request, async |channel, request| {
-            InvoiceApi::new(channel).add_invoice(request).await
-        })
-        .await
-        .map_err(|failure| match failure {
-            Failure::Unknown(why) if !key.is_empty() => {
-                Failure::Unknown(format!("{why}; run it again with --key {key}{again}"))
-            }
-            other => other,
-        })?;
+    let answer = client.call(CallEffect::Idempotent, request, InvoiceApi::add_invoice).await;
+    let answer = answer.map_err(|failure| match failure {
+        Failure::Unknown(why) if !key.is_empty() => {
+            Failure::Unknown(format!("{why}; run it again with --key {key}{again}"))
+        }
+        other => other,
+    })?;
     let invoice = answer.payment_request.parse::<Bolt11Invoice>().ok();
     // Older replicas ignore request fields that they do not know.
     let is_other = hash.is_some_and(|hash| answer.hash != hash.0.as_slice());
@@ -123,9 +119,7 @@ async fn make(
                 .into(),
         ));
     }
-    for warning in &answer.warnings {
-        output::note(&format!("warning: {warning}"));
-    }
+    output::warn(&answer.warnings);
     let amount_msat = invoice.and_then(|invoice| invoice.amount_milli_satoshis()).unwrap_or(typed_msat);
     Ok(CreatedInvoice { answer, amount_msat, preimage: None })
 }
@@ -133,12 +127,7 @@ async fn make(
 /// Cancels an invoice or one HTLC set. Canceling a set is not retried, because a retry could also affect a later set.
 pub(super) async fn cancel(client: &mut Client, request: proto::CancelInvoiceRequest) -> Result<(), Failure> {
     let effect = if request.set_id.is_empty() { CallEffect::Idempotent } else { CallEffect::Once };
-    client
-        .call(effect, request, async |channel, request| {
-            InvoiceApi::new(channel).cancel_invoice(request).await
-        })
-        .await
-        .map(drop)
+    client.call(effect, request, InvoiceApi::cancel_invoice).await.map(drop)
 }
 
 fn show(made: &CreatedInvoice, with_qr: bool, as_json: bool) -> Result<(), Failure> {

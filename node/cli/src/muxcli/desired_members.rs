@@ -3,7 +3,7 @@
 use super::args::{ConnectionArgs, WantArgs};
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::{json, note};
+use super::output::{self, json, note};
 use mux_proto::mux::v1::{ListMembersRequest, WantMembersRequest, WantMembersResponse};
 use mux_raft::types::ReplicaId;
 use muxd_common::input::mask;
@@ -112,9 +112,7 @@ fn show(answer: &WantMembersResponse, as_json: bool) -> String {
     if as_json {
         return json(&value!({ "removed": removed, "awaited": awaited, "warnings": warnings }));
     }
-    for warning in warnings {
-        note(&format!("warning: {warning}"));
-    }
+    output::warn(warnings);
     if !removed.is_empty() {
         note("removed replicas exit within seconds; their names can be reused, but not their ids or data");
     }

@@ -60,7 +60,7 @@ pub(super) async fn wait(client: &mut Client, node: &NodePubkey, alias: &str) ->
     let deadline = Instant::now() + client.timeout_or(VACATE_MAX);
     let mut said = String::new();
     loop {
-        let progress = match look(client, node).await {
+        let progress = match poll(client, node).await {
             Ok((PendingHtlcs { undecided: 0, not_final: 0 }, status)) => return Ok(open_invoices(&status)),
             Ok((left, _)) => left.to_string(),
             Err(status) if is_transient(&status) => {
@@ -84,7 +84,7 @@ pub(super) async fn wait(client: &mut Client, node: &NodePubkey, alias: &str) ->
     }
 }
 
-async fn look(client: &Client, node: &NodePubkey) -> Result<(PendingHtlcs, GetStatusResponse), Status> {
+async fn poll(client: &Client, node: &NodePubkey) -> Result<(PendingHtlcs, GetStatusResponse), Status> {
     let front_node = node.0.to_vec().into();
     let wanted =
         ListHtlcsRequest { front_node, only_unresolved: true, limit: COUNTED_MAX, ..Default::default() };

@@ -2,7 +2,7 @@
 
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::{json, note};
+use super::output::{self, json, note};
 use mux_proto::mux::v1::DrainRequest;
 use serde_json::json as value;
 use std::time::Duration;
@@ -31,9 +31,7 @@ pub(super) async fn run(client: &Client, force: bool, as_json: bool) -> Result<S
             "warnings": drained.warnings,
         })));
     }
-    for warning in &drained.warnings {
-        note(&format!("warning: {warning}"));
-    }
+    output::warn(&drained.warnings);
     for what in &drained.not_done {
         note(&format!("not completed: {what}"));
     }

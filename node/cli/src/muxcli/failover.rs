@@ -51,20 +51,20 @@ pub(super) struct Failover {
     effect: CallEffect,
     replicas: usize,
     /// The error messages of the replicas that were tried in this round.
-    said: Vec<String>,
+    errors: Vec<String>,
     /// The error message of the last attempt with an unknown outcome, if there was one.
     unknown: Option<String>,
 }
 
 impl Failover {
     pub(super) fn new(effect: CallEffect, replicas: usize) -> Self {
-        Self { effect, replicas, said: Vec::new(), unknown: None }
+        Self { effect, replicas, errors: Vec::new(), unknown: None }
     }
 
     /// Returns the timeout of the next attempt, as a share of the remaining time `left`. A call that cannot be retried
     /// gets all of the remaining time.
     pub(super) fn share(&self, left: Duration) -> Duration {
-        let waiting = u32::try_from(self.replicas.saturating_sub(self.said.len())).unwrap_or(u32::MAX);
+        let waiting = u32::try_from(self.replicas.saturating_sub(self.errors.len())).unwrap_or(u32::MAX);
         match self.effect {
             CallEffect::Once => left,
             CallEffect::Reads | CallEffect::Idempotent => (left / waiting.max(1)).max(SHARE_MIN).min(left),
@@ -81,13 +81,13 @@ impl Failover {
             }
             Failure::Unavailable(why) => why,
         };
-        self.said.push(why);
-        let is_round_over = self.said.len() >= self.replicas;
+        self.errors.push(why);
+        let is_round_over = self.errors.len() >= self.replicas;
         if left < LEFT_MIN || is_round_over && (self.unknown.is_none() || left < SHARE_MIN) {
             return NextStep::End(self.failure());
         }
         if is_round_over {
-            self.said.clear();
+            self.errors.clear();
         }
         NextStep::Ask(if is_round_over { ROUND_PAUSE } else { Duration::ZERO })
     }
@@ -95,7 +95,7 @@ impl Failover {
     fn failure(&mut self) -> Failure {
         match self.unknown.take() {
             Some(why) => Failure::Unknown(why),
-            None => Failure::Unavailable(self.said.join("; ")),
+            None => Failure::Unavailable(self.errors.join("; ")),
         }
     }
 }

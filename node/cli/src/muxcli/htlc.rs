@@ -21,11 +21,7 @@ pub(super) async fn run(client: &mut Client, command: HtlcCommand, as_json: bool
                 None => Default::default(),
             };
             let wanted = ListHtlcsRequest { hash, only_unresolved: unresolved, limit, front_node };
-            let answer = client
-                .call(CallEffect::Reads, wanted, async |channel, request| {
-                    ClusterApi::new(channel).list_htlcs(request).await
-                })
-                .await?;
+            let answer = client.call(CallEffect::Reads, wanted, ClusterApi::list_htlcs).await?;
             Ok(if as_json {
                 json(&value!({ "htlcs": answer.htlcs.iter().map(to_json).collect::<Vec<_>>() }))
             } else {
@@ -39,11 +35,7 @@ pub(super) async fn run(client: &mut Client, command: HtlcCommand, as_json: bool
             };
             let front_node = pubkey(client, &node).await?.0.to_vec().into();
             let message = ResolveHtlcRequest { front_node, chan_id, htlc_id, resolution: resolution.into() };
-            client
-                .call(CallEffect::Once, message, async |channel, request| {
-                    ClusterApi::new(channel).resolve_htlc(request).await
-                })
-                .await?;
+            client.call(CallEffect::Once, message, ClusterApi::resolve_htlc).await?;
             Ok(if as_json { json(&value!({ "resolved": true })) } else { "resolved\n".to_owned() })
         }
     }

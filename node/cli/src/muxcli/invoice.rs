@@ -4,7 +4,7 @@ use super::args::{InvoiceCommand, InvoiceStateArg, ListArgs, PreimageArg};
 use super::connect::{Client, InvoiceApi};
 use super::failover::CallEffect;
 use super::failure::Failure;
-use super::output::{self, json, pairs, short};
+use super::output::{self, json, pairs};
 use super::paged_list::PagedList;
 use super::{create_invoice, htlc, qr, watch};
 use mux_proto::mux::v1 as proto;
@@ -28,7 +28,7 @@ pub(super) async fn run(mut client: Client, command: InvoiceCommand, as_json: bo
         InvoiceCommand::List(args) => return list(&mut client, &args, as_json).await,
         InvoiceCommand::Watch(args) => return watch::watch(client, &args, as_json).await,
         InvoiceCommand::Settle { hash, preimage, set } => {
-            settle(&mut client, settled(hash, preimage, set)?, as_json).await?
+            settle(&mut client, settle_request(hash, preimage, set)?, as_json).await?
         }
         InvoiceCommand::Try => try_out(&mut client, as_json).await?,
         InvoiceCommand::Cancel { hash, set, payment_request } => {
@@ -53,15 +53,9 @@ async fn try_out(client: &mut Client, as_json: bool) -> Result<String, Failure> 
         what: Some(What::Description("muxcli invoice try".to_owned())),
         ..Default::default()
     };
-    let made = client
-        .call(CallEffect::Idempotent, request, async |channel, request| {
-            InvoiceApi::new(channel).add_invoice(request).await
-        })
-        .await?;
+    let made = client.call(CallEffect::Idempotent, request, InvoiceApi::add_invoice).await?;
     let proto::AddInvoiceResponse { hash, warnings, .. } = made;
-    for warning in &warnings {
-        output::note(&format!("warning: {warning}"));
-    }
+    output::warn(&warnings);
     create_invoice::cancel(client, proto::CancelInvoiceRequest { hash: hash.clone(), ..Default::default() })
         .await?;
     Ok(if as_json {
@@ -79,13 +73,8 @@ async fn show(
     as_json: bool,
 ) -> Result<(), Failure> {
     let request = proto::GetInvoiceRequest { hash: hash.0.to_vec().into(), consistency: consistency(stale) };
-    let invoice = client
-        .call(CallEffect::Reads, request, async |channel, request| {
-            InvoiceApi::new(channel).get_invoice(request).await
-        })
-        .await?
-        .invoice
-        .unwrap_or_default();
+    let invoice =
+        client.call(CallEffect::Reads, request, InvoiceApi::get_invoice).await?.invoice.unwrap_or_default();
     output::print(&if as_json { json(&to_json(&invoice)) } else { to_text(&invoice) })?;
     if with_qr { qr::show(&invoice.payment_request, as_json) } else { Ok(()) }
 }
@@ -105,11 +94,7 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
             newest_first: !args.oldest_first,
             consistency: consistency(args.stale),
         };
-        let page = client
-            .call(CallEffect::Reads, request, async |channel, request| {
-                InvoiceApi::new(channel).list_invoices(request).await
-            })
-            .await?;
+        let page = client.call(CallEffect::Reads, request, InvoiceApi::list_invoices).await?;
         left = left.saturating_sub(u32::try_from(page.invoices.len()).unwrap_or(u32::MAX));
         after = page.next_add_index;
         let text = match &mut listed {
@@ -129,7 +114,7 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
     })
 }
 
-fn settled(
+fn settle_request(
     hash: Option<PaymentHash>,
     preimage: Option<PreimageArg>,
     set: Option<SetId>,
@@ -156,11 +141,7 @@ async fn settle(
     request: proto::SettleInvoiceRequest,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let answer = client
-        .call(CallEffect::Idempotent, request, async |channel, request| {
-            InvoiceApi::new(channel).settle_invoice(request).await
-        })
-        .await?;
+    let answer = client.call(CallEffect::Idempotent, request, InvoiceApi::settle_invoice).await?;
     Ok(if as_json {
         json(&value!({ "decision_index": answer.decision_index }))
     } else {
@@ -173,14 +154,14 @@ fn row(invoice: &proto::Invoice) -> Vec<String> {
         format_ms(invoice.created_at_ms),
         invoice.add_index.to_string(),
         state_name(invoice.state()).to_owned(),
-        asked(invoice),
+        requested_amount(invoice),
         format_amount(invoice.amount_received_msat),
         hex::encode(&invoice.hash),
         invoice.description.clone(),
     ]
 }
 
-fn asked(invoice: &proto::Invoice) -> String {
+fn requested_amount(invoice: &proto::Invoice) -> String {
     if invoice.amount_msat == 0 { "any".to_owned() } else { format_amount(invoice.amount_msat) }
 }
 
@@ -188,7 +169,7 @@ fn to_text(invoice: &proto::Invoice) -> String {
     let mut rows = vec![
         ("Hash", hex::encode(&invoice.hash)),
         ("State", state_name(invoice.state()).to_owned()),
-        ("Amount", asked(invoice)),
+        ("Amount", requested_amount(invoice)),
         ("Paid", format_amount(invoice.amount_paid_msat)),
         ("Received", format_amount(invoice.amount_received_msat)),
         ("Added", format!("{} (number {})", format_ms(invoice.created_at_ms), invoice.add_index)),
@@ -280,9 +261,4 @@ fn consistency(stale: bool) -> i32 {
 
 fn set_bytes(set: Option<SetId>) -> bytes::Bytes {
     set.map_or_else(Default::default, |set| set.0.to_vec().into())
-}
-
-/// Abbreviates a payment hash for `muxcli invoice watch`.
-pub(super) fn short_hash(hash: &[u8]) -> String {
-    short(hash)
 }

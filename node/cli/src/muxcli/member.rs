@@ -4,7 +4,7 @@ use super::args::MemberCommand;
 use super::connect::Client;
 use super::desired_members;
 use super::failure::Failure;
-use super::output::{json, note, table};
+use super::output::{self, json, note, table};
 use mux_proto::mux::v1::{
     AddMemberRequest, FoundClusterRequest, ListMembersRequest, ListMembersResponse, MemberInfo,
     PromoteMemberRequest, RemoveMemberRequest, WantedMember,
@@ -30,7 +30,7 @@ pub(super) async fn run(
 ) -> Result<String, Failure> {
     match command {
         MemberCommand::List => {
-            let list = look(client).await.map_err(Failure::of_read)?;
+            let list = list(client).await.map_err(Failure::of_read)?;
             Ok(if as_json { json(&to_json(&list)) } else { to_text(&list) })
         }
         MemberCommand::Want(wish) => desired_members::run(client, &wish, false, as_json).await,
@@ -50,7 +50,7 @@ pub(super) async fn run(
         }
         MemberCommand::Remove { id, force } => {
             // If the member list is unavailable, the note below must cover both a running and a stopped replica.
-            let members = list(client).await.unwrap_or_default();
+            let members = list(client).await.unwrap_or_default().members;
             let is_up = members.iter().find(|member| member.id == id).map(|member| member.reachable);
             let timeout = client.timeout_or(CHANGE_TIMEOUT);
             let request = client.request_within(RemoveMemberRequest { id, force }, timeout);
@@ -84,13 +84,9 @@ fn exit_note(is_up: Option<bool>) -> &'static str {
     }
 }
 
-async fn look(client: &Client) -> Result<ListMembersResponse, Status> {
+async fn list(client: &Client) -> Result<ListMembersResponse, Status> {
     let request = client.request(ListMembersRequest {});
     Ok(client.cluster().list_members(request).await?.into_inner())
-}
-
-async fn list(client: &Client) -> Result<Vec<MemberInfo>, Status> {
-    Ok(look(client).await?.members)
 }
 
 async fn promote(client: &Client, id: u64) -> Result<Vec<String>, Status> {
@@ -105,7 +101,7 @@ async fn promote_when_ready(client: &Client, id: u64) -> Result<Vec<String>, Fai
     let mut said = String::new();
     loop {
         let progress = match list(client).await {
-            Ok(members) => members.iter().find(|member| member.id == id).map_or_else(
+            Ok(list) => list.members.iter().find(|member| member.id == id).map_or_else(
                 || "is no longer a member".to_owned(),
                 |member| match member.lag_entries {
                     Some(lag) => format!("is {lag} entries behind"),
@@ -141,9 +137,7 @@ fn changed(id: u64, result: &str, text: &str, warnings: &[String], as_json: bool
     if as_json {
         return json(&value!({ "id": id, "result": result, "warnings": warnings }));
     }
-    for warning in warnings {
-        note(&format!("warning: {warning}"));
-    }
+    output::warn(warnings);
     format!("replica {id} {text}\n")
 }
 

@@ -36,6 +36,12 @@ pub(super) fn note(text: &str) {
     let _ = writeln!(std::io::stderr(), "{}", shown::lines(text));
 }
 
+pub(super) fn warn(warnings: &[String]) {
+    for warning in warnings {
+        note(&format!("warning: {warning}"));
+    }
+}
+
 /// Writes `text` to standard error without escaping. As with [`print_own`], `text` must not contain untrusted input.
 pub(super) fn note_own(text: &str) {
     let _ = write!(std::io::stderr(), "{text}");

@@ -14,12 +14,7 @@ pub(super) async fn run(
     as_json: bool,
 ) -> Result<String, Failure> {
     let settings = if changes.is_empty() {
-        client
-            .call(CallEffect::Reads, GetStatusRequest {}, async |channel, request| {
-                ClusterApi::new(channel).get_status(request).await
-            })
-            .await?
-            .settings
+        client.call(CallEffect::Reads, GetStatusRequest {}, ClusterApi::get_status).await?.settings
     } else {
         let settings = Some(Settings {
             auto_settle: changes.auto_settle,
@@ -32,9 +27,7 @@ pub(super) async fn run(
             lnd_settled_at_decision: changes.lnd_settled_at_decision,
         });
         client
-            .call(CallEffect::Idempotent, UpdateSettingsRequest { settings }, async |channel, request| {
-                ClusterApi::new(channel).update_settings(request).await
-            })
+            .call(CallEffect::Idempotent, UpdateSettingsRequest { settings }, ClusterApi::update_settings)
             .await?
             .settings
     };

@@ -3,7 +3,7 @@
 use super::args::WatchArgs;
 use super::connect::Client;
 use super::failure::Failure;
-use super::invoice::{short_hash, state_name};
+use super::invoice::state_name;
 use super::output;
 use mux_proto::mux::v1::{
     EventKind, InvoiceState, ListInvoicesRequest, SubscribeEventsRequest, SubscribeEventsResponse,
@@ -152,7 +152,7 @@ fn to_line(event: &SubscribeEventsResponse) -> String {
         "{}  {:>6}  {}  {:<16} {}",
         format_ms(event.log_time_ms),
         event.sequence,
-        short_hash(&event.hash),
+        output::short(&event.hash),
         kind_name(event.kind()),
         state_name(event.invoice_state()),
     );

@@ -1,4 +1,4 @@
-use super::server::{Server, Setup};
+use super::server::Server;
 use mux_proto::lnmux::GetInfoRequest;
 use mux_proto::lnmux::service_client::ServiceClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
@@ -16,7 +16,7 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 #[tokio::test]
 async fn no_service_answers_without_the_macaroon() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let channel = server.channel().await;
     let status = ClusterServiceClient::new(channel.clone()).get_status(GetStatusRequest {}).await;
     assert_eq!(status.unwrap_err().code(), Code::Unauthenticated);
@@ -35,7 +35,7 @@ async fn no_service_answers_without_the_macaroon() {
 
 #[tokio::test]
 async fn the_right_macaroon_opens_every_service() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.cluster().await.get_status(GetStatusRequest {}).await.unwrap();
     server.lnmux().await.get_info(GetInfoRequest {}).await.unwrap();
     server.invoices().await.list_invoices(mux_proto::mux::v1::ListInvoicesRequest::default()).await.unwrap();
@@ -43,7 +43,7 @@ async fn the_right_macaroon_opens_every_service() {
 
 #[tokio::test]
 async fn plain_text_is_not_spoken() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let plain = tonic::transport::Endpoint::from_shared(format!("http://{}", server.address)).unwrap();
     let answer = match plain.connect().await {
         Ok(channel) => ClusterServiceClient::new(channel).get_status(GetStatusRequest {}).await.map(|_| ()),
@@ -54,7 +54,7 @@ async fn plain_text_is_not_spoken() {
 
 #[tokio::test]
 async fn health_says_whether_the_replica_is_ready() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut health = HealthClient::new(server.channel().await);
     let without_quorum = ["mux.v1.ClusterService", "without-quorum"];
     for (ready, quorum) in [(false, false), (true, false), (true, true)] {
@@ -71,7 +71,7 @@ async fn health_says_whether_the_replica_is_ready() {
 
 #[tokio::test]
 async fn reflection_lists_the_services() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),

@@ -1,4 +1,4 @@
-use super::server::{NOW_MS, Server, Setup, soon};
+use super::server::{NOW_MS, Server, ServerOptions, soon};
 use mux_proto::mux::v1::SaveBackupRequest;
 use mux_raft::backup::{BackupError, inspect};
 use mux_raft::consensus::Consensus as _;
@@ -38,7 +38,7 @@ fn archive_much(server: &Server) {
 
 #[tokio::test]
 async fn a_backup_from_which_retention_deletes_ends_with_the_word_to_save_it_again() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     archive_much(&server);
     let (archive, tip) =
         (server.consensus.state().archive(), server.consensus.state().read(|state| *state.archive_tip()));
@@ -69,7 +69,7 @@ async fn a_backup_from_which_retention_deletes_ends_with_the_word_to_save_it_aga
 
 #[tokio::test]
 async fn a_replica_that_has_nothing_gives_no_backup() {
-    let server = Server::start(Setup { is_new: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { is_new: true, ..Default::default() }).await;
     let request = SaveBackupRequest { without_quorum: true };
     let refused = server.cluster().await.save_backup(request).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);

@@ -1,6 +1,5 @@
-use super::server::{Server, Setup, soon};
+use super::server::{Server, soon};
 use mux_proto::mux::v1::AddInvoiceRequest;
-use mux_raft::consensus::Consensus as _;
 use mux_raft::local::SimulatedOutcome;
 use std::error::Error as _;
 use tokio::net::TcpStream;
@@ -8,17 +7,11 @@ use tonic::Code;
 
 #[tokio::test]
 async fn a_call_that_hangs_when_the_replica_stops_hears_that_its_outcome_is_unknown() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.consensus.set_weather(SimulatedOutcome::AnswerLate);
     let mut client = server.invoices().await;
     let waiting = tokio::spawn(async move { client.add_invoice(AddInvoiceRequest::default()).await });
-    let mut applied = server.consensus.state().watch();
-    soon(async {
-        while server.consensus.state().read(|state| state.resting_count()) == 0 {
-            applied.changed().await.unwrap();
-        }
-    })
-    .await;
+    server.wait_for(|state| state.resting_count() > 0).await;
     server.streams.cancel();
     soon(server.api.stop()).await;
     let error = soon(waiting).await.unwrap().unwrap_err();
@@ -35,7 +28,7 @@ async fn who_has_connected_when_the_replica_stops_gets_an_answer() {
 }
 
 async fn is_answered_at_the_end() -> bool {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut client = server.invoices_over(TcpStream::connect(server.address).await.unwrap());
     let stopping = tokio::spawn(server.api.stop());
     while TcpStream::connect(server.address).await.is_ok() {}

@@ -1,4 +1,4 @@
-use super::server::{Server, Setup, soon};
+use super::server::{Server, ServerOptions, soon};
 use mux_proto::mux::v1::{EventKind, SubscribeEventsRequest, SubscribeEventsResponse};
 use mux_raft::machine::command::FinalOutcome;
 use tonic::{Code, Streaming};
@@ -13,7 +13,7 @@ async fn next(events: &mut Streaming<SubscribeEventsResponse>) -> SubscribeEvent
 
 #[tokio::test]
 async fn a_subscriber_sees_everything_in_order_and_goes_on_anywhere_without_a_gap() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let made = server.add(1_000).await;
     let mut events = subscribe(&server, SubscribeEventsRequest::default()).await;
     server.offer(1, 1, &made.payment_request, 1_000, 1_000);
@@ -44,7 +44,7 @@ async fn a_subscriber_sees_everything_in_order_and_goes_on_anywhere_without_a_ga
 
 #[tokio::test]
 async fn a_subscriber_ahead_of_the_cluster_is_told_so() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.add(1).await;
     let last = SubscribeEventsRequest { after_sequence: 1, ..Default::default() };
     let mut events = subscribe(&server, last).await;
@@ -58,7 +58,7 @@ async fn a_subscriber_ahead_of_the_cluster_is_told_so() {
 
 #[tokio::test]
 async fn from_now_and_for_one_invoice_only() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let first = server.add(1_000).await;
     let from_now = SubscribeEventsRequest { from_now: true, ..Default::default() };
     let mut now = subscribe(&server, from_now).await;
@@ -74,7 +74,7 @@ async fn from_now_and_for_one_invoice_only() {
 
 #[tokio::test]
 async fn streams_end_with_a_word_when_the_replica_stops() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut events = subscribe(&server, SubscribeEventsRequest::default()).await;
     server.streams.cancel();
     let error = soon(events.message()).await.unwrap_err();
@@ -84,7 +84,7 @@ async fn streams_end_with_a_word_when_the_replica_stops() {
 
 #[tokio::test]
 async fn many_events_arrive_complete() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     // Produce more events than fit into one batch or the subscriber's queue.
     for _ in 0..700 {
         server.add(1).await;

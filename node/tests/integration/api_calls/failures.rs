@@ -1,4 +1,4 @@
-use super::server::{Server, Setup, soon, told};
+use super::server::{Server, ServerOptions, error_by_deadline, soon};
 use mux_proto::mux::v1::{
     AddInvoiceRequest, Consistency, GetInvoiceRequest, HtlcResolution, ListHtlcsRequest, ListInvoicesRequest,
     ResolveHtlcRequest, Settings, SettleInvoiceRequest, TransferLeaderRequest, UpdateSettingsRequest,
@@ -10,7 +10,7 @@ use tonic::Code;
 
 #[tokio::test]
 async fn without_a_quorum_writes_and_fresh_reads_are_unavailable() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let made = server.add(1_000).await;
     server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let mut client = server.invoices().await;
@@ -29,7 +29,7 @@ async fn without_a_quorum_writes_and_fresh_reads_are_unavailable() {
 
 #[tokio::test]
 async fn a_stateless_invoice_needs_no_quorum() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let request = AddInvoiceRequest { amount_msat: 1_000, stateless: true, ..Default::default() };
     let made = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
@@ -38,16 +38,13 @@ async fn a_stateless_invoice_needs_no_quorum() {
 
 #[tokio::test]
 async fn a_lost_answer_is_reported_as_unknown_and_the_same_key_finds_out() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let asked =
         AddInvoiceRequest { amount_msat: 1_000, idempotency_key: "order 7".into(), ..Default::default() };
     let mut client = server.invoices().await;
     server.consensus.set_weather(SimulatedOutcome::AnswerLost);
-    let error = told(Duration::from_millis(800), &asked, |request| {
-        let mut client = client.clone();
-        async move { client.add_invoice(request).await }
-    })
-    .await;
+    let call = async |request| client.add_invoice(request).await;
+    let error = error_by_deadline(Duration::from_millis(800), &asked, call).await;
     assert_eq!(error.code(), Code::Aborted, "{error}");
     assert!(error.message().starts_with("outcome unknown"), "{error}");
     server.consensus.set_weather(SimulatedOutcome::Fair);
@@ -59,36 +56,26 @@ async fn a_lost_answer_is_reported_as_unknown_and_the_same_key_finds_out() {
 
 #[tokio::test]
 async fn an_add_without_a_key_finds_out_by_itself_once_answers_arrive_again() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.consensus.set_weather(SimulatedOutcome::AnswerLost);
     let mut client = server.invoices().await;
     let waiting = tokio::spawn(async move { client.add_invoice(AddInvoiceRequest::default()).await });
-    let mut applied = server.consensus.state().watch();
-    let added = || server.consensus.state().read(|state| state.resting_count());
-    soon(async {
-        while added() == 0 {
-            applied.changed().await.unwrap();
-        }
-    })
-    .await;
+    server.wait_for(|state| state.resting_count() > 0).await;
     server.consensus.set_weather(SimulatedOutcome::Fair);
     let made = soon(waiting).await.unwrap().unwrap().into_inner();
-    assert_eq!((made.add_index, added()), (1, 1), "once, although proposed more than once");
+    let added = server.consensus.state().read(|state| state.resting_count());
+    assert_eq!((made.add_index, added), (1, 1), "once, although proposed more than once");
 }
 
 #[tokio::test]
 async fn a_settle_whose_answer_was_lost_may_be_repeated() {
-    let server = Server::start(Setup::default()).await;
-    let made = server.add(1_000).await;
-    server.offer(1, 1, &made.payment_request, 1_000, 1_000);
+    let server = Server::start().await;
+    let made = server.add_and_pay().await;
     server.consensus.set_weather(SimulatedOutcome::AnswerLost);
     let mut client = server.invoices().await;
     let asked = SettleInvoiceRequest { hash: made.hash.clone(), ..Default::default() };
-    let error = told(Duration::from_millis(800), &asked, |request| {
-        let mut client = client.clone();
-        async move { client.settle_invoice(request).await }
-    })
-    .await;
+    let call = async |request| client.settle_invoice(request).await;
+    let error = error_by_deadline(Duration::from_millis(800), &asked, call).await;
     assert_eq!(error.code(), Code::Aborted, "{error}");
     server.consensus.set_weather(SimulatedOutcome::Fair);
     assert_eq!(client.settle_invoice(asked).await.unwrap().into_inner().decision_index, 1);
@@ -96,7 +83,7 @@ async fn a_settle_whose_answer_was_lost_may_be_repeated() {
 
 #[tokio::test]
 async fn settings_change_what_is_given_and_nothing_else() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut client = server.cluster().await;
     let before = client.get_status(mux_proto::mux::v1::GetStatusRequest {}).await.unwrap().into_inner();
     let changes = Settings { margin_blocks: Some(9), ..Default::default() };
@@ -110,9 +97,8 @@ async fn settings_change_what_is_given_and_nothing_else() {
 
 #[tokio::test]
 async fn the_status_tells_front_nodes_members_and_counts() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
-    let made = server.add(1_000).await;
-    server.offer(1, 1, &made.payment_request, 1_000, 1_000);
+    let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
+    server.add_and_pay().await;
     let request = mux_proto::mux::v1::GetStatusRequest {};
     let status = server.cluster().await.get_status(request).await.unwrap().into_inner();
     assert_eq!((status.leader, status.replica_id, status.quorum), (1, 1, true));
@@ -127,9 +113,8 @@ async fn the_status_tells_front_nodes_members_and_counts() {
 
 #[tokio::test]
 async fn htlcs_are_listed_and_resolved_only_if_an_operator_is_needed() {
-    let server = Server::start(Setup::default()).await;
-    let made = server.add(1_000).await;
-    server.offer(1, 1, &made.payment_request, 1_000, 1_000);
+    let server = Server::start().await;
+    let made = server.add_and_pay().await;
     let mut client = server.cluster().await;
     let list = ListHtlcsRequest { hash: made.hash.clone(), only_unresolved: true, ..Default::default() };
     let htlcs = client.list_htlcs(list).await.unwrap().into_inner().htlcs;
@@ -149,7 +134,7 @@ async fn htlcs_are_listed_and_resolved_only_if_an_operator_is_needed() {
 
 #[tokio::test]
 async fn leadership_is_not_given_to_strangers() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut client = server.cluster().await;
     let error = client.transfer_leader(TransferLeaderRequest { target: 9 }).await.unwrap_err();
     assert_eq!(error.code(), Code::NotFound);
@@ -159,7 +144,7 @@ async fn leadership_is_not_given_to_strangers() {
 
 #[tokio::test]
 async fn a_replica_that_has_not_heard_of_any_front_node_says_so_and_does_not_blame_the_cluster() {
-    let server = Server::start(Setup { front_nodes: 0, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 0, ..Default::default() }).await;
     let mut client = server.invoices().await;
     for stateless in [false, true] {
         let request = AddInvoiceRequest { amount_msat: 1_000, stateless, ..Default::default() };

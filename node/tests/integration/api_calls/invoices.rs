@@ -1,4 +1,4 @@
-use super::server::{NOW_MS, Server, Setup, front_node, pays};
+use super::server::{NOW_MS, Server, ServerOptions, front_node, pays};
 use lightning_invoice::Bolt11Invoice;
 use mux_proto::mux::v1::add_invoice_request::What;
 use mux_proto::mux::v1::{
@@ -11,7 +11,7 @@ use tonic::Code;
 
 #[tokio::test]
 async fn an_added_invoice_is_found_with_what_was_asked_for() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let request = AddInvoiceRequest {
         amount_msat: 5_000,
         expiry_secs: 600,
@@ -37,7 +37,7 @@ async fn an_added_invoice_is_found_with_what_was_asked_for() {
 
 #[tokio::test]
 async fn the_payer_may_choose_the_amount_and_a_hash_may_describe() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let what = Some(What::DescriptionHash(vec![7; 32].into()));
     let request = AddInvoiceRequest { what, ..Default::default() };
     let made = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
@@ -50,7 +50,7 @@ async fn the_payer_may_choose_the_amount_and_a_hash_may_describe() {
 
 #[tokio::test]
 async fn requests_that_make_no_sense_are_refused_as_such() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let long = "x".repeat(640);
     let wrong = [
         AddInvoiceRequest { amount_msat: u64::MAX, ..Default::default() },
@@ -76,7 +76,7 @@ async fn requests_that_make_no_sense_are_refused_as_such() {
 
 #[tokio::test]
 async fn the_same_key_makes_one_invoice() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let request =
         AddInvoiceRequest { amount_msat: 1_000, idempotency_key: "order 7".into(), ..Default::default() };
     let mut client = server.invoices().await;
@@ -91,7 +91,7 @@ async fn the_same_key_makes_one_invoice() {
 
 #[tokio::test]
 async fn a_repeated_key_tells_if_its_invoice_cannot_be_paid_any_more() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let mut client = server.invoices().await;
     let ask = |key: &str, amount_msat| AddInvoiceRequest {
         amount_msat,
@@ -124,7 +124,7 @@ async fn a_repeated_key_tells_if_its_invoice_cannot_be_paid_any_more() {
 
 #[tokio::test]
 async fn hints_take_turns_and_prefer_healthy_front_nodes() {
-    let server = Server::start(Setup { front_nodes: 5, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 5, ..Default::default() }).await;
     let hinted = |text: &str| -> Vec<Vec<u8>> {
         let bolt11: Bolt11Invoice = text.parse().unwrap();
         bolt11.route_hints().iter().map(|hint| hint.0[0].src_node_id.serialize().to_vec()).collect()
@@ -149,7 +149,7 @@ async fn hints_take_turns_and_prefer_healthy_front_nodes() {
 
 #[tokio::test]
 async fn without_a_front_node_no_invoice_is_made() {
-    let server = Server::start(Setup { front_nodes: 0, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 0, ..Default::default() }).await;
     let error = server.invoices().await.add_invoice(AddInvoiceRequest::default()).await.unwrap_err();
     assert_eq!(error.code(), Code::FailedPrecondition);
     assert!(error.message().contains("front_nodes"), "{error}");
@@ -157,7 +157,7 @@ async fn without_a_front_node_no_invoice_is_made() {
 
 #[tokio::test]
 async fn a_stateless_invoice_is_known_from_its_first_htlc_on() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let request = AddInvoiceRequest { amount_msat: 1_000, stateless: true, ..Default::default() };
     let made = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
     assert_eq!(made.add_index, 0);
@@ -173,7 +173,7 @@ async fn a_stateless_invoice_is_known_from_its_first_htlc_on() {
 
 #[tokio::test]
 async fn an_unseen_stateless_invoice_is_cancelled_by_its_text() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let request = AddInvoiceRequest { amount_msat: 1_000, stateless: true, ..Default::default() };
     let made = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
     let by_hash = CancelInvoiceRequest { hash: made.hash.clone(), ..Default::default() };
@@ -191,7 +191,7 @@ async fn an_unseen_stateless_invoice_is_cancelled_by_its_text() {
 
 #[tokio::test]
 async fn lists_page_in_both_directions_and_filter() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let mut made = Vec::new();
     for _ in 0..5 {
         made.push(server.add(1_000).await);
@@ -215,9 +215,8 @@ async fn lists_page_in_both_directions_and_filter() {
 
 #[tokio::test]
 async fn cancelling_is_final_for_an_invoice_and_not_for_a_set() {
-    let server = Server::start(Setup::default()).await;
-    let made = server.add(1_000).await;
-    server.offer(1, 1, &made.payment_request, 1_000, 1_000);
+    let server = Server::start().await;
+    let made = server.add_and_pay().await;
     let set_id = server.get(&made.hash).await.set_id;
     let mut client = server.invoices().await;
     let set = CancelInvoiceRequest { hash: made.hash.clone(), set_id, ..Default::default() };
@@ -239,7 +238,7 @@ fn named(payment_request: &str) -> BTreeSet<[u8; 33]> {
 
 #[tokio::test]
 async fn an_invoice_names_healthy_front_nodes_and_says_if_there_is_none() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
     let both = server.add(1_000).await;
     let all = [1, 2].map(|number| front_node(number).0);
     assert_eq!((named(&both.payment_request), both.warnings.len()), (BTreeSet::from(all), 0));

@@ -1,6 +1,6 @@
 //! Requests that exceed a limit or cannot be decoded are rejected immediately, with the reason.
 
-use super::server::{Server, Setup, soon};
+use super::server::{Server, soon};
 use futures::future::join_all;
 use mux_proto::mux::v1::{
     AddInvoiceRequest, AddInvoiceResponse, GetInvoiceRequest, SubscribeEventsRequest,
@@ -15,7 +15,7 @@ fn about(description: impl Into<String>) -> AddInvoiceRequest {
 
 #[tokio::test]
 async fn a_call_too_many_on_one_connection_is_refused_and_hangs_not() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let client = server.invoices().await;
     let mut streams = join_all((0..10_000).map(|_| {
         let mut client = client.clone();
@@ -48,7 +48,7 @@ async fn add_raw(server: &Server, description: Vec<u8>) -> Status {
 
 #[tokio::test]
 async fn what_cannot_be_read_is_its_senders_fault() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let no_text = add_raw(&server, vec![b'a', 0xff]).await;
     assert_eq!(no_text.code(), Code::InvalidArgument, "{no_text}");
     assert!(no_text.message().contains("UTF-8"), "{no_text}");

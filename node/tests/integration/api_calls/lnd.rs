@@ -1,6 +1,6 @@
 //! Tests the LND-compatible API as LND clients call it.
 
-use super::server::{AuthenticatedChannel, HEIGHT, NOW_MS, Server, Setup, front_node, pays, soon};
+use super::server::{AuthenticatedChannel, HEIGHT, NOW_MS, Server, ServerOptions, front_node, pays, soon};
 use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
 use mux_proto::lndapi::invoicesrpc::{
     AddHoldInvoiceRequest, CancelInvoiceMsg, LookupInvoiceMsg, SettleInvoiceMsg,
@@ -44,14 +44,14 @@ async fn cancel(server: &Server, hash: &[u8]) -> Result<(), Status> {
     server.lnd_invoices().await.cancel_invoice(request).await.map(|_| ())
 }
 
-fn told<T: std::fmt::Debug>(answer: Result<T, Status>) -> (Code, String) {
+fn error_of<T: std::fmt::Debug>(answer: Result<T, Status>) -> (Code, String) {
     let status = answer.unwrap_err();
     (status.code(), status.message().to_owned())
 }
 
 #[tokio::test]
 async fn an_invoice_is_made_and_found_as_at_lnd() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let address = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080";
     let asked = Invoice {
         memo: "tea".into(),
@@ -95,13 +95,13 @@ async fn an_invoice_is_made_and_found_as_at_lnd() {
 
 #[tokio::test]
 async fn a_given_preimage_settles_by_itself_and_is_not_told_before() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let asked = Invoice { r_preimage: PREIMAGE.0.to_vec().into(), value_msat: 2_000, ..Default::default() };
     let made = add(&server, asked.clone()).await.unwrap();
     assert_eq!(made.r_hash, PREIMAGE.payment_hash().0.to_vec());
     assert!(look_up(&server, &made.r_hash).await.unwrap().r_preimage.is_empty());
     let again = (Code::Unknown, "invoice with payment hash already exists".to_owned());
-    assert_eq!(told(add(&server, asked).await), again);
+    assert_eq!(error_of(add(&server, asked).await), again);
     server.offer(1, 1, &made.payment_request, 2_000, 2_000);
     server.finish(1, 1, FinalOutcome::Settled);
     let paid = look_up(&server, &made.r_hash).await.unwrap();
@@ -110,7 +110,7 @@ async fn a_given_preimage_settles_by_itself_and_is_not_told_before() {
 
 #[tokio::test]
 async fn a_lost_part_with_an_early_expiry_does_not_hide_the_deadline() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let made = server.lnd_invoices().await.add_hold_invoice(hold(2)).await.unwrap().into_inner();
     let mut offers = [1, 2].map(|htlc_id| server.part(htlc_id, &made.payment_request, 1_000, 2_000)).to_vec();
     offers[1].incoming_expiry += 500;
@@ -124,10 +124,11 @@ async fn a_lost_part_with_an_early_expiry_does_not_hide_the_deadline() {
 
 #[tokio::test]
 async fn what_is_held_over_two_front_nodes_is_settled_with_the_preimage() {
-    let server = Server::start(Setup { front_nodes: 2, auto_settle: true, ..Setup::default() }).await;
+    let server =
+        Server::start_with(ServerOptions { front_nodes: 2, auto_settle: true, ..Default::default() }).await;
     let made = server.lnd_invoices().await.add_hold_invoice(hold(2)).await.unwrap().into_inner();
     let hash = PREIMAGE.payment_hash().0;
-    assert_eq!(told(settle(&server, &PREIMAGE.0).await), (Code::Unknown, "invoice still open".into()));
+    assert_eq!(error_of(settle(&server, &PREIMAGE.0).await), (Code::Unknown, "invoice still open".into()));
     server.offer(1, 1, &made.payment_request, 1_000, 2_000);
     server.offer(2, 2, &made.payment_request, 1_000, 2_000);
     let held = look_up(&server, &hash).await.unwrap();
@@ -148,10 +149,10 @@ async fn what_is_held_over_two_front_nodes_is_settled_with_the_preimage() {
     }
     assert!(held.r_preimage.is_empty());
     let unknown = (Code::Unknown, "unable to locate invoice".to_owned());
-    assert_eq!(told(settle(&server, &[8; 32]).await), unknown);
-    assert_eq!(told(settle(&server, &[8; 31]).await).1, "invalid preimage length of 31, want 32");
+    assert_eq!(error_of(settle(&server, &[8; 32]).await), unknown);
+    assert_eq!(error_of(settle(&server, &[8; 31]).await).1, "invalid preimage length of 31, want 32");
     settle(&server, &PREIMAGE.0).await.unwrap();
-    assert_eq!(told(cancel(&server, &hash).await), (Code::Unknown, "invoice already settled".into()));
+    assert_eq!(error_of(cancel(&server, &hash).await), (Code::Unknown, "invoice already settled".into()));
     assert_eq!(look_up(&server, &hash).await.unwrap().state(), InvoiceState::Accepted);
     server.finish(1, 1, FinalOutcome::Settled);
     server.finish(2, 2, FinalOutcome::Settled);
@@ -161,26 +162,32 @@ async fn what_is_held_over_two_front_nodes_is_settled_with_the_preimage() {
 
 #[tokio::test]
 async fn a_cancelled_invoice_is_gone_for_good_and_can_be_deleted() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let made = server.lnd_invoices().await.add_hold_invoice(hold(1)).await.unwrap().into_inner();
     let hash = PREIMAGE.payment_hash().0;
     let delete = async || {
         let request = DelCanceledInvoiceReq { invoice_hash: hex::encode(hash) };
         server.lightning().await.delete_canceled_invoice(request).await.map(|done| done.into_inner().status)
     };
-    assert_eq!(told(delete().await), (Code::Unknown, "invoice not canceled".into()));
+    assert_eq!(error_of(delete().await), (Code::Unknown, "invoice not canceled".into()));
     server.offer(1, 1, &made.payment_request, 1_000, 1_000);
     cancel(&server, &hash).await.unwrap();
     cancel(&server, &hash).await.unwrap();
     assert_eq!(look_up(&server, &hash).await.unwrap().state(), InvoiceState::Canceled);
-    assert_eq!(told(settle(&server, &PREIMAGE.0).await), (Code::Unknown, "invoice already canceled".into()));
+    assert_eq!(
+        error_of(settle(&server, &PREIMAGE.0).await),
+        (Code::Unknown, "invoice already canceled".into())
+    );
     let text = format!("canceled invoice deleted successfully: invoice hash {}", hex::encode(hash));
     assert_eq!(delete().await.unwrap(), text);
-    assert_eq!(told(look_up(&server, &hash).await), (Code::NotFound, "unable to locate invoice".into()));
+    assert_eq!(error_of(look_up(&server, &hash).await), (Code::NotFound, "unable to locate invoice".into()));
     let page = server.lightning().await.list_invoices(ListInvoiceRequest::default()).await.unwrap();
     assert_eq!(page.into_inner().invoices, []);
     let missing = (Code::Unknown, "unable to locate invoice".to_owned());
-    assert_eq!((told(delete().await), told(cancel(&server, &hash).await)), (missing.clone(), missing));
+    assert_eq!(
+        (error_of(delete().await), error_of(cancel(&server, &hash).await)),
+        (missing.clone(), missing)
+    );
 }
 
 /// An invoice with a supplied preimage settles automatically, but a hold invoice waits for the application. A request
@@ -190,17 +197,17 @@ async fn a_key_never_takes_a_hold_invoice_for_one_with_the_callers_preimage() {
     let r_preimage = PREIMAGE.0.to_vec().into();
     let given = Invoice { value: 1, memo: "held".into(), r_preimage, ..Default::default() };
     for given_first in [true, false] {
-        let server = Server::start(Setup::default()).await;
+        let server = Server::start().await;
         let (mut lightning, mut invoices) = (server.lightning().await, server.lnd_invoices().await);
         let (mut one, mut other) = (Request::new(given.clone()), Request::new(hold(1)));
         one.metadata_mut().insert("idempotency-key", "order-7".parse().unwrap());
         other.metadata_mut().insert("idempotency-key", "order-7".parse().unwrap());
         let refused = if given_first {
             lightning.add_invoice(one).await.unwrap();
-            told(invoices.add_hold_invoice(other).await)
+            error_of(invoices.add_hold_invoice(other).await)
         } else {
             invoices.add_hold_invoice(other).await.unwrap();
-            told(lightning.add_invoice(one).await)
+            error_of(lightning.add_invoice(one).await)
         };
         assert_eq!(refused.0, Code::AlreadyExists, "{refused:?}");
     }
@@ -208,7 +215,7 @@ async fn a_key_never_takes_a_hold_invoice_for_one_with_the_callers_preimage() {
 
 #[tokio::test]
 async fn pages_are_cut_as_by_lnd() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     for value in 1..=5 {
         add(&server, Invoice { value, ..Default::default() }).await.unwrap();
     }
@@ -251,7 +258,7 @@ async fn pages_are_cut_as_by_lnd() {
         assert_eq!(page.invoices.len(), many, "{request:?}");
     }
     let error = server.lightning().await.list_invoices(dated(5, 5)).await;
-    assert_eq!(told(error).1, "start date(5) must be before end date(5)");
+    assert_eq!(error_of(error).1, "start date(5) must be before end date(5)");
 }
 
 async fn look_up_by_index(server: &Server, index: u64) -> Invoice {
@@ -276,7 +283,7 @@ async fn follow(
 #[tokio::test]
 async fn subscribers_hear_of_what_is_added_and_settled_and_resume_where_they_were() {
     use InvoiceState::{Open, Settled};
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let mut client = server.lightning().await;
     let mut made = vec![add(&server, Invoice { value: 1, ..Default::default() }).await.unwrap()];
     let mut live = follow(&mut client, 0, 0).await;
@@ -295,7 +302,7 @@ async fn subscribers_hear_of_what_is_added_and_settled_and_resume_where_they_wer
     let all = [next(&mut resumed).await, next(&mut resumed).await];
     assert_eq!(all, [(3, Open), (1, Settled)], "each as it was then, and none that was cancelled");
     let error = client.subscribe_invoices(InvoiceSubscription { add_index: 9, settle_index: 0 }).await;
-    assert_eq!(told(error).0, Code::OutOfRange);
+    assert_eq!(error_of(error).0, Code::OutOfRange);
     server.streams.cancel();
     let status = soon(resumed.message()).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
@@ -305,7 +312,7 @@ async fn subscribers_hear_of_what_is_added_and_settled_and_resume_where_they_wer
 #[tokio::test]
 async fn who_has_seen_nothing_settled_misses_no_payment_when_he_resumes() {
     use InvoiceState::{Open, Settled};
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let mut client = server.lightning().await;
     let mut seen = follow(&mut client, 0, 0).await;
     let mut pay = async |number: u64| {
@@ -333,7 +340,7 @@ async fn who_has_seen_nothing_settled_misses_no_payment_when_he_resumes() {
 #[tokio::test]
 async fn a_stream_that_breaks_anywhere_costs_no_payment() {
     use InvoiceState::Settled;
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let mut made = Vec::new();
     // `None` adds the next invoice, and `Some(n)` pays invoice `n`.
     for (id, paid) in (1..).zip([None, None, None, Some(2), None, Some(0), None, Some(4), Some(1)]) {
@@ -375,7 +382,7 @@ async fn a_stream_that_breaks_anywhere_costs_no_payment() {
 async fn a_subscriber_who_reads_late_or_comes_late_misses_nothing() {
     // More invoices than fit into a subscriber's queue or the shared cache.
     const MANY: u64 = 300;
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut client = server.lightning().await;
     let mut early = follow(&mut client, 0, 0).await;
     for _ in 0..MANY {
@@ -393,7 +400,7 @@ async fn a_subscriber_who_reads_late_or_comes_late_misses_nothing() {
 #[tokio::test]
 async fn the_subscriber_of_one_invoice_hears_every_change_until_its_end() {
     use InvoiceState::{Accepted, Open, Settled};
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let mut client = server.lnd_invoices().await;
     let hash = PREIMAGE.payment_hash().0.to_vec();
     let request = SubscribeSingleInvoiceRequest { r_hash: hash.into() };
@@ -415,7 +422,7 @@ async fn the_subscriber_of_one_invoice_hears_every_change_until_its_end() {
 
 #[tokio::test]
 async fn a_key_stands_for_everything_that_was_asked_for() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let with_key = |invoice: &Invoice| {
         let mut request = Request::new(invoice.clone());
         request.metadata_mut().insert("idempotency-key", "order-7".parse().unwrap());
@@ -436,13 +443,13 @@ async fn a_key_stands_for_everything_that_was_asked_for() {
         Invoice { description_hash: vec![1; 32].into(), ..asked.clone() },
         Invoice { r_preimage: PREIMAGE.0.to_vec().into(), ..asked.clone() },
     ] {
-        assert_eq!(told(client.add_invoice(with_key(&other)).await).0, Code::AlreadyExists, "{other:?}");
+        assert_eq!(error_of(client.add_invoice(with_key(&other)).await).0, Code::AlreadyExists, "{other:?}");
     }
 }
 
 #[tokio::test]
 async fn what_only_a_node_can_do_names_the_nodes() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
     for path in
         ["/routerrpc.Router/BuildRoute", "/lnrpc.Lightning/OpenChannel", "/walletrpc.WalletKit/ListUnspent"]
     {
@@ -450,19 +457,19 @@ async fn what_only_a_node_can_do_names_the_nodes() {
         client.ready().await.unwrap();
         let codec = tonic_prost::ProstCodec::<GetInfoRequest, GetInfoRequest>::default();
         let call = client.unary(Request::new(GetInfoRequest {}), path.parse().unwrap(), codec.clone());
-        let (code, text) = told(call.await);
+        let (code, text) = error_of(call.await);
         assert_eq!(code, Code::Unimplemented);
         assert!(text.contains("front nodes (n1, n2)"), "{text}");
         let mut stranger = tonic::client::Grpc::new(server.channel().await);
         stranger.ready().await.unwrap();
         let call = stranger.unary(Request::new(GetInfoRequest {}), path.parse().unwrap(), codec);
-        assert_eq!(told(call.await), (Code::Unknown, "expected 1 macaroon, got 0".into()));
+        assert_eq!(error_of(call.await), (Code::Unknown, "expected 1 macaroon, got 0".into()));
     }
 }
 
 #[tokio::test]
 async fn the_virtual_node_describes_itself() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let info = server.lightning().await.get_info(GetInfoRequest {}).await.unwrap().into_inner();
     assert_eq!(info.identity_pubkey, server.keys.node_pubkey().to_string());
     assert_eq!((info.block_height, info.synced_to_chain), (HEIGHT, true));
@@ -475,7 +482,7 @@ async fn the_virtual_node_describes_itself() {
 
 #[tokio::test]
 async fn macaroons_are_baked_listed_and_revoked_by_the_log() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut client = server.lightning().await;
     let permission =
         |entity: &str, action: &str| MacaroonPermission { entity: entity.into(), action: action.into() };
@@ -499,5 +506,5 @@ async fn macaroons_are_baked_listed_and_revoked_by_the_log() {
     assert!(client.delete_macaroon_id(delete).await.unwrap().into_inner().deleted);
     assert!(!ids(&mut client).await.contains(&700));
     assert!(client.check_macaroon_permissions(check).await.is_err());
-    assert_eq!(told(client.bake_macaroon(bake).await).0, Code::FailedPrecondition);
+    assert_eq!(error_of(client.bake_macaroon(bake).await).0, Code::FailedPrecondition);
 }

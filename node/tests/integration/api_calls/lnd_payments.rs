@@ -2,7 +2,7 @@
 //! quorum.
 
 use super::rest::only_line;
-use super::server::{Server, Setup};
+use super::server::Server;
 use base64::Engine as _;
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::lndapi::{lnrpc, routerrpc};
@@ -11,7 +11,7 @@ use serde_json::json;
 
 #[tokio::test]
 async fn sends_fail_over_rest() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let invoice = server.add(21_000).await;
     server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let body =
@@ -40,7 +40,7 @@ async fn sends_fail_over_rest() {
 
 #[tokio::test]
 async fn router_calls_fail_over_grpc() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut router = RouterClient::new(server.link().await);
     let send = routerrpc::SendPaymentRequest { payment_request: "garbage".into(), ..Default::default() };
     let track = routerrpc::TrackPaymentRequest { payment_hash: vec![1; 32].into() };
@@ -63,7 +63,7 @@ async fn router_calls_fail_over_grpc() {
 
 #[tokio::test]
 async fn a_stream_of_sends_gets_one_failure_for_each() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut client = tonic::client::Grpc::new(server.link().await);
     client.ready().await.unwrap();
     let sends = [1, 2]

@@ -1,7 +1,7 @@
 //! What LND's API reports between the settle decision and the final resolution.
 
 use super::lnd::{PREIMAGE, add, hold, look_up, settle};
-use super::server::{NOW_MS, Server, Setup, soon};
+use super::server::{NOW_MS, Server, ServerOptions, soon};
 use bytes::Bytes;
 use mux_proto::lndapi::invoicesrpc::{SettleInvoiceMsg, SubscribeSingleInvoiceRequest};
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState::{Accepted, Settled};
@@ -14,7 +14,7 @@ use tonic::{Request, Streaming};
 
 /// A hold invoice that is accepted in parts of 3 sat (HTLC 1) and 2 sat (HTLC 2).
 async fn accepted_hold() -> (Server, [u8; 32]) {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let added = server.lnd_invoices().await.add_hold_invoice(hold(5)).await.unwrap().into_inner();
     server.offer(1, 1, &added.payment_request, 3_000, 5_000);
     server.offer(1, 2, &added.payment_request, 2_000, 5_000);
@@ -85,7 +85,7 @@ async fn a_lost_part_of_an_accepted_hold_invoice_does_not_count_as_paid() {
 
 #[tokio::test]
 async fn a_decided_invoice_never_looks_expired() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     server.add(1).await;
     let hash = pay(&server, 1).await;
     let mut now_s = NOW_MS / 1_000;
@@ -125,7 +125,7 @@ async fn with_the_setting_an_invoice_is_settled_at_the_decision_and_stays_so() {
 
 #[tokio::test]
 async fn subscribers_get_each_payment_once_across_changes_of_the_setting() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let mut live = subscribe(&server, 0, 0).await;
     let (slow, fast) = (pay(&server, 1).await, pay(&server, 2).await);
     server.finish(1, 2, FinalOutcome::Settled);

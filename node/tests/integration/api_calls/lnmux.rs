@@ -1,4 +1,4 @@
-use super::server::{EXPIRY, NOW_MS, Server, Setup, front_node, pays, soon};
+use super::server::{EXPIRY, NOW_MS, Server, ServerOptions, front_node, pays, soon};
 use super::settle::intent_is_kept;
 use lightning_invoice::Bolt11Invoice;
 use mux_proto::lnmux::{
@@ -53,7 +53,7 @@ fn stateless_payment(number: u64) -> HtlcOffer {
 
 #[tokio::test]
 async fn info_tells_key_network_nodes_and_mode() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
     let info = server.lnmux().await.get_info(GetInfoRequest {}).await.unwrap().into_inner();
     assert_eq!(info.pub_key, server.keys.node_pubkey().0.to_vec());
     assert_eq!(info.network, "regtest");
@@ -63,9 +63,9 @@ async fn info_tells_key_network_nodes_and_mode() {
 
 #[tokio::test]
 async fn the_preimage_comes_with_the_invoice_only_if_configured() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     assert!(add(&server, 1_000).await.preimage.is_empty());
-    let server = Server::start(Setup { return_preimage: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { return_preimage: true, ..Default::default() }).await;
     let made = add(&server, 1_000).await;
     assert!(pays(&made.preimage, &made.hash));
     let bolt11: Bolt11Invoice = made.payment_request.parse().unwrap();
@@ -74,7 +74,7 @@ async fn the_preimage_comes_with_the_invoice_only_if_configured() {
 
 #[tokio::test]
 async fn negative_numbers_and_two_descriptions_are_refused() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     for wrong in [
         AddInvoiceRequest { amt_msat: -1, ..Default::default() },
         AddInvoiceRequest { expiry_secs: -1, ..Default::default() },
@@ -92,7 +92,7 @@ async fn negative_numbers_and_two_descriptions_are_refused() {
 
 #[tokio::test]
 async fn accepted_sets_of_now_come_first_and_then_new_ones() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
     let (first, second) = (add(&server, 1_000).await, add(&server, 2_000).await);
     server.offer(1, 1, &first.payment_request, 1_000, 1_000);
     let request = SubscribeInvoiceAcceptedRequest {};
@@ -116,7 +116,7 @@ async fn accepted_sets_of_now_come_first_and_then_new_ones() {
 
 #[tokio::test]
 async fn a_set_is_settled_by_its_id_and_followed_to_its_end() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let made = add(&server, 1_000).await;
     let mut client = server.lnmux().await;
     let wait = WaitForInvoiceFinalStatusRequest { hash: made.hash.clone() };
@@ -147,7 +147,7 @@ async fn a_set_is_settled_by_its_id_and_followed_to_its_end() {
 
 #[tokio::test]
 async fn a_cancelled_set_leaves_the_invoice_payable() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let made = add(&server, 1_000).await;
     let mut client = server.lnmux().await;
     let request = SubscribeInvoiceAcceptedRequest {};
@@ -165,7 +165,7 @@ async fn a_cancelled_set_leaves_the_invoice_payable() {
 
 #[tokio::test]
 async fn lists_know_decided_invoices_only_by_the_number_of_their_decision() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let (a, b, c) = (add(&server, 1_000).await, add(&server, 0).await, add(&server, 3_000).await);
     server.offer(1, 1, &c.payment_request, 3_000, 3_000);
     server.offer(1, 2, &b.payment_request, 777, 777);
@@ -191,7 +191,8 @@ async fn lists_know_decided_invoices_only_by_the_number_of_their_decision() {
 /// An application that settles every accepted set works regardless of `auto_settle`.
 #[tokio::test]
 async fn with_auto_settle_a_decided_set_is_settled_and_another_is_unknown() {
-    let server = Server::start(Setup { auto_settle: true, front_nodes: 2, ..Setup::default() }).await;
+    let server =
+        Server::start_with(ServerOptions { auto_settle: true, front_nodes: 2, ..Default::default() }).await;
     let mut client = server.lnmux().await;
     let request = SubscribeInvoiceAcceptedRequest {};
     let mut accepted = client.subscribe_invoice_accepted(request).await.unwrap().into_inner();
@@ -222,7 +223,7 @@ async fn with_auto_settle_a_decided_set_is_settled_and_another_is_unknown() {
 
 #[tokio::test]
 async fn more_than_a_thousand_invoices_are_listed_if_they_are_asked_for() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let payments: Vec<_> = (0..1_100).map(stateless_payment).collect();
     for offers in payments.chunks(OFFERS_PER_ENTRY_MAX) {
         server.run(Command::OfferHtlcs { node: front_node(1), session: 1, offers: offers.to_vec() });

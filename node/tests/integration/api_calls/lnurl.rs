@@ -1,6 +1,6 @@
 //! Tests the path from a Lightning address to a paid invoice that reports the address to the application.
 
-use super::server::{Server, Setup, soon};
+use super::server::{Server, ServerOptions, soon};
 use super::webhooks::{receiver, webhooks};
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 use mux_proto::lndapi::lnrpc;
@@ -23,7 +23,7 @@ async fn start() -> Server {
     };
     let lnurl =
         Lnurl { domain: "pay.example".into(), names: vec![name("shop"), name("bar")], ..Lnurl::default() };
-    Server::start(Setup { auto_settle: true, lnurl, ..Setup::default() }).await
+    Server::start_with(ServerOptions { auto_settle: true, lnurl, ..Default::default() }).await
 }
 
 /// Requests an invoice as a wallet does, and returns the payment request. `comment` must be URL-encoded.

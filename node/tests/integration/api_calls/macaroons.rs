@@ -1,6 +1,6 @@
 //! Tests macaroon authentication over real connections.
 
-use super::server::{NOW_MS, REVOKED_KEY, Server, Setup};
+use super::server::{NOW_MS, REVOKED_KEY, Server};
 use mux_proto::lndapi::lnrpc::GetInfoRequest;
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
@@ -21,7 +21,7 @@ async fn status(server: &Server, macaroon: &Macaroon) -> Result<(), Status> {
 
 #[tokio::test]
 async fn the_files_of_muxd_init_open_what_they_are_for() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let [admin, invoice, readonly] =
         server.files.lnd_macaroons.each_ref().map(|file| std::fs::read(file).unwrap());
     let mut cluster = ClusterServiceClient::new(server.channel().await);
@@ -36,7 +36,7 @@ async fn the_files_of_muxd_init_open_what_they_are_for() {
 
 #[tokio::test]
 async fn conditions_are_looked_at() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let bakery = Bakery::new(&server.keys);
     let baked = |id| bakery.bake(id, &Standard::ReadOnly.permissions(), &[1; 16]);
     status(&server, &baked(0).with_caveat("ipaddr 127.0.0.1")).await.unwrap();
@@ -54,7 +54,7 @@ async fn conditions_are_looked_at() {
 
 #[tokio::test]
 async fn lnds_services_refuse_as_lnd_does() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut lnd = LightningClient::new(server.channel().await);
     let invoice = std::fs::read(&server.files.lnd_macaroons[1]).unwrap();
     let mut twice = with(GetInfoRequest {}, &invoice);

@@ -1,6 +1,6 @@
 //! Subscriptions on a replica that loses its quorum.
 
-use super::server::{Server, Setup, soon};
+use super::server::{Server, ServerOptions, soon};
 use http_body_util::BodyExt as _;
 use mux_proto::lndapi::invoicesrpc::SubscribeSingleInvoiceRequest;
 use mux_proto::lndapi::lnrpc::InvoiceSubscription;
@@ -26,9 +26,8 @@ async fn ends_unavailable<T>(response: Result<Response<Streaming<T>>, Status>) -
 
 #[tokio::test]
 async fn every_subscription_ends_with_unavailable() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
-    let invoice = server.add(1_000).await;
-    server.offer(1, 1, &invoice.payment_request, 1_000, 1_000);
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
+    let invoice = server.add_and_pay().await;
     let (mut lnmux, hash) = (server.lnmux().await, invoice.hash.clone());
     let waiting = tokio::spawn(async move {
         lnmux.wait_for_invoice_final_status(WaitForInvoiceFinalStatusRequest { hash }).await

@@ -1,4 +1,4 @@
-use super::server::{Server, Setup, soon};
+use super::server::{Server, soon};
 use base64::Engine as _;
 use http_body_util::BodyExt as _;
 use mux_proto::mux::v1::GetStatusRequest;
@@ -16,7 +16,7 @@ async fn ask_over_http1(server: &Server, protocols: &[&str], request: &str) -> S
 
 #[tokio::test]
 async fn rest_and_grpc_share_a_port_whatever_http_is_spoken() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let request = "GET /openapi.json HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     // Some clients offer no ALPN protocol.
     for protocols in [&["http/1.1"][..], &[]] {
@@ -39,7 +39,7 @@ async fn rest_and_grpc_share_a_port_whatever_http_is_spoken() {
 
 #[tokio::test]
 async fn a_connection_that_waits_for_a_request_does_not_keep_the_replica_from_ending() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut connection = server.connect(&["http/1.1"]).await;
     connection.write_all(b"GET /openapi.json HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
     soon(connection.read_u8()).await.unwrap();
@@ -73,7 +73,7 @@ async fn call(server: &Server, method: &str, path: &str, headers: &str, body: &s
 
 #[tokio::test]
 async fn an_application_of_lnd_adds_finds_and_lists_invoices_over_rest() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let macaroon = hex::encode(std::fs::read(&server.files.admin_macaroon).unwrap());
     let macaroon = format!("Grpc-Metadata-macaroon: {macaroon}\r\n");
 
@@ -97,7 +97,7 @@ async fn an_application_of_lnd_adds_finds_and_lists_invoices_over_rest() {
 
 #[tokio::test]
 async fn refusals_over_rest_are_lnds() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let (status, refused) = call(&server, "GET", "/v1/getinfo", "", "").await;
     assert_eq!((status, &refused["message"]), (500, &json!("expected 1 macaroon, got 0")));
     let (status, _) = call(&server, "GET", "/v1/state", "", "").await;

@@ -15,7 +15,7 @@ use mux_raft::consensus::Consensus;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::command::{ChainTip, Command, FinalOutcome, HtlcFinal, HtlcOffer};
 use mux_raft::machine::model::{FrontNodePolicy, Settings};
-use mux_raft::machine::{Reply, RequestId};
+use mux_raft::machine::{Reply, RequestId, State};
 use mux_raft::types::{BlockHeight, Msat, NodePubkey, PaymentHash};
 use muxd::NodeWiring;
 use muxd::api::{ApiConfig, Context, DrainOrder, DrainReport};
@@ -94,8 +94,50 @@ pub(crate) struct Server {
     _dir: tempfile::TempDir,
 }
 
+/// One replica's API on a free port.
+pub(crate) struct ReplicaApi {
+    context: Arc<Context>,
+    routes: ApiRoutes,
+    pub(crate) api: ApiServer,
+    pub(crate) streams: CancellationToken,
+}
+
+impl ReplicaApi {
+    pub(crate) async fn start(
+        files: &ClusterFiles,
+        keys: &Arc<ClusterKeys>,
+        consensus: Arc<dyn Consensus>,
+        return_preimage: bool,
+        payees: Payees,
+    ) -> Self {
+        let dir = files.replicas[0].dir.clone();
+        let tls = ApiTls::read(&dir.join("api.pem"), &dir.join("api.key")).unwrap();
+        let config = ApiConfig {
+            cluster_name: "mux".into(),
+            cluster_id: keys.cluster_id("mux", Network::Regtest),
+            network: Network::Regtest,
+            invoices: Invoices::default(),
+            return_preimage,
+            payees,
+            front_nodes: Vec::new(),
+            dir,
+        };
+        let streams = CancellationToken::new();
+        let wiring =
+            NodeWiring { clock: Arc::new(FixedClock), webhooks: to_loopback(), ..NodeWiring::default() };
+        let context =
+            Context::new(config, consensus, Arc::clone(keys), Arc::new(Vec::new), wiring, streams.clone());
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let is_revoked = Arc::new(|id| id == REVOKED_KEY);
+        let admission = Admission::by_macaroon(Bakery::new(keys), is_revoked, Arc::new(FixedClock));
+        let routes = ApiRoutes::new(Arc::clone(&context), admission).await.unwrap();
+        let api = ApiServer::start(&routes, listener, &tls, 64, Origins::default()).unwrap();
+        Self { context, routes, api, streams }
+    }
+}
+
 /// The options of the test server.
-pub(crate) struct Setup {
+pub(crate) struct ServerOptions {
     pub(crate) front_nodes: u8,
     pub(crate) auto_settle: bool,
     pub(crate) return_preimage: bool,
@@ -104,7 +146,7 @@ pub(crate) struct Setup {
     pub(crate) lnurl: Lnurl,
 }
 
-impl Default for Setup {
+impl Default for ServerOptions {
     fn default() -> Self {
         Self {
             front_nodes: 1,
@@ -117,42 +159,25 @@ impl Default for Setup {
 }
 
 impl Server {
-    pub(crate) async fn start(setup: Setup) -> Self {
+    pub(crate) async fn start() -> Self {
+        Self::start_with(ServerOptions::default()).await
+    }
+
+    pub(crate) async fn start_with(options: ServerOptions) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let files = write_cluster(&ClusterPlan::loopback(dir.path().join("cluster"), 1)).unwrap();
         let keys = Arc::new(ClusterKeys::derive(&ClusterSeed::load(&files.seed).unwrap()));
-        let own = &files.replicas[0].dir;
-        let tls = ApiTls::read(&own.join("api.pem"), &own.join("api.key")).unwrap();
         let consensus = Arc::new(LocalConsensus::new(1, NOW_MS));
-        let (payees, problems) = Payees::of(&setup.lnurl);
+        let (payees, problems) = Payees::of(&options.lnurl);
         assert_eq!(problems, []);
-        let config = ApiConfig {
-            cluster_name: "mux".into(),
-            cluster_id: keys.cluster_id("mux", Network::Regtest),
-            network: Network::Regtest,
-            invoices: Invoices::default(),
-            return_preimage: setup.return_preimage,
-            payees: payees.clone(),
-            front_nodes: Vec::new(),
-            dir: files.replicas[0].dir.clone(),
-        };
-        let streams = CancellationToken::new();
-        let context = Context::new(
-            config,
-            Arc::clone(&consensus) as Arc<dyn Consensus>,
-            Arc::clone(&keys),
-            Arc::new(Vec::new),
-            NodeWiring { clock: Arc::new(FixedClock), webhooks: to_loopback(), ..NodeWiring::default() },
-            streams.clone(),
-        );
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let admission = Admission::by_macaroon(
-            Bakery::new(&keys),
-            Arc::new(|id| id == REVOKED_KEY),
-            Arc::new(FixedClock),
-        );
-        let routes = ApiRoutes::new(Arc::clone(&context), admission).await.unwrap();
-        let api = ApiServer::start(&routes, listener, &tls, 64, Origins::default()).unwrap();
+        let ReplicaApi { context, routes, api, streams } = ReplicaApi::start(
+            &files,
+            &keys,
+            Arc::clone(&consensus) as _,
+            options.return_preimage,
+            payees.clone(),
+        )
+        .await;
         let macaroon = hex::encode(std::fs::read(&files.admin_macaroon).unwrap());
         let (address, bearer) = (api.address(), Bearer(macaroon.parse().unwrap()));
         let server = Self {
@@ -168,12 +193,12 @@ impl Server {
             bearer,
             _dir: dir,
         };
-        if setup.is_new {
+        if options.is_new {
             return server;
         }
         server.run(Command::raise_feature_level());
-        server.run(Command::Configure(Settings { auto_settle: setup.auto_settle, ..Settings::default() }));
-        (1..=setup.front_nodes).for_each(|number| server.connect_front_node(number));
+        server.run(Command::Configure(Settings { auto_settle: options.auto_settle, ..Settings::default() }));
+        (1..=options.front_nodes).for_each(|number| server.connect_front_node(number));
         server
     }
 
@@ -261,6 +286,21 @@ impl Server {
     pub(crate) async fn add(&self, amount_msat: u64) -> AddInvoiceResponse {
         let request = AddInvoiceRequest { amount_msat, ..Default::default() };
         self.invoices().await.add_invoice(request).await.unwrap().into_inner()
+    }
+
+    /// Adds an invoice for 1,000 msat and pays it with HTLC 1 of front node 1.
+    pub(crate) async fn add_and_pay(&self) -> AddInvoiceResponse {
+        let made = self.add(1_000).await;
+        self.offer(1, 1, &made.payment_request, 1_000, 1_000);
+        made
+    }
+
+    /// Waits until the replicated state satisfies `condition`.
+    pub(crate) async fn wait_for(&self, condition: impl Fn(&State) -> bool) {
+        let mut applied = self.consensus.state().watch();
+        while !self.consensus.state().read(&condition) {
+            soon(applied.changed()).await.unwrap();
+        }
     }
 
     pub(crate) async fn get(&self, hash: &[u8]) -> Invoice {
@@ -354,23 +394,20 @@ pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
 
 /// Returns the error that the server sends shortly before the client's `deadline`. Retries if the transport times out
 /// first, which can happen on a busy machine.
-pub(crate) async fn told<Q: Clone, A: std::fmt::Debug, F>(
+pub(crate) async fn error_by_deadline<Q: Clone, A: std::fmt::Debug>(
     deadline: Duration,
-    asked: &Q,
-    call: impl Fn(Request<Q>) -> F,
-) -> Status
-where
-    F: Future<Output = Result<A, Status>>,
-{
-    let told = async {
+    message: &Q,
+    mut call: impl AsyncFnMut(Request<Q>) -> Result<A, Status>,
+) -> Status {
+    soon(async {
         loop {
-            let mut request = Request::new(asked.clone());
+            let mut request = Request::new(message.clone());
             request.set_timeout(deadline);
             let error = call(request).await.expect_err("it cannot be answered in time");
             if !matches!(error.code(), Code::Cancelled | Code::DeadlineExceeded) {
                 return error;
             }
         }
-    };
-    soon(told).await
+    })
+    .await
 }

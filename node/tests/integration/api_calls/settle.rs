@@ -1,49 +1,55 @@
-use super::server::{Server, Setup, front_node, pays, soon, told};
+use super::server::{Server, ServerOptions, error_by_deadline, front_node, pays, soon};
 use mux_proto::mux::v1::{
     CancelInvoiceRequest, InvoiceState, ListInvoicesRequest, RemoveFrontNodeRequest, SettleInvoiceRequest,
+    SettleInvoiceResponse,
 };
-use mux_raft::consensus::Consensus as _;
 use mux_raft::local::SimulatedOutcome;
 use mux_raft::machine::command::{Command, FinalOutcome};
 use mux_raft::types::PaymentHash;
 use std::time::Duration;
-use tonic::Code;
+use tokio::task::JoinHandle;
+use tonic::{Code, Response, Status};
 
 fn settle(hash: &[u8]) -> SettleInvoiceRequest {
     SettleInvoiceRequest { hash: hash.to_vec().into(), ..Default::default() }
 }
 
 /// Creates a complete two-part set on two front nodes. An inactive channel prevents its settlement.
-async fn with_a_closed_gate(server: &Server) -> prost::bytes::Bytes {
+async fn with_blocked_set() -> (Server, prost::bytes::Bytes) {
+    let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
     let made = server.add(2_000).await;
     server.offer(1, 1, &made.payment_request, 1_000, 2_000);
     server.offer(2, 1, &made.payment_request, 1_000, 2_000);
     server.report(2, vec![7]);
     assert_eq!(server.get(&made.hash).await.state(), InvoiceState::Accepted);
-    made.hash
+    (server, made.hash)
+}
+
+/// Calls `SettleInvoice` in a task, and waits until the request is recorded.
+async fn start_settling(
+    server: &Server,
+    hash: &[u8],
+) -> JoinHandle<Result<Response<SettleInvoiceResponse>, Status>> {
+    let (mut client, request) = (server.invoices().await, settle(hash));
+    let waiting = tokio::spawn(async move { client.settle_invoice(request).await });
+    intent_is_kept(server, hash).await;
+    waiting
 }
 
 /// Waits until the client's request to settle is recorded in the replicated state.
 pub(crate) async fn intent_is_kept(server: &Server, hash: &[u8]) {
     let hash = PaymentHash::try_from(hash).unwrap();
-    let mut applied = server.consensus.state().watch();
-    let kept = || {
-        server.consensus.state().read(|state| {
+    server
+        .wait_for(|state| {
             let set = state.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
             set.is_some_and(|set| set.settle_intent)
         })
-    };
-    soon(async {
-        while !kept() {
-            applied.changed().await.unwrap();
-        }
-    })
-    .await;
+        .await;
 }
 
 #[tokio::test]
 async fn a_preimage_is_shown_after_the_decision_and_never_before() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let made = server.add(1_000).await;
     let lists_none = async || {
         let page = server.invoices().await.list_invoices(ListInvoicesRequest::default()).await;
@@ -68,9 +74,8 @@ async fn a_preimage_is_shown_after_the_decision_and_never_before() {
 
 #[tokio::test]
 async fn a_cancelled_invoice_never_shows_its_preimage() {
-    let server = Server::start(Setup::default()).await;
-    let made = server.add(1_000).await;
-    server.offer(1, 1, &made.payment_request, 1_000, 1_000);
+    let server = Server::start().await;
+    let made = server.add_and_pay().await;
     let request = CancelInvoiceRequest { hash: made.hash.clone(), ..Default::default() };
     server.invoices().await.cancel_invoice(request).await.unwrap();
     assert!(server.get(&made.hash).await.preimage.is_empty());
@@ -80,9 +85,8 @@ async fn a_cancelled_invoice_never_shows_its_preimage() {
 
 #[tokio::test]
 async fn settling_twice_gives_the_same_answer_and_cancelling_then_is_too_late() {
-    let server = Server::start(Setup::default()).await;
-    let made = server.add(1_000).await;
-    server.offer(1, 1, &made.payment_request, 1_000, 1_000);
+    let server = Server::start().await;
+    let made = server.add_and_pay().await;
     let mut client = server.invoices().await;
     let first = client.settle_invoice(settle(&made.hash)).await.unwrap().into_inner();
     let again = client.settle_invoice(settle(&made.hash)).await.unwrap().into_inner();
@@ -95,9 +99,8 @@ async fn settling_twice_gives_the_same_answer_and_cancelling_then_is_too_late() 
 
 #[tokio::test]
 async fn only_the_named_set_is_settled() {
-    let server = Server::start(Setup::default()).await;
-    let made = server.add(1_000).await;
-    server.offer(1, 1, &made.payment_request, 1_000, 1_000);
+    let server = Server::start().await;
+    let made = server.add_and_pay().await;
     let set_id = server.get(&made.hash).await.set_id;
     let mut client = server.invoices().await;
     let other = SettleInvoiceRequest { set_id: vec![9; 32].into(), ..settle(&made.hash) };
@@ -110,14 +113,8 @@ async fn only_the_named_set_is_settled() {
 
 #[tokio::test]
 async fn settle_waits_for_the_gate_and_answers_after_the_decision() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
-    let hash = with_a_closed_gate(&server).await;
-    let mut client = server.invoices().await;
-    let waiting = tokio::spawn({
-        let hash = hash.clone();
-        async move { client.settle_invoice(settle(&hash)).await }
-    });
-    intent_is_kept(&server, &hash).await;
+    let (server, hash) = with_blocked_set().await;
+    let waiting = start_settling(&server, &hash).await;
     assert!(server.get(&hash).await.preimage.is_empty(), "the intent decides nothing");
     assert!(!waiting.is_finished());
     server.report(2, Vec::new());
@@ -128,14 +125,10 @@ async fn settle_waits_for_the_gate_and_answers_after_the_decision() {
 
 #[tokio::test]
 async fn settle_gives_up_at_the_callers_deadline_but_keeps_the_intent() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
-    let hash = with_a_closed_gate(&server).await;
-    let client = server.invoices().await;
-    let error = told(Duration::from_millis(1_500), &settle(&hash), |request| {
-        let mut client = client.clone();
-        async move { client.settle_invoice(request).await }
-    })
-    .await;
+    let (server, hash) = with_blocked_set().await;
+    let mut client = server.invoices().await;
+    let call = async |request| client.settle_invoice(request).await;
+    let error = error_by_deadline(Duration::from_millis(1_500), &settle(&hash), call).await;
     assert_eq!(error.code(), Code::Unavailable, "{error}");
     assert!(error.message().starts_with("not decided"), "{error}");
     assert!(error.message().contains("channel is not active"), "it says what is in the way: {error}");
@@ -145,14 +138,8 @@ async fn settle_gives_up_at_the_callers_deadline_but_keeps_the_intent() {
 
 #[tokio::test]
 async fn cancel_wins_over_an_undecided_settle() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
-    let hash = with_a_closed_gate(&server).await;
-    let mut client = server.invoices().await;
-    let waiting = tokio::spawn({
-        let hash = hash.clone();
-        async move { client.settle_invoice(settle(&hash)).await }
-    });
-    intent_is_kept(&server, &hash).await;
+    let (server, hash) = with_blocked_set().await;
+    let waiting = start_settling(&server, &hash).await;
     let request = CancelInvoiceRequest { hash: hash.clone(), ..Default::default() };
     server.invoices().await.cancel_invoice(request).await.unwrap();
     let error = soon(waiting).await.unwrap().unwrap_err();
@@ -165,15 +152,9 @@ async fn cancel_wins_over_an_undecided_settle() {
 
 #[tokio::test]
 async fn a_removal_before_the_call_looked_at_its_set_is_told_as_the_reason_too() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
-    let hash = with_a_closed_gate(&server).await;
-    let mut client = server.invoices().await;
+    let (server, hash) = with_blocked_set().await;
     server.consensus.set_weather(SimulatedOutcome::AnswerLate);
-    let waiting = tokio::spawn({
-        let hash = hash.clone();
-        async move { client.settle_invoice(settle(&hash)).await }
-    });
-    intent_is_kept(&server, &hash).await;
+    let waiting = start_settling(&server, &hash).await;
     server.run(Command::RemoveFrontNode { node: front_node(2), force: true });
     // Release the delayed Raft reply. The `SettleInvoice` call continues only now, after the removal has failed the
     // HTLC set.
@@ -185,14 +166,8 @@ async fn a_removal_before_the_call_looked_at_its_set_is_told_as_the_reason_too()
 
 #[tokio::test]
 async fn removing_a_front_node_by_force_ends_a_waiting_settle_and_says_why() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
-    let hash = with_a_closed_gate(&server).await;
-    let mut client = server.invoices().await;
-    let waiting = tokio::spawn({
-        let hash = hash.clone();
-        async move { client.settle_invoice(settle(&hash)).await }
-    });
-    intent_is_kept(&server, &hash).await;
+    let (server, hash) = with_blocked_set().await;
+    let waiting = start_settling(&server, &hash).await;
     let pub_key = front_node(2).0.to_vec().into();
     let request = RemoveFrontNodeRequest { pub_key, force: true };
     server.cluster().await.remove_front_node(request).await.unwrap();

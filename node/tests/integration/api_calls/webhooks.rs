@@ -1,6 +1,6 @@
 //! Tests webhook registration. All deliveries go to test receivers on loopback.
 
-use super::server::{AuthenticatedChannel, NOW_MS, Server, Setup, soon};
+use super::server::{AuthenticatedChannel, NOW_MS, Server, soon};
 use axum::Router;
 use axum::routing::post;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
@@ -38,7 +38,7 @@ async fn receiver_that(does: impl Fn() + Clone + Send + Sync + 'static) -> (Stri
 
 #[tokio::test]
 async fn a_webhook_is_registered_tried_changed_and_removed() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let (mut api, (url, mut got)) = (webhooks(&server).await, receiver().await);
     server.add(1_000).await;
     let request = AddWebhookRequest { url: url.clone(), description: "shop".into(), paused: false };
@@ -65,7 +65,7 @@ async fn a_webhook_is_registered_tried_changed_and_removed() {
 
 #[tokio::test]
 async fn a_dead_letter_that_is_delivered_leaves_the_list_if_the_log_can_be_written() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let consensus = Arc::clone(&server.consensus);
     let weather = Arc::new(Mutex::new(SimulatedOutcome::NoQuorum));
     let sky = Arc::clone(&weather);
@@ -99,7 +99,7 @@ async fn a_dead_letter_that_is_delivered_leaves_the_list_if_the_log_can_be_writt
 /// These requests are rejected without opening a connection.
 #[tokio::test]
 async fn what_makes_no_sense_or_is_not_allowed_is_refused() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut api = webhooks(&server).await;
     for (url, why) in [
         ("", "empty"),

@@ -1,5 +1,5 @@
-use super::server::{Server, Setup};
-use super::{bare, muxcli, run, text};
+use super::server::{Server, ServerOptions};
+use super::{assert_stderr, bare, connecting, muxcli, run, succeeded, text};
 use mux_raft::local::SimulatedOutcome;
 use mux_raft::machine::command::FinalOutcome;
 
@@ -12,9 +12,8 @@ async fn fails(server: &Server, arguments: &[&str]) -> (i32, String) {
 
 #[tokio::test]
 async fn exit_codes_tell_what_to_do() {
-    let server = Server::start(Setup::default()).await;
-    let made = server.add(1_000).await;
-    server.offer(1, 1, &made.payment_request, 1_000, 1_000);
+    let server = Server::start().await;
+    let made = server.add_and_pay().await;
     let hash = hex::encode(&made.hash);
     let unknown = "00".repeat(32);
 
@@ -45,37 +44,29 @@ async fn exit_codes_tell_what_to_do() {
 
 #[tokio::test]
 async fn a_replica_that_does_not_answer_is_passed_over() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let target = |rpc: String| {
-        let mut command = bare(&["status"]);
-        command.arg("--rpc").arg(rpc);
-        command.arg("--tls-cert").arg(&server.files.api_cert);
-        command.arg("--macaroon").arg(&server.files.admin_macaroon);
-        command
-    };
+    let (cert, macaroon) = (&server.files.api_cert, &server.files.admin_macaroon);
+    let target = |rpc: String| connecting(&rpc, cert, macaroon, &["status"]);
     let output = run(target(free.to_string())).await;
     assert_eq!(output.status.code(), Some(4), "{}", text(&output.stderr));
-    let output = run(target(format!("{free},{}", server.address))).await;
-    assert!(output.status.success(), "{}", text(&output.stderr));
+    succeeded(run(target(format!("{free},{}", server.address))).await);
     // Accepts connections but never responds, like a stopped process or an overloaded machine.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = target(format!("{},{}", silent.local_addr().unwrap(), server.address));
     command.arg("--timeout").arg("4");
-    let output = run(command).await;
-    assert!(output.status.success(), "{}", text(&output.stderr));
+    succeeded(run(command).await);
 }
 
 #[tokio::test]
 async fn the_replicas_own_configuration_says_how_to_reach_it() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let mut command = bare(&["status", "--json"]);
     command.arg("--config").arg(&server.files.replicas[0].config);
     // The test server does not listen on the configured address. The certificate and the macaroon still come from the
     // file.
     command.arg("--rpc").arg(server.address.to_string());
-    let output = run(command).await;
-    assert!(output.status.success(), "{}", text(&output.stderr));
+    succeeded(run(command).await);
     let output = run(bare(&["status"])).await;
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("--config"), "it says what is missing");
@@ -83,31 +74,25 @@ async fn the_replicas_own_configuration_says_how_to_reach_it() {
 
 #[tokio::test]
 async fn a_wrong_macaroon_and_a_wrong_certificate_are_refused() {
-    let server = Server::start(Setup::default()).await;
-    let other = Server::start(Setup::default()).await;
-    let mut command = bare(&["status"]);
-    command.arg("--rpc").arg(server.address.to_string());
-    command.arg("--tls-cert").arg(&server.files.api_cert);
-    command.arg("--macaroon").arg(&other.files.admin_macaroon);
-    let output = run(command).await;
+    let server = Server::start().await;
+    let other = Server::start().await;
+    let rpc = server.address.to_string();
+    let output =
+        run(connecting(&rpc, &server.files.api_cert, &other.files.admin_macaroon, &["status"])).await;
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("authentication failed"), "{}", text(&output.stderr));
-    let mut command = bare(&["status"]);
-    command.arg("--rpc").arg(server.address.to_string());
-    command.arg("--tls-cert").arg(&other.files.api_cert);
-    command.arg("--macaroon").arg(&server.files.admin_macaroon);
-    let output = run(command).await;
+    assert_stderr(&output, "authentication failed");
+    let output =
+        run(connecting(&rpc, &other.files.api_cert, &server.files.admin_macaroon, &["status"])).await;
     assert_eq!(output.status.code(), Some(4), "another server is not the cluster");
-    assert!(text(&output.stderr).contains("certificate"), "{}", text(&output.stderr));
+    assert_stderr(&output, "certificate");
 }
 
 #[tokio::test]
 async fn a_refused_change_of_members_says_what_to_do() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.run(mux_raft::machine::Command::raise_feature_level());
     for id in ["2", "3"] {
-        let output = muxcli(&server, &["member", "add", id, &format!("{id}.example:1")]).await;
-        assert!(output.status.success(), "{}", text(&output.stderr));
+        let output = succeeded(muxcli(&server, &["member", "add", id, &format!("{id}.example:1")]).await);
         assert!(text(&output.stderr).contains(&format!("replica {id} is 0 entries behind")));
     }
     for (arguments, code, expected) in [
@@ -142,7 +127,7 @@ async fn a_refused_change_of_members_says_what_to_do() {
 
 #[tokio::test]
 async fn a_tool_may_say_who_is_wanted_before_there_is_a_cluster_and_to_repair_one() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.run(mux_raft::machine::Command::raise_feature_level());
     let former = server.files.replicas[0].config.to_str().unwrap();
     let nobody = ["--rpc", "127.0.0.1:1", "--timeout", "1"];
@@ -162,8 +147,7 @@ async fn a_tool_may_say_who_is_wanted_before_there_is_a_cluster_and_to_repair_on
         assert!(output.status.code() == Some(code) && said.contains(told), "{asked:?}: {said}");
     }
     // A member that was added manually must not be removed.
-    let added = muxcli(&server, &["member", "add", "7", "7.example:1"]).await;
-    assert!(added.status.success(), "{}", text(&added.stderr));
+    succeeded(muxcli(&server, &["member", "add", "7", "7.example:1"]).await);
     let asked = ask(former, &["mux-0", "mux-1"], &[]);
     let output = muxcli(&server, &asked.iter().map(String::as_str).collect::<Vec<_>>()).await;
     assert_eq!(text(&output.stdout), "mux-1 has not joined yet\n", "nobody goes: {}", text(&output.stderr));
@@ -171,7 +155,7 @@ async fn a_tool_may_say_who_is_wanted_before_there_is_a_cluster_and_to_repair_on
 
 #[tokio::test]
 async fn an_lnd_can_be_restarted_when_disable_has_waited() {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
     let made = server.add(1_000).await;
     server.add(2_000).await;
     server.offer(1, 1, &made.payment_request, 1_000, 1_000);
@@ -180,17 +164,15 @@ async fn an_lnd_can_be_restarted_when_disable_has_waited() {
     assert_eq!(code, 4, "{said}");
     assert!(said.contains("front node n1: pending HTLCs: 1 not decided, 0 decided"), "progress: {said}");
     assert!(said.contains("repeat the command"), "{said}");
-    let settled = muxcli(&server, &["invoice", "settle", &hex::encode(&made.hash)]).await;
-    assert!(settled.status.success(), "{}", text(&settled.stderr));
+    succeeded(muxcli(&server, &["invoice", "settle", &hex::encode(&made.hash)]).await);
     let (code, said) = fails(&server, &disable).await;
     assert!(code == 4 && said.contains("0 not decided, 1 decided and not final yet"), "{said}");
     server.finish(1, 1, FinalOutcome::Settled);
-    let done = muxcli(&server, &disable).await;
-    assert!(done.status.success(), "{}", text(&done.stderr));
+    let done = succeeded(muxcli(&server, &disable).await);
     assert!(text(&done.stdout).contains("Up to 1 open invoices"), "{}", text(&done.stdout));
     assert!(!text(&done.stderr).contains("warning"), "n2 is named by new invoices");
     let last = muxcli(&server, &["front-node", "disable", "n2", "--wait", "--json"]).await;
     let shown: serde_json::Value = serde_json::from_slice(&last.stdout).unwrap();
     assert_eq!((&shown["disabled"], &shown["unresolved_htlcs"]), (&true.into(), &0.into()));
-    assert!(text(&last.stderr).contains("warning: no front node is enabled"), "{}", text(&last.stderr));
+    assert_stderr(&last, "warning: no front node is enabled");
 }

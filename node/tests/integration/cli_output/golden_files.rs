@@ -1,11 +1,11 @@
-use super::server::{Server, Setup, front_node};
-use super::{assert_golden, muxcli, text};
+use super::server::{Server, ServerOptions, front_node};
+use super::{assert_golden, assert_stderr, muxcli, succeeded, text};
 use mux_raft::machine::command::{Command, FinalOutcome};
 use muxd::api::DrainReport;
 
 /// Starts a server with three invoices: one paid, one held and one open.
 async fn shop() -> (Server, Vec<String>) {
-    let server = Server::start(Setup { front_nodes: 2, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { front_nodes: 2, ..Default::default() }).await;
     let mut hashes = Vec::new();
     for (amount, what) in [("2500sat", "tea"), ("1.5sat", "one sweet"), ("0sat", "a gift")] {
         let output = muxcli(&server, &["invoice", "add", amount, "-d", what, "--json"]).await;
@@ -23,8 +23,7 @@ async fn shop() -> (Server, Vec<String>) {
             _ => {}
         }
     }
-    let output = muxcli(&server, &["invoice", "settle", &hashes[0]]).await;
-    assert!(output.status.success(), "{}", text(&output.stderr));
+    succeeded(muxcli(&server, &["invoice", "settle", &hashes[0]]).await);
     server.finish(1, 1, FinalOutcome::Settled);
     server.finish(2, 1, FinalOutcome::Settled);
     (server, hashes)
@@ -50,9 +49,8 @@ async fn a_front_node_that_cannot_be_used_is_not_added() {
     assert!(said.contains("cannot use this node") && said.contains("--no-check"), "{said}");
     let held = muxcli(&server, &["front-node", "remove", "n1"]).await;
     assert_eq!(held.status.code(), Some(1), "it holds an HTLC");
-    assert!(text(&held.stderr).contains("--force"), "{}", text(&held.stderr));
-    let forced = muxcli(&server, &["front-node", "remove", "n1", "--force"]).await;
-    assert!(forced.status.success(), "{}", text(&forced.stderr));
+    assert_stderr(&held, "--force");
+    succeeded(muxcli(&server, &["front-node", "remove", "n1", "--force"]).await);
     let listed = text(&muxcli(&server, &["front-node", "list"]).await.stdout);
     assert!(!listed.contains("n1") && listed.contains("n2") && !listed.contains("carol"), "{listed}");
 }
@@ -101,7 +99,7 @@ async fn output_is_as_agreed() {
 async fn an_invoice_says_which_address_was_paid() {
     let lnurl = serde_json::json!({ "domain": "pay.example", "names": [{ "name": "shop" }] });
     let lnurl = serde_json::from_value(lnurl).unwrap();
-    let server = Server::start(Setup { lnurl, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { lnurl, ..Default::default() }).await;
     let answer = server.lnurl("/.well-known/lnurlp/shop/invoice?amount=5000").await;
     server.offer(1, 1, answer["pr"].as_str().unwrap(), 5_000, 5_000);
     let listed = text(&muxcli(&server, &["invoice", "list", "--json"]).await.stdout);
@@ -114,7 +112,7 @@ async fn an_invoice_says_which_address_was_paid() {
 
 #[tokio::test]
 async fn members_are_shown_and_changed_as_agreed() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.run(Command::raise_feature_level());
     let cases: Vec<(&str, Vec<&str>)> = vec![
         ("member_add_learner.txt", vec!["member", "add", "2", "b.example:7401", "--learner"]),

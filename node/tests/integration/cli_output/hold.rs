@@ -1,8 +1,8 @@
 //! Tests `muxcli invoice hold` and other invoice options that need a recent replica, mostly against a mock server that
 //! records its requests.
 
-use super::server::{Server, Setup};
-use super::{assert_golden, bare, muxcli, run, text};
+use super::server::{Server, ServerOptions};
+use super::{assert_golden, assert_stderr, bare, muxcli, run, succeeded, text};
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::invoice_service_server::{InvoiceService, InvoiceServiceServer};
@@ -15,6 +15,8 @@ use std::time::Duration;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
+
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Default)]
 struct RecordedRequests {
@@ -54,7 +56,7 @@ impl InvoiceService for MockInvoiceService {
     async fn add_invoice(
         &self,
         request: Request<proto::AddInvoiceRequest>,
-    ) -> Result<Response<proto::AddInvoiceResponse>, Status> {
+    ) -> RpcResult<proto::AddInvoiceResponse> {
         let request = request.into_inner();
         let given = [&request.payment_hash, &request.preimage].into_iter().find(|bytes| !bytes.is_empty());
         let hash = match given {
@@ -76,7 +78,7 @@ impl InvoiceService for MockInvoiceService {
     async fn settle_invoice(
         &self,
         request: Request<proto::SettleInvoiceRequest>,
-    ) -> Result<Response<proto::SettleInvoiceResponse>, Status> {
+    ) -> RpcResult<proto::SettleInvoiceResponse> {
         self.asked.lock().settles.push(request.into_inner());
         Ok(Response::new(proto::SettleInvoiceResponse { decision_index: 1 }))
     }
@@ -84,7 +86,7 @@ impl InvoiceService for MockInvoiceService {
     async fn cancel_invoice(
         &self,
         request: Request<proto::CancelInvoiceRequest>,
-    ) -> Result<Response<proto::CancelInvoiceResponse>, Status> {
+    ) -> RpcResult<proto::CancelInvoiceResponse> {
         self.asked.lock().cancels.push(request.into_inner());
         Ok(Response::new(Default::default()))
     }
@@ -92,14 +94,14 @@ impl InvoiceService for MockInvoiceService {
     async fn get_invoice(
         &self,
         _: Request<proto::GetInvoiceRequest>,
-    ) -> Result<Response<proto::GetInvoiceResponse>, Status> {
+    ) -> RpcResult<proto::GetInvoiceResponse> {
         Err(Status::not_found("none"))
     }
 
     async fn list_invoices(
         &self,
         _: Request<proto::ListInvoicesRequest>,
-    ) -> Result<Response<proto::ListInvoicesResponse>, Status> {
+    ) -> RpcResult<proto::ListInvoicesResponse> {
         Ok(Response::new(Default::default()))
     }
 
@@ -108,7 +110,7 @@ impl InvoiceService for MockInvoiceService {
     async fn subscribe_events(
         &self,
         _: Request<proto::SubscribeEventsRequest>,
-    ) -> Result<Response<Self::SubscribeEventsStream>, Status> {
+    ) -> RpcResult<Self::SubscribeEventsStream> {
         Err(Status::unimplemented("none"))
     }
 }
@@ -152,7 +154,7 @@ impl MockServer {
 async fn a_hold_invoice_comes_with_a_preimage_that_settles_it() {
     let mock = MockServer::start(false).await;
     let made = mock.muxcli(&["invoice", "hold", "5sat", "-d", "tea", "--json"]).await;
-    assert!(text(&made.stderr).contains("keep the preimage"), "{}", text(&made.stderr));
+    assert_stderr(&made, "keep the preimage");
     let shown: serde_json::Value = serde_json::from_slice(&made.stdout).unwrap();
     let [hash, preimage] = ["hash", "preimage"].map(|name| shown[name].as_str().unwrap().to_owned());
     let bytes: [u8; 32] = hex::decode(&preimage).unwrap().try_into().unwrap();
@@ -163,8 +165,7 @@ async fn a_hold_invoice_comes_with_a_preimage_that_settles_it() {
     assert!(!request.idempotency_key.is_empty());
 
     for arguments in [vec!["--preimage", &preimage], vec![&hash, "--preimage", &preimage]] {
-        let settled = mock.muxcli(&[&["invoice", "settle"], &arguments[..]].concat()).await;
-        assert!(settled.status.success(), "{}", text(&settled.stderr));
+        succeeded(mock.muxcli(&[&["invoice", "settle"], &arguments[..]].concat()).await);
         let request = mock.asked.lock().settles.pop().unwrap();
         assert_eq!(
             (hex::encode(&request.hash), hex::encode(&request.preimage)),
@@ -182,7 +183,7 @@ async fn a_hold_invoice_comes_with_a_preimage_that_settles_it() {
 
 #[tokio::test]
 async fn what_is_paid_for_a_hold_invoice_waits_for_the_preimage() {
-    let server = Server::start(Setup { auto_settle: true, ..Setup::default() }).await;
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
     let json = async |arguments: &[&str]| {
         let output = muxcli(&server, &[arguments, &["--json"]].concat()).await;
         assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));

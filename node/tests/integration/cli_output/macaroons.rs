@@ -1,7 +1,7 @@
 //! Tests `muxcli bakemacaroon` and `muxcli macaroon` against a service that implements only the macaroon RPCs.
 
-use super::server::{Server, Setup};
-use super::{bare, run, text};
+use super::server::Server;
+use super::{bare, run, succeeded, text};
 use mux_proto::lndapi::lnrpc::lightning_server::{Lightning, LightningServer};
 use mux_proto::lndapi::lnrpc::*;
 use muxd::macaroon::{Bakery, Macaroon, calls};
@@ -14,9 +14,9 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn not_here<T>() -> Answer<T> {
+fn not_here<T>() -> RpcResult<T> {
     Err(Status::unimplemented("only macaroons are served here"))
 }
 
@@ -42,7 +42,7 @@ impl MacaroonService {
 impl Lightning for MacaroonService {
     type SubscribeInvoicesStream = tokio_stream::Empty<Result<Invoice, Status>>;
 
-    async fn bake_macaroon(&self, request: Request<BakeMacaroonRequest>) -> Answer<BakeMacaroonResponse> {
+    async fn bake_macaroon(&self, request: Request<BakeMacaroonRequest>) -> RpcResult<BakeMacaroonResponse> {
         let request = request.into_inner();
         let baked = calls::bake(&self.bakery, &request, &|id| self.is_revoked(id), &[1; 16])?;
         self.log.lock().unwrap().push((request.root_key_id, false));
@@ -51,58 +51,61 @@ impl Lightning for MacaroonService {
     async fn list_macaroon_i_ds(
         &self,
         _: Request<ListMacaroonIDsRequest>,
-    ) -> Answer<ListMacaroonIDsResponse> {
+    ) -> RpcResult<ListMacaroonIDsResponse> {
         Ok(Response::new(calls::list_ids(self.logged(), &|id| self.is_revoked(id))))
     }
     async fn delete_macaroon_id(
         &self,
         request: Request<DeleteMacaroonIdRequest>,
-    ) -> Answer<DeleteMacaroonIdResponse> {
+    ) -> RpcResult<DeleteMacaroonIdResponse> {
         let request = request.into_inner();
         let deleted = calls::delete_id(&request, self.logged(), &|id| self.is_revoked(id))?;
         self.log.lock().unwrap().push((request.root_key_id, true));
         Ok(Response::new(DeleteMacaroonIdResponse { deleted }))
     }
-    async fn list_permissions(&self, _: Request<ListPermissionsRequest>) -> Answer<ListPermissionsResponse> {
+    async fn list_permissions(
+        &self,
+        _: Request<ListPermissionsRequest>,
+    ) -> RpcResult<ListPermissionsResponse> {
         not_here()
     }
     async fn check_macaroon_permissions(
         &self,
         _: Request<CheckMacPermRequest>,
-    ) -> Answer<CheckMacPermResponse> {
+    ) -> RpcResult<CheckMacPermResponse> {
         not_here()
     }
-    async fn get_info(&self, _: Request<GetInfoRequest>) -> Answer<GetInfoResponse> {
+    async fn get_info(&self, _: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         not_here()
     }
-    async fn channel_balance(&self, _: Request<ChannelBalanceRequest>) -> Answer<ChannelBalanceResponse> {
+    async fn channel_balance(&self, _: Request<ChannelBalanceRequest>) -> RpcResult<ChannelBalanceResponse> {
         not_here()
     }
-    async fn wallet_balance(&self, _: Request<WalletBalanceRequest>) -> Answer<WalletBalanceResponse> {
+    async fn wallet_balance(&self, _: Request<WalletBalanceRequest>) -> RpcResult<WalletBalanceResponse> {
         not_here()
     }
-    async fn add_invoice(&self, _: Request<Invoice>) -> Answer<AddInvoiceResponse> {
+    async fn add_invoice(&self, _: Request<Invoice>) -> RpcResult<AddInvoiceResponse> {
         not_here()
     }
-    async fn list_invoices(&self, _: Request<ListInvoiceRequest>) -> Answer<ListInvoiceResponse> {
+    async fn list_invoices(&self, _: Request<ListInvoiceRequest>) -> RpcResult<ListInvoiceResponse> {
         not_here()
     }
-    async fn lookup_invoice(&self, _: Request<PaymentHash>) -> Answer<Invoice> {
+    async fn lookup_invoice(&self, _: Request<PaymentHash>) -> RpcResult<Invoice> {
         not_here()
     }
     async fn subscribe_invoices(
         &self,
         _: Request<InvoiceSubscription>,
-    ) -> Answer<Self::SubscribeInvoicesStream> {
+    ) -> RpcResult<Self::SubscribeInvoicesStream> {
         not_here()
     }
     async fn delete_canceled_invoice(
         &self,
         _: Request<DelCanceledInvoiceReq>,
-    ) -> Answer<DelCanceledInvoiceResp> {
+    ) -> RpcResult<DelCanceledInvoiceResp> {
         not_here()
     }
-    async fn decode_pay_req(&self, _: Request<PayReqString>) -> Answer<PayReq> {
+    async fn decode_pay_req(&self, _: Request<PayReqString>) -> RpcResult<PayReq> {
         not_here()
     }
 }
@@ -132,15 +135,14 @@ fn read(file: &Path) -> Macaroon {
 
 #[tokio::test]
 async fn macaroons_are_baked_listed_and_revoked() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let address = serve(&server).await;
     let muxcli = async |arguments: &[&str]| muxcli(&server, address, arguments).await;
     let file = server.files.dir.join("shop.macaroon");
     let name = file.to_str().unwrap();
 
     let words = ["bakemacaroon", "invoices:read", "uri:/lnrpc.Lightning/AddInvoice", "--root-key-id", "7"];
-    let shown = muxcli(&words).await;
-    assert!(shown.status.success(), "{}", text(&shown.stderr));
+    let shown = succeeded(muxcli(&words).await);
     let permissions = ["invoices:read", "uri:/lnrpc.Lightning/AddInvoice"].map(|word| word.parse().unwrap());
     let expected = Bakery::new(&server.keys).bake(7, &permissions, &[1; 16]);
     assert_eq!(text(&shown.stdout), format!("{}\n", hex::encode(expected.to_bytes())));

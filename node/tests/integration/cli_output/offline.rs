@@ -1,7 +1,7 @@
 //! Tests the features that work offline: `muxcli decode`, QR codes and `muxcli completion`.
 
-use super::server::{Server, Setup};
-use super::{bare, muxcli, run, text};
+use super::server::Server;
+use super::{assert_stderr, bare, muxcli, run, text};
 use std::io::Write as _;
 use std::process::{Output, Stdio};
 
@@ -30,13 +30,13 @@ async fn a_payment_request_is_decoded_without_a_cluster() {
     ] {
         let refused = run(bare(&["decode", typed])).await;
         assert_eq!(refused.status.code(), Some(2));
-        assert!(text(&refused.stderr).contains(told), "{}", text(&refused.stderr));
+        assert_stderr(&refused, told);
     }
 }
 
 #[tokio::test]
 async fn what_a_stranger_wrote_into_a_payment_request_stays_text() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let made = muxcli(&server, &["invoice", "add", "-d", "tea\nPayee  me\x1b[2J", "--json"]).await;
     let made: serde_json::Value = serde_json::from_slice(&made.stdout).unwrap();
     let shown = text(&run(bare(&["decode", made["payment_request"].as_str().unwrap()])).await.stdout);
@@ -54,12 +54,8 @@ async fn a_qr_code_is_shown_where_there_is_room_and_never_within_json() {
     narrow.env("COLUMNS", "40");
     let narrow = run(narrow).await;
     assert!(narrow.status.success() && !code(&narrow.stdout));
-    assert!(
-        text(&narrow.stderr).contains("this terminal has 40: widen the window"),
-        "{}",
-        text(&narrow.stderr)
-    );
-    let server = Server::start(Setup::default()).await;
+    assert_stderr(&narrow, "this terminal has 40: widen the window");
+    let server = Server::start().await;
     let made = muxcli(&server, &["invoice", "add", "5sat", "--qr"]).await;
     assert!(made.status.success() && code(&made.stdout), "{}", text(&made.stderr));
 }

@@ -1,29 +1,19 @@
 //! Tests the failover of `muxcli` between two API servers that share one Raft log and fail independently.
 
-use super::server::{NOW_MS, Server, Setup};
-use super::watching::{Watcher, has_lines};
+use super::server::{ReplicaApi, Server};
+use super::watching::has_lines;
 use super::{bare, run, text};
-use mux_raft::clock::Clock;
+use crate::process_support::Process;
 use mux_raft::consensus::{Committed, Consensus, ProposeError, RaftStatus, StateCell};
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::{Command, RequestId};
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use mux_raft::types::{LogIndex, ReplicaId};
-use muxd::NodeWiring;
-use muxd::api::{ApiConfig, Context};
-use muxd::config::Invoices;
-use muxd::keys::Network;
 use muxd::lnurl::Payees;
-use muxd::macaroon::{Admission, Bakery};
-use muxd::rest::Origins;
-use muxd::server::{ApiRoutes, ApiServer, ApiTls};
 use std::fs::File;
-use std::net::SocketAddr;
 use std::process::Output;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 /// A fault injected into a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,64 +87,20 @@ impl Consensus for FaultyConsensus {
     fn leave(&self) {}
 }
 
-struct FixedClock;
-
-impl Clock for FixedClock {
-    fn wall_ms(&self) -> u64 {
-        NOW_MS
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::ZERO
-    }
-}
-
 /// An API server that uses the Raft log of the test's `Server`.
 struct Replica {
-    address: SocketAddr,
+    served: ReplicaApi,
     fault: watch::Sender<Fault>,
-    streams: CancellationToken,
-    _api: ApiServer,
 }
 
 impl Replica {
     async fn beside(server: &Server) -> Self {
-        let dir = server.files.replicas[0].dir.clone();
-        let tls = ApiTls::read(&dir.join("api.pem"), &dir.join("api.key")).unwrap();
         let fault = watch::Sender::new(Fault::None);
-        let config = ApiConfig {
-            cluster_name: "mux".into(),
-            cluster_id: server.keys.cluster_id("mux", Network::Regtest),
-            network: Network::Regtest,
-            invoices: Invoices::default(),
-            return_preimage: false,
-            payees: Payees::default(),
-            front_nodes: Vec::new(),
-            dir,
-        };
         let (log, nothing) = (Arc::clone(&server.consensus), StateCell::default());
-        let another = FaultyConsensus { log, nothing, fault: fault.clone() };
-        let streams = CancellationToken::new();
-        let context = Context::new(
-            config,
-            Arc::new(another),
-            Arc::clone(&server.keys),
-            Arc::new(Vec::new),
-            NodeWiring { clock: Arc::new(FixedClock), ..NodeWiring::default() },
-            streams.clone(),
-        );
-        let clock = Arc::new(FixedClock);
-        let admission = Admission::by_macaroon(Bakery::new(&server.keys), Arc::new(|_| false), clock);
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let api = ApiServer::start(
-            &ApiRoutes::new(context, admission).await.unwrap(),
-            listener,
-            &tls,
-            64,
-            Origins::default(),
-        )
-        .unwrap();
-        Self { address: api.address(), fault, streams, _api: api }
+        let consensus = Arc::new(FaultyConsensus { log, nothing, fault: fault.clone() });
+        let served =
+            ReplicaApi::start(&server.files, &server.keys, consensus, false, Payees::default()).await;
+        Self { served, fault }
     }
 }
 
@@ -167,7 +113,7 @@ struct TestCluster {
 
 impl TestCluster {
     async fn open() -> Self {
-        let server = Server::start(Setup::default()).await;
+        let server = Server::start().await;
         let (first, second) = (Replica::beside(&server).await, Replica::beside(&server).await);
         Self { server, first, second }
     }
@@ -175,7 +121,7 @@ impl TestCluster {
     fn command(&self, arguments: &[&str]) -> std::process::Command {
         let mut command = bare(arguments);
         for replica in [&self.first, &self.second] {
-            command.arg("--address").arg(replica.address.to_string());
+            command.arg("--address").arg(replica.served.api.address().to_string());
         }
         command.arg("--tls-cert").arg(&self.server.files.api_cert);
         command.arg("--macaroon").arg(&self.server.files.admin_macaroon);
@@ -219,7 +165,7 @@ async fn when_none_can_each_has_its_say_and_the_exit_code_tells_what_may_have_ha
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{said}");
     for replica in [&shop.first, &shop.second] {
-        assert!(said.contains(&format!("{}: no leader is known", replica.address)), "{said}");
+        assert!(said.contains(&format!("{}: no leader is known", replica.served.api.address())), "{said}");
     }
     // The first replica may have applied the write, regardless of the second replica's response.
     for (number, make) in (1..).zip(["add", "hold"]) {
@@ -242,13 +188,13 @@ async fn a_watcher_goes_from_replica_to_replica_without_gap_or_duplicate() {
     let mut command = shop.command(&["invoice", "watch", "--json"]);
     command.arg("--address").arg(shop.server.address.to_string());
     command.stdout(File::create(&shown).unwrap()).stderr(File::create(&said).unwrap());
-    let mut watcher = Watcher(command.spawn().unwrap());
+    let mut watcher = Process(command.spawn().unwrap());
     has_lines(&said, 1).await;
     shop.server.add(1_000).await;
     has_lines(&shown, 1).await;
     // The second replica has no quorum. It accepts the subscription but has no events to send.
     shop.second.fault.send_replace(Fault::Behind);
-    shop.first.streams.cancel();
+    shop.first.served.streams.cancel();
     for number in 2..=3 {
         shop.server.add(1_000).await;
         has_lines(&shown, number).await;

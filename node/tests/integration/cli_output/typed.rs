@@ -1,11 +1,11 @@
 //! Tests the parsing of user input and the escaping of untrusted text.
 
-use super::server::{Server, Setup, front_node};
-use super::{bare, muxcli, run, text};
+use super::server::{Server, front_node};
+use super::{assert_stderr, bare, muxcli, run, succeeded, text};
 
 #[tokio::test]
 async fn an_amount_is_understood_or_told_what_to_write_and_always_shown() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     for (typed, remedy) in [
         ("0,001btc", "write 0.001btc"),
         ("1,5sat", "write 1.5sat"),
@@ -14,7 +14,7 @@ async fn an_amount_is_understood_or_told_what_to_write_and_always_shown() {
     ] {
         let refused = muxcli(&server, &["invoice", "add", typed]).await;
         assert_eq!(refused.status.code(), Some(2), "{typed}");
-        assert!(text(&refused.stderr).contains(remedy), "{}", text(&refused.stderr));
+        assert_stderr(&refused, remedy);
     }
     for (typed, shown) in [
         (vec!["1000 msats"], "Amount   1 sat\n"),
@@ -37,7 +37,7 @@ async fn an_amount_is_understood_or_told_what_to_write_and_always_shown() {
 
 #[tokio::test]
 async fn an_invoice_that_hardly_anybody_can_pay_carries_a_warning() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     for (typed, told) in [
         (["1500msat", "--expiry", "1h"], "fractions"),
         (["5sat", "--expiry", "1"], "expires after 1 s"),
@@ -68,7 +68,7 @@ async fn what_is_shown_elsewhere_can_be_typed_and_what_cannot_is_told_with_what_
         let said = text(&refused.stderr);
         assert!(refused.status.code() == Some(2) && said.contains(told), "{typed:?}: {said}");
     }
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let chan_id = ["htlc", "resolve", "lost", "--node", "n1", "--htlc-id", "1", "--chan-id", "638x2765x0"];
     let unknown = muxcli(&server, &chan_id).await;
     assert_eq!(unknown.status.code(), Some(1), "it is understood: {}", text(&unknown.stderr));
@@ -84,12 +84,11 @@ async fn what_is_shown_elsewhere_can_be_typed_and_what_cannot_is_told_with_what_
 
 #[tokio::test]
 async fn a_repeated_key_shows_the_same_invoice_and_that_it_was_canceled() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let add = ["invoice", "add", "5sat", "--key", "o2", "--json"];
     let first = muxcli(&server, &add).await;
     let made: serde_json::Value = serde_json::from_slice(&first.stdout).unwrap();
-    let canceled = muxcli(&server, &["invoice", "cancel", made["hash"].as_str().unwrap()]).await;
-    assert!(canceled.status.success(), "{}", text(&canceled.stderr));
+    succeeded(muxcli(&server, &["invoice", "cancel", made["hash"].as_str().unwrap()]).await);
     let again = muxcli(&server, &add).await;
     assert!(again.status.success() && text(&again.stderr).contains("warning: "), "{}", text(&again.stderr));
     let again: serde_json::Value = serde_json::from_slice(&again.stdout).unwrap();
@@ -99,7 +98,7 @@ async fn a_repeated_key_shows_the_same_invoice_and_that_it_was_canceled() {
 
 #[tokio::test]
 async fn what_a_customer_wrote_forges_no_line_and_moves_no_cursor() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let forged = "tea\nState        settled\x1b[2J \u{202e}tas";
     let made = muxcli(&server, &["invoice", "add", "5sat", "-d", forged, "--json"]).await;
     let made: serde_json::Value = serde_json::from_slice(&made.stdout).unwrap();
@@ -120,7 +119,7 @@ async fn what_a_customer_wrote_forges_no_line_and_moves_no_cursor() {
 
 #[tokio::test]
 async fn a_cluster_is_reached_with_files_and_addresses_as_people_save_and_copy_them() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let dir = tempfile::tempdir().unwrap();
     let [cert, macaroon] = ["api.pem", "admin.txt"].map(|name| dir.path().join(name));
     let pem = std::fs::read_to_string(&server.files.api_cert).unwrap();
@@ -140,7 +139,7 @@ async fn a_cluster_is_reached_with_files_and_addresses_as_people_save_and_copy_t
 #[tokio::test]
 async fn a_macaroon_in_place_of_its_path_is_refused_and_shown_nowhere() {
     use base64::Engine as _;
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.run(mux_raft::machine::Command::raise_feature_level());
     let (node, cert) = (front_node(9).to_string(), server.files.api_cert.to_str().unwrap());
     let macaroon: Vec<u8> =
@@ -175,7 +174,7 @@ async fn a_macaroon_in_place_of_its_path_is_refused_and_shown_nowhere() {
 
 #[tokio::test]
 async fn an_alias_that_is_no_line_is_refused() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     server.run(mux_raft::machine::Command::raise_feature_level());
     let (node, cert) = (front_node(9).to_string(), server.files.api_cert.to_str().unwrap());
     for alias in [" ", "carol\nfront node n1 is removed", "\x1b[2Jcarol"] {
@@ -190,11 +189,11 @@ async fn an_alias_that_is_no_line_is_refused() {
 
 #[tokio::test]
 async fn an_address_for_peers_is_told_with_the_one_that_is_probably_meant() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let (node, cert) = (front_node(9).to_string(), server.files.api_cert.to_str().unwrap());
     let uri = format!("{node}@carol.example:9735");
     let add = ["front-node", "add", &uri, "--alias", "carol", "--endpoint", &uri, "--lnd-cert", cert];
     let refused = muxcli(&server, &[&add[..], &["--lnd-macaroon", "carol.macaroon"]].concat()).await;
     assert_eq!(refused.status.code(), Some(1));
-    assert!(text(&refused.stderr).contains("usually carol.example:10009"), "{}", text(&refused.stderr));
+    assert_stderr(&refused, "usually carol.example:10009");
 }

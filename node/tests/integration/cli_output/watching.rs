@@ -1,11 +1,11 @@
 //! Tests `muxcli invoice watch` behind a TCP proxy that drops connections.
 
 use super::bare;
-use super::server::{Server, Setup, soon};
+use super::server::{Server, soon};
+use crate::process_support::Process;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Child;
 use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -63,20 +63,9 @@ impl Proxy {
     }
 }
 
-/// A `muxcli` process that is killed on drop.
-pub(crate) struct Watcher(pub(crate) Child);
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_goes_on_whatever_ends_its_connections_and_misses_nothing() {
-    let server = Server::start(Setup::default()).await;
+    let server = Server::start().await;
     let proxy = Proxy::before(server.address).await;
     let dir = tempfile::tempdir().unwrap();
     let [shown, said] = ["shown", "said"].map(|name| dir.path().join(name));
@@ -84,7 +73,7 @@ async fn a_watcher_goes_on_whatever_ends_its_connections_and_misses_nothing() {
     command.arg("--tls-cert").arg(&server.files.api_cert);
     command.arg("--macaroon").arg(&server.files.admin_macaroon);
     command.stdout(File::create(&shown).unwrap()).stderr(File::create(&said).unwrap());
-    let mut watcher = Watcher(command.spawn().unwrap());
+    let mut watcher = Process(command.spawn().unwrap());
     has_lines(&said, 1).await;
     assert_eq!(std::fs::read_to_string(&said).unwrap(), "muxcli: showing events after sequence number 0\n");
 

@@ -14,7 +14,10 @@ use mux_proto::lnrpc::state_server::{State as StateService, StateServer};
 use mux_proto::lnrpc::{self, GetInfoResponse, LookupHtlcResolutionResponse, WalletState};
 use mux_proto::routerrpc::router_server::{Router, RouterServer};
 use mux_proto::routerrpc::{self, ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, HtlcEvent};
+use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::types::NodePubkey;
+use muxd::link::LinksConfig;
+use muxd::lnd::{EndpointConfig, FrontNodeConfig};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -47,10 +50,11 @@ pub const PATIENCE: Duration = Duration::from_secs(20);
 /// The flow-control window of a stream. It is smaller than LND's 64 KiB, so that a few responses fill it.
 pub const ANSWERS_WINDOW_BYTES: u32 = 1_024;
 
-type Answers = Vec<ForwardHtlcInterceptResponse>;
+type RpcResult<T> = Result<Response<T>, Status>;
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The behaviour and recorded calls of the fake LND. A test can change it at any time.
+#[derive(Default)]
 pub struct FakeLndState {
     pub info: GetInfoResponse,
     pub wallet: WalletState,
@@ -71,7 +75,7 @@ pub struct FakeLndState {
     /// The sender for HTLCs on the interceptor stream. Dropping it ends the stream.
     pub offers: Option<mpsc::UnboundedSender<Result<ForwardHtlcInterceptRequest, Status>>>,
     /// All interceptor responses received so far.
-    pub answers: Answers,
+    pub answers: Vec<ForwardHtlcInterceptResponse>,
     pub streams_opened: usize,
     pub streams_refused: usize,
     /// The results of `LookupHtlcResolution`, by channel and HTLC index.
@@ -119,25 +123,7 @@ impl FakeLnd {
             store_final_htlc_resolutions: true,
             ..GetInfoResponse::default()
         };
-        let script = FakeLndState {
-            info,
-            wallet: WalletState::ServerActive,
-            is_revoked: false,
-            slot_taken: false,
-            info_withheld: false,
-            channels_withheld: false,
-            lookups_withheld: false,
-            lookups_asked: 0,
-            answers_unread: false,
-            offers: None,
-            answers: Vec::new(),
-            streams_opened: 0,
-            streams_refused: 0,
-            infos_asked: 0,
-            records: BTreeMap::new(),
-            channels: Vec::new(),
-            pending: BTreeMap::new(),
-        };
+        let script = FakeLndState { info, wallet: WalletState::ServerActive, ..FakeLndState::default() };
         let (events, blocks) = (broadcast::Sender::new(1_024), broadcast::Sender::new(16));
         Self { script: Arc::new(Mutex::new(script)), events, blocks }
     }
@@ -246,6 +232,25 @@ impl FakeLnd {
     }
 }
 
+/// Returns the configuration of a link to these listeners. Writes [`MACAROON`] to `dir` unless it has a macaroon.
+pub fn links_config(dir: &Path, listeners: &[&Listener]) -> LinksConfig {
+    let macaroon = dir.join("macaroon");
+    if !macaroon.exists() {
+        std::fs::write(&macaroon, MACAROON).unwrap();
+    }
+    let endpoint =
+        |at: &&Listener| EndpointConfig { address: at.address.to_string(), tls_cert: at.cert.clone().into() };
+    let front = FrontNodeConfig {
+        node: NODE,
+        alias: "fake".into(),
+        endpoints: listeners.iter().map(endpoint).collect(),
+        macaroon,
+        zone: String::new(),
+        policy: FrontNodePolicy { scid: payments::SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 },
+    };
+    LinksConfig { front_nodes: vec![front], network: "regtest".into(), ..LinksConfig::default() }
+}
+
 /// Binds the address with retries, because a recently used port may not be free yet.
 async fn bind(address: SocketAddr) -> TcpListener {
     let deadline = tokio::time::Instant::now() + PATIENCE;
@@ -274,14 +279,11 @@ impl StateService for FakeLnd {
     async fn subscribe_state(
         &self,
         _: Request<lnrpc::SubscribeStateRequest>,
-    ) -> Result<Response<Self::SubscribeStateStream>, Status> {
+    ) -> RpcResult<Self::SubscribeStateStream> {
         Err(Status::unimplemented("not scripted"))
     }
 
-    async fn get_state(
-        &self,
-        _: Request<lnrpc::GetStateRequest>,
-    ) -> Result<Response<lnrpc::GetStateResponse>, Status> {
+    async fn get_state(&self, _: Request<lnrpc::GetStateRequest>) -> RpcResult<lnrpc::GetStateResponse> {
         Ok(Response::new(lnrpc::GetStateResponse { state: self.script.lock().wallet.into() }))
     }
 }
@@ -293,7 +295,7 @@ impl chain::ChainNotifier for FakeLnd {
     async fn register_block_epoch_ntfn(
         &self,
         request: Request<BlockEpoch>,
-    ) -> Result<Response<Self::RegisterBlockEpochNtfnStream>, Status> {
+    ) -> RpcResult<Self::RegisterBlockEpochNtfnStream> {
         self.check(&request)?;
         let info = self.script.lock().info.clone();
         // All bytes of the hash are equal, so the byte order does not matter.
@@ -312,7 +314,7 @@ impl Router for FakeLnd {
     async fn htlc_interceptor(
         &self,
         request: Request<Streaming<ForwardHtlcInterceptResponse>>,
-    ) -> Result<Response<Self::HtlcInterceptorStream>, Status> {
+    ) -> RpcResult<Self::HtlcInterceptorStream> {
         self.check(&request)?;
         if request.metadata().get("macaroon").unwrap().as_bytes() == hex::encode(NARROW_MACAROON).as_bytes() {
             return Err(Status::unknown("permission denied"));
@@ -354,7 +356,7 @@ impl Router for FakeLnd {
     async fn subscribe_htlc_events(
         &self,
         request: Request<routerrpc::SubscribeHtlcEventsRequest>,
-    ) -> Result<Response<Self::SubscribeHtlcEventsStream>, Status> {
+    ) -> RpcResult<Self::SubscribeHtlcEventsStream> {
         self.check(&request)?;
         let first = HtlcEvent {
             event: Some(routerrpc::htlc_event::Event::SubscribedEvent(routerrpc::SubscribedEvent {})),
@@ -370,10 +372,7 @@ impl Lightning for FakeLnd {
     type SubscribeChannelEventsStream = BoxStream<lnrpc::ChannelEventUpdate>;
     type CloseChannelStream = BoxStream<lnrpc::CloseStatusUpdate>;
 
-    async fn get_info(
-        &self,
-        request: Request<lnrpc::GetInfoRequest>,
-    ) -> Result<Response<GetInfoResponse>, Status> {
+    async fn get_info(&self, request: Request<lnrpc::GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         self.check(&request)?;
         self.script.lock().infos_asked += 1;
         while self.script.lock().info_withheld {
@@ -385,21 +384,21 @@ impl Lightning for FakeLnd {
     async fn check_macaroon_permissions(
         &self,
         _request: Request<lnrpc::CheckMacPermRequest>,
-    ) -> Result<Response<lnrpc::CheckMacPermResponse>, Status> {
+    ) -> RpcResult<lnrpc::CheckMacPermResponse> {
         Err(Status::unimplemented("no link asks for it"))
     }
 
     async fn list_macaroon_i_ds(
         &self,
         _request: Request<lnrpc::ListMacaroonIDsRequest>,
-    ) -> Result<Response<lnrpc::ListMacaroonIDsResponse>, Status> {
+    ) -> RpcResult<lnrpc::ListMacaroonIDsResponse> {
         Err(Status::unimplemented("no link asks for it"))
     }
 
     async fn list_channels(
         &self,
         request: Request<lnrpc::ListChannelsRequest>,
-    ) -> Result<Response<lnrpc::ListChannelsResponse>, Status> {
+    ) -> RpcResult<lnrpc::ListChannelsResponse> {
         self.check(&request)?;
         while self.script.lock().channels_withheld {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -418,17 +417,14 @@ impl Lightning for FakeLnd {
         Ok(Response::new(lnrpc::ListChannelsResponse { channels }))
     }
 
-    async fn get_chan_info(
-        &self,
-        _: Request<lnrpc::ChanInfoRequest>,
-    ) -> Result<Response<lnrpc::ChannelEdge>, Status> {
+    async fn get_chan_info(&self, _: Request<lnrpc::ChanInfoRequest>) -> RpcResult<lnrpc::ChannelEdge> {
         Err(Status::not_found("edge not found"))
     }
 
     async fn subscribe_channel_events(
         &self,
         request: Request<lnrpc::ChannelEventSubscription>,
-    ) -> Result<Response<Self::SubscribeChannelEventsStream>, Status> {
+    ) -> RpcResult<Self::SubscribeChannelEventsStream> {
         self.check(&request)?;
         std::future::pending().await
     }
@@ -436,7 +432,7 @@ impl Lightning for FakeLnd {
     async fn lookup_htlc_resolution(
         &self,
         request: Request<lnrpc::LookupHtlcResolutionRequest>,
-    ) -> Result<Response<LookupHtlcResolutionResponse>, Status> {
+    ) -> RpcResult<LookupHtlcResolutionResponse> {
         self.check(&request)?;
         self.script.lock().lookups_asked += 1;
         while self.script.lock().lookups_withheld {
@@ -450,21 +446,21 @@ impl Lightning for FakeLnd {
     async fn pending_channels(
         &self,
         _: Request<lnrpc::PendingChannelsRequest>,
-    ) -> Result<Response<lnrpc::PendingChannelsResponse>, Status> {
+    ) -> RpcResult<lnrpc::PendingChannelsResponse> {
         Ok(Response::new(lnrpc::PendingChannelsResponse::default()))
     }
 
     async fn closed_channels(
         &self,
         _: Request<lnrpc::ClosedChannelsRequest>,
-    ) -> Result<Response<lnrpc::ClosedChannelsResponse>, Status> {
+    ) -> RpcResult<lnrpc::ClosedChannelsResponse> {
         Ok(Response::new(lnrpc::ClosedChannelsResponse::default()))
     }
 
     async fn close_channel(
         &self,
         _: Request<lnrpc::CloseChannelRequest>,
-    ) -> Result<Response<Self::CloseChannelStream>, Status> {
+    ) -> RpcResult<Self::CloseChannelStream> {
         Err(Status::unimplemented("not scripted"))
     }
 }

@@ -30,7 +30,6 @@ use lightning::util::logger::{Logger, Record};
 use lightning::util::persist::MonitorName;
 use lightning::util::ser::{LengthReadable as _, Writeable as _};
 use secp256k1::{PublicKey, Secp256k1};
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 /// Height of the only block, which confirms the channel.
@@ -321,18 +320,13 @@ impl NodePair {
     /// Delivers messages until neither node has any pending.
     fn exchange(&mut self) {
         loop {
-            let mut queue: VecDeque<(bool, MessageSendEvent)> = VecDeque::new();
-            queue
-                .extend(self.payer.manager.get_and_clear_pending_msg_events().into_iter().map(|m| (true, m)));
-            queue.extend(
-                self.front.manager.get_and_clear_pending_msg_events().into_iter().map(|m| (false, m)),
-            );
-            if queue.is_empty() {
+            let from_payer = self.payer.manager.get_and_clear_pending_msg_events();
+            let from_front = self.front.manager.get_and_clear_pending_msg_events();
+            if from_payer.is_empty() && from_front.is_empty() {
                 return;
             }
-            for (from_payer, message) in queue {
-                self.pass(from_payer, message);
-            }
+            from_payer.into_iter().for_each(|message| self.pass(true, message));
+            from_front.into_iter().for_each(|message| self.pass(false, message));
         }
     }
 

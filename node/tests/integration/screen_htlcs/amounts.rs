@@ -1,8 +1,6 @@
 //! HTLCs with inconsistent amounts or expiries.
 
-use super::world::{
-    AMOUNT, DecodedFailure, FEE, HEIGHT, INCOMING_EXPIRY, OUTGOING_EXPIRY, PaymentFixture, incorrect_details,
-};
+use super::world::{AMOUNT, DecodedFailure, FEE, HEIGHT, OUTGOING_EXPIRY, PaymentFixture, incorrect_details};
 use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::types::Msat;
@@ -120,16 +118,10 @@ fn zero_amounts_are_refused() {
 fn each_invoice_is_judged_by_the_policy_of_its_scid() {
     let world = PaymentFixture::new();
     let htlc = |onion| InterceptedHtlc {
-        chan_id: 7,
-        htlc_id: 3,
-        hash: world.hash,
-        outgoing_amount_msat: AMOUNT,
-        outgoing_expiry: OUTGOING_EXPIRY,
         incoming_amount_msat: AMOUNT,
-        incoming_expiry: INCOMING_EXPIRY,
         scid: 11,
-        onion,
         auto_fail_height: 1,
+        ..world.htlc(onion)
     };
     let onion = world.run().onion;
     let former = FrontNodePolicy { scid: 11, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 40 };
@@ -162,16 +154,12 @@ proptest::proptest! {
         let route = [(*world.keys.node_public(), payload.framed())];
         let built = build_onion(&session_key, &route, &world.hash).unwrap();
         let htlc = InterceptedHtlc {
-            chan_id: 7,
-            htlc_id: 3,
-            hash: world.hash,
             outgoing_amount_msat: Msat(outgoing_amount),
             outgoing_expiry,
             incoming_amount_msat: Msat(incoming_amount),
             incoming_expiry,
-            scid: world.policy.scid,
-            onion: &built.packet,
             auto_fail_height,
+            ..world.htlc(&built.packet)
         };
         let fee = u128::from(fee_base_msat)
             + u128::from(outgoing_amount) * u128::from(fee_ppm) / 1_000_000;

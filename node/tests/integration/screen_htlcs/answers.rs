@@ -33,18 +33,7 @@ fn a_replay_of_a_failed_htlc_gets_the_same_bytes_at_every_replica() {
     let outcome = world.run();
     let Screened::Offer(offer) = &outcome.screened else { panic!("not offered") };
     let failure_key = outcome.virtual_key(&world);
-    let htlc = InterceptedHtlc {
-        chan_id: offer.chan_id,
-        htlc_id: offer.htlc_id,
-        hash: offer.hash,
-        outgoing_amount_msat: offer.outgoing_amount_msat,
-        outgoing_expiry: offer.outgoing_expiry,
-        incoming_amount_msat: offer.incoming_amount_msat,
-        incoming_expiry: offer.incoming_expiry,
-        scid: world.policy.scid,
-        onion: &outcome.onion,
-        auto_fail_height: 1,
-    };
+    let htlc = InterceptedHtlc { auto_fail_height: 1, ..world.htlc(&outcome.onion) };
     let other_replica = ClusterKeys::derive(&ClusterSeed::from_bytes([1; 32]));
     for reason in [
         FailReason::IncorrectDetails { height: HEIGHT, cause: DetailsCause::Expired },

@@ -3,7 +3,7 @@
 use super::world::{AMOUNT, FEE, INCOMING_EXPIRY, OUTGOING_EXPIRY, PaymentFixture};
 use mux_raft::machine::command::HtlcOffer;
 use mux_raft::machine::model::InvoiceKind;
-use mux_raft::types::{Msat, PaymentHash};
+use mux_raft::types::Msat;
 use muxd::onion::payer::PayloadBuilder;
 use muxd::screen::{InterceptedHtlc, Screened};
 
@@ -79,20 +79,9 @@ fn a_foreign_scid_is_resumed_whatever_its_onion() {
 
 #[test]
 fn on_chain_offers_are_told_by_the_auto_fail_height() {
+    let htlc = PaymentFixture::new().htlc(&[]);
     let on_chain = |auto_fail_height, incoming_expiry| {
-        let htlc = InterceptedHtlc {
-            chan_id: 0,
-            htlc_id: 0,
-            hash: PaymentHash([0; 32]),
-            outgoing_amount_msat: Msat::ZERO,
-            outgoing_expiry: 0,
-            incoming_amount_msat: Msat::ZERO,
-            incoming_expiry,
-            scid: 0,
-            onion: &[],
-            auto_fail_height,
-        };
-        htlc.is_on_chain()
+        InterceptedHtlc { incoming_expiry, auto_fail_height, ..htlc }.is_on_chain()
     };
     assert!(!on_chain(800_000 - 19, 800_000));
     assert!(!on_chain(799_999, 800_000));

@@ -1,10 +1,9 @@
 //! Invalid onions, payloads and payment secrets.
 
 use super::world::{
-    AMOUNT, DecodedFailure, FEE, HEIGHT, INCOMING_EXPIRY, OUTGOING_EXPIRY, PaymentFixture, incorrect_details,
-    invalid_payload,
+    AMOUNT, DecodedFailure, HEIGHT, OUTGOING_EXPIRY, PaymentFixture, incorrect_details, invalid_payload,
 };
-use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+use mux_raft::types::{PaymentHash, PaymentSecret};
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use muxd::onion::ONION_PACKET_BYTES;
 use muxd::onion::payer::{PayloadBuilder, build_onion, frame, read_failure};
@@ -71,18 +70,7 @@ fn asked_to_forward_we_know_no_next_peer() {
         (beyond, world.honest_payload().framed()),
     ];
     let built = build_onion(&session_key, &route, &world.hash).unwrap();
-    let htlc = InterceptedHtlc {
-        chan_id: 7,
-        htlc_id: 3,
-        hash: world.hash,
-        outgoing_amount_msat: AMOUNT,
-        outgoing_expiry: OUTGOING_EXPIRY,
-        incoming_amount_msat: Msat(AMOUNT.0 + FEE.0),
-        incoming_expiry: INCOMING_EXPIRY,
-        scid: world.policy.scid,
-        onion: &built.packet,
-        auto_fail_height: 1,
-    };
+    let htlc = InterceptedHtlc { auto_fail_height: 1, ..world.htlc(&built.packet) };
     match screen(&world.keys, &htlc, |_| Some(world.policy), Some(HEIGHT)) {
         Screened::Reject { failure: Failure::Message(message), cause } => {
             assert_eq!(cause, RejectCause::NotFinal);

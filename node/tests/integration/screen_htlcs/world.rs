@@ -86,6 +86,22 @@ impl PaymentFixture {
         PayloadBuilder::new(AMOUNT, OUTGOING_EXPIRY).payment_data(&self.secret, AMOUNT)
     }
 
+    /// Returns a valid HTLC that carries `onion`.
+    pub(crate) fn htlc<'a>(&self, onion: &'a [u8]) -> InterceptedHtlc<'a> {
+        InterceptedHtlc {
+            chan_id: 7,
+            htlc_id: 3,
+            hash: self.hash,
+            outgoing_amount_msat: AMOUNT,
+            outgoing_expiry: OUTGOING_EXPIRY,
+            incoming_amount_msat: Msat(AMOUNT.0 + FEE.0),
+            incoming_expiry: INCOMING_EXPIRY,
+            scid: self.policy.scid,
+            onion,
+            auto_fail_height: i32::try_from(INCOMING_EXPIRY - 19).unwrap(),
+        }
+    }
+
     pub(crate) fn run(&self) -> ValidationResult {
         let payload = self.payload.clone().unwrap_or_else(|| self.honest_payload().framed());
         let route = [
@@ -102,16 +118,10 @@ impl PaymentFixture {
         let mut onion = hop.next.unwrap().to_vec();
         (self.spoil_onion)(&mut onion);
         let mut htlc = InterceptedHtlc {
-            chan_id: 7,
-            htlc_id: 3,
-            hash: self.hash,
             outgoing_amount_msat: forward.amt_to_forward,
             outgoing_expiry: forward.outgoing_cltv,
-            incoming_amount_msat: Msat(AMOUNT.0 + FEE.0),
-            incoming_expiry: INCOMING_EXPIRY,
             scid: forward.scid,
-            onion: &onion,
-            auto_fail_height: i32::try_from(INCOMING_EXPIRY - 19).unwrap(),
+            ..self.htlc(&onion)
         };
         (self.spoil_htlc)(&mut htlc);
         let policy_of = |scid| (scid == self.policy.scid).then_some(self.policy);

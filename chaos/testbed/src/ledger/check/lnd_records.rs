@@ -7,10 +7,10 @@ use mux_raft::types::NodePubkey;
 use std::collections::BTreeSet;
 
 /// Checks that an LND received every part that the payer paid, and vice versa.
-pub(super) fn money_agrees(books: &mut CheckContext<'_>) {
+pub(super) fn money_agrees(cx: &mut CheckContext<'_>) {
     let mut settled_parts: BTreeSet<(NodePubkey, u64, u64)> = BTreeSet::new();
     let mut foreign = BTreeSet::new();
-    for payment in books.payments {
+    for payment in cx.payments {
         for part in &payment.parts {
             let key = (part.front, part.chan_id, part.htlc_id);
             if payment.order.foreign {
@@ -20,8 +20,7 @@ pub(super) fn money_agrees(books: &mut CheckContext<'_>) {
             }
         }
     }
-    let mut found = Vec::new();
-    for lnd in &books.view.lnds {
+    for lnd in &cx.view.lnds {
         for htlc in &lnd.htlcs {
             let key = (lnd.node, htlc.chan_id, htlc.htlc_id);
             let paid = settled_parts.remove(&key);
@@ -29,50 +28,47 @@ pub(super) fn money_agrees(books: &mut CheckContext<'_>) {
                 continue;
             }
             if htlc.node_paid && !paid {
-                found.push((
+                cx.report(
                     "received_unpaid",
                     format!("{}: LND received money that the payer did not pay", name(lnd, htlc)),
-                ));
+                );
             }
             if paid && !htlc.node_paid && !is_lost_by_lnd(htlc) {
-                found.push((
+                cx.report(
                     "paid_unreceived",
                     format!("{}: the payer paid, but LND received nothing", name(lnd, htlc)),
-                ));
+                );
             }
         }
     }
     for (node, chan_id, htlc_id) in settled_parts {
-        found.push((
+        cx.report(
             "paid_unknown_htlc",
             format!("{} {chan_id}/{htlc_id}: no LND has a record of this HTLC", node.short()),
-        ));
-    }
-    for (rule, evidence) in found {
-        books.report(rule, evidence);
+        );
     }
 }
 
 /// Checks that the LND nodes received the amounts that the cluster reports, per invoice and in total.
-pub(super) fn sums_agree(books: &mut CheckContext<'_>) {
+pub(super) fn sums_agree(cx: &mut CheckContext<'_>) {
     let (mut lnd_sum, mut cluster_sum) = (0_u64, 0_u64);
-    for hash in books.hashes() {
-        let received: u64 = books
+    for hash in cx.hashes() {
+        let received: u64 = cx
             .htlcs(&hash)
             .iter()
             .filter(|(_, htlc)| htlc.node_paid)
             .map(|(_, htlc)| htlc.outgoing_amount_msat)
             .sum();
         lnd_sum += received;
-        let Some(invoice) = books.invoice(&hash) else {
+        let Some(invoice) = cx.invoice(&hash) else {
             if received > 0 {
-                books.report("received_for_unknown_invoice", format!("hash {hash}: {received} msat"));
+                cx.report("received_for_unknown_invoice", format!("hash {hash}: {received} msat"));
             }
             continue;
         };
         cluster_sum += invoice.received_msat;
         if invoice.received_msat != received {
-            books.report(
+            cx.report(
                 "received_differs",
                 format!(
                     "hash {hash}: the LND nodes received {received} msat, but the cluster reports {} ({:?})",
@@ -81,14 +77,14 @@ pub(super) fn sums_agree(books: &mut CheckContext<'_>) {
             );
         }
         if !invoice.is_at_rest() {
-            books.report(
+            cx.report(
                 "not_final_at_the_end",
                 format!("hash {hash}: {:?} {:?}", invoice.state, invoice.htlcs),
             );
         }
     }
     if lnd_sum != cluster_sum {
-        books.report(
+        cx.report(
             "sums_differ",
             format!("LND received {lnd_sum} msat, the cluster reports {cluster_sum} msat"),
         );
@@ -98,15 +94,10 @@ pub(super) fn sums_agree(books: &mut CheckContext<'_>) {
 /// Checks that no HTLC is both settled and failed, that HTLCs for the virtual node are never resumed, that forwarded
 /// HTLCs are never settled or failed, and that none is forwarded twice. Ignores responses to already resolved HTLCs,
 /// which have no effect.
-pub(super) fn answers_never_contradict(books: &mut CheckContext<'_>) {
-    let foreign: BTreeSet<_> = books
-        .payments
-        .iter()
-        .filter(|payment| payment.order.foreign)
-        .map(|payment| payment.order.hash)
-        .collect();
+pub(super) fn answers_never_contradict(cx: &mut CheckContext<'_>) {
+    let foreign = cx.hashes_of(|payment| payment.foreign);
     let mut found = Vec::new();
-    for (hash, htlcs) in &books.by_hash {
+    for (hash, htlcs) in &cx.by_hash {
         for (lnd, htlc) in htlcs {
             let living = htlc.answers.iter().filter(|answer| !answer.ghost);
             let actions: Vec<&str> = living.map(|answer| answer.action.as_str()).collect();
@@ -134,16 +125,16 @@ pub(super) fn answers_never_contradict(books: &mut CheckContext<'_>) {
         }
     }
     for (rule, evidence) in found {
-        books.report(rule, evidence);
+        cx.report(rule, evidence);
     }
 }
 
 /// Checks that every HTLC of a set that the cluster decided to settle was paid, and that the invoice is PARTIAL if LND
 /// lost one.
-pub(super) fn sets_are_whole(books: &mut CheckContext<'_>) {
-    for hash in books.hashes() {
-        let Some(invoice) = books.invoice(&hash) else { continue };
-        let entries = books.htlcs(&hash).to_vec();
+pub(super) fn sets_are_whole(cx: &mut CheckContext<'_>) {
+    for hash in cx.hashes() {
+        let Some(invoice) = cx.invoice(&hash) else { continue };
+        let entries = cx.htlcs(&hash).to_vec();
         let entry_of = |part: &HtlcView| {
             entries.iter().find(|(lnd, htlc)| {
                 lnd.node.0.as_slice() == part.front
@@ -155,45 +146,42 @@ pub(super) fn sets_are_whole(books: &mut CheckContext<'_>) {
         let mut lost = 0;
         for part in &winners {
             if let Some((lnd, htlc)) =
-                entry_of(part).filter(|(_, htlc)| is_decided_too_late(htlc, invoice) && !books.is_hold(&hash))
+                entry_of(part).filter(|(_, htlc)| is_decided_too_late(htlc, invoice) && !cx.is_hold(&hash))
             {
-                books.report("decided_when_gone", format!("hash {hash}: {}", name(lnd, htlc)));
+                cx.report("decided_when_gone", format!("hash {hash}: {}", name(lnd, htlc)));
             }
             match entry_of(part) {
-                None => books.report("settled_unknown_htlc", format!("hash {hash}: {part:?}")),
+                None => cx.report("settled_unknown_htlc", format!("hash {hash}: {part:?}")),
                 Some((_, htlc)) if htlc.node_paid => {}
-                Some((lnd, htlc)) if books.is_lost(&hash, htlc, invoice) => {
+                Some((lnd, htlc)) if cx.is_lost(&hash, htlc, invoice) => {
                     lost += 1;
                     if invoice.state == InvoiceState::Settled {
-                        books.report("lost_part_hidden", format!("hash {hash}: {}", name(lnd, htlc)));
+                        cx.report("lost_part_hidden", format!("hash {hash}: {}", name(lnd, htlc)));
                     }
                 }
                 Some((lnd, htlc)) => {
-                    books.report("part_not_settled", format!("hash {hash}: {}", name(lnd, htlc)));
+                    cx.report("part_not_settled", format!("hash {hash}: {}", name(lnd, htlc)));
                 }
             }
         }
         let paid = entries.iter().filter(|(_, htlc)| htlc.node_paid).count();
         if paid > winners.len() - lost {
-            books.report(
+            cx.report(
                 "settled_beyond_the_set",
                 format!("hash {hash}: {paid} HTLCs were paid, but the settled set has {}", winners.len()),
             );
         }
         if invoice.state == InvoiceState::Partial && lost == 0 {
-            books.report("partial_without_loss", format!("hash {hash}"));
+            cx.report("partial_without_loss", format!("hash {hash}"));
         }
     }
 }
 
 /// Checks that the LND nodes recorded no incorrect client behavior.
-pub(super) fn no_complaints(books: &mut CheckContext<'_>) {
-    for lnd in &books.view.lnds {
+pub(super) fn no_complaints(cx: &mut CheckContext<'_>) {
+    for lnd in &cx.view.lnds {
         for complaint in &lnd.complaints {
-            books.violations.push(super::Violation {
-                rule: "lnd_complains",
-                evidence: format!("{}: {complaint}", lnd.alias),
-            });
+            cx.report("lnd_complains", format!("{}: {complaint}", lnd.alias));
         }
     }
 }

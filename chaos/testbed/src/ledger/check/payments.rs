@@ -15,8 +15,8 @@ const REFUSED_AT_ONCE_MS: u64 = 2_000;
 const FINAL_BLOCKS_MIN: u32 = 77;
 
 /// Checks that every payment, and each of its parts, has exactly one outcome.
-pub(super) fn one_end_each(books: &mut CheckContext<'_>) {
-    for (id, payment) in books.payments.iter().enumerate() {
+pub(super) fn one_end_each(cx: &mut CheckContext<'_>) {
+    for (id, payment) in cx.payments.iter().enumerate() {
         match payment.ends.as_slice() {
             [PaymentOutcome::Undecided] | [] => {
                 let open: Vec<_> = payment
@@ -25,13 +25,13 @@ pub(super) fn one_end_each(books: &mut CheckContext<'_>) {
                     .filter(|part| part.end.is_none())
                     .map(|part| format!("{} {}/{}", part.front.short(), part.chan_id, part.htlc_id))
                     .collect();
-                books.report(
+                cx.report(
                     "payment_without_end",
                     format!("payment {id} ({}), hash {}: {open:?}", payment.order.label, payment.order.hash),
                 );
             }
             [_] => {}
-            several => books.report(
+            several => cx.report(
                 "payment_with_several_ends",
                 format!("payment {id} ({}): {several:?}", payment.order.label),
             ),
@@ -41,39 +41,35 @@ pub(super) fn one_end_each(books: &mut CheckContext<'_>) {
 
 /// Checks that invalid payments fail with the expected code, and that no payment is partial unless LND lost a part of a
 /// decided set.
-pub(super) fn ends_are_as_they_must_be(books: &mut CheckContext<'_>) {
-    for (id, payment) in books.payments.iter().enumerate() {
+pub(super) fn ends_are_as_they_must_be(cx: &mut CheckContext<'_>) {
+    for (id, payment) in cx.payments.iter().enumerate() {
         let what = format!("payment {id} ({}), hash {}", payment.order.label, payment.order.hash);
         let Some(end) = payment.ends.first() else { continue };
-        if payment
-            .parts
-            .iter()
-            .any(|part| part.end == Some(crate::ledger::PartOutcome::Settled { preimage_valid: false }))
-        {
-            books.report("invalid_preimage", what.clone());
+        if payment.parts.iter().any(|part| part.end == Some(PartOutcome::Settled { preimage_valid: false })) {
+            cx.report("invalid_preimage", what.clone());
         }
         match (payment.order.expect, end) {
             // If LND failed a part without notifying the cluster, the cluster counted both that part and the payer's
             // retry, which can complete the set.
             (Expectation::Fail | Expectation::FailWith(_), PaymentOutcome::Settled | PaymentOutcome::Partial)
-                if !lost_a_part(books, &payment.order.hash) =>
+                if !lost_a_part(cx, &payment.order.hash) =>
             {
-                books.report("bad_payment_was_settled", what);
+                cx.report("bad_payment_was_settled", what);
             }
             (Expectation::FailWith(code), PaymentOutcome::Failed(failure))
                 // If the cluster is temporarily unable to validate a payment, it fails the payment back with
                 // `mpp_timeout`, whether it is valid or not.
                 if failure.source == FailureSource::VirtualNode && ![code, MPP_TIMEOUT].contains(&failure.code) =>
             {
-                books.report("wrong_failure", format!("{what}: expected {code:#06x}, got {failure:?}"));
+                cx.report("wrong_failure", format!("{what}: expected {code:#06x}, got {failure:?}"));
             }
             (_, PaymentOutcome::Failed(failure)) if failure.source == FailureSource::Unreadable => {
-                books.report("unreadable_failure", what);
+                cx.report("unreadable_failure", what);
             }
             (Expectation::Settle | Expectation::Any, PaymentOutcome::Partial)
-                if !lost_a_part(books, &payment.order.hash) =>
+                if !lost_a_part(cx, &payment.order.hash) =>
             {
-                books.report("partial_payment", format!("{what}: {:?}", payment.parts));
+                cx.report("partial_payment", format!("{what}: {:?}", payment.parts));
             }
             _ => {}
         }
@@ -84,12 +80,11 @@ pub(super) fn ends_are_as_they_must_be(books: &mut CheckContext<'_>) {
 ///
 /// Ignores later failures, which a timeout, the application or LND may cause, and payments in which the channel of any
 /// part was closed.
-pub(super) fn honest_payments_are_taken(books: &mut CheckContext<'_>) {
-    let mut found = Vec::new();
+pub(super) fn honest_payments_are_taken(cx: &mut CheckContext<'_>) {
     let honest =
         |payment: &&PaymentRecord| payment.order.expect == Expectation::Settle && !payment.order.foreign;
-    for payment in books.payments.iter().filter(honest) {
-        let entries = books.htlcs(&payment.order.hash);
+    for payment in cx.payments.iter().filter(honest) {
+        let entries = cx.htlcs(&payment.order.hash);
         if entries.iter().any(|(_, entry)| entry.closing_unix_ms > 0) {
             continue;
         }
@@ -100,54 +95,51 @@ pub(super) fn honest_payments_are_taken(books: &mut CheckContext<'_>) {
             let Some(height) = at_once.then(|| failure.height()).flatten() else { continue };
             if expiry >= height + FINAL_BLOCKS_MIN {
                 let (label, hash, front) = (&payment.order.label, payment.order.hash, part.front.short());
-                found.push(format!(
+                let evidence = format!(
                     "{label}, hash {hash}: part {front} {}/{} was rejected at height {height}, although no part expires before {expiry}",
                     part.chan_id, part.htlc_id
-                ));
+                );
+                cx.report("honest_payment_refused", evidence);
             }
         }
-    }
-    for evidence in found {
-        books.report("honest_payment_refused", evidence);
     }
 }
 
 /// Checks that at most one payment settles per hash.
-pub(super) fn one_paid_payment_per_hash(books: &mut CheckContext<'_>) {
+pub(super) fn one_paid_payment_per_hash(cx: &mut CheckContext<'_>) {
     let mut paid = BTreeMap::new();
-    for payment in books.payments {
+    for payment in cx.payments {
         if payment.ends.first() == Some(&PaymentOutcome::Settled) {
             *paid.entry(payment.order.hash).or_insert(0_u32) += 1;
         }
     }
     for (hash, times) in paid.into_iter().filter(|(_, times)| *times > 1) {
-        books.report("paid_twice", format!("hash {hash}: {times} payments settled"));
+        cx.report("paid_twice", format!("hash {hash}: {times} payments settled"));
     }
 }
 
 /// Checks that the payer has the preimage if and only if the cluster decided to settle.
-pub(super) fn preimage_means_decided(books: &mut CheckContext<'_>) {
-    for hash in books.hashes() {
-        let has_preimage = books
+pub(super) fn preimage_means_decided(cx: &mut CheckContext<'_>) {
+    for hash in cx.hashes() {
+        let has_preimage = cx
             .payments
             .iter()
             .filter(|payment| payment.order.hash == hash)
             .any(super::PaymentRecord::has_preimage);
-        let revealed = books.htlcs(&hash).iter().any(|(_, htlc)| htlc.preimage_revealed);
-        let invoice = books.invoice(&hash);
+        let revealed = cx.htlcs(&hash).iter().any(|(_, htlc)| htlc.preimage_revealed);
+        let invoice = cx.invoice(&hash);
         let decided = invoice.is_some_and(crate::ledger::InvoiceView::is_decided);
         let state = invoice.map(|invoice| invoice.state);
         if (has_preimage || revealed) && !decided {
-            books.report("revealed_without_decision", format!("hash {hash}: the cluster reports {state:?}"));
+            cx.report("revealed_without_decision", format!("hash {hash}: the cluster reports {state:?}"));
         }
-        if decided && !has_preimage && !lost_a_part(books, &hash) {
-            books.report("decided_without_preimage", format!("hash {hash}: the cluster reports {state:?}"));
+        if decided && !has_preimage && !lost_a_part(cx, &hash) {
+            cx.report("decided_without_preimage", format!("hash {hash}: the cluster reports {state:?}"));
         }
     }
 }
 
-fn lost_a_part(books: &CheckContext<'_>, hash: &PaymentHash) -> bool {
-    let invoice = books.invoice(hash);
-    invoice
-        .is_some_and(|invoice| books.htlcs(hash).iter().any(|(_, htlc)| books.is_lost(hash, htlc, invoice)))
+fn lost_a_part(cx: &CheckContext<'_>, hash: &PaymentHash) -> bool {
+    let invoice = cx.invoice(hash);
+    invoice.is_some_and(|invoice| cx.htlcs(hash).iter().any(|(_, htlc)| cx.is_lost(hash, htlc, invoice)))
 }

@@ -45,21 +45,47 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let mut fixture =
-            Self::with(Core::start(Settings::new("a", &"02".repeat(33), "regtest"), HEIGHT, vec![], 1));
+        let mut fixture = Self {
+            core: Core::start(Settings::new("a", &"02".repeat(33), "regtest"), HEIGHT, vec![], 1),
+            now_ms: 1,
+            streams: 0,
+            reading: true,
+            records: Vec::new(),
+            offers: Vec::new(),
+            events: Vec::new(),
+            closed: Vec::new(),
+            others: Vec::new(),
+        };
         fixture.power(Power::ServerActive);
         fixture.open(CHAN, 0);
         fixture
     }
 
-    fn with(core: Core) -> Self {
-        let empty = (Vec::new(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let (records, offers, events, closed, others) = empty;
-        Self { core, now_ms: 1, streams: 0, reading: true, records, offers, events, closed, others }
+    fn connected() -> (Self, StreamId) {
+        let mut fixture = Self::new();
+        let stream = fixture.connect();
+        (fixture, stream)
+    }
+
+    /// Returns a node whose client holds HTLC 1.
+    fn with_held_htlc() -> (Self, StreamId, HtlcKey) {
+        let (mut fixture, stream) = Self::connected();
+        let key = fixture.add(1);
+        (fixture, stream, key)
+    }
+
+    /// Returns a node whose client has settled HTLC 1. The settle gets no further than `limit`.
+    fn settled_up_to(limit: ctl::Stage) -> (Self, StreamId, HtlcKey) {
+        let mut fixture = Self::new();
+        fixture.limit(limit);
+        let stream = fixture.connect();
+        let key = fixture.add(1);
+        fixture.settle(stream, key, 1);
+        (fixture, stream, key)
     }
 
     /// Applies one input, then delivers as many intercepted HTLCs as the client reads.
-    fn give(&mut self, input: Input) -> Result<Reply, Rejected> {
+    fn apply(&mut self, input: Input) -> Result<Reply, Rejected> {
         let handled = self.core.handle(input, self.now_ms);
         for output in handled.outputs {
             match output {
@@ -67,7 +93,7 @@ impl Fixture {
                 Output::Offer(stream, offer) => {
                     self.offers.push(*offer);
                     if self.reading {
-                        self.give(Input::StreamSent(stream)).unwrap();
+                        self.apply(Input::StreamSent(stream)).unwrap();
                     }
                 }
                 Output::HtlcEvent(event) => {
@@ -83,7 +109,7 @@ impl Fixture {
     }
 
     fn command(&mut self, command: Command) -> Reply {
-        self.give(Input::Command(Box::new(command))).unwrap()
+        self.apply(Input::Command(Box::new(command))).unwrap()
     }
 
     fn power(&mut self, power: Power) {
@@ -99,12 +125,12 @@ impl Fixture {
     fn connect(&mut self) -> StreamId {
         self.streams += 1;
         let stream = StreamId(self.streams);
-        self.give(Input::StreamOpened(stream)).unwrap();
+        self.apply(Input::StreamOpened(stream)).unwrap();
         stream
     }
 
     fn connect_again(&mut self) -> StreamId {
-        self.give(Input::StreamClosed(StreamId(self.streams))).unwrap();
+        self.apply(Input::StreamClosed(StreamId(self.streams))).unwrap();
         self.connect()
     }
 
@@ -120,6 +146,12 @@ impl Fixture {
             onion_blob: vec![n; 1366].into(),
             ..Default::default()
         }
+    }
+
+    /// Returns HTLC 1 as a forward to a peer that knows the preimage.
+    fn forward() -> ctl::AddHtlcRequest {
+        let downstream_preimage = vec![1; 32].into();
+        ctl::AddHtlcRequest { outgoing_requested_chan_id: OUT_CHAN, downstream_preimage, ..Self::request(1) }
     }
 
     fn add_with(&mut self, request: ctl::AddHtlcRequest) -> HtlcKey {
@@ -144,7 +176,7 @@ impl Fixture {
             ..Default::default()
         };
         change(&mut response);
-        self.give(Input::StreamAnswer(stream, Box::new(response))).unwrap();
+        self.apply(Input::StreamAnswer(stream, Box::new(response))).unwrap();
     }
 
     fn settle(&mut self, stream: StreamId, key: HtlcKey, n: u8) {
@@ -170,6 +202,21 @@ impl Fixture {
     fn limit(&mut self, limit: ctl::Stage) {
         let request = ctl::SetStageLimitRequest { chan_id: CHAN, limit: limit.into(), release_after_ms: 0 };
         self.command(Command::SetStageLimit(request));
+    }
+
+    fn advance(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.apply(Input::Tick).unwrap();
+    }
+
+    fn stop_signing(&mut self, stop: bool) {
+        self.command(Command::StopSigning(ctl::StopSigningRequest { chan_id: CHAN, stop }));
+    }
+
+    /// Calls LND's `CloseChannel`.
+    fn close_channel(&mut self, force: bool) -> Result<Reply, Rejected> {
+        let channel_point = Some(self.core.db.channels[&CHAN].point_message());
+        self.apply(Input::CloseChannel(lnrpc::CloseChannelRequest { channel_point, force }))
     }
 
     fn flap(&mut self) {
@@ -228,7 +275,7 @@ impl Fixture {
     }
 
     /// Returns the HTLC's actual final resolution as `(settled, offchain)`.
-    fn truth(&self, key: HtlcKey) -> Option<(bool, bool)> {
+    fn resolution(&self, key: HtlcKey) -> Option<(bool, bool)> {
         self.entry(key).r#final.map(|fin| (fin.settled, fin.offchain))
     }
 
@@ -257,7 +304,7 @@ impl Fixture {
     }
 
     /// Returns the error text that last closed the stream.
-    fn kill_text(&self) -> &str {
+    fn stream_error(&self) -> &str {
         self.closed.last().map_or("", |(_, error)| error.text.as_str())
     }
 }

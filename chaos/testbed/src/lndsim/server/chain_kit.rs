@@ -1,21 +1,13 @@
-use super::{super::core::BlockingQuery, guard, node::Node};
+use super::{super::core::BlockingQuery, NodeService, RpcResult, guard};
 use mux_proto::lndsim::chainrpc::{
     GetBlockHashRequest, GetBlockHashResponse, GetBlockRequest, GetBlockResponse, chain_kit_server::ChainKit,
 };
-use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 /// `chainrpc.ChainKit`. LND passes on the errors of its backend; these are btcd's.
-pub(super) struct ChainKitService {
-    pub(super) node: Arc<Node>,
-}
-
 #[tonic::async_trait]
-impl ChainKit for ChainKitService {
-    async fn get_block_hash(
-        &self,
-        request: Request<GetBlockHashRequest>,
-    ) -> Result<Response<GetBlockHashResponse>, Status> {
+impl ChainKit for NodeService {
+    async fn get_block_hash(&self, request: Request<GetBlockHashRequest>) -> RpcResult<GetBlockHashResponse> {
         guard::check(&self.node, &request, "/chainrpc.ChainKit/GetBlockHash")?;
         self.node.can_answer(BlockingQuery::BestBlock).await;
         let height = u32::try_from(request.get_ref().block_height).ok();
@@ -24,10 +16,7 @@ impl ChainKit for ChainKitService {
         Ok(Response::new(GetBlockHashResponse { block_hash: hash.to_vec().into() }))
     }
 
-    async fn get_block(
-        &self,
-        request: Request<GetBlockRequest>,
-    ) -> Result<Response<GetBlockResponse>, Status> {
+    async fn get_block(&self, request: Request<GetBlockRequest>) -> RpcResult<GetBlockResponse> {
         guard::check(&self.node, &request, "/chainrpc.ChainKit/GetBlock")?;
         self.node.can_answer(BlockingQuery::BestBlock).await;
         let hash = <[u8; 32]>::try_from(&request.get_ref().block_hash[..]).ok();

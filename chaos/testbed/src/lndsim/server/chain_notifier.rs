@@ -1,33 +1,26 @@
-use std::sync::Arc;
-
 use futures::{StreamExt as _, stream};
 use mux_proto::lndsim::{
     chainrpc::{BlockEpoch, chain_notifier_server::ChainNotifier},
     v1::Power,
 };
 use tokio_stream::wrappers::BroadcastStream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use super::{
     super::core::{BlockingQuery, Input},
-    guard,
+    NodeService, RpcResult, guard,
     lazy_headers::{Messages, lazy},
-    node::Node,
 };
 
 /// `chainrpc.ChainNotifier`.
-pub(super) struct ChainNotifierService {
-    pub(super) node: Arc<Node>,
-}
-
 #[tonic::async_trait]
-impl ChainNotifier for ChainNotifierService {
+impl ChainNotifier for NodeService {
     type RegisterBlockEpochNtfnStream = Messages<BlockEpoch>;
 
     async fn register_block_epoch_ntfn(
         &self,
         request: Request<BlockEpoch>,
-    ) -> Result<Response<Self::RegisterBlockEpochNtfnStream>, Status> {
+    ) -> RpcResult<Self::RegisterBlockEpochNtfnStream> {
         guard::check(&self.node, &request, "/chainrpc.ChainNotifier/RegisterBlockEpochNtfn")?;
         if self.node.read(|core| core.power()) != Power::ServerActive {
             let text = "chain notifier RPC is still in the process of starting";

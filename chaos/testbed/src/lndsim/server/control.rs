@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     super::core::{Command, Core, HtlcKey, Input, Rejected, Reply},
+    NodeService, RpcResult,
     lazy_headers::Messages,
     load,
     node::Node,
@@ -15,14 +16,7 @@ use super::{
 /// Maximum number of outcomes buffered for one subscriber.
 const OUTCOME_CAPACITY: usize = 256;
 
-/// `lndsim.v1.Control`.
-pub(super) struct ControlService {
-    pub(super) node: Arc<Node>,
-}
-
-type RpcResult<T> = Result<Response<T>, Status>;
-
-impl ControlService {
+impl NodeService {
     #[allow(clippy::result_large_err)] // tonic's own error type
     fn run(&self, command: Command) -> Result<Reply, Status> {
         self.node.apply(Input::Command(Box::new(command))).map_err(|rejected| {
@@ -50,8 +44,9 @@ impl ControlService {
     }
 }
 
+/// `lndsim.v1.Control`.
 #[tonic::async_trait]
-impl Control for ControlService {
+impl Control for NodeService {
     type StreamLedgerStream = Messages<ctl::HtlcEntry>;
     type SubscribeOutcomesStream = Messages<ctl::Outcome>;
     type OfferBatchesStream = Messages<ctl::VerdictBatch>;

@@ -13,32 +13,18 @@ use futures::future::BoxFuture;
 use http_body::Frame;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Status, body::Body};
-use tower::{Layer, Service};
+use tower::Service;
 
 use super::{
     conn::{ConnHandle, ConnId},
     node::Node,
 };
 
-/// A layer that assigns calls to simulated connections.
-#[derive(Clone)]
-pub(super) struct ConnectionFaultLayer {
-    pub(super) node: Arc<Node>,
-}
-
 /// A service whose calls are assigned to simulated connections.
 #[derive(Clone)]
 pub(super) struct ConnectionFaultService<S> {
-    inner: S,
-    node: Arc<Node>,
-}
-
-impl<S> Layer<S> for ConnectionFaultLayer {
-    type Service = ConnectionFaultService<S>;
-
-    fn layer(&self, inner: S) -> ConnectionFaultService<S> {
-        ConnectionFaultService { inner, node: Arc::clone(&self.node) }
-    }
+    pub(super) inner: S,
+    pub(super) node: Arc<Node>,
 }
 
 impl<S, In, Out> Service<http::Request<In>> for ConnectionFaultService<S>

@@ -30,7 +30,7 @@ fn pubkey(secret: &str) -> Result<String, StartError> {
 pub(super) fn load_or_create(dir: &Path, alias: &str, seed: u64) -> Result<String, StartError> {
     let path = dir.join(KEY_FILE);
     if !path.exists() {
-        std::fs::write(&path, new_secret(alias, seed)).map_err(StartError::disk)?;
+        std::fs::write(&path, new_secret(alias, seed)).map_err(StartError::Disk)?;
     }
-    pubkey(&std::fs::read_to_string(&path).map_err(StartError::disk)?)
+    pubkey(&std::fs::read_to_string(&path).map_err(StartError::Disk)?)
 }

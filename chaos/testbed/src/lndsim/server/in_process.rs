@@ -8,22 +8,18 @@ use mux_proto::lndsim::{
 };
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
+use tower::layer::layer_fn;
 
 use super::{
     super::core::{Command, Core, HtlcKey, Input, Rejected, Reply, Settings},
-    chain_kit::ChainKitService,
-    chain_notifier::ChainNotifierService,
+    NodeService,
     config::Config,
-    control::ControlService,
-    fault_layer::ConnectionFaultLayer,
+    fault_layer::ConnectionFaultService,
     identity,
     journal::{Journal, JournalLocation, MemoryJournal},
-    lightning::LightningService,
     macaroon::Macaroons,
     node::{EVENTS_FEW, EVENTS_MAX, Node},
-    router::RouterService,
     running::StartError,
-    state::StateService,
     tls::Tls,
 };
 
@@ -109,23 +105,28 @@ impl InProcessNode {
     /// calls are dropped.
     #[must_use]
     pub fn routes(&self) -> Routes {
-        let on_connections = ConnectionFaultLayer { node: Arc::clone(&self.node) };
+        let node = Arc::clone(&self.node);
+        let on_connections = layer_fn(move |inner| ConnectionFaultService { inner, node: Arc::clone(&node) });
         self.services().into_axum_router().layer(on_connections).into()
     }
 
     /// Returns LND's services without simulated connections, for use over real sockets.
     pub(super) fn services(&self) -> Routes {
-        Routes::new(LightningServer::new(LightningService { node: Arc::clone(&self.node) }))
-            .add_service(RouterServer::new(RouterService { node: Arc::clone(&self.node) }))
-            .add_service(ChainNotifierServer::new(ChainNotifierService { node: Arc::clone(&self.node) }))
-            .add_service(ChainKitServer::new(ChainKitService { node: Arc::clone(&self.node) }))
-            .add_service(StateServer::new(StateService { node: Arc::clone(&self.node) }))
+        Routes::new(LightningServer::new(self.service()))
+            .add_service(RouterServer::new(self.service()))
+            .add_service(ChainNotifierServer::new(self.service()))
+            .add_service(ChainKitServer::new(self.service()))
+            .add_service(StateServer::new(self.service()))
+    }
+
+    fn service(&self) -> NodeService {
+        NodeService { node: Arc::clone(&self.node) }
     }
 
     /// Returns the control API (`lndsim.v1.Control`) as routes.
     #[must_use]
     pub fn control_routes(&self) -> Routes {
-        Routes::new(ControlServer::new(ControlService { node: Arc::clone(&self.node) }))
+        Routes::new(ControlServer::new(self.service()))
     }
 
     /// Returns the node's public key, in hex.

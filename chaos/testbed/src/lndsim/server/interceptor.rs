@@ -52,7 +52,7 @@ async fn read(
     loop {
         tokio::select! {
             () = over.cancelled() => return false,
-            () = thawed(node) => {}
+            () = node.wait_for(|core| !core.reads_frozen()) => {}
         }
         let message = tokio::select! {
             () = over.cancelled() => return false,
@@ -66,15 +66,6 @@ async fn read(
         tokio::select! {
             () = over.cancelled() => return false,
             () = taken.notified() => {}
-        }
-    }
-}
-
-async fn thawed(node: &Node) {
-    let mut changed = node.changed.subscribe();
-    while node.read(|core| core.reads_frozen()) {
-        if changed.changed().await.is_err() {
-            return;
         }
     }
 }

@@ -54,7 +54,7 @@ fn read(dir: &Path) -> Result<Vec<Record>, StartError> {
     if !path.exists() {
         return Ok(Vec::new());
     }
-    let bytes = std::fs::read(&path).map_err(StartError::disk)?;
+    let bytes = std::fs::read(&path).map_err(StartError::Disk)?;
     let mut rest = bytes.as_slice();
     let mut records = Vec::new();
     while let Some((len, tail)) = rest.split_first_chunk::<LEN_BYTES>() {
@@ -68,9 +68,9 @@ fn read(dir: &Path) -> Result<Vec<Record>, StartError> {
 
 fn create(dir: &Path, records: &[Record]) -> Result<File, StartError> {
     let (path, new): (PathBuf, PathBuf) = (dir.join(FILE), dir.join("journal.tmp"));
-    std::fs::write(&new, encode(records)).map_err(StartError::disk)?;
-    std::fs::rename(&new, &path).map_err(StartError::disk)?;
-    OpenOptions::new().append(true).open(&path).map_err(StartError::disk)
+    std::fs::write(&new, encode(records)).map_err(StartError::Disk)?;
+    std::fs::rename(&new, &path).map_err(StartError::Disk)?;
+    OpenOptions::new().append(true).open(&path).map_err(StartError::Disk)
 }
 
 /// An open journal.

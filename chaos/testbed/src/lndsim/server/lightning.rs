@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     super::core::{BlockingQuery, Input, NoResolution, Reply},
-    guard,
+    NodeService, RpcResult, guard,
     lazy_headers::{Messages, lazy},
     node::Node,
 };
@@ -25,34 +25,24 @@ use super::{
 const CLOSE_CAPACITY: usize = 2;
 
 /// `lnrpc.Lightning`.
-pub(super) struct LightningService {
-    pub(super) node: Arc<Node>,
-}
-
 #[tonic::async_trait]
-impl Lightning for LightningService {
+impl Lightning for NodeService {
     type SubscribeChannelEventsStream = Messages<ChannelEventUpdate>;
     type CloseChannelStream = Messages<CloseStatusUpdate>;
 
-    async fn get_info(&self, request: Request<GetInfoRequest>) -> Result<Response<GetInfoResponse>, Status> {
+    async fn get_info(&self, request: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetInfo")?;
         self.node.can_answer(BlockingQuery::BestBlock).await;
         Ok(Response::new(self.node.read(|core| core.get_info())))
     }
 
-    async fn list_channels(
-        &self,
-        request: Request<ListChannelsRequest>,
-    ) -> Result<Response<ListChannelsResponse>, Status> {
+    async fn list_channels(&self, request: Request<ListChannelsRequest>) -> RpcResult<ListChannelsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/ListChannels")?;
         self.node.can_answer(BlockingQuery::Channels).await;
         Ok(Response::new(self.node.read(|core| core.list_channels(request.get_ref()))))
     }
 
-    async fn get_chan_info(
-        &self,
-        request: Request<ChanInfoRequest>,
-    ) -> Result<Response<ChannelEdge>, Status> {
+    async fn get_chan_info(&self, request: Request<ChanInfoRequest>) -> RpcResult<ChannelEdge> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetChanInfo")?;
         let edge = self.node.read(|core| core.get_chan_info(request.get_ref()));
         edge.map(Response::new).ok_or_else(|| Status::not_found("edge not found"))
@@ -61,7 +51,7 @@ impl Lightning for LightningService {
     async fn subscribe_channel_events(
         &self,
         request: Request<ChannelEventSubscription>,
-    ) -> Result<Response<Self::SubscribeChannelEventsStream>, Status> {
+    ) -> RpcResult<Self::SubscribeChannelEventsStream> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/SubscribeChannelEvents")?;
         self.node.started().await;
         let events = BroadcastStream::new(self.node.channel_events.subscribe());
@@ -71,7 +61,7 @@ impl Lightning for LightningService {
     async fn lookup_htlc_resolution(
         &self,
         request: Request<LookupHtlcResolutionRequest>,
-    ) -> Result<Response<LookupHtlcResolutionResponse>, Status> {
+    ) -> RpcResult<LookupHtlcResolutionResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/LookupHtlcResolution")?;
         let found = self.node.read(|core| core.lookup_resolution(*request.get_ref()));
         found.map(Response::new).map_err(|missing| match missing {
@@ -83,7 +73,7 @@ impl Lightning for LightningService {
     async fn pending_channels(
         &self,
         request: Request<PendingChannelsRequest>,
-    ) -> Result<Response<PendingChannelsResponse>, Status> {
+    ) -> RpcResult<PendingChannelsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/PendingChannels")?;
         self.node.can_answer(BlockingQuery::BestBlock).await;
         Ok(Response::new(self.node.read(|core| core.pending_channels())))
@@ -92,7 +82,7 @@ impl Lightning for LightningService {
     async fn closed_channels(
         &self,
         request: Request<ClosedChannelsRequest>,
-    ) -> Result<Response<ClosedChannelsResponse>, Status> {
+    ) -> RpcResult<ClosedChannelsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/ClosedChannels")?;
         Ok(Response::new(self.node.read(|core| core.closed_channels(*request.get_ref()))))
     }
@@ -100,7 +90,7 @@ impl Lightning for LightningService {
     async fn check_macaroon_permissions(
         &self,
         request: Request<CheckMacPermRequest>,
-    ) -> Result<Response<CheckMacPermResponse>, Status> {
+    ) -> RpcResult<CheckMacPermResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/CheckMacaroonPermissions")?;
         if self.node.macaroons.are_off() {
             // Some LND versions panic with a nil pointer dereference here.
@@ -108,15 +98,15 @@ impl Lightning for LightningService {
             return Err(Status::unavailable("the node has panicked"));
         }
         let CheckMacPermRequest { macaroon, full_method, .. } = request.get_ref();
-        let judged = self.node.macaroons.judge(macaroon, full_method);
-        judged.map_err(Status::invalid_argument)?;
+        let verified = self.node.macaroons.verify(macaroon, full_method);
+        verified.map_err(Status::invalid_argument)?;
         Ok(Response::new(CheckMacPermResponse { valid: true }))
     }
 
     async fn list_macaroon_i_ds(
         &self,
         request: Request<ListMacaroonIDsRequest>,
-    ) -> Result<Response<ListMacaroonIDsResponse>, Status> {
+    ) -> RpcResult<ListMacaroonIDsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/ListMacaroonIDs")?;
         if self.node.macaroons.are_off() {
             return Err(Status::unknown(
@@ -126,7 +116,7 @@ impl Lightning for LightningService {
         Ok(Response::new(ListMacaroonIDsResponse { root_key_ids: vec![0] }))
     }
 
-    async fn add_invoice(&self, request: Request<Invoice>) -> Result<Response<AddInvoiceResponse>, Status> {
+    async fn add_invoice(&self, request: Request<Invoice>) -> RpcResult<AddInvoiceResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/AddInvoice")?;
         let bytes = request.get_ref().r_preimage.as_ref();
         let invalid = |_| Status::unknown(format!("invalid preimage length of {}, want 32", bytes.len()));
@@ -138,7 +128,7 @@ impl Lightning for LightningService {
     async fn close_channel(
         &self,
         request: Request<CloseChannelRequest>,
-    ) -> Result<Response<Self::CloseChannelStream>, Status> {
+    ) -> RpcResult<Self::CloseChannelStream> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/CloseChannel")?;
         self.node.can_answer(BlockingQuery::BestBlock).await;
         let reply = self.node.apply(Input::CloseChannel(request.into_inner()));

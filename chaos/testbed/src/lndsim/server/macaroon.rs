@@ -8,7 +8,7 @@ use tonic::{Status, metadata::MetadataMap};
 
 use super::running::StartError;
 
-const ADMIN_FILE: &str = "admin.macaroon";
+pub(super) const ADMIN_FILE: &str = "admin.macaroon";
 const LIMITED_FILE: &str = "multiplexer.macaroon";
 /// The first byte of an LND macaroon.
 const VERSION: u8 = 2;
@@ -30,9 +30,9 @@ impl Macaroons {
         let load = |name: &str| {
             let path = dir.join(name);
             if !path.exists() {
-                std::fs::write(&path, new(&mut rand::rng())).map_err(StartError::disk)?;
+                std::fs::write(&path, new(&mut rand::rng())).map_err(StartError::Disk)?;
             }
-            std::fs::read(&path).map_err(StartError::disk)
+            std::fs::read(&path).map_err(StartError::Disk)
         };
         Ok(Self { admin: load(ADMIN_FILE)?, limited: load(LIMITED_FILE)?, are_off: false })
     }
@@ -68,11 +68,11 @@ impl Macaroons {
             return Err(Status::unknown(format!("expected 1 macaroon, got {}", values.len())));
         };
         let bytes = hex::decode(value.as_bytes()).map_err(|error| Status::unknown(not_hex(error)))?;
-        self.judge(&bytes, uri).map_err(Status::unknown)
+        self.verify(&bytes, uri).map_err(Status::unknown)
     }
 
     /// Checks that a macaroon permits a call. Returns LND's error text if it does not.
-    pub(super) fn judge(&self, bytes: &[u8], uri: &str) -> Result<(), &'static str> {
+    pub(super) fn verify(&self, bytes: &[u8], uri: &str) -> Result<(), &'static str> {
         if let Some(text) = unreadable(bytes) {
             return Err(text);
         }
@@ -115,9 +115,4 @@ fn new(random: &mut impl Rng) -> Vec<u8> {
     bytes.extend([0x00, 0x00, 0x06, 0x20]);
     bytes.extend(random.random::<[u8; 32]>());
     bytes
-}
-
-/// Returns the admin macaroon's file name.
-pub(super) const fn admin_file() -> &'static str {
-    ADMIN_FILE
 }

@@ -152,19 +152,16 @@ impl Node {
 
     /// Applies one input: writes the journal first, then performs the other effects.
     pub(super) fn apply(&self, input: Input) -> Result<Reply, Rejected> {
-        self.step(input, &mut None)
+        self.apply_tracked(input, &mut None)
     }
 
-    /// Applies an input that adds an HTLC, and tracks its result. Takes `tracked` only if the HTLC was locked in.
+    /// Like [`Self::apply`], and tracks the result of the HTLC that the input adds.
+    /// Takes `tracked` only if the HTLC was locked in.
     pub(super) fn apply_tracked(
         &self,
         input: Input,
         tracked: &mut Option<TrackedHtlc>,
     ) -> Result<Reply, Rejected> {
-        self.step(input, tracked)
-    }
-
-    fn step(&self, input: Input, tracked: &mut Option<TrackedHtlc>) -> Result<Reply, Rejected> {
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         if inner.killed {

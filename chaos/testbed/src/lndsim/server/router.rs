@@ -7,13 +7,13 @@ use mux_proto::lndsim::routerrpc::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::{
+    NodeService, RpcResult,
     conn::ConnId,
     guard, interceptor,
     lazy_headers::{Messages, lazy},
-    node::Node,
 };
 
 /// Number of HTLCs buffered between the core and the connection. Once this buffer and the HTTP/2 window are full, a
@@ -21,19 +21,15 @@ use super::{
 const BODY_CAPACITY: usize = 1;
 
 /// `routerrpc.Router`.
-pub(super) struct RouterService {
-    pub(super) node: Arc<Node>,
-}
-
 #[tonic::async_trait]
-impl Router for RouterService {
+impl Router for NodeService {
     type HtlcInterceptorStream = Messages<ForwardHtlcInterceptRequest>;
     type SubscribeHtlcEventsStream = Messages<HtlcEvent>;
 
     async fn htlc_interceptor(
         &self,
         request: Request<Streaming<ForwardHtlcInterceptResponse>>,
-    ) -> Result<Response<Self::HtlcInterceptorStream>, Status> {
+    ) -> RpcResult<Self::HtlcInterceptorStream> {
         guard::check(&self.node, &request, "/routerrpc.Router/HtlcInterceptor")?;
         let conn = request.extensions().get::<ConnId>().copied();
         let port = self.node.open_stream(conn).map_err(|refused| Status::unknown(refused.to_string()))?;
@@ -45,7 +41,7 @@ impl Router for RouterService {
     async fn subscribe_htlc_events(
         &self,
         request: Request<SubscribeHtlcEventsRequest>,
-    ) -> Result<Response<Self::SubscribeHtlcEventsStream>, Status> {
+    ) -> RpcResult<Self::SubscribeHtlcEventsStream> {
         guard::check(&self.node, &request, "/routerrpc.Router/SubscribeHtlcEvents")?;
         self.node.started().await;
         let events = BroadcastStream::new(self.node.htlc_events.subscribe());

@@ -50,10 +50,6 @@ pub enum StartError {
 }
 
 impl StartError {
-    pub(super) fn disk(error: io::Error) -> Self {
-        Self::Disk(error)
-    }
-
     pub(super) fn certificate(error: impl Display) -> Self {
         Self::Certificate(error.to_string())
     }
@@ -87,11 +83,11 @@ impl Server {
     pub async fn start(config: Config) -> Result<RunningNode, StartError> {
         let temporary = match &config.dir {
             Some(_) => None,
-            None => Some(tempfile::tempdir().map_err(StartError::disk)?),
+            None => Some(tempfile::tempdir().map_err(StartError::Disk)?),
         };
         let dir = config.dir.clone().or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned()));
         let dir = dir.expect("the directory is either configured or temporary");
-        std::fs::create_dir_all(&dir).map_err(StartError::disk)?;
+        std::fs::create_dir_all(&dir).map_err(StartError::Disk)?;
         let before = std::fs::read(dir.join(READY_FILE)).ok();
         let before: Option<ReadyInfo> = before.and_then(|bytes| serde_json::from_slice(&bytes).ok());
 
@@ -102,19 +98,19 @@ impl Server {
         let listener = bind(config.listen, before.as_ref().map(|ready| ready.grpc)).await?;
         let control = bind(config.control, before.as_ref().map(|ready| ready.control)).await?;
         let ready = ReadyInfo {
-            grpc: listener.local_addr().map_err(StartError::disk)?,
-            control: control.local_addr().map_err(StartError::disk)?,
+            grpc: listener.local_addr().map_err(StartError::Disk)?,
+            control: control.local_addr().map_err(StartError::Disk)?,
             identity_pubkey: node.identity_pubkey().to_owned(),
             tls_cert: dir.join("tls.cert"),
-            macaroon: dir.join(macaroon::admin_file()),
+            macaroon: dir.join(macaroon::ADMIN_FILE),
             pid: std::process::id(),
         };
         let tasks = spawn(&node, &config, (listener, &tls), control);
         node.turn_on(&config)?;
         let text = serde_json::to_vec(&ready).map_err(|error| StartError::Disk(error.into()))?;
         let new = dir.join("ready.tmp");
-        std::fs::write(&new, text).map_err(StartError::disk)?;
-        std::fs::rename(&new, dir.join(READY_FILE)).map_err(StartError::disk)?;
+        std::fs::write(&new, text).map_err(StartError::Disk)?;
+        std::fs::rename(&new, dir.join(READY_FILE)).map_err(StartError::Disk)?;
         Ok(RunningNode { node, ready, dir, tls, tasks, _temporary: temporary })
     }
 }

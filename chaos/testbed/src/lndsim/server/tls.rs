@@ -82,13 +82,13 @@ fn write_new(dir: &Path, alias: &str) -> Result<(), StartError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(StartError::certificate)?;
     let cert = params.self_signed(&key).map_err(StartError::certificate)?;
     let key_file = dir.join(KEY_FILE);
-    std::fs::write(&key_file, key.serialize_pem()).map_err(StartError::disk)?;
-    std::fs::set_permissions(&key_file, Permissions::from_mode(0o600)).map_err(StartError::disk)?;
-    std::fs::write(dir.join(CERT_FILE), cert.pem()).map_err(StartError::disk)
+    std::fs::write(&key_file, key.serialize_pem()).map_err(StartError::Disk)?;
+    std::fs::set_permissions(&key_file, Permissions::from_mode(0o600)).map_err(StartError::Disk)?;
+    std::fs::write(dir.join(CERT_FILE), cert.pem()).map_err(StartError::Disk)
 }
 
 fn read(dir: &Path) -> Result<(TlsAcceptor, String), StartError> {
-    let pem = std::fs::read_to_string(dir.join(CERT_FILE)).map_err(StartError::disk)?;
+    let pem = std::fs::read_to_string(dir.join(CERT_FILE)).map_err(StartError::Disk)?;
     let cert = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(StartError::certificate)?;
     let key = PrivateKeyDer::from_pem_file(dir.join(KEY_FILE)).map_err(StartError::certificate)?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -2,7 +2,7 @@
 
 use super::Client;
 use super::revoking::RevokingLnd;
-use crate::support::{WithMacaroon, channel_to, control, htlc, macaroon, wait};
+use crate::support::{connect_via, control, htlc, wait};
 use mux_proto::routerrpc::ResolveHoldForwardAction;
 use mux_testbed::cluster::{Executable, LndEndpoint, Placement, Process, ProxyProcess, fetch, until};
 use mux_testbed::lndsim::{Config, RunningNode, Server};
@@ -13,7 +13,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::net::UnixDatagram;
 use tokio::time::timeout;
-use tonic::service::interceptor::InterceptedService;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -76,8 +75,7 @@ async fn a_held_htlc_survives_repeated_kills_and_a_reload() {
     proxy.wait_for_standby(TIMEOUT).await.unwrap();
     wait_for_processes(&proxy, 2).await;
 
-    let channel = channel_to(proxy.interceptors[0], &node.tls_cert_pem()).await;
-    let channel = InterceptedService::new(channel, WithMacaroon(Some(macaroon(&node))));
+    let channel = connect_via(proxy.interceptors[0], &node).await;
     let mut client = Client::sit(&channel).await.unwrap();
     let replayed = client.next().await.unwrap();
     client.answer(&replayed, ResolveHoldForwardAction::Settle, 1).await;
@@ -159,8 +157,7 @@ async fn both_processes_switch_to_a_rotated_macaroon_without_a_reload() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let lnd = RevokingLnd::start(&node).await;
     let mut proxy = start_at(&node, lnd.address, &Placement::here()).await;
-    let channel = channel_to(proxy.interceptors[0], &node.tls_cert_pem()).await;
-    let channel = InterceptedService::new(channel, WithMacaroon(Some(macaroon(&node))));
+    let channel = connect_via(proxy.interceptors[0], &node).await;
 
     lnd.revoke(&std::fs::read(macaroon_file(&node)).unwrap());
     let cold = until("the standby is not counted", TIMEOUT, || async {

@@ -9,7 +9,7 @@ use mux_proto::{
     lndsim::v1::{self as ctl, control_client::ControlClient},
     routerrpc::{self, ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse},
 };
-use mux_testbed::lndsim::RunningNode;
+use mux_testbed::lndsim::{Config, RunningNode, Server};
 use rustls::{
     DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -123,7 +123,12 @@ pub fn macaroon(running: &RunningNode) -> String {
 
 /// Opens a new connection with the admin macaroon.
 pub async fn connect(running: &RunningNode) -> AuthenticatedChannel {
-    let channel = channel_to(running.grpc_addr(), &running.tls_cert_pem()).await;
+    connect_via(running.grpc_addr(), running).await
+}
+
+/// Like [`connect`], through the proxy or relay at `addr`.
+pub async fn connect_via(addr: SocketAddr, running: &RunningNode) -> AuthenticatedChannel {
+    let channel = channel_to(addr, &running.tls_cert_pem()).await;
     InterceptedService::new(channel, WithMacaroon(Some(macaroon(running))))
 }
 
@@ -145,6 +150,20 @@ pub fn intercept(channel: &AuthenticatedChannel) -> InterceptorStream {
         router.htlc_interceptor(ReceiverStream::new(receiver)).await.map(tonic::Response::into_inner)
     });
     InterceptorStream { answers, opening, stream: None }
+}
+
+/// Opens an interceptor stream and waits until it holds the node's slot.
+pub async fn take_slot(node: &RunningNode, channel: &AuthenticatedChannel) -> InterceptorStream {
+    let stream = intercept(channel);
+    wait(node, |state| state.interceptor_connected).await;
+    stream
+}
+
+/// Starts a node with an interceptor.
+pub async fn start_intercepted(config: Config) -> (RunningNode, InterceptorStream) {
+    let node = Server::start(config).await.unwrap();
+    let stream = take_slot(&node, &connect(&node).await).await;
+    (node, stream)
 }
 
 impl InterceptorStream {

@@ -9,13 +9,12 @@ fn stop(fixture: &mut Fixture, stop: bool, amid_block: bool) {
 
 #[test]
 fn htlcs_go_on_while_questions_for_the_best_block_wait() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     stop(&mut fixture, true, false);
     assert!(!fixture.core.answers(BlockingQuery::BestBlock));
     let key = fixture.add(1);
     fixture.settle(stream, key, 1);
-    assert_eq!(fixture.truth(key), Some((true, true)));
+    assert_eq!(fixture.resolution(key), Some((true, true)));
     fixture.mine(3);
     assert!(!fixture.others.iter().any(|output| matches!(output, Output::Block(_))));
     stop(&mut fixture, false, false);
@@ -29,7 +28,7 @@ fn whoever_asks_for_blocks_waits_if_lnd_itself_does() {
     let mut fixture = Fixture::new();
     stop(&mut fixture, true, false);
     assert!(fixture.core.answers(BlockingQuery::Blocks) && !fixture.core.answers(BlockingQuery::BlocksSince));
-    fixture.give(Input::BlocksAsked).unwrap();
+    fixture.apply(Input::BlocksAsked).unwrap();
     assert!(!fixture.core.answers(BlockingQuery::Blocks), "behind somebody who named a block");
     stop(&mut fixture, false, false);
     assert!(fixture.core.answers(BlockingQuery::Blocks));
@@ -42,12 +41,10 @@ fn lnd_loses_patience_and_waits_for_the_backend_at_its_start() {
     let mut fixture = Fixture::new();
     fixture.connect();
     stop(&mut fixture, true, false);
-    fixture.now_ms += 389_999;
-    fixture.give(Input::Tick).unwrap();
+    fixture.advance(389_999);
     assert_eq!(fixture.core.power(), Power::ServerActive);
-    fixture.now_ms += 1;
-    fixture.give(Input::Tick).unwrap();
-    assert_eq!((fixture.kill_text(), fixture.core.power()), ("switch shutting down", Power::RpcActive));
+    fixture.advance(1);
+    assert_eq!((fixture.stream_error(), fixture.core.power()), ("switch shutting down", Power::RpcActive));
     stop(&mut fixture, false, false);
     assert_eq!(fixture.core.power(), Power::ServerActive);
 }

@@ -24,9 +24,7 @@ fn every_block_is_announced_and_get_info_follows() {
 
 #[test]
 fn a_lagging_or_frozen_node_acts_on_what_it_sees() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, _, key) = Fixture::with_held_htlc();
     view(&mut fixture, ctl::SetChainViewRequest { lag_blocks: Some(3), ..Default::default() });
     fixture.mine_to(EXPIRY - 19);
     assert_eq!(fixture.core.get_info().block_height, EXPIRY - 22);
@@ -52,7 +50,7 @@ fn a_node_that_catches_up_tells_every_block_and_is_not_synced_before_the_last() 
     while !fixture.core.get_info().synced_to_chain {
         steps += 1;
         fixture.now_ms = fixture.core.next_deadline_ms().unwrap();
-        fixture.give(Input::Tick).unwrap();
+        fixture.apply(Input::Tick).unwrap();
     }
     assert_eq!((steps, fixture.now_ms), (29, 2_901));
     assert_eq!(heights(&mut fixture), (HEIGHT + 1..=HEIGHT + 3_000).collect::<Vec<_>>());
@@ -77,9 +75,7 @@ fn after_two_hours_without_a_block_the_node_is_not_synced_and_goes_on() {
 /// Mirrors "Waiting for chain backend to finish sync" in LND's lnd.go.
 #[test]
 fn a_node_that_is_behind_starts_its_links_once_it_is_not() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, _, key) = Fixture::with_held_htlc();
     fixture.take_offers();
     view(&mut fixture, ctl::SetChainViewRequest { blocks_per_second: Some(100), ..Default::default() });
     fixture.power(Power::Down);
@@ -90,7 +86,7 @@ fn a_node_that_is_behind_starts_its_links_once_it_is_not() {
     assert!(fixture.take_offers().is_empty());
     while fixture.core.power() != Power::ServerActive {
         fixture.now_ms = fixture.core.next_deadline_ms().unwrap();
-        fixture.give(Input::Tick).unwrap();
+        fixture.apply(Input::Tick).unwrap();
     }
     assert_eq!(fixture.core.get_info().block_height, HEIGHT + 50);
     assert_eq!(fixture.take_offers(), [key]);

@@ -5,11 +5,7 @@ use crate::lndsim::core::NoResolution;
 
 #[test]
 fn a_settle_in_the_mailbox_is_lost_at_a_crash_and_the_htlc_offered_again() {
-    let mut fixture = Fixture::new();
-    fixture.limit(ctl::Stage::Mailbox);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Mailbox);
     assert_eq!(fixture.stage(key), ctl::Stage::Mailbox);
     assert!(!fixture.entry(key).preimage_revealed);
     fixture.take_offers();
@@ -17,18 +13,14 @@ fn a_settle_in_the_mailbox_is_lost_at_a_crash_and_the_htlc_offered_again() {
     fixture.limit(ctl::Stage::Final);
     let stream = fixture.connect();
     assert_eq!(fixture.take_offers(), [key]);
-    assert_eq!(fixture.truth(key), None);
+    assert_eq!(fixture.resolution(key), None);
     fixture.settle(stream, key, 1);
-    assert_eq!(fixture.truth(key), Some((true, true)));
+    assert_eq!(fixture.resolution(key), Some((true, true)));
 }
 
 #[test]
 fn a_settle_sent_but_not_signed_is_offered_again_though_the_payer_has_the_preimage() {
-    let mut fixture = Fixture::new();
-    fixture.limit(ctl::Stage::Sent);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Sent);
     assert!(fixture.entry(key).preimage_revealed);
     assert!(matches!(fixture.outcome(key), Some(Resolution::Settle(_))));
     fixture.take_offers();
@@ -40,18 +32,14 @@ fn a_settle_sent_but_not_signed_is_offered_again_though_the_payer_has_the_preima
 
 #[test]
 fn a_signed_settle_is_not_offered_again_and_finishes_after_a_crash() {
-    let mut fixture = Fixture::new();
-    fixture.limit(ctl::Stage::Signed);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Signed);
     fixture.take_offers();
     fixture.crash();
     fixture.connect();
     assert!(fixture.take_offers().is_empty());
     assert_eq!(fixture.stage(key), ctl::Stage::Signed);
     fixture.limit(ctl::Stage::Final);
-    assert_eq!(fixture.truth(key), Some((true, true)));
+    assert_eq!(fixture.resolution(key), Some((true, true)));
 }
 
 #[test]
@@ -84,15 +72,14 @@ fn replays_of_a_channel_come_in_add_order_to_a_connected_client() {
     fixture.command(Command::Restart(ctl::RestartRequest { phases, ..Default::default() }));
     fixture.connect();
     assert!(fixture.take_offers().is_empty(), "not registered before the event loop runs");
-    fixture.now_ms += 100;
-    fixture.give(Input::Tick).unwrap();
+    fixture.advance(100);
     assert_eq!(fixture.take_offers(), keys);
 }
 
 #[test]
 fn a_peer_that_takes_the_preimage_and_stops_signing_gives_a_settle_event_and_no_final_one() {
     let mut fixture = Fixture::new();
-    fixture.command(Command::StopSigning(ctl::StopSigningRequest { chan_id: CHAN, stop: true }));
+    fixture.stop_signing(true);
     let stream = fixture.connect();
     let key = fixture.add(1);
     fixture.settle(stream, key, 1);
@@ -101,22 +88,18 @@ fn a_peer_that_takes_the_preimage_and_stops_signing_gives_a_settle_event_and_no_
     assert_eq!(fixture.lookup(key), Err(NoResolution::Unknown));
     let pending = fixture.pending();
     assert!(pending.len() == 1 && pending[0].locked_in);
-    fixture.command(Command::StopSigning(ctl::StopSigningRequest { chan_id: CHAN, stop: false }));
+    fixture.stop_signing(false);
     assert_eq!(fixture.final_events(key), [(true, true)]);
     assert!(fixture.pending().is_empty());
 }
 
 #[test]
 fn between_revocation_and_finality_the_htlc_is_pending_and_not_locked_in() {
-    let mut fixture = Fixture::new();
-    fixture.limit(ctl::Stage::Revoked);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Revoked);
     let pending = fixture.pending();
     assert!(pending.len() == 1 && !pending[0].locked_in && pending[0].htlc_index == key.htlc_id);
     fixture.limit(ctl::Stage::Final);
-    assert_eq!(fixture.truth(key), Some((true, true)));
+    assert_eq!(fixture.resolution(key), Some((true, true)));
 }
 
 #[test]
@@ -128,24 +111,20 @@ fn an_answer_waits_at_the_limit_for_its_time() {
     let stream = fixture.connect();
     let key = fixture.add(1);
     fixture.settle(stream, key, 1);
-    fixture.now_ms += 299;
-    fixture.give(Input::Tick).unwrap();
+    fixture.advance(299);
     assert_eq!(fixture.stage(key), ctl::Stage::Mailbox);
-    fixture.now_ms += 1;
-    fixture.give(Input::Tick).unwrap();
-    assert_eq!(fixture.truth(key), Some((true, true)));
+    fixture.advance(1);
+    assert_eq!(fixture.resolution(key), Some((true, true)));
 }
 
 #[test]
 fn an_answer_for_an_absent_peer_waits_until_it_is_back() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.command(Command::PeerDisconnect(ctl::ChannelRef { chan_id: CHAN }));
     fixture.settle(stream, key, 1);
     assert_eq!(fixture.stage(key), ctl::Stage::Mailbox);
     fixture.command(Command::PeerReconnect(ctl::ChannelRef { chan_id: CHAN }));
-    assert_eq!(fixture.truth(key), Some((true, true)));
+    assert_eq!(fixture.resolution(key), Some((true, true)));
     assert_eq!(fixture.take_offers(), [key], "and was not offered again");
 }
 
@@ -163,8 +142,7 @@ fn a_dropped_final_event_is_in_the_database_all_the_same() {
 #[test]
 fn a_resolution_is_found_only_if_the_flag_was_on_when_it_happened_and_is_now() {
     let flag = |on| ctl::SetFlagsRequest { store_final_htlc_resolutions: Some(on), ..Default::default() };
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let recorded = fixture.add(1);
     fixture.settle(stream, recorded, 1);
     fixture.flags(flag(false));
@@ -180,8 +158,7 @@ fn a_resolution_is_found_only_if_the_flag_was_on_when_it_happened_and_is_now() {
 /// Mirrors `NotifyChannelUpdate` in LND's htlcswitch/link.go. Only LND 0.21 emits these events.
 #[test]
 fn a_channel_event_comes_with_every_commitment() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let commitments = |fixture: &mut Fixture| {
         let others = std::mem::take(&mut fixture.others);
         others.iter().filter(|output| matches!(output, Output::Commitment(CHAN))).count()
@@ -201,7 +178,7 @@ fn a_channel_carries_only_what_it_has_room_for() {
     let mut fixture = Fixture::new();
     fixture.connect();
     let exhausted = |fixture: &mut Fixture, request| {
-        fixture.give(Input::Command(Box::new(Command::AddHtlc(request)))).unwrap_err()
+        fixture.apply(Input::Command(Box::new(Command::AddHtlc(request)))).unwrap_err()
     };
     let huge = ctl::AddHtlcRequest { incoming_amount_msat: 9_900_000_001, ..Fixture::request(1) };
     assert!(matches!(exhausted(&mut fixture, huge), Rejected::Exhausted(_)), "above the peer's reserve");
@@ -215,11 +192,7 @@ fn a_channel_carries_only_what_it_has_room_for() {
 
 #[test]
 fn an_unsigned_settle_is_sent_again_after_a_link_flap_without_a_new_offer() {
-    let mut fixture = Fixture::new();
-    fixture.limit(ctl::Stage::Sent);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Sent);
     fixture.take_offers();
     fixture.flap();
     assert_eq!((fixture.settle_events(key), fixture.take_offers().len()), (2, 0));
@@ -233,11 +206,7 @@ fn a_downstream_settle_lost_in_the_mailbox_comes_again_after_a_crash() {
     fixture.open(OUT_CHAN, 5_000_000);
     fixture.limit(ctl::Stage::Mailbox);
     let stream = fixture.connect();
-    let key = fixture.add_with(ctl::AddHtlcRequest {
-        outgoing_requested_chan_id: OUT_CHAN,
-        downstream_preimage: vec![1; 32].into(),
-        ..Fixture::request(1)
-    });
+    let key = fixture.add_with(Fixture::forward());
     fixture.resume(stream, key);
     fixture.take_offers();
     fixture.crash();

@@ -9,9 +9,7 @@ const CONFIRMATIONS: u32 = 3;
 
 #[test]
 fn an_htlc_on_chain_is_offered_again_with_its_expiry_as_auto_fail_height() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, _, key) = Fixture::with_held_htlc();
     let first = fixture.offers[0].clone();
     fixture.take_offers();
     fixture.close(Commitment::Local);
@@ -27,34 +25,30 @@ fn an_htlc_on_chain_is_offered_again_with_its_expiry_as_auto_fail_height() {
 
 #[test]
 fn fail_and_resume_on_chain_kill_the_stream_and_the_entry_stays() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.close(Commitment::Local);
     fixture.fail(stream, key);
-    assert_eq!(fixture.kill_text(), "cannot fail held htlc in the on-chain flow");
+    assert_eq!(fixture.stream_error(), "cannot fail held htlc in the on-chain flow");
     fixture.take_offers();
     let stream = fixture.connect();
     assert_eq!(fixture.take_offers(), [key]);
     fixture.resume(stream, key);
-    assert_eq!(fixture.kill_text(), "cannot resume held htlc in the on-chain flow");
+    assert_eq!(fixture.stream_error(), "cannot resume held htlc in the on-chain flow");
     fixture.connect();
     assert_eq!(fixture.take_offers(), [key]);
 }
 
 #[test]
 fn a_settle_on_chain_is_final_only_after_the_last_stage_of_the_sweep() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.close(Commitment::Local);
     fixture.settle(stream, key, 1);
     assert!(!fixture.entry(key).preimage_revealed, "the claim is not in a block");
     fixture.mine(1);
     assert!(matches!(fixture.outcome(key), Some(Resolution::Settle(_))));
-    assert_eq!(fixture.truth(key), None);
+    assert_eq!(fixture.resolution(key), None);
     fixture.mine(CSV - 1);
-    assert_eq!(fixture.truth(key), None);
+    assert_eq!(fixture.resolution(key), None);
     fixture.mine(1);
     assert_eq!(fixture.final_events(key), [(true, false)]);
     assert_eq!(fixture.lookup(key), Ok((true, false)));
@@ -62,9 +56,7 @@ fn a_settle_on_chain_is_final_only_after_the_last_stage_of_the_sweep() {
 
 #[test]
 fn on_the_peers_commitment_the_claim_is_final_with_its_block() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.close(Commitment::RemoteLatest);
     fixture.settle(stream, key, 1);
     fixture.mine(1);
@@ -73,9 +65,7 @@ fn on_the_peers_commitment_the_claim_is_final_with_its_block() {
 
 #[test]
 fn the_peers_timeout_spend_is_recorded_as_settled_if_the_node_was_claiming() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.core.db.chain.claims_stuck = true;
     fixture.close(Commitment::RemoteLatest);
     fixture.settle(stream, key, 1);
@@ -86,13 +76,15 @@ fn the_peers_timeout_spend_is_recorded_as_settled_if_the_node_was_claiming() {
 
 #[test]
 fn one_preimage_claims_every_output_of_its_hash() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let (one, two, other) = (fixture.add(1), fixture.add(1), fixture.add(2));
     fixture.close(Commitment::RemoteLatest);
     fixture.settle(stream, one, 1);
     fixture.mine(1);
-    assert_eq!((fixture.truth(one), fixture.truth(two)), (Some((true, false)), Some((true, false))));
+    assert_eq!(
+        (fixture.resolution(one), fixture.resolution(two)),
+        (Some((true, false)), Some((true, false)))
+    );
     assert_eq!(fixture.stage(other), ctl::Stage::OnChain);
 }
 
@@ -114,13 +106,13 @@ fn a_known_preimage_claims_without_asking() {
     fixture.command(Command::ForceClose(request));
     assert!(fixture.take_offers().is_empty());
     fixture.mine(1);
-    assert_eq!(fixture.truth(second), Some((true, false)));
+    assert_eq!(fixture.resolution(second), Some((true, false)));
 }
 
 #[test]
 fn dust_is_lost_when_the_commitment_confirms_though_its_settle_was_accepted() {
     let mut fixture = Fixture::new();
-    fixture.command(Command::StopSigning(ctl::StopSigningRequest { chan_id: CHAN, stop: true }));
+    fixture.stop_signing(true);
     let stream = fixture.connect();
     let dust = ctl::AddHtlcRequest { incoming_amount_msat: 353_999, ..Fixture::request(1) };
     let key = fixture.add_with(dust);
@@ -136,22 +128,20 @@ fn dust_is_lost_when_the_commitment_confirms_though_its_settle_was_accepted() {
 
 #[test]
 fn an_output_nobody_claims_goes_back_at_its_expiry() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.close(Commitment::Local);
     fixture.mine_to(EXPIRY);
     assert_eq!(fixture.final_events(key), [(false, false)]);
     assert_eq!(fixture.failed_with(key), Some(Code::PermanentChannelFailure));
     assert!(!fixture.entry(key).lost_as_dust, "it had an output, and could have been claimed");
     fixture.settle(stream, key, 1);
-    assert!(fixture.kill_text().starts_with("forward does not exist"), "the entry is gone");
+    assert!(fixture.stream_error().starts_with("forward does not exist"), "the entry is gone");
 }
 
 #[test]
 fn an_off_chain_settle_does_not_arm_the_on_chain_defence() {
     let mut fixture = Fixture::new();
-    fixture.command(Command::StopSigning(ctl::StopSigningRequest { chan_id: CHAN, stop: true }));
+    fixture.stop_signing(true);
     let stream = fixture.connect();
     let key = fixture.add(1);
     fixture.settle(stream, key, 1);
@@ -165,16 +155,14 @@ fn an_off_chain_settle_does_not_arm_the_on_chain_defence() {
 #[test]
 fn closing_the_channel_in_time_and_settling_the_re_offer_saves_it() {
     let mut fixture = Fixture::new();
-    fixture.command(Command::StopSigning(ctl::StopSigningRequest { chan_id: CHAN, stop: true }));
+    fixture.stop_signing(true);
     let stream = fixture.connect();
     let key = fixture.add(1);
     fixture.settle(stream, key, 1);
     fixture.mine_to(EXPIRY - 22);
     fixture.take_offers();
-    let channel_point = fixture.core.db.channels[&CHAN].point_message();
-    let close = lnrpc::CloseChannelRequest { channel_point: Some(channel_point), force: true };
-    assert!(matches!(fixture.give(Input::CloseChannel(close.clone())), Ok(Reply::Closing(CHAN, _))));
-    let again = fixture.give(Input::CloseChannel(close)).unwrap_err();
+    assert!(matches!(fixture.close_channel(true), Ok(Reply::Closing(CHAN, _))));
+    let again = fixture.close_channel(true).unwrap_err();
     assert_eq!(again.to_string(), "channel is already in the process of being force closed");
     fixture.mine(CONFIRMATIONS - 1);
     let waiting = fixture.core.pending_channels().waiting_close_channels;
@@ -192,29 +180,17 @@ fn closing_the_channel_in_time_and_settling_the_re_offer_saves_it() {
 
 #[test]
 fn a_cooperative_close_needs_a_channel_without_htlcs() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    let channel_point = Some(fixture.core.db.channels[&CHAN].point_message());
-    let close = lnrpc::CloseChannelRequest { channel_point, force: false };
-    let refused = fixture.give(Input::CloseChannel(close.clone())).unwrap_err();
-    assert!(
-        refused
-            .to_string()
-            .starts_with("cannot coop close channel with active htlcs (number of active htlcs: 1)")
-    );
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
+    let refused = fixture.close_channel(false).unwrap_err().to_string();
+    assert!(refused.starts_with("cannot coop close channel with active htlcs (number of active htlcs: 1)"));
     fixture.settle(stream, key, 1);
-    fixture.give(Input::CloseChannel(close)).unwrap();
+    fixture.close_channel(false).unwrap();
     assert!(fixture.core.list_channels(&lnrpc::ListChannelsRequest::default()).channels.is_empty());
 }
 
 #[test]
 fn the_peers_newest_commitment_without_the_htlc_leaves_no_record() {
-    let mut fixture = Fixture::new();
-    fixture.limit(ctl::Stage::Signed);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Signed);
     fixture.close(Commitment::RemoteLatest);
     assert_eq!(fixture.stage(key), ctl::Stage::Vanished);
     assert!(fixture.final_events(key).is_empty() && fixture.lookup(key).is_err());
@@ -224,11 +200,7 @@ fn the_peers_newest_commitment_without_the_htlc_leaves_no_record() {
 
 #[test]
 fn the_peers_previous_commitment_still_has_a_signed_htlc() {
-    let mut fixture = Fixture::new();
-    fixture.limit(ctl::Stage::Signed);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, stream, key) = Fixture::settled_up_to(ctl::Stage::Signed);
     fixture.take_offers();
     fixture.close(Commitment::RemotePrevious);
     assert_eq!(fixture.take_offers(), [key]);
@@ -239,9 +211,7 @@ fn the_peers_previous_commitment_still_has_a_signed_htlc() {
 
 #[test]
 fn outputs_on_chain_are_offered_after_a_restart_without_any_peer() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, _, key) = Fixture::with_held_htlc();
     fixture.close(Commitment::Local);
     fixture.take_offers();
     fixture.command(Command::Restart(ctl::RestartRequest { peers_stay_offline: true, ..Default::default() }));
@@ -249,30 +219,24 @@ fn outputs_on_chain_are_offered_after_a_restart_without_any_peer() {
     assert_eq!(fixture.take_offers(), [key]);
     fixture.settle(stream, key, 1);
     fixture.mine(1 + CSV);
-    assert_eq!(fixture.truth(key), Some((true, false)));
+    assert_eq!(fixture.resolution(key), Some((true, false)));
 }
 
 #[test]
 fn a_preimage_from_downstream_makes_the_node_close_in_time_by_itself() {
     let mut fixture = Fixture::new();
     fixture.open(OUT_CHAN, 5_000_000);
-    fixture.command(Command::StopSigning(ctl::StopSigningRequest { chan_id: CHAN, stop: true }));
+    fixture.stop_signing(true);
     let stream = fixture.connect();
-    let key = fixture.add_with(ctl::AddHtlcRequest {
-        outgoing_requested_chan_id: OUT_CHAN,
-        downstream_preimage: vec![1; 32].into(),
-        ..Fixture::request(1)
-    });
+    let key = fixture.add_with(Fixture::forward());
     fixture.resume(stream, key);
     fixture.mine_to(EXPIRY - 16 + CONFIRMATIONS + 1 + CSV);
-    assert_eq!(fixture.truth(key), Some((true, false)));
+    assert_eq!(fixture.resolution(key), Some((true, false)));
 }
 
 #[test]
 fn a_commitment_of_the_peer_is_unknown_until_it_is_deep_enough() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.take_offers();
     let commitment = Commitment::RemoteLatest.into();
     fixture.command(Command::ForceClose(ctl::ForceCloseRequest {
@@ -288,7 +252,7 @@ fn a_commitment_of_the_peer_is_unknown_until_it_is_deep_enough() {
     assert_eq!(fixture.take_offers(), [key]);
     fixture.settle(stream, key, 1);
     fixture.mine(1);
-    assert_eq!(fixture.truth(key), Some((true, false)));
+    assert_eq!(fixture.resolution(key), Some((true, false)));
 }
 
 #[test]
@@ -299,8 +263,7 @@ fn lnd_0_20_acts_on_a_close_with_its_first_block() {
     let key = fixture.add(1);
     assert_eq!(fixture.offers[0].auto_fail_height, i32::try_from(EXPIRY - 13).unwrap());
     fixture.take_offers();
-    let channel_point = Some(fixture.core.db.channels[&CHAN].point_message());
-    fixture.give(Input::CloseChannel(lnrpc::CloseChannelRequest { channel_point, force: true })).unwrap();
+    fixture.close_channel(true).unwrap();
     fixture.mine(1);
     assert_eq!(fixture.take_offers(), [key]);
 }
@@ -308,16 +271,14 @@ fn lnd_0_20_acts_on_a_close_with_its_first_block() {
 /// Mirrors `FailWithCode` in LND's htlcswitch/interceptable_switch.go.
 #[test]
 fn a_failure_by_code_needs_the_channels_update_which_a_spent_channel_has_not() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let (key, other) = (fixture.add(1), fixture.add(2));
-    let channel_point = Some(fixture.core.db.channels[&CHAN].point_message());
-    fixture.give(Input::CloseChannel(lnrpc::CloseChannelRequest { channel_point, force: true })).unwrap();
+    fixture.close_channel(true).unwrap();
     fixture.fail(stream, other);
     assert!(fixture.closed.is_empty(), "in no block yet");
     fixture.mine(1);
     fixture.fail(stream, key);
-    assert_eq!(fixture.kill_text(), "edge not found");
+    assert_eq!(fixture.stream_error(), "edge not found");
     fixture.take_offers();
     let stream = fixture.connect();
     assert_eq!(fixture.take_offers(), [key], "still held, for the next stream to end by");

@@ -42,7 +42,10 @@ fn htlcs_that_ended_are_offered_again_at_every_start() {
     assert_eq!(offered, keys[2..]);
     fixture.settle(stream, keys[2], 2);
     fixture.fail(stream, keys[3]);
-    assert_eq!((fixture.truth(keys[2]), fixture.truth(keys[3])), (Some((true, true)), Some((false, true))));
+    assert_eq!(
+        (fixture.resolution(keys[2]), fixture.resolution(keys[3])),
+        (Some((true, true)), Some((false, true)))
+    );
     let finals = fixture.final_events(keys[2]).len();
     for starts in 1..3 {
         let (stream, ghosts) = restart(&mut fixture);
@@ -56,7 +59,10 @@ fn htlcs_that_ended_are_offered_again_at_every_start() {
         assert!(!entry.preimage_revealed && entry.ghost_offers == starts);
         assert!(entry.answers.last().unwrap().ghost && !entry.answers[0].ghost);
     }
-    assert_eq!((fixture.truth(keys[2]), fixture.truth(keys[3])), (Some((true, true)), Some((false, true))));
+    assert_eq!(
+        (fixture.resolution(keys[2]), fixture.resolution(keys[3])),
+        (Some((true, true)), Some((false, true)))
+    );
     assert_eq!(fixture.final_events(keys[2]).len(), finals);
     fixture.take_offers();
     fixture.flap();
@@ -85,7 +91,10 @@ fn pending_htlcs_behind_the_nodes_own_payments_are_never_offered_again() {
     fixture.connect();
     let keys = add_together(&mut fixture, vec![own(0), Fixture::request(1), own(2), Fixture::request(3)]);
     assert_eq!(fixture.take_offers(), [keys[1], keys[3]], "the node's own are not offered");
-    assert_eq!((fixture.truth(keys[0]), fixture.truth(keys[2])), (Some((true, true)), Some((true, true))));
+    assert_eq!(
+        (fixture.resolution(keys[0]), fixture.resolution(keys[2])),
+        (Some((true, true)), Some((true, true)))
+    );
     assert!(!fixture.entry(keys[1]).never_offered_again);
     for _ in 0..2 {
         let (_, offered) = restart(&mut fixture);
@@ -117,11 +126,7 @@ fn with_foreign_ghost() -> (Fixture, StreamId, HtlcKey) {
     let mut fixture = miscounting(true);
     fixture.open(OUT_CHAN, 5_000_000);
     let stream = fixture.connect();
-    let foreign = ctl::AddHtlcRequest {
-        outgoing_requested_chan_id: OUT_CHAN,
-        downstream_preimage: vec![1; 32].into(),
-        ..Fixture::request(1)
-    };
+    let foreign = Fixture::forward();
     let keys = add_together(&mut fixture, vec![Fixture::request(0), foreign]);
     fixture.settle(stream, keys[0], 0);
     let (stream, _) = restart(&mut fixture);

@@ -15,8 +15,7 @@ fn a_restart_goes_through_its_phases() {
     assert_eq!(fixture.core.wallet_state(), None);
     let mut states = Vec::new();
     for wait in [100, 50, 10] {
-        fixture.now_ms += wait;
-        fixture.give(Input::Tick).unwrap();
+        fixture.advance(wait);
         states.push(fixture.core.wallet_state().unwrap());
     }
     assert_eq!(states, [WalletState::WaitingToStart, WalletState::Locked, WalletState::ServerActive]);
@@ -28,15 +27,13 @@ fn a_standby_takes_no_htlc_and_runs_no_event_loop() {
     let mut fixture = Fixture::new();
     fixture.power(Power::WaitingToStart);
     assert!(fixture.others.iter().any(|output| matches!(output, Output::ResetConnections { of: None, .. })));
-    let refused = fixture.give(Input::Command(Box::new(Command::AddHtlc(Fixture::request(1))))).unwrap_err();
+    let refused = fixture.apply(Input::Command(Box::new(Command::AddHtlc(Fixture::request(1))))).unwrap_err();
     assert!(matches!(refused, Rejected::Precondition(_)));
 }
 
 #[test]
 fn a_client_that_connects_before_the_event_loop_runs_sees_the_replays_first() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, _, key) = Fixture::with_held_htlc();
     fixture.take_offers();
     fixture.power(Power::RpcActive);
     fixture.connect();
@@ -50,13 +47,12 @@ fn a_graceful_stop_tells_the_client() {
     let mut fixture = Fixture::new();
     fixture.connect();
     fixture.command(Command::Restart(ctl::RestartRequest { graceful: true, ..Default::default() }));
-    assert_eq!(fixture.kill_text(), "switch shutting down");
+    assert_eq!(fixture.stream_error(), "switch shutting down");
 }
 
 #[test]
 fn a_killed_process_remembers_what_lnd_remembers() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let (done, signed, boxed, held) = (fixture.add(1), fixture.add(2), fixture.add(3), fixture.add(4));
     fixture.settle(stream, done, 1);
     fixture.limit(ctl::Stage::Signed);
@@ -67,7 +63,7 @@ fn a_killed_process_remembers_what_lnd_remembers() {
     fixture.take_offers();
     fixture.kill();
     assert_eq!(fixture.lookup(done), Ok((true, true)));
-    assert_eq!(fixture.truth(signed), None);
+    assert_eq!(fixture.resolution(signed), None);
     assert_eq!(fixture.core.get_info().block_height, HEIGHT + 2);
     assert_eq!(fixture.core.outcomes_from(1, 10).len(), 2, "the payer's knowledge stays");
     fixture.connect();
@@ -76,5 +72,5 @@ fn a_killed_process_remembers_what_lnd_remembers() {
     assert_eq!(offered, [boxed, held]);
     assert_eq!(fixture.add(5).htlc_id, 4, "indexes go on");
     fixture.limit(ctl::Stage::Final);
-    assert_eq!(fixture.truth(signed), Some((true, true)));
+    assert_eq!(fixture.resolution(signed), Some((true, true)));
 }

@@ -60,20 +60,20 @@ fn add(fixture: &mut Fixture, n: u8, keys: &mut Vec<(HtlcKey, u8)>) {
         incoming_amount_msat: if n == 5 { 1000 } else { 1_001_000 },
         ..Fixture::request(n)
     };
-    if let Ok(Reply::Added(key)) = fixture.give(Input::Command(Box::new(Command::AddHtlc(request)))) {
+    if let Ok(Reply::Added(key)) = fixture.apply(Input::Command(Box::new(Command::AddHtlc(request)))) {
         keys.push((key, n));
     }
 }
 
 fn perform(fixture: &mut Fixture, step: RandomInput, keys: &mut Vec<(HtlcKey, u8)>) {
     let stream = StreamId(fixture.streams);
-    let try_give = |fixture: &mut Fixture, command| drop(fixture.give(Input::Command(Box::new(command))));
+    let try_command = |fixture: &mut Fixture, command| drop(fixture.apply(Input::Command(Box::new(command))));
     match step {
         RandomInput::Connect => {
             fixture.streams += 1;
-            drop(fixture.give(Input::StreamOpened(StreamId(fixture.streams))));
+            drop(fixture.apply(Input::StreamOpened(StreamId(fixture.streams))));
         }
-        RandomInput::Disconnect => drop(fixture.give(Input::StreamClosed(stream))),
+        RandomInput::Disconnect => drop(fixture.apply(Input::StreamClosed(stream))),
         RandomInput::Add(n) => add(fixture, n, keys),
         RandomInput::Settle(at) => {
             if let Some((key, n)) = keys.get(at).copied() {
@@ -105,7 +105,7 @@ fn perform(fixture: &mut Fixture, step: RandomInput, keys: &mut Vec<(HtlcKey, u8
             fixture.command(Command::SetStageLimit(request));
         }
         RandomInput::StageLimit(_) => {}
-        RandomInput::Close(commitment) => try_give(
+        RandomInput::Close(commitment) => try_command(
             fixture,
             Command::ForceClose(ctl::ForceCloseRequest { chan_id: CHAN, commitment, wait_for_block: true }),
         ),
@@ -115,19 +115,19 @@ fn perform(fixture: &mut Fixture, step: RandomInput, keys: &mut Vec<(HtlcKey, u8
         RandomInput::Reading(on) => {
             fixture.reading = on;
             if on {
-                drop(fixture.give(Input::StreamSent(stream)));
+                drop(fixture.apply(Input::StreamSent(stream)));
             }
         }
         RandomInput::Cut(hold_slot_ms) => {
-            try_give(
+            try_command(
                 fixture,
                 Command::CutStreams(ctl::CutStreamsRequest { hold_slot_ms, ..Default::default() }),
             );
-            drop(fixture.give(Input::StreamClosed(stream)));
+            drop(fixture.apply(Input::StreamClosed(stream)));
         }
         RandomInput::Wait(ms) => {
             fixture.now_ms += ms;
-            drop(fixture.give(Input::Tick));
+            drop(fixture.apply(Input::Tick));
         }
     }
 }
@@ -188,9 +188,8 @@ proptest! {
         // Once the peers are back and the last expiry has passed, every HTLC must be resolved. (If a peer disappears
         // permanently between its revocation and its signature, an HTLC stays pending forever.)
         fixture.reading = true;
-        drop(fixture.give(Input::StreamClosed(StreamId(fixture.streams))));
-        fixture.now_ms += 1_000;
-        fixture.give(Input::Tick).unwrap();
+        drop(fixture.apply(Input::StreamClosed(StreamId(fixture.streams))));
+        fixture.advance(1_000);
         let limit = ctl::SetStageLimitRequest::default();
         fixture.command(Command::SetStageLimit(limit));
         fixture.command(Command::PeerReconnect(ctl::ChannelRef { chan_id: 0 }));

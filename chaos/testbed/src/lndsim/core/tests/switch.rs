@@ -11,9 +11,9 @@ use mux_proto::lndsim::{
 fn a_second_client_is_refused_with_lnds_own_text_until_the_first_is_gone() {
     let mut fixture = Fixture::new();
     let first = fixture.connect();
-    let refused = fixture.give(Input::StreamOpened(StreamId(77))).unwrap_err();
+    let refused = fixture.apply(Input::StreamOpened(StreamId(77))).unwrap_err();
     assert_eq!(refused.to_string(), "interceptor already exists");
-    fixture.give(Input::StreamClosed(first)).unwrap();
+    fixture.apply(Input::StreamClosed(first)).unwrap();
     fixture.connect();
     assert_eq!(fixture.core.state().streams_refused, 1);
 }
@@ -33,29 +33,27 @@ fn nothing_is_sent_on_a_fresh_stream_until_an_htlc() {
 
 #[test]
 fn the_slot_is_held_after_a_half_open_death_until_the_node_notices() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let cut = ctl::CutStreamsRequest { hold_slot_ms: 5_000, ..Default::default() };
     fixture.command(Command::CutStreams(cut));
-    fixture.give(Input::StreamClosed(stream)).unwrap();
+    fixture.apply(Input::StreamClosed(stream)).unwrap();
     let key = fixture.add(1);
     assert!(fixture.take_offers().is_empty(), "offered to nobody");
     fixture.now_ms += 4_999;
-    assert_eq!(fixture.give(Input::StreamOpened(StreamId(50))), Err(Rejected::SlotTaken));
+    assert_eq!(fixture.apply(Input::StreamOpened(StreamId(50))), Err(Rejected::SlotTaken));
     fixture.now_ms += 1;
     assert_eq!(fixture.core.next_deadline_ms(), Some(fixture.now_ms));
-    fixture.give(Input::Tick).unwrap();
+    fixture.apply(Input::Tick).unwrap();
     fixture.connect();
     assert_eq!(fixture.take_offers(), [key], "held meanwhile, and offered to the next client");
 }
 
 #[test]
 fn held_htlcs_are_replayed_in_random_order_at_reconnect() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let keys: Vec<HtlcKey> = (0..40).map(|n| fixture.add(n)).collect();
     fixture.take_offers();
-    fixture.give(Input::StreamClosed(stream)).unwrap();
+    fixture.apply(Input::StreamClosed(stream)).unwrap();
     fixture.connect();
     let mut replayed = fixture.take_offers();
     assert_ne!(replayed, keys, "40 HTLCs in order by chance: 1 in 40!");
@@ -66,10 +64,9 @@ fn held_htlcs_are_replayed_in_random_order_at_reconnect() {
 
 #[test]
 fn new_htlcs_fail_while_nobody_is_connected_and_replayed_ones_are_held() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let held = fixture.add(1);
-    fixture.give(Input::StreamClosed(stream)).unwrap();
+    fixture.apply(Input::StreamClosed(stream)).unwrap();
     fixture.now_ms += 70;
     let new = fixture.add(2);
     assert_eq!(fixture.failed_with(new), Some(Code::TemporaryChannelFailure));
@@ -87,7 +84,7 @@ fn without_require_interceptor_a_disconnect_resumes_what_is_held() {
     fixture.flags(ctl::SetFlagsRequest { require_interceptor: Some(false), ..Default::default() });
     let stream = fixture.connect();
     let key = fixture.add(1);
-    fixture.give(Input::StreamClosed(stream)).unwrap();
+    fixture.apply(Input::StreamClosed(stream)).unwrap();
     assert_eq!(fixture.failed_with(key), Some(Code::UnknownNextPeer), "no such channel");
     let alone = fixture.add(2);
     assert_eq!(fixture.failed_with(alone), Some(Code::UnknownNextPeer));
@@ -95,20 +92,19 @@ fn without_require_interceptor_a_disconnect_resumes_what_is_held() {
 
 #[test]
 fn an_unknown_or_repeated_key_kills_the_stream() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let (key, other) = (fixture.add(1), fixture.add(2));
     fixture.settle(stream, key, 1);
     assert!(fixture.closed.is_empty());
     fixture.settle(stream, key, 1);
-    assert_eq!(fixture.kill_text(), "forward does not exist: (Chan ID=500:1:0, HTLC ID=0)");
+    assert_eq!(fixture.stream_error(), "forward does not exist: (Chan ID=500:1:0, HTLC ID=0)");
     fixture.settle(stream, other, 2);
     assert_eq!(fixture.stage(other), ctl::Stage::Locked, "what was sent after the bad answer is lost");
     fixture.take_offers();
     let stream = fixture.connect();
     assert_eq!(fixture.take_offers(), [other]);
     fixture.settle(stream, HtlcKey { chan_id: 3 << 40, htlc_id: 9 }, 2);
-    assert_eq!(fixture.kill_text(), "forward does not exist: (Chan ID=3:0:0, HTLC ID=9)");
+    assert_eq!(fixture.stream_error(), "forward does not exist: (Chan ID=3:0:0, HTLC ID=9)");
     assert_eq!(fixture.core.state().streams_killed, 2);
 }
 
@@ -168,12 +164,10 @@ fn every_bad_answer_has_lnds_code_and_text_and_leaves_the_htlc_held() {
 
 #[test]
 fn a_failure_message_of_292_bytes_reaches_the_payer_in_the_virtual_nodes_name() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.answer(stream, key, |r| (r.action, r.failure_message) = (1, vec![7; 292].into()));
     assert_eq!(fixture.outcome(key), Some(Resolution::Fail(Failure::VirtualNode(vec![7; 292]))));
-    assert_eq!(fixture.truth(key), Some((false, true)));
+    assert_eq!(fixture.resolution(key), Some((false, true)));
     assert!(
         fixture.events.iter().any(|(at, event)| *at == key && matches!(event, Event::ForwardFailEvent(_)))
     );
@@ -188,9 +182,7 @@ fn failure_codes_are_lnds_and_spoken_by_the_front_node() {
         (10, Code::InvalidOnionKey, 0xc006),
     ];
     for (number, code, bolt4) in codes {
-        let mut fixture = Fixture::new();
-        let stream = fixture.connect();
-        let key = fixture.add(1);
+        let (mut fixture, stream, key) = Fixture::with_held_htlc();
         fixture.answer(stream, key, |r| (r.action, r.failure_code) = (1, number));
         assert_eq!(fixture.outcome(key), Some(Resolution::Fail(Failure::FrontNode(code))));
         let Some(ctl::outcome::Result::Failed(failure)) = fixture.entry(key).outcome.unwrap().result else {
@@ -203,16 +195,14 @@ fn failure_codes_are_lnds_and_spoken_by_the_front_node() {
 
 #[test]
 fn a_held_htlc_is_failed_silently_at_expiry_minus_19_and_a_later_answer_kills_the_stream() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.mine_to(EXPIRY - 20);
     assert_eq!(fixture.stage(key), ctl::Stage::Locked);
     fixture.mine(1);
     assert_eq!(fixture.failed_with(key), Some(Code::TemporaryChannelFailure));
     assert_eq!((fixture.take_offers().len(), fixture.closed.len()), (1, 0), "the client is not told");
     fixture.settle(stream, key, 1);
-    assert!(fixture.kill_text().starts_with("forward does not exist"));
+    assert!(fixture.stream_error().starts_with("forward does not exist"));
     assert!(!fixture.entry(key).preimage_revealed);
 }
 
@@ -233,9 +223,7 @@ fn an_htlc_with_less_than_22_blocks_left_is_never_offered() {
 
 #[test]
 fn a_peer_flap_in_the_last_22_blocks_fails_a_held_htlc_behind_the_clients_back() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.mine_to(EXPIRY - 21);
     assert_eq!(fixture.stage(key), ctl::Stage::Locked);
     fixture.flap();
@@ -245,30 +233,26 @@ fn a_peer_flap_in_the_last_22_blocks_fails_a_held_htlc_behind_the_clients_back()
     fixture.settle(stream, key, 1);
     assert!(fixture.closed.is_empty(), "a spurious response is taken without a word");
     assert!(!fixture.entry(key).preimage_revealed && fixture.settle_events(key) == 0);
-    assert_eq!(fixture.truth(key), Some((false, true)));
+    assert_eq!(fixture.resolution(key), Some((false, true)));
 }
 
 #[test]
 fn a_settle_that_meets_the_nodes_own_failure_in_the_mailbox_kills_the_stream() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.limit(ctl::Stage::Mailbox);
     fixture.mine_to(EXPIRY - 21);
     fixture.flap();
     fixture.settle(stream, key, 1);
-    assert_eq!(fixture.kill_text(), "mailbox already has packet");
+    assert_eq!(fixture.stream_error(), "mailbox already has packet");
     fixture.limit(ctl::Stage::Final);
     assert_eq!(fixture.failed_with(key), Some(Code::ExpiryTooSoon));
 }
 
 #[test]
 fn an_htlc_failed_behind_the_clients_back_takes_a_late_answer_silently() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.command(Command::FailHtlc(ctl::FailHtlcRequest { chan_id: key.chan_id, htlc_id: key.htlc_id }));
-    assert_eq!(fixture.truth(key), Some((false, true)));
+    assert_eq!(fixture.resolution(key), Some((false, true)));
     fixture.settle(stream, key, 1);
     assert!(fixture.closed.is_empty());
     assert_eq!(fixture.failed_with(key), Some(Code::TemporaryChannelFailure));
@@ -276,8 +260,7 @@ fn an_htlc_failed_behind_the_clients_back_takes_a_late_answer_silently() {
 
 #[test]
 fn a_link_flap_does_not_offer_a_held_htlc_again() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let (held, answered) = (fixture.add(1), fixture.add(2));
     fixture.limit(ctl::Stage::Mailbox);
     fixture.settle(stream, answered, 2);
@@ -289,9 +272,7 @@ fn a_link_flap_does_not_offer_a_held_htlc_again() {
 
 #[test]
 fn resume_of_a_virtual_channel_is_unknown_next_peer() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.resume(stream, key);
     assert_eq!(fixture.failed_with(key), Some(Code::UnknownNextPeer));
     let info = HtlcInfo {
@@ -330,13 +311,9 @@ fn a_resumed_htlc_is_forwarded_and_settles_from_downstream() {
     let mut fixture = Fixture::new();
     fixture.open(OUT_CHAN, 5_000_000);
     let stream = fixture.connect();
-    let key = fixture.add_with(ctl::AddHtlcRequest {
-        outgoing_requested_chan_id: OUT_CHAN,
-        downstream_preimage: vec![1; 32].into(),
-        ..Fixture::request(1)
-    });
+    let key = fixture.add_with(Fixture::forward());
     fixture.resume(stream, key);
-    assert_eq!(fixture.truth(key), Some((true, true)));
+    assert_eq!(fixture.resolution(key), Some((true, true)));
     assert_eq!(fixture.entry(key).forwarded_chan_id, OUT_CHAN);
     assert!(fixture.events.iter().any(|(_, event)| matches!(event, Event::ForwardEvent(_))));
 }
@@ -348,11 +325,7 @@ fn a_resumed_htlc_comes_again_after_a_link_flap_and_may_be_resumed_again() {
     let hold = ctl::set_downstream_request::Behaviour::Hold.into();
     fixture.command(Command::SetDownstream(ctl::SetDownstreamRequest { chan_id: OUT_CHAN, behaviour: hold }));
     let stream = fixture.connect();
-    let key = fixture.add_with(ctl::AddHtlcRequest {
-        outgoing_requested_chan_id: OUT_CHAN,
-        downstream_preimage: vec![1; 32].into(),
-        ..Fixture::request(1)
-    });
+    let key = fixture.add_with(Fixture::forward());
     fixture.resume(stream, key);
     assert_eq!(fixture.pending()[0].forwarding_channel, OUT_CHAN);
     fixture.take_offers();
@@ -363,14 +336,13 @@ fn a_resumed_htlc_comes_again_after_a_link_flap_and_may_be_resumed_again() {
     assert_eq!(forwards.count(), 1, "forwarded once");
     let settle = ctl::SetDownstreamRequest { chan_id: OUT_CHAN, behaviour: 1 };
     fixture.command(Command::SetDownstream(settle));
-    assert_eq!(fixture.truth(key), Some((true, true)));
+    assert_eq!(fixture.resolution(key), Some((true, true)));
     assert!(fixture.core.state().complaints.is_empty());
 }
 
 #[test]
 fn a_client_that_takes_back_an_answer_is_complained_about() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     fixture.limit(ctl::Stage::Mailbox);
     let (settled, failed) = (fixture.add(1), fixture.add(2));
     fixture.settle(stream, settled, 1);
@@ -397,8 +369,7 @@ fn settling_on_chain_what_was_failed_off_chain_is_complained_about() {
 
 #[test]
 fn a_client_that_does_not_read_stops_offers_auto_fail_and_answers() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     let first = fixture.add(1);
     fixture.reading = false;
     let (second, third) = (fixture.add(2), fixture.add(3));
@@ -408,19 +379,18 @@ fn a_client_that_does_not_read_stops_offers_auto_fail_and_answers() {
     fixture.mine_to(EXPIRY - 19);
     assert_eq!(fixture.stage(first), ctl::Stage::Locked, "neither settled nor failed");
     fixture.reading = true;
-    fixture.give(Input::StreamSent(stream)).unwrap();
-    assert_eq!(fixture.truth(first), Some((true, true)), "the answer came before the block");
+    fixture.apply(Input::StreamSent(stream)).unwrap();
+    assert_eq!(fixture.resolution(first), Some((true, true)), "the answer came before the block");
     assert_eq!(fixture.failed_with(second), Some(Code::TemporaryChannelFailure));
     assert_eq!(fixture.failed_with(third), Some(Code::TemporaryChannelFailure));
 }
 
 #[test]
 fn a_blocked_event_loop_goes_on_when_the_client_dies() {
-    let mut fixture = Fixture::new();
-    let stream = fixture.connect();
+    let (mut fixture, stream) = Fixture::connected();
     fixture.reading = false;
     let (first, second) = (fixture.add(1), fixture.add(2));
-    fixture.give(Input::StreamClosed(stream)).unwrap();
+    fixture.apply(Input::StreamClosed(stream)).unwrap();
     fixture.reading = true;
     fixture.take_offers();
     fixture.connect();
