@@ -50,30 +50,12 @@ pub use restart::RollingRestartResults;
 pub use throughput::{SaturationResults, ThroughputResults, WindowTrial};
 pub use usage::CpuShare;
 
-use crate::{child, cluster::ClusterError, progress::ProgressLog};
+use crate::{child, progress::ProgressLog, signals};
+use anyhow::Result;
 use clap::Parser as _;
 use futures::FutureExt as _;
 use muxd::cli::Disguise;
 use std::{ffi::OsString, process::ExitCode};
-use tokio::signal::unix::{SignalKind, signal};
-
-/// Exit codes after SIGINT and SIGTERM, following the shell convention.
-const INTERRUPTED: u8 = 130;
-const TERMINATED: u8 = 143;
-
-/// The reason why a measurement failed.
-#[derive(Debug, thiserror::Error)]
-pub enum BenchError {
-    /// An operation on the test cluster failed.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// An I/O operation on the host failed.
-    #[error(transparent)]
-    Machine(#[from] std::io::Error),
-    /// A precondition or an expected result is missing.
-    #[error("{0}")]
-    Missing(String),
-}
 
 /// Runs the benchmark with the given command line. The first argument is the program name.
 #[must_use]
@@ -86,32 +68,26 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     }
     let arguments = Arguments::parse_from(arguments);
     let command = arguments.command.unwrap_or(Command::All);
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return failed(&error.into()),
+    let run = || {
+        let runtime = tokio::runtime::Runtime::new()?;
+        runtime.block_on(interruptible(command, arguments.options).boxed_local())
     };
-    runtime
-        .block_on(interruptible(command, arguments.options).boxed_local())
-        .unwrap_or_else(|error| failed(&error))
+    run().unwrap_or_else(|error| {
+        eprintln!("bench: {error}");
+        ExitCode::FAILURE
+    })
 }
 
-fn failed(error: &BenchError) -> ExitCode {
-    eprintln!("bench: {error}");
-    ExitCode::FAILURE
-}
-
-async fn interruptible(command: Command, options: Options) -> Result<ExitCode, BenchError> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+async fn interruptible(command: Command, options: Options) -> Result<ExitCode> {
+    let signalled = signals::exit_code()?;
     tokio::select! {
         done = Box::pin(measure(command, &options)) => done.map(|()| ExitCode::SUCCESS),
         // Dropping the measurement's future kills all child processes and removes the directory.
-        _ = interrupt.recv() => Ok(ExitCode::from(INTERRUPTED)),
-        _ = terminate.recv() => Ok(ExitCode::from(TERMINATED)),
+        code = signalled => Ok(code),
     }
 }
 
-async fn measure(command: Command, options: &Options) -> Result<(), BenchError> {
+async fn measure(command: Command, options: &Options) -> Result<()> {
     let progress = ProgressLog::begin(
         "Benchmark: three replicas with durable writes and two simulated LND nodes, as processes.",
     );
@@ -152,7 +128,7 @@ async fn measure(command: Command, options: &Options) -> Result<(), BenchError> 
     }
     report.print(&progress);
     if options.json {
-        let json = serde_json::to_string(&report).map_err(std::io::Error::from)?;
+        let json = serde_json::to_string(&report)?;
         progress.print(&json);
     }
     Ok(())

@@ -11,6 +11,7 @@ pub mod mutants;
 pub mod nemesis;
 pub mod provenance;
 pub mod report;
+mod signals;
 pub mod sim;
 pub mod storage;
 

@@ -88,7 +88,7 @@ pub fn mutants(args: &MutantsArgs) -> ExitCode {
             found.on_disk = Some(disk::run(Some(*mutant)));
         }
         println!("{found}");
-        report.add(found);
+        report.mutants.push(found);
     }
     println!("\n{}", report.table());
     let files = [(&args.json, report.json()), (&args.markdown, report.markdown())];

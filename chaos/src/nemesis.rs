@@ -25,15 +25,13 @@ mod webhook;
 
 pub use args::{Arguments, Falsification, Network};
 
-use crate::{cluster::ClusterError, demo};
+use crate::{demo, signals};
+use anyhow::{Result, bail};
 use clap::Parser as _;
 use futures::FutureExt as _;
 use net::Net;
 use std::{ffi::OsString, io::Read as _, process::ExitCode};
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::oneshot,
-};
+use tokio::sync::oneshot;
 
 /// Exit code: a guarantee was violated.
 const VIOLATED: u8 = 1;
@@ -44,27 +42,6 @@ const DOES_NOT_COUNT: u8 = 5;
 /// Exit code: the run could not be executed.
 const NOT_RUN: u8 = 4;
 
-/// Exit codes after SIGINT and SIGTERM, following the shell convention.
-const INTERRUPTED: u8 = 130;
-const TERMINATED: u8 = 143;
-
-/// The reason why a run failed before it could check the guarantees.
-#[derive(Debug, thiserror::Error)]
-pub enum NemesisError {
-    /// An operation on the test cluster failed.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// An I/O operation on the host failed.
-    #[error(transparent)]
-    Machine(#[from] std::io::Error),
-    /// The load generator failed.
-    #[error(transparent)]
-    Load(#[from] demo::DemoError),
-    /// The command line is invalid, or requests something that this host cannot do.
-    #[error("{0}")]
-    Usage(String),
-}
-
 /// Runs the nemesis with the given command line. The first argument is the program name.
 #[must_use]
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
@@ -74,20 +51,15 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         return demo::main(demo::Arguments::parse_from(arguments));
     }
     let parsed = Arguments::parse_from(&arguments);
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return failed(&error.into()),
-    };
     let further = arguments.get(1..).unwrap_or_default();
-    runtime.block_on(go(parsed, further).boxed_local()).unwrap_or_else(|error| failed(&error))
+    let run = || tokio::runtime::Runtime::new()?.block_on(go(parsed, further).boxed_local());
+    run().unwrap_or_else(|error| {
+        eprintln!("nemesis: {error}");
+        ExitCode::from(NOT_RUN)
+    })
 }
 
-fn failed(error: &NemesisError) -> ExitCode {
-    eprintln!("nemesis: {error}");
-    ExitCode::from(NOT_RUN)
-}
-
-async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode, NemesisError> {
+async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode> {
     if let Some(run) = arguments.inside {
         let net = Net::zones(run)?;
         if arguments.probe {
@@ -117,9 +89,7 @@ async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode, 
         Network::Zones | Network::Auto => match namespaces::probe(run).await {
             Ok(()) => return Ok(namespaces::run(run, &further).await?),
             Err(why) if arguments.network == Network::Zones => {
-                return Err(NemesisError::Usage(format!(
-                    "cannot create network namespaces: {why}; use --network loopback"
-                )));
+                bail!("cannot create network namespaces: {why}; use --network loopback");
             }
             Err(why) => why,
         },
@@ -133,9 +103,8 @@ async fn interruptible(
     net: Net,
     run: u32,
     loopback: Option<String>,
-) -> Result<ExitCode, NemesisError> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+) -> Result<ExitCode> {
+    let signalled = signals::exit_code()?;
     let left = if arguments.inside.is_some() { Some(parent_is_gone()?) } else { None };
     let left = async move {
         match left {
@@ -147,9 +116,8 @@ async fn interruptible(
     };
     tokio::select! {
         code = Box::pin(run::run(arguments, net, run, loopback)) => code,
-        _ = interrupt.recv() => Ok(ExitCode::from(INTERRUPTED)),
-        _ = terminate.recv() => Ok(ExitCode::from(TERMINATED)),
-        () = left => Ok(ExitCode::from(TERMINATED)),
+        code = signalled => Ok(code),
+        () = left => Ok(ExitCode::from(signals::TERMINATED)),
     }
 }
 

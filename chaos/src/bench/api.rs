@@ -1,15 +1,16 @@
 //! Measures the client API: invoice creation, lookups, and event delivery to thousands of subscribers.
 
 use super::{
-    BenchError, Options, invoices,
-    quantiles::{Quantiles, us_since},
+    Options, invoices,
+    quantiles::{Quantiles, micros},
     setup,
 };
 use crate::{
-    cluster::{ClusterError, Replica, ReplicaClient},
+    cluster::{Replica, ReplicaClient},
     progress::ProgressLog,
 };
-use futures::{StreamExt as _, future::try_join_all, stream};
+use anyhow::{Context as _, Result};
+use futures::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
 use mux_proto::mux::v1::{EventKind, SubscribeEventsResponse};
 use mux_raft::types::PaymentHash;
 use serde::Serialize;
@@ -34,6 +35,8 @@ const BETWEEN_BROADCASTS: Duration = Duration::from_secs(1);
 
 /// Timeout for the delivery of an event. Only a broken cluster reaches it.
 const TIMEOUT: Duration = Duration::from_secs(60);
+const NO_EVENT: &str = "timed out after 60 s waiting for an event";
+const CLOSED: &str = "the replica closed an event stream";
 
 /// Rate and latency of one kind of call.
 #[derive(Clone, Debug, Serialize)]
@@ -68,30 +71,32 @@ pub struct ApiResults {
     pub everything_event: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ApiResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ApiResults> {
     let (invoices, lookups, subscribers, changes) =
         if options.quick { (100, 200, 20, 20) } else { (20_000, 100_000, options.clients, 2_000) };
     progress.say(format!(
         "api: {CLIENTS} clients create {invoices} invoices of each kind and run {lookups} lookups."
     ));
     let cluster = setup::start(options, "api").await?;
-    let clients = cluster.replicas.iter().cycle().take(CLIENTS).map(client).collect::<Result<Vec<_>, _>>()?;
+    let clients =
+        cluster.replicas.iter().cycle().take(CLIENTS).map(setup::connect).collect::<Result<Vec<_>, _>>()?;
     // Connect all clients before the timing starts.
-    try_join_all(clients.iter().map(ReplicaClient::status)).await.map_err(ClusterError::from)?;
+    try_join_all(clients.iter().map(ReplicaClient::status)).await?;
     let make = |client: ReplicaClient, stateless| async move {
         let made = client.add_invoice(invoices::request(stateless)).await?;
         Ok(made.hash)
     };
     let (stored, hashes) = drive(&clients, invoices, move |client, _| make(client, false)).await?;
     let (stateless, _) = drive(&clients, invoices, move |client, _| make(client, true)).await?;
-    let hashes: Arc<Vec<PaymentHash>> = Arc::new(hashes.iter().filter_map(|hash| hash_of(hash)).collect());
+    let hashes: Arc<Vec<PaymentHash>> =
+        Arc::new(hashes.iter().filter_map(|hash| PaymentHash::try_from(hash.as_ref()).ok()).collect());
     let known = Arc::clone(&hashes);
     let look_up = move |client: ReplicaClient, number: usize| {
         let hash = known[number % known.len()];
         async move { client.invoice(hash).await.map(drop) }
     };
     let (alone, _) = drive(&clients, lookups, look_up.clone()).await?;
-    let connections = cluster.replicas.iter().map(client).collect::<Result<Vec<_>, _>>()?;
+    let connections = cluster.replicas.iter().map(setup::connect).collect::<Result<Vec<_>, _>>()?;
     let sharing: Vec<_> = connections.iter().cycle().take(CLIENTS).cloned().collect();
     let (shared, _) = drive(&sharing, lookups, look_up).await?;
     let subscribers = subscribers.min(hashes.len());
@@ -112,21 +117,13 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     })
 }
 
-fn client(replica: &Replica) -> Result<ReplicaClient, BenchError> {
-    Ok(ReplicaClient::new(replica.grpc, &replica.dir).map_err(ClusterError::from)?)
-}
-
-fn hash_of(bytes: &[u8]) -> Option<PaymentHash> {
-    bytes.try_into().ok().map(PaymentHash)
-}
-
 /// Makes `count` calls in total, spread over the clients. Each client makes its calls sequentially.
 #[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
 async fn drive<T, F>(
     clients: &[ReplicaClient],
     count: usize,
     call: impl Fn(ReplicaClient, usize) -> F + Clone + Send + 'static,
-) -> Result<(CallStats, Vec<T>), BenchError>
+) -> Result<(CallStats, Vec<T>)>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, crate::cluster::CallError>> + Send,
@@ -138,15 +135,14 @@ where
             let mut done = Vec::new();
             for number in (at..count).step_by(step) {
                 let began = Instant::now();
-                done.push((call(client.clone(), number).await?, us_since(began)));
+                done.push((call(client.clone(), number).await?, micros(began.elapsed())));
             }
             Ok::<_, crate::cluster::CallError>(done)
         })
     });
     let (mut answers, mut samples) = (Vec::with_capacity(count), Vec::with_capacity(count));
     for worker in workers.collect::<Vec<_>>() {
-        let done = worker.await.map_err(|error| BenchError::Missing(error.to_string()))?;
-        for (answer, us) in done.map_err(ClusterError::from)? {
+        for (answer, us) in worker.await?? {
             answers.push(answer);
             samples.push(us);
         }
@@ -160,55 +156,48 @@ where
 async fn subscribe(
     replica: &Replica,
     to: Vec<Option<PaymentHash>>,
-) -> Result<Vec<Streaming<SubscribeEventsResponse>>, BenchError> {
+) -> Result<Vec<Streaming<SubscribeEventsResponse>>> {
     let connections = to.len().div_ceil(STREAMS_PER_CONNECTION);
-    let clients = (0..connections).map(|_| client(replica)).collect::<Result<Vec<_>, _>>()?;
+    let clients = (0..connections).map(|_| setup::connect(replica)).collect::<Result<Vec<_>, _>>()?;
     let streams = to.into_iter().enumerate().map(|(number, hash)| {
         let client = clients[number / STREAMS_PER_CONNECTION].clone();
         async move { client.events_from_now(hash).await }
     });
-    let mut streams = stream::iter(streams).buffered(AT_A_TIME);
-    let mut all = Vec::new();
-    while let Some(stream) = streams.next().await {
-        all.push(stream.map_err(ClusterError::from)?);
-    }
-    Ok(all)
+    Ok(stream::iter(streams).buffered(AT_A_TIME).try_collect().await?)
 }
 
 /// Subscribes to each invoice separately, cancels `changes` of the invoices in sequence, and measures event latency.
-async fn single(replica: &Replica, hashes: &[PaymentHash], changes: usize) -> Result<Quantiles, BenchError> {
+async fn single(replica: &Replica, hashes: &[PaymentHash], changes: usize) -> Result<Quantiles> {
     let streams = subscribe(replica, hashes.iter().copied().map(Some).collect()).await?;
     let mut waiting: Vec<_> = streams.into_iter().map(|stream| tokio::spawn(cancelled(stream))).collect();
     let step = hashes.len() / changes.max(1);
     let mut began = Vec::new();
     for number in (0..hashes.len()).step_by(step.max(1)).take(changes) {
         began.push((number, Instant::now()));
-        replica.client.cancel(hashes[number], "").await.map_err(ClusterError::from)?;
+        replica.client.cancel(hashes[number], "").await?;
         sleep(BETWEEN_CHANGES).await;
     }
     let mut samples = Vec::new();
     for (number, began) in began {
-        samples.push(heard(&mut waiting[number], began).await?);
+        let at = timeout(TIMEOUT, &mut waiting[number]).await.context(NO_EVENT)???;
+        samples.push(micros(at - began));
     }
     waiting.iter().for_each(tokio::task::JoinHandle::abort);
     Ok(Quantiles::of(samples))
 }
 
 /// Measures event latency when every subscriber receives all events.
-async fn everything(replica: &Replica, subscribers: usize, changes: usize) -> Result<Quantiles, BenchError> {
+async fn everything(replica: &Replica, subscribers: usize, changes: usize) -> Result<Quantiles> {
     let mut samples = Vec::new();
     let mut streams = subscribe(replica, vec![None; subscribers]).await?;
     for _ in 0..changes {
         let began = Instant::now();
         let made = replica.client.add_invoice(invoices::request(false));
         let waiting: Vec<_> = streams.drain(..).map(|stream| tokio::spawn(next(stream))).collect();
-        made.await.map_err(ClusterError::from)?;
+        made.await?;
         for one in waiting {
-            let (stream, at) = timeout(TIMEOUT, one)
-                .await
-                .map_err(|_| BenchError::Missing("timed out after 60 s waiting for an event".into()))?
-                .map_err(|error| BenchError::Missing(error.to_string()))??;
-            samples.push(u64::try_from((at - began).as_micros()).unwrap_or(u64::MAX));
+            let (stream, at) = timeout(TIMEOUT, one).await.context(NO_EVENT)???;
+            samples.push(micros(at - began));
             streams.push(stream);
         }
         sleep(BETWEEN_BROADCASTS).await;
@@ -216,32 +205,15 @@ async fn everything(replica: &Replica, subscribers: usize, changes: usize) -> Re
     Ok(Quantiles::of(samples))
 }
 
-async fn heard(
-    waiting: &mut tokio::task::JoinHandle<Result<Instant, BenchError>>,
-    began: Instant,
-) -> Result<u64, BenchError> {
-    let at = timeout(TIMEOUT, waiting)
-        .await
-        .map_err(|_| BenchError::Missing("timed out after 60 s waiting for an event".into()))?
-        .map_err(|error| BenchError::Missing(error.to_string()))??;
-    Ok(u64::try_from((at - began).as_micros()).unwrap_or(u64::MAX))
-}
-
-async fn cancelled(mut stream: Streaming<SubscribeEventsResponse>) -> Result<Instant, BenchError> {
-    loop {
-        let event = stream.message().await.map_err(|status| BenchError::Missing(status.to_string()))?;
-        let event = event.ok_or_else(|| BenchError::Missing("the replica closed an event stream".into()))?;
-        if event.kind() == EventKind::Canceled {
-            return Ok(Instant::now());
-        }
-    }
-}
-
 /// Waits for the next event. Returns the stream and the event's arrival time.
 async fn next(
     mut stream: Streaming<SubscribeEventsResponse>,
-) -> Result<(Streaming<SubscribeEventsResponse>, Instant), BenchError> {
-    let event = stream.message().await.map_err(|status| BenchError::Missing(status.to_string()))?;
-    event.ok_or_else(|| BenchError::Missing("the replica closed an event stream".into()))?;
+) -> Result<(Streaming<SubscribeEventsResponse>, Instant)> {
+    stream.message().await?.context(CLOSED)?;
     Ok((stream, Instant::now()))
+}
+
+async fn cancelled(mut stream: Streaming<SubscribeEventsResponse>) -> Result<Instant> {
+    while stream.message().await?.context(CLOSED)?.kind() != EventKind::Canceled {}
+    Ok(Instant::now())
 }

@@ -2,15 +2,15 @@
 //! rate during that time.
 
 use super::{
-    BenchError,
     drive::{LoadDriver, LoadResults},
     generator::{PaymentGenerator, PaymentShape},
     setup, usage,
 };
 use crate::{
-    cluster::{Cluster, ClusterError, until},
+    cluster::{Cluster, until},
     progress::ProgressLog,
 };
+use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
@@ -44,10 +44,10 @@ pub(super) async fn come_back(
     at: usize,
     lane: (&PaymentGenerator, &mut LoadDriver),
     size: (usize, bool),
-) -> Result<(CatchUpResults, u64, u64), BenchError> {
-    cluster.replicas[at].process.kill().await.map_err(ClusterError::from)?;
+) -> Result<(CatchUpResults, u64, u64)> {
+    cluster.replicas[at].process.kill().await?;
     // Start the payments only after other replicas have taken over the killed replica's LND streams.
-    cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
+    cluster.wait_ready(setup::READY).await?;
     let replica = &cluster.replicas[at];
     std::fs::remove_dir_all(replica.dir.join("data"))?;
     let (client, former) = (replica.client.clone(), replica.id);
@@ -60,7 +60,7 @@ pub(super) async fn come_back(
             let votes = status.members.iter().any(|member| member.id == id && member.voter);
             (id != former && votes && status.quorum).then_some(id)
         });
-        votes.await.map_err(ClusterError::from)
+        Ok(votes.await?)
     };
     let (id, measured) = under_payments(lane, size, returning).await?;
     cluster.replicas[at].id = id;
@@ -73,16 +73,13 @@ pub(super) async fn add(
     lane: (&PaymentGenerator, &mut LoadDriver),
     (window, quick): (usize, bool),
     progress: &ProgressLog,
-) -> Result<(CatchUpResults, u64, u64), BenchError> {
+) -> Result<(CatchUpResults, u64, u64)> {
     let id = cluster.replicas.iter().map(|replica| replica.id).max().unwrap_or(0) + 1;
     let (at, address) = Box::pin(cluster.start_another(id, &[])).await?;
-    let leader = cluster
-        .leader()
-        .await
-        .ok_or_else(|| BenchError::Missing("cannot add a replica: the cluster has no leader".into()))?;
+    let leader = cluster.leader().await.context("cannot add a replica: the cluster has no leader")?;
     let client = cluster.replicas[leader].client.clone();
     progress.say(format!("history: adding replica {id} under load."));
-    let adding = async { client.add_member(id, &address, LIMIT).await.map_err(ClusterError::from) };
+    let adding = async { Ok(client.add_member(id, &address, LIMIT).await?) };
     let ((), measured) = under_payments(lane, (window, quick), adding).await?;
     finish(cluster, at, measured).await
 }
@@ -96,19 +93,17 @@ struct JoinMeasurement {
 async fn under_payments<T>(
     (mint, driver): (&PaymentGenerator, &mut LoadDriver),
     (window, quick): (usize, bool),
-    joining: impl Future<Output = Result<T, ClusterError>>,
-) -> Result<(T, JoinMeasurement), BenchError> {
+    joining: impl Future<Output = Result<T>>,
+) -> Result<(T, JoinMeasurement)> {
     let payments = mint.make(if quick { window * 2 } else { PAYMENTS_MAX }, PaymentShape::Single).await?;
     let began = Instant::now();
     let joining = async {
         let joined = joining.await?;
-        Ok::<_, BenchError>((joined, began.elapsed().as_secs_f64()))
+        anyhow::Ok((joined, began.elapsed().as_secs_f64()))
     };
     let (run, joined) = tokio::join!(driver.run(payments, window, LIMIT), joining);
     let (run, (joined, voter_s)) = (run?, joined?);
-    if run.counts.failed > 0 {
-        return Err(BenchError::Missing(format!("payments failed: {:?}", run.counts.reasons)));
-    }
+    ensure!(run.counts.failed == 0, "payments failed: {:?}", run.counts.reasons);
     Ok((joined, JoinMeasurement { voter_s, run }))
 }
 
@@ -116,8 +111,8 @@ async fn finish(
     cluster: &mut Cluster,
     at: usize,
     JoinMeasurement { voter_s, run }: JoinMeasurement,
-) -> Result<(CatchUpResults, u64, u64), BenchError> {
-    cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
+) -> Result<(CatchUpResults, u64, u64)> {
+    cluster.wait_ready(setup::READY).await?;
     let replica = &cluster.replicas[at];
     let caught_up = CatchUpResults {
         voter_s,

@@ -1,12 +1,17 @@
 //! Connects thousands of mostly idle clients to one replica and measures the effect on other clients.
 
-use super::{BenchError, Options, quantiles::Quantiles, setup, usage::resident_bytes};
+use super::{
+    Options, invoices,
+    quantiles::{Quantiles, micros},
+    setup,
+    usage::resident_bytes,
+};
 use crate::{
-    cluster::{ClusterError, Replica, ReplicaClient},
+    cluster::{Replica, ReplicaClient},
     progress::ProgressLog,
 };
-use futures::{StreamExt as _, future::join_all, stream};
-use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
+use anyhow::Result;
+use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use muxd::lnd::PinnedCertificates;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustls::pki_types::ServerName;
@@ -61,12 +66,12 @@ pub struct ClientResults {
     pub next_call: Option<String>,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ClientResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ClientResults> {
     let (idle, burst, silent, unread, seconds) =
         if options.quick { (40, 40, 4, 10, 1) } else { (options.clients, 1_000, 200, 1_000, 10) };
     // This process holds the client end of every connection, so raise its file descriptor limit.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(std::io::Error::from)?;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     progress.say(format!("clients: {idle} idle, {burst} in a burst and {silent} silent, on one replica."));
     let cluster = setup::start(options, "clients").await?;
     let replica = &cluster.replicas[0];
@@ -78,7 +83,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     let resident_with = resident_bytes(pid);
     progress.say(format!("clients: {idle} idle clients are connected."));
     let (burst_served, burst_error, burst_ms) = at_once(replica, burst).await?;
-    let (silent_closed, silent_ms) = say_nothing(replica, silent).await?;
+    let (silent_closed, silent_ms) = connect_silently(replica, silent).await?;
     let next_call = read_nothing(&connected, unread).await;
     Ok(ClientResults {
         idle,
@@ -98,12 +103,8 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     })
 }
 
-fn client(replica: &Replica) -> Result<ReplicaClient, BenchError> {
-    Ok(ReplicaClient::new(replica.grpc, &replica.dir).map_err(ClusterError::from)?)
-}
-
 /// Creates invoices at a constant rate over the harness's existing connection and returns their latency.
-async fn others(replica: &Replica, seconds: u32) -> Result<Quantiles, BenchError> {
+async fn others(replica: &Replica, seconds: u32) -> Result<Quantiles> {
     let mut due = interval(Duration::from_secs(1) / OTHERS_PER_S);
     due.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let mut calls = Vec::new();
@@ -112,37 +113,25 @@ async fn others(replica: &Replica, seconds: u32) -> Result<Quantiles, BenchError
         let began = due.tick().await;
         let client = replica.client.clone();
         calls.push(tokio::spawn(async move {
-            let request = AddInvoiceRequest {
-                amount_msat: 100_000,
-                what: Some(What::Description("benchmark".into())),
-                ..AddInvoiceRequest::default()
-            };
-            client.add_invoice(request).await.map(|_| began.elapsed())
+            client.add_invoice(invoices::request(false)).await.map(|_| micros(began.elapsed()))
         }));
     }
     let mut samples = Vec::new();
     for call in calls {
-        let took = call.await.map_err(|error| BenchError::Missing(error.to_string()))?;
-        samples.push(u64::try_from(took.map_err(ClusterError::from)?.as_micros()).unwrap_or(u64::MAX));
+        samples.push(call.await??);
     }
     Ok(Quantiles::of(samples))
 }
 
 /// Connects `count` clients. Each makes one call and keeps its connection open.
-async fn connect(replica: &Replica, count: usize) -> Result<Vec<ReplicaClient>, BenchError> {
-    let clients = (0..count).map(|_| client(replica)).collect::<Result<Vec<_>, _>>()?;
-    let mut calls = stream::iter(clients)
-        .map(|client| async move { client.status().await.map(|_| client) })
-        .buffer_unordered(AT_A_TIME);
-    let mut connected = Vec::with_capacity(count);
-    while let Some(client) = calls.next().await {
-        connected.push(client.map_err(ClusterError::from)?);
-    }
-    Ok(connected)
+async fn connect(replica: &Replica, count: usize) -> Result<Vec<ReplicaClient>> {
+    let clients = (0..count).map(|_| setup::connect(replica)).collect::<Result<Vec<_>, _>>()?;
+    let calls = stream::iter(clients).map(|client| async move { client.status().await.map(|_| client) });
+    Ok(calls.buffer_unordered(AT_A_TIME).try_collect().await?)
 }
 
-async fn at_once(replica: &Replica, count: usize) -> Result<(usize, Option<String>, u64), BenchError> {
-    let clients = (0..count).map(|_| client(replica)).collect::<Result<Vec<_>, _>>()?;
+async fn at_once(replica: &Replica, count: usize) -> Result<(usize, Option<String>, u64)> {
+    let clients = (0..count).map(|_| setup::connect(replica)).collect::<Result<Vec<_>, _>>()?;
     let began = Instant::now();
     let answers =
         join_all(clients.iter().map(|client| client.invoice(mux_raft::types::PaymentHash([0; 32]))));
@@ -152,7 +141,7 @@ async fn at_once(replica: &Replica, count: usize) -> Result<(usize, Option<Strin
 }
 
 /// Opens TLS connections that send nothing. Returns how many the replica closed, and the elapsed milliseconds.
-async fn say_nothing(replica: &Replica, count: usize) -> Result<(usize, u64), BenchError> {
+async fn connect_silently(replica: &Replica, count: usize) -> Result<(usize, u64)> {
     let began = Instant::now();
     let mut silent = Vec::new();
     for _ in 0..count {
@@ -162,10 +151,10 @@ async fn say_nothing(replica: &Replica, count: usize) -> Result<(usize, u64), Be
     Ok((ends.iter().filter(|end| matches!(end, Ok(Err(_)))).count(), ms_since(began)))
 }
 
-async fn shake_hands(replica: &Replica) -> Result<TlsStream<TcpStream>, BenchError> {
+async fn shake_hands(replica: &Replica) -> Result<TlsStream<TcpStream>> {
     let pem = std::fs::read(replica.dir.join("api.pem"))?;
     let config = PinnedCertificates::from_pem(&pem).and_then(|pins| pins.client_config());
-    let config = config.map_err(|error| BenchError::Missing(error.to_string()))?;
+    let config = config?;
     let name = ServerName::try_from("localhost").map_err(std::io::Error::other)?;
     Ok(TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(replica.grpc).await?).await?)
 }

@@ -1,7 +1,8 @@
 //! Submits prepared payments to the simulated LND nodes, with a fixed number in flight, and records their latency.
 
-use super::{BenchError, generator::Payment, quantiles::Quantiles};
+use super::{generator::Payment, quantiles::Quantiles};
 use crate::cluster::Cluster;
+use anyhow::{Context as _, Result, anyhow, bail};
 use mux_proto::lndsim::v1::{HtlcBatch, TaggedHtlc, Verdict, VerdictBatch, verdict::Kind};
 use serde::Serialize;
 use std::{
@@ -92,7 +93,7 @@ struct PendingPayment {
 }
 
 impl LoadDriver {
-    pub(super) async fn open(cluster: &Cluster) -> Result<Self, BenchError> {
+    pub(super) async fn open(cluster: &Cluster) -> Result<Self> {
         let (ended_to, ended) = mpsc::channel(BATCHES_MAX);
         let mut lanes = Vec::new();
         for lnd in &cluster.lnds {
@@ -101,7 +102,7 @@ impl LoadDriver {
                 .control()
                 .offer_batches(ReceiverStream::new(outgoing))
                 .await
-                .map_err(|status| BenchError::Missing(format!("{}: {status}", lnd.alias)))?
+                .map_err(|status| anyhow!("{}: {status}", lnd.alias))?
                 .into_inner();
             let ended_to = ended_to.clone();
             let reader = tokio::spawn(async move {
@@ -123,7 +124,7 @@ impl LoadDriver {
         payments: impl IntoIterator<Item = Payment>,
         window: usize,
         limit: Duration,
-    ) -> Result<LoadResults, BenchError> {
+    ) -> Result<LoadResults> {
         let mut payments = payments.into_iter().fuse();
         let mut run = LoadResults::default();
         let mut open = HashMap::with_capacity(window);
@@ -150,8 +151,8 @@ impl LoadDriver {
     }
 
     /// Waits for at least one HTLC outcome and returns all that are available.
-    async fn verdicts(&mut self, deadline: Instant, open: usize) -> Result<Vec<Verdict>, BenchError> {
-        let missing = |what: &str| BenchError::Missing(format!("{what}: {open} payments are still pending"));
+    async fn verdicts(&mut self, deadline: Instant, open: usize) -> Result<Vec<Verdict>> {
+        let missing = |what: &str| anyhow!("{what}: {open} payments are still pending");
         let next = tokio::time::timeout_at(deadline, self.ended.recv()).await;
         let next = next
             .map_err(|_| missing("timed out waiting for an HTLC outcome"))?
@@ -168,7 +169,7 @@ impl LoadDriver {
         payments: Vec<Payment>,
         open: &mut HashMap<u64, PendingPayment>,
         counts: &mut PaymentCounts,
-    ) -> Result<(), BenchError> {
+    ) -> Result<()> {
         let mut batches = vec![Vec::new(); self.lanes.len()];
         counts.htlcs_by_node.resize(self.lanes.len(), 0);
         for payment in payments {
@@ -189,31 +190,27 @@ impl LoadDriver {
         }
         for (lane, htlcs) in self.lanes.iter().zip(batches) {
             if !htlcs.is_empty() {
-                let gone = |_| {
-                    BenchError::Missing("cannot submit HTLCs: the stream to a simulated LND closed".into())
-                };
-                lane.batches.send(HtlcBatch { htlcs }).await.map_err(gone)?;
+                let sent = lane.batches.send(HtlcBatch { htlcs }).await;
+                sent.context("cannot submit HTLCs: the stream to a simulated LND closed")?;
             }
         }
         Ok(())
     }
 
     /// Starts a payment without waiting for its outcome, which [`LoadDriver::next_ends`] returns.
-    pub(super) async fn begin(&mut self, payment: Payment) -> Result<u64, BenchError> {
+    pub(super) async fn begin(&mut self, payment: Payment) -> Result<u64> {
         let tag = self.next;
         self.offer(vec![payment], &mut HashMap::new(), &mut PaymentCounts::default()).await?;
         Ok(tag)
     }
 
     /// Returns the next HTLC outcomes of started payments, or an empty list if none arrives before the deadline.
-    pub(super) async fn next_ends(&mut self, deadline: Instant) -> Result<Vec<Verdict>, BenchError> {
+    pub(super) async fn next_ends(&mut self, deadline: Instant) -> Result<Vec<Verdict>> {
         match tokio::time::timeout_at(deadline, self.ended.recv()).await {
             Err(_) => Ok(Vec::new()),
             Ok(Some(Ok(batch))) => Ok(batch.verdicts),
-            Ok(Some(Err(status))) => {
-                Err(BenchError::Missing(format!("the stream to a simulated LND failed: {status}")))
-            }
-            Ok(None) => Err(BenchError::Missing("all simulated LND streams closed".into())),
+            Ok(Some(Err(status))) => bail!("the stream to a simulated LND failed: {status}"),
+            Ok(None) => bail!("all simulated LND streams closed"),
         }
     }
 }

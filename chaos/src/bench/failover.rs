@@ -5,17 +5,15 @@
 //! does not count. The payer retries every 10 ms.
 
 use super::{
-    BenchError, Options,
+    Options,
     drive::{LoadDriver, unix_us},
     generator::{PaymentGenerator, PaymentShape},
     interceptor_gaps::StreamCounts,
     quantiles::Quantiles,
     setup,
 };
-use crate::{
-    cluster::{Cluster, ClusterError},
-    progress::ProgressLog,
-};
+use crate::{cluster::Cluster, progress::ProgressLog};
+use anyhow::{Context as _, Result, bail};
 use mux_proto::lndsim::v1::{Verdict, verdict::Kind as VerdictKind};
 use serde::Serialize;
 use std::{collections::BTreeSet, time::Duration};
@@ -35,7 +33,7 @@ const CALM: Duration = Duration::from_millis(500);
 
 /// The signal to send and the role of the replica that receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum FailureKind {
     KillLeader,
     KillOwner,
     KillBoth,
@@ -43,10 +41,15 @@ enum Kind {
     StopOwner,
 }
 
-const KINDS: [Kind; 5] =
-    [Kind::KillLeader, Kind::KillOwner, Kind::KillBoth, Kind::StopLeader, Kind::StopOwner];
+const KINDS: [FailureKind; 5] = [
+    FailureKind::KillLeader,
+    FailureKind::KillOwner,
+    FailureKind::KillBoth,
+    FailureKind::StopLeader,
+    FailureKind::StopOwner,
+];
 
-impl Kind {
+impl FailureKind {
     fn name(self) -> &'static str {
         match self {
             Self::KillLeader => "kill-leader",
@@ -89,14 +92,11 @@ pub struct FailoverResults {
     pub unheld: Quantiles,
 }
 
-pub(super) async fn measure(
-    options: &Options,
-    progress: &ProgressLog,
-) -> Result<Vec<FailoverResults>, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<Vec<FailoverResults>> {
     let unknown = options.kind.iter().find(|name| KINDS.iter().all(|kind| kind.name() != **name));
     if let Some(unknown) = unknown {
-        let names = KINDS.map(Kind::name).join(", ");
-        return Err(BenchError::Missing(format!("unknown --kind {unknown}: expected one of {names}")));
+        let names = KINDS.map(FailureKind::name).join(", ");
+        bail!("unknown --kind {unknown}: expected one of {names}");
     }
     let mut cluster = setup::start(options, "failover").await?;
     let mint = PaymentGenerator::open(&cluster).await?;
@@ -136,7 +136,7 @@ struct FailoverScenario<'a> {
 impl FailoverScenario<'_> {
     /// Kills or pauses one replica, measures the failover, and brings the replica back. Returns the times until HTLCs
     /// settled again and the times for which front nodes had no interceptor, both in microseconds.
-    async fn once(&mut self, kind: Kind, number: usize) -> Result<(Vec<u64>, Vec<u64>), BenchError> {
+    async fn once(&mut self, kind: FailureKind, number: usize) -> Result<(Vec<u64>, Vec<u64>)> {
         let (victim, lanes) = self.arrange(kind, number).await?;
         tokio::time::sleep(CALM).await;
         let slots = StreamCounts::look(self.cluster).await?;
@@ -144,15 +144,15 @@ impl FailoverScenario<'_> {
         let began = Instant::now();
         let signalled_us = unix_us();
         if kind.stops() {
-            process.pause().map_err(ClusterError::from)?;
+            process.pause()?;
         } else {
-            process.kill().await.map_err(ClusterError::from)?;
+            process.kill().await?;
         }
         let samples = self.probe(signalled_us, &lanes).await?;
         let unheld_us = slots.unheld_us(self.cluster).await?;
         if kind.stops() {
             tokio::time::sleep_until(began + STOPPED_AT_LEAST).await;
-            self.cluster.replicas[victim].process.resume().map_err(ClusterError::from)?;
+            self.cluster.replicas[victim].process.resume()?;
         } else {
             self.cluster.restart_replica(victim)?;
         }
@@ -162,7 +162,7 @@ impl FailoverScenario<'_> {
 
     /// Transfers leadership so that a replica has the roles that `kind` requires. Returns that replica and the affected
     /// front nodes.
-    async fn arrange(&mut self, kind: Kind, number: usize) -> Result<(usize, Vec<usize>), BenchError> {
+    async fn arrange(&mut self, kind: FailureKind, number: usize) -> Result<(usize, Vec<usize>)> {
         let deadline = Instant::now() + setup::READY;
         loop {
             let owners = setup::owners(self.cluster).await?;
@@ -173,9 +173,7 @@ impl FailoverScenario<'_> {
                 return Ok((victim, lanes));
             }
             if Instant::now() >= deadline {
-                return Err(BenchError::Missing(
-                    "cannot set up the failover: every leader transfer also moved a link".into(),
-                ));
+                bail!("cannot set up the failover: every leader transfer also moved a link");
             }
         }
     }
@@ -184,23 +182,21 @@ impl FailoverScenario<'_> {
     fn choose(
         &self,
         owners: &[usize],
-        kind: Kind,
+        kind: FailureKind,
         number: usize,
-    ) -> Result<(usize, usize, Vec<usize>), BenchError> {
+    ) -> Result<(usize, usize, Vec<usize>)> {
         let lane = number % owners.len();
         let idle = (0..self.cluster.replicas.len()).find(|at| !owners.contains(at));
-        let idle = idle.ok_or_else(|| {
-            BenchError::Missing("cannot set up the failover: every replica owns a link".into())
-        })?;
+        let idle = idle.context("cannot set up the failover: every replica owns a link")?;
         Ok(match kind {
-            Kind::KillLeader | Kind::StopLeader => (idle, idle, (0..owners.len()).collect()),
-            Kind::KillOwner | Kind::StopOwner => (idle, owners[lane], vec![lane]),
-            Kind::KillBoth => (owners[lane], owners[lane], vec![lane]),
+            FailureKind::KillLeader | FailureKind::StopLeader => (idle, idle, (0..owners.len()).collect()),
+            FailureKind::KillOwner | FailureKind::StopOwner => (idle, owners[lane], vec![lane]),
+            FailureKind::KillBoth => (owners[lane], owners[lane], vec![lane]),
         })
     }
 
     /// Pays through each affected front node until it settles a payment, then waits for the pending payments.
-    async fn probe(&mut self, signalled_us: u64, lanes: &[usize]) -> Result<Vec<u64>, BenchError> {
+    async fn probe(&mut self, signalled_us: u64, lanes: &[usize]) -> Result<Vec<u64>> {
         let deadline = Instant::now() + ANSWER_DEADLINE;
         let mut waiting: Vec<(usize, BTreeSet<u64>)> =
             lanes.iter().map(|lane| (*lane, BTreeSet::new())).collect();
@@ -219,9 +215,9 @@ impl FailoverScenario<'_> {
             }
             if Instant::now() >= deadline {
                 let open: usize = waiting.iter().map(|(_, open)| open.len()).sum();
-                return Err(BenchError::Missing(format!(
+                bail!(
                     "failover timed out after 60 s: {open} payments pending, recovery times in µs: {answered:?}"
-                )));
+                );
             }
             let next_probe = Instant::now() + PROBE_EVERY;
             while Instant::now() < next_probe {

@@ -4,7 +4,6 @@
 //! The payment hash and secret are issued with the cluster's keys by the same code that the API calls. Only the BOLT 11
 //! signature is skipped, because no replica ever sees the encoded invoice again. LDK builds the onions.
 
-use super::BenchError;
 use crate::{
     cluster::Cluster,
     payer::{
@@ -13,6 +12,7 @@ use crate::{
         onion::{self, Hop, PartTerms},
     },
 };
+use anyhow::{Result, anyhow};
 use mux_proto::{
     lndsim::v1::AddHtlcRequest,
     mux::v1::{AddInvoiceRequest, add_invoice_request::What},
@@ -54,7 +54,6 @@ pub(super) struct Part {
     pub(super) htlc: AddHtlcRequest,
 }
 
-/// A prepared payment.
 pub(super) struct Payment {
     pub(super) parts: Vec<Part>,
 }
@@ -79,7 +78,7 @@ pub(super) struct PaymentGenerator {
 
 impl PaymentGenerator {
     /// Creates a sample invoice and reads the payee, route hints and CLTV delta from it, as a payer would.
-    pub(super) async fn open(cluster: &Cluster) -> Result<Self, BenchError> {
+    pub(super) async fn open(cluster: &Cluster) -> Result<Self> {
         let request = AddInvoiceRequest {
             amount_msat: PART_MSAT,
             what: Some(What::Description("sample".into())),
@@ -88,19 +87,16 @@ impl PaymentGenerator {
             ..AddInvoiceRequest::default()
         };
         let sample = cluster.merchant().add_invoice(request).await?;
-        let invoice = PayableInvoice::parse(&sample.payment_request)
-            .map_err(|error| BenchError::Missing(error.to_string()))?;
-        let seed = ClusterSeed::load(&cluster.dir().join("cluster").join("seed"))
-            .map_err(|error| BenchError::Missing(error.to_string()))?;
+        let invoice = PayableInvoice::parse(&sample.payment_request)?;
+        let seed = ClusterSeed::load(&cluster.dir().join("cluster").join("seed"))?;
         let mut routes = Vec::new();
         let mut height = 0;
         for lnd in &cluster.lnds {
             let hint = invoice.hints.iter().find(|hint| hint.front == lnd.node).cloned();
-            let hint = hint.ok_or_else(|| {
-                BenchError::Missing(format!("the sample invoice has no route hint for {}", lnd.alias))
-            })?;
+            let hint =
+                hint.ok_or_else(|| anyhow!("the sample invoice has no route hint for {}", lnd.alias))?;
             let channels = lnd.state().await?.channels.iter().map(|channel| channel.chan_id).collect();
-            height = lnd.peer.height().await.map_err(crate::cluster::ClusterError::from)?;
+            height = lnd.peer.height().await?;
             routes.push(FrontNodeRoute { hint, channels });
         }
         Ok(Self {
@@ -114,7 +110,7 @@ impl PaymentGenerator {
     }
 
     /// Prepares `count` payments on all cores, outside the async worker threads.
-    pub(super) async fn make(&self, count: usize, shape: PaymentShape) -> Result<Vec<Payment>, BenchError> {
+    pub(super) async fn make(&self, count: usize, shape: PaymentShape) -> Result<Vec<Payment>> {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let mut jobs = Vec::new();
         // Give each job a contiguous range, so that the front nodes still alternate in the combined list.
@@ -128,13 +124,13 @@ impl PaymentGenerator {
         }
         let mut all = Vec::with_capacity(count);
         for job in jobs {
-            all.extend(job.await.map_err(|error| BenchError::Missing(error.to_string()))??);
+            all.extend(job.await??);
         }
         Ok(all)
     }
 
     /// Prepares one payment. `number` selects the front nodes and channels.
-    pub(super) fn payment(&self, number: usize, shape: PaymentShape) -> Result<Payment, BenchError> {
+    pub(super) fn payment(&self, number: usize, shape: PaymentShape) -> Result<Payment> {
         let parts = match shape {
             PaymentShape::Single | PaymentShape::SingleAt(_) => 1,
             PaymentShape::Parts(parts) => parts,
@@ -147,11 +143,7 @@ impl PaymentGenerator {
             min_final_cltv: u16::try_from(self.min_final_cltv).unwrap_or(u16::MAX),
             key_epoch: KEY_EPOCH,
         };
-        let (secret, hash) = self
-            .keys
-            .secrets()
-            .issue(&terms, &mut rand::rng())
-            .map_err(|error| BenchError::Missing(error.to_string()))?;
+        let (secret, hash) = self.keys.secrets().issue(&terms, &mut rand::rng())?;
         let parts = (0..parts).map(|part| {
             let lane = match shape {
                 PaymentShape::SingleAt(lane) => lane,
@@ -169,7 +161,7 @@ impl PaymentGenerator {
         hash: mux_raft::types::PaymentHash,
         secret: &PaymentSecret,
         total_msat: u64,
-    ) -> Result<Part, BenchError> {
+    ) -> Result<Part> {
         let route = &self.routes[lane];
         let fee_msat = route.hint.fee_msat(PART_MSAT).unwrap_or(0);
         let hop = Hop {
@@ -187,8 +179,7 @@ impl PaymentGenerator {
             hash,
             secret: secret.clone(),
         };
-        let onion =
-            onion::build_last_hop(&hop, &terms).map_err(|error| BenchError::Missing(error.to_string()))?;
+        let onion = onion::build_last_hop(&hop, &terms)?;
         let htlc = AddHtlcRequest {
             chan_id: route.channels[number / self.routes.len() % route.channels.len()],
             payment_hash: hash.0.to_vec().into(),

@@ -5,18 +5,18 @@
 //! [`super::generator`].
 
 use super::{
-    BenchError, Options, SaturationResults,
+    Options, SaturationResults,
     catch_up::{self, CatchUpResults},
-    drive::LoadDriver,
-    generator::{PaymentGenerator, PaymentShape},
+    generator::PaymentShape,
     setup,
     throughput::LoadedCluster,
     usage,
 };
 use crate::{
-    cluster::{Cluster, ClusterError, until},
+    cluster::{Cluster, until},
     progress::ProgressLog,
 };
+use anyhow::{Result, ensure};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
@@ -77,6 +77,15 @@ pub struct GrowthSample {
     pub payments_per_s: f64,
 }
 
+impl GrowthSample {
+    pub(super) fn take(cluster: &Cluster, invoices: usize, payments_per_s: f64) -> Self {
+        let sizes = sizes(cluster);
+        let resident_bytes = sizes.iter().map(|size| size.resident_bytes).max().unwrap_or(0);
+        let disk_bytes = sizes.iter().map(|size| size.disk_bytes).max().unwrap_or(0);
+        Self { invoices, resident_bytes, disk_bytes, payments_per_s }
+    }
+}
+
 /// Resource usage of one replica.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplicaUsage {
@@ -102,20 +111,13 @@ pub struct RestartResult {
     pub resident_bytes: u64,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<HistoryResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<HistoryResults> {
     let mut cluster = setup::start(options, "history").await?;
     setup::owners(&mut cluster).await?;
     let (invoices, seconds) = if options.quick { (500, 1) } else { (options.invoices, options.seconds) };
     let window = options.window.unwrap_or(WINDOW);
     let limit = Duration::from_secs(seconds);
-    let mint = PaymentGenerator::open(&cluster).await?;
-    let mut bench = LoadedCluster {
-        cluster: &cluster,
-        mint,
-        driver: LoadDriver::open(&cluster).await?,
-        settled: 0,
-        parts: 0,
-    };
+    let mut bench = LoadedCluster::open(&cluster).await?;
     progress.say(format!("history: throughput of the empty cluster, {seconds} s."));
     // Warm-up run; its result is discarded.
     bench.run(PaymentShape::Single, window, limit / 20, RATE_MAX).await?;
@@ -136,12 +138,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     parts += more_parts;
     setup::settled_everywhere(&cluster, settled).await?;
     let (received_msat, expected_msat) = (setup::received_msat(&cluster).await?, mint.received_msat(parts));
-    let mut restarts = Vec::new();
-    for signal in ["SIGTERM", "SIGKILL"] {
-        for at in 0..cluster.replicas.len() {
-            restarts.push(restart(&mut cluster, at, signal, progress).await?);
-        }
-    }
+    let restarts = restart_each(&mut cluster, progress).await?;
     Ok(HistoryResults {
         invoices,
         filled_s,
@@ -163,7 +160,7 @@ pub(super) async fn fill(
     invoices: usize,
     window: usize,
     progress: &ProgressLog,
-) -> Result<Vec<GrowthSample>, BenchError> {
+) -> Result<Vec<GrowthSample>> {
     let mut growth = Vec::new();
     let (mut done, mut told, mut since) = (0, 0, Instant::now());
     let mint = bench.mint.clone();
@@ -174,21 +171,14 @@ pub(super) async fn fill(
         let (run, made) =
             tokio::join!(bench.driver.run(ready, window, CHUNK_LIMIT), mint.make(next, PaymentShape::Single));
         let run = run?;
-        if run.counts.failed > 0 {
-            return Err(BenchError::Missing(format!("payments failed: {:?}", run.counts.reasons)));
-        }
+        ensure!(run.counts.failed == 0, "payments failed: {:?}", run.counts.reasons);
         bench.settled += run.counts.settled;
         bench.parts += run.counts.htlcs_settled;
         done += paid;
         ready = made?;
         if done == invoices || (done - told) * POINTS >= invoices {
-            let sizes = sizes(bench.cluster);
-            let point = GrowthSample {
-                invoices: done,
-                resident_bytes: sizes.iter().map(|size| size.resident_bytes).max().unwrap_or(0),
-                disk_bytes: sizes.iter().map(|size| size.disk_bytes).max().unwrap_or(0),
-                payments_per_s: (done - told) as f64 / since.elapsed().as_secs_f64(),
-            };
+            let point =
+                GrowthSample::take(bench.cluster, done, (done - told) as f64 / since.elapsed().as_secs_f64());
             progress.say(format!(
                 "history: {done} settled; the largest replica has {} MiB in memory, {} MiB on disk.",
                 point.resident_bytes >> 20,
@@ -210,19 +200,33 @@ pub(super) fn sizes(cluster: &Cluster) -> Vec<ReplicaUsage> {
     cluster.replicas.iter().map(size).collect()
 }
 
-pub(super) async fn restart(
+/// Restarts each replica with SIGTERM, and then each with SIGKILL.
+pub(super) async fn restart_each(
+    cluster: &mut Cluster,
+    progress: &ProgressLog,
+) -> Result<Vec<RestartResult>> {
+    let mut restarts = Vec::new();
+    for signal in ["SIGTERM", "SIGKILL"] {
+        for at in 0..cluster.replicas.len() {
+            restarts.push(restart(cluster, at, signal, progress).await?);
+        }
+    }
+    Ok(restarts)
+}
+
+async fn restart(
     cluster: &mut Cluster,
     at: usize,
     signal: &'static str,
     progress: &ProgressLog,
-) -> Result<RestartResult, BenchError> {
+) -> Result<RestartResult> {
     let client = cluster.replicas[at].client.clone();
-    let applied = client.status().await.map_err(ClusterError::from)?.applied_index;
+    let applied = client.status().await?.applied_index;
     let process = &mut cluster.replicas[at].process;
     if signal == "SIGTERM" {
-        process.terminate(RESTART).await.map_err(ClusterError::from)?;
+        process.terminate(RESTART).await?;
     } else {
-        process.kill().await.map_err(ClusterError::from)?;
+        process.kill().await?;
     }
     let began = Instant::now();
     cluster.restart_replica(at)?;
@@ -232,14 +236,13 @@ pub(super) async fn restart(
         let status = asked.status().await.ok()?;
         (status.quorum && status.applied_index >= applied).then_some(())
     })
-    .await
-    .map_err(ClusterError::from)?;
+    .await?;
     let ready_s = began.elapsed().as_secs_f64();
     let resident_bytes = usage::resident_bytes(cluster.replicas[at].process.pid());
     progress.say(format!(
         "{name} after {signal}: ready in {ready_s:.2} s, using {} MiB of memory.",
         resident_bytes >> 20
     ));
-    cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
+    cluster.wait_ready(setup::READY).await?;
     Ok(RestartResult { replica: name, signal, ready_s, resident_bytes })
 }

@@ -1,7 +1,8 @@
 //! Measures the CPU and memory usage of replicas without payments.
 
-use super::{BenchError, Options, setup, usage};
+use super::{Options, setup, usage};
 use crate::progress::ProgressLog;
+use anyhow::{Result, bail};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ pub struct IdleReplica {
     pub resident_bytes: u64,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<IdleResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<IdleResults> {
     let mut cluster = setup::start_with(options, "idle", (setup::REPLICAS, LNDS)).await?;
     setup::owners(&mut cluster).await?;
     let (settle, watched) = if options.quick {
@@ -50,9 +51,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     tokio::time::sleep(watched).await;
     let shares = meter.read();
     if cluster.leader().await != leader {
-        return Err(BenchError::Missing(
-            "the idle measurement is invalid: the leader changed during it".into(),
-        ));
+        bail!("the idle measurement is invalid: the leader changed during it");
     }
     let replicas = cluster.replicas.iter().enumerate().map(|(at, replica)| IdleReplica {
         name: replica.name.clone(),

@@ -1,13 +1,13 @@
 //! Measures how long the front nodes had no interceptor, as reported by the simulated LND nodes.
 
-use super::BenchError;
 use crate::cluster::Cluster;
+use anyhow::Result;
 
 /// The number of interceptor streams that each node had accepted at one point in time.
 pub(super) struct StreamCounts(Vec<u64>);
 
 impl StreamCounts {
-    pub(super) async fn look(cluster: &Cluster) -> Result<Self, BenchError> {
+    pub(super) async fn look(cluster: &Cluster) -> Result<Self> {
         let mut accepted = Vec::new();
         for lnd in &cluster.lnds {
             accepted.push(lnd.state().await?.streams_accepted);
@@ -17,7 +17,7 @@ impl StreamCounts {
 
     /// Returns how long LND's interceptor slot was empty before each stream that was accepted since these counts were
     /// taken, in microseconds. The nodes measure with millisecond resolution.
-    pub(super) async fn unheld_us(&self, cluster: &Cluster) -> Result<Vec<u64>, BenchError> {
+    pub(super) async fn unheld_us(&self, cluster: &Cluster) -> Result<Vec<u64>> {
         let mut all = Vec::new();
         for (lnd, before) in cluster.lnds.iter().zip(&self.0) {
             let state = lnd.state().await?;

@@ -1,7 +1,11 @@
 //! Measures invoice creation through the client API.
 
-use super::{BenchError, Options, quantiles::Quantiles};
+use super::{
+    Options,
+    quantiles::{Quantiles, micros},
+};
 use crate::{cluster::Cluster, progress::ProgressLog};
+use anyhow::Result;
 use futures::{StreamExt as _, stream};
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use serde::Serialize;
@@ -32,7 +36,7 @@ pub(super) async fn measure(
     cluster: &Cluster,
     options: &Options,
     progress: &ProgressLog,
-) -> Result<Vec<InvoiceCreationStats>, BenchError> {
+) -> Result<Vec<InvoiceCreationStats>> {
     let count = if options.quick { 60 } else { COUNT };
     progress
         .say(format!("invoices: creating {count} stored and {count} stateless, {CALLS} calls at a time."));
@@ -48,11 +52,7 @@ pub(super) fn request(stateless: bool) -> AddInvoiceRequest {
     }
 }
 
-pub(super) async fn make(
-    cluster: &Cluster,
-    count: usize,
-    stateless: bool,
-) -> Result<InvoiceCreationStats, BenchError> {
+pub(super) async fn make(cluster: &Cluster, count: usize, stateless: bool) -> Result<InvoiceCreationStats> {
     make_like(cluster, count, || request(stateless)).await
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn make_like(
     cluster: &Cluster,
     count: usize,
     request: impl Fn() -> AddInvoiceRequest,
-) -> Result<InvoiceCreationStats, BenchError> {
+) -> Result<InvoiceCreationStats> {
     let stateless = request().stateless;
     let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
     let began = Instant::now();
@@ -71,15 +71,13 @@ pub(super) async fn make_like(
             let (client, request) = (clients[number % clients.len()].clone(), request());
             tokio::spawn(async move {
                 let began = Instant::now();
-                client.add_invoice(request).await.map(|_| began.elapsed())
+                client.add_invoice(request).await.map(|_| micros(began.elapsed()))
             })
         })
         .buffer_unordered(CALLS);
     let mut samples = Vec::with_capacity(count);
     while let Some(ended) = calls.next().await {
-        let took = ended.map_err(|error| BenchError::Missing(error.to_string()))?;
-        let took = took.map_err(crate::cluster::ClusterError::from)?;
-        samples.push(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
+        samples.push(ended??);
     }
     Ok(InvoiceCreationStats {
         kind: if stateless { "stateless" } else { "stored" },

@@ -1,7 +1,7 @@
 //! Measures how long a front node waits for SETTLE, with one payment in flight.
 
 use super::{
-    BenchError, Options,
+    Options,
     drive::{LoadDriver, LoadResults},
     generator::{PaymentGenerator, PaymentShape},
     quantiles::Quantiles,
@@ -9,6 +9,7 @@ use super::{
     usage::CpuShare,
 };
 use crate::progress::ProgressLog;
+use anyhow::{Result, bail};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,7 +38,7 @@ pub struct LatencyResults {
     pub cpu: Vec<CpuShare>,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<LatencyResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<LatencyResults> {
     let mut cluster = setup::start(options, "latency").await?;
     let deadline = Instant::now() + setup::READY;
     loop {
@@ -48,9 +49,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
             break;
         }
         if Instant::now() >= deadline {
-            return Err(BenchError::Missing(
-                "cannot set up the latency measurement: leadership or links keep moving".into(),
-            ));
+            bail!("cannot set up the latency measurement: leadership or links keep moving");
         }
     }
     let samples = if options.quick { 50 } else { options.samples };

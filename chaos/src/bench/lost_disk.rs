@@ -3,17 +3,16 @@
 //! A single replica builds the history, which is several times faster than with three. Two more replicas then join.
 
 use super::{
-    BenchError, Options,
+    Options,
     catch_up::{self, CatchUpResults},
-    drive::LoadDriver,
-    generator::PaymentGenerator,
     history, setup,
     throughput::LoadedCluster,
 };
 use crate::{
-    cluster::{Cluster, ClusterError, Replica},
+    cluster::{Cluster, Replica},
     progress::ProgressLog,
 };
+use anyhow::Result;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -32,21 +31,11 @@ pub struct LostDiskResults {
     pub came_back: CatchUpResults,
 }
 
-pub(super) async fn measure(
-    options: &Options,
-    progress: &ProgressLog,
-) -> Result<LostDiskResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<LostDiskResults> {
     let mut cluster = setup::start_with(options, "lost-disk", (1, setup::LNDS)).await?;
     let invoices = if options.quick { 500 } else { options.invoices };
     let window = options.window.unwrap_or(history::WINDOW);
-    let mint = PaymentGenerator::open(&cluster).await?;
-    let mut bench = LoadedCluster {
-        cluster: &cluster,
-        mint,
-        driver: LoadDriver::open(&cluster).await?,
-        settled: 0,
-        parts: 0,
-    };
+    let mut bench = LoadedCluster::open(&cluster).await?;
     progress.say(format!("lost-disk: settling {invoices} invoices."));
     history::fill(&mut bench, invoices, window, progress).await?;
     let LoadedCluster { mint, mut driver, settled, .. } = bench;
@@ -63,21 +52,21 @@ pub(super) async fn measure(
 }
 
 /// Adds two replicas that are configured by name.
-async fn join(cluster: &mut Cluster) -> Result<(), BenchError> {
+async fn join(cluster: &mut Cluster) -> Result<()> {
     let mut joining = Vec::new();
     for id in [2, 3] {
         let (at, address) = Box::pin(cluster.start_another(id, &[])).await?;
         let replica = &mut cluster.replicas[at];
-        replica.process.terminate(END).await.map_err(ClusterError::from)?;
+        replica.process.terminate(END).await?;
         give_name(replica)?;
         cluster.restart_replica(at)?;
         joining.push((id, address));
     }
     // Add the replicas sequentially, because only one membership change can run at a time.
     for (id, address) in joining {
-        cluster.replicas[0].client.add_member(id, &address, JOIN).await.map_err(ClusterError::from)?;
+        cluster.replicas[0].client.add_member(id, &address, JOIN).await?;
     }
-    cluster.wait_ready(setup::READY).await.map_err(ClusterError::from)?;
+    cluster.wait_ready(setup::READY).await?;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Describes the host and the build that a benchmark ran on.
 
-use super::quantiles::Quantiles;
+use super::quantiles::{Quantiles, micros};
 use serde::Serialize;
 use std::{
     fs,
@@ -17,7 +17,7 @@ const SYNCS: usize = 300;
 const SYNC_BYTES: usize = 4096;
 
 /// The host and the build that a benchmark ran on.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Machine {
     /// CPU model.
     pub cpu: String,
@@ -89,17 +89,12 @@ fn field(file: &str, key: &str) -> String {
 fn file_system(dir: &Path) -> String {
     let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let mut best: Option<(usize, String)> = None;
-    for line in mounts.lines() {
+    let containing = mounts.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);
-        let (Some(at), Some(kind), Some(options)) = (words.next(), words.next(), words.next()) else {
-            continue;
-        };
-        if dir.starts_with(at) && best.as_ref().is_none_or(|(len, _)| at.len() >= *len) {
-            best = Some((at.len(), format!("{kind} ({options})")));
-        }
-    }
-    best.map_or_else(|| "unknown".into(), |(_, found)| found)
+        let (at, kind, options) = (words.next()?, words.next()?, words.next()?);
+        dir.starts_with(at).then(|| (at.len(), format!("{kind} ({options})")))
+    });
+    containing.max_by_key(|(len, _)| *len).map_or_else(|| "unknown".into(), |(_, found)| found)
 }
 
 fn probe(dir: &Path) -> io::Result<Quantiles> {
@@ -113,7 +108,7 @@ fn probe(dir: &Path) -> io::Result<Quantiles> {
         let began = Instant::now();
         file.write_all(&[8; SYNC_BYTES])?;
         file.sync_data()?;
-        samples.push(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX));
+        samples.push(micros(began.elapsed()));
     }
     Ok(Quantiles::of(samples))
 }

@@ -5,17 +5,15 @@
 //! list.
 
 use super::{
-    BenchError, Options,
-    history::{GrowthSample, ReplicaUsage, RestartResult, restart, sizes},
+    Options,
+    history::{GrowthSample, ReplicaUsage, RestartResult, restart_each, sizes},
     interceptor_gaps::StreamCounts,
     invoices::{self, InvoiceCreationStats},
-    quantiles::Quantiles,
+    quantiles::{Quantiles, micros},
     setup,
 };
-use crate::{
-    cluster::{Cluster, ClusterError},
-    progress::ProgressLog,
-};
+use crate::{cluster::Cluster, progress::ProgressLog};
+use anyhow::{Result, ensure};
 use mux_proto::mux::v1::{AddInvoiceRequest, ListInvoicesRequest};
 use serde::Serialize;
 use std::time::{Duration, Instant};
@@ -79,10 +77,7 @@ pub struct ExpiryResults {
     pub calls: Quantiles,
 }
 
-pub(super) async fn measure(
-    options: &Options,
-    progress: &ProgressLog,
-) -> Result<OpenInvoiceResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<OpenInvoiceResults> {
     let mut cluster = setup::start(options, "open").await?;
     setup::owners(&mut cluster).await?;
     let (invoices, sample, seconds) =
@@ -103,12 +98,7 @@ pub(super) async fn measure(
     let streams_moved = streams.unheld_us(&cluster).await?.len();
     let elections = self::term(&cluster).await?.saturating_sub(term);
     let replicas = sizes(&cluster);
-    let mut restarts = Vec::new();
-    for signal in ["SIGTERM", "SIGKILL"] {
-        for at in 0..cluster.replicas.len() {
-            restarts.push(restart(&mut cluster, at, signal, progress).await?);
-        }
-    }
+    let restarts = restart_each(&mut cluster, progress).await?;
     Ok(OpenInvoiceResults {
         invoices,
         filled_s,
@@ -125,27 +115,16 @@ pub(super) async fn measure(
     })
 }
 
-async fn term(cluster: &Cluster) -> Result<u64, BenchError> {
-    let status = cluster.replicas[0].client.status().await;
-    Ok(status.map_err(ClusterError::from)?.term)
+async fn term(cluster: &Cluster) -> Result<u64> {
+    Ok(cluster.replicas[0].client.status().await?.term)
 }
 
-async fn fill(
-    cluster: &Cluster,
-    invoices: usize,
-    progress: &ProgressLog,
-) -> Result<Vec<GrowthSample>, BenchError> {
+async fn fill(cluster: &Cluster, invoices: usize, progress: &ProgressLog) -> Result<Vec<GrowthSample>> {
     let (mut growth, mut done) = (Vec::new(), 0);
     while done < invoices {
         let made = invoices::make(cluster, invoices.div_ceil(POINTS).min(invoices - done), false).await?;
         done += made.made;
-        let sizes = sizes(cluster);
-        let point = GrowthSample {
-            invoices: done,
-            resident_bytes: sizes.iter().map(|size| size.resident_bytes).max().unwrap_or(0),
-            disk_bytes: sizes.iter().map(|size| size.disk_bytes).max().unwrap_or(0),
-            payments_per_s: made.per_s,
-        };
+        let point = GrowthSample::take(cluster, done, made.per_s);
         progress.say(format!(
             "open: {done} created, {:.0}/s; the largest replica has {} MiB in memory, {} MiB on disk.",
             made.per_s,
@@ -163,10 +142,10 @@ async fn expire(
     invoices: usize,
     (seconds, per_s): (u64, f64),
     progress: &ProgressLog,
-) -> Result<ExpiryResults, BenchError> {
+) -> Result<ExpiryResults> {
     let open = || async {
-        let status = cluster.replicas[0].client.status().await.map_err(ClusterError::from)?;
-        Ok::<_, BenchError>(status.invoices_by_state.get("open").copied().unwrap_or(0))
+        let status = cluster.replicas[0].client.status().await?;
+        anyhow::Ok(status.invoices_by_state.get("open").copied().unwrap_or(0))
     };
     let before = open().await?;
     #[allow(clippy::cast_precision_loss, reason = "the duration is an estimate")]
@@ -182,9 +161,7 @@ async fn expire(
     let (calls, _) = call(cluster, Duration::from_secs(seconds.min(20))).await?;
     let made = u64::try_from(calls.count).unwrap_or(u64::MAX);
     while open().await? > before.saturating_add(made) {
-        if moment.elapsed() > ENDS {
-            return Err(BenchError::Missing("invoices are still open 10 minutes after their expiry".into()));
-        }
+        ensure!(moment.elapsed() <= ENDS, "invoices are still open 10 minutes after their expiry");
         tokio::time::sleep(CALL_EVERY).await;
     }
     let ended_after_s = moment.elapsed().as_secs_f64();
@@ -193,10 +170,10 @@ async fn expire(
 }
 
 /// Creates invoices at a fixed rate while one client reads pages sequentially. Returns the latency of both.
-async fn call(cluster: &Cluster, time: Duration) -> Result<(Quantiles, Quantiles), BenchError> {
+async fn call(cluster: &Cluster, time: Duration) -> Result<(Quantiles, Quantiles)> {
     let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
     let reader = clients[0].clone();
-    let newest = reader.status().await.map_err(ClusterError::from)?.event_sequence;
+    let newest = reader.status().await?.event_sequence;
     let until = Instant::now() + time;
     let reading = async move {
         let (mut samples, mut at) = (Vec::new(), newest);
@@ -211,11 +188,11 @@ async fn call(cluster: &Cluster, time: Duration) -> Result<(Quantiles, Quantiles
                 ..ListInvoicesRequest::default()
             };
             let began = Instant::now();
-            reader.page(request).await.map_err(ClusterError::from)?;
+            reader.page(request).await?;
             samples.push(micros(began.elapsed()));
             tokio::time::sleep(CALL_EVERY).await;
         }
-        Ok::<_, BenchError>(samples)
+        anyhow::Ok(samples)
     };
     let calling = async move {
         let mut due = tokio::time::interval(CALL_EVERY);
@@ -233,15 +210,10 @@ async fn call(cluster: &Cluster, time: Duration) -> Result<(Quantiles, Quantiles
         }
         let mut samples = Vec::with_capacity(calls.len());
         for call in calls {
-            let ended = call.await.map_err(|error| BenchError::Missing(error.to_string()))?;
-            samples.push(ended.map_err(ClusterError::from)?);
+            samples.push(call.await??);
         }
-        Ok::<_, BenchError>(samples)
+        anyhow::Ok(samples)
     };
     let (pages, calls) = tokio::try_join!(reading, calling)?;
     Ok((Quantiles::of(calls), Quantiles::of(pages)))
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

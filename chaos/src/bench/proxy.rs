@@ -3,13 +3,14 @@
 //! latency` with and without `--proxies`.
 
 use super::{
-    BenchError, Options, drive::LoadDriver, generator::PaymentGenerator, generator::PaymentShape,
+    Options, drive::LoadDriver, generator::PaymentGenerator, generator::PaymentShape,
     interceptor_gaps::StreamCounts, quantiles::Quantiles, setup, usage::resident_bytes,
 };
 use crate::{
-    cluster::{Cluster, ClusterError, fetch, until},
+    cluster::{Cluster, fetch, until},
     progress::ProgressLog,
 };
+use anyhow::{Context as _, Result};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ pub struct ProxyResults {
     pub killed_peer: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ProxyResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ProxyResults> {
     let htlcs = if options.quick { 1_000 } else { HTLCS_MAX * CHANNELS as usize };
     let restarts = if options.quick { 2 } else { options.kills };
     let options = Options { proxies: true, channels: CHANNELS, ..options.clone() };
@@ -64,7 +65,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     progress.say(format!("proxy: {htlcs} pending HTLCs at one node, with all replicas down."));
     let payments = mint.make(htlcs, PaymentShape::SingleAt(0)).await?;
     for replica in &mut cluster.replicas {
-        replica.process.kill().await.map_err(ClusterError::from)?;
+        replica.process.kill().await?;
     }
     let idle_bytes = memory(&cluster);
     for payment in payments {
@@ -76,13 +77,12 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
         let page = fetch(metrics?, "/metrics").await.ok()?;
         String::from_utf8_lossy(&page).contains(&shown).then_some(())
     })
-    .await
-    .map_err(ClusterError::from)?;
+    .await?;
     let resident_bytes = memory(&cluster);
     Ok(ProxyResults { htlcs, idle_bytes, resident_bytes, restarts, handed_over, killed, killed_peer })
 }
 
-async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result<Quantiles, BenchError> {
+async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result<Quantiles> {
     let mut unheld = Vec::new();
     for number in 0..times {
         setup::healthy(cluster).await?;
@@ -90,8 +90,7 @@ async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result
         let slots = StreamCounts::look(cluster).await?;
         let at = number % cluster.lnds.len();
         let proxy = cluster.lnds[at].proxy.as_mut();
-        let proxy = proxy
-            .ok_or_else(|| BenchError::Missing("cannot restart the proxy: the LND node has none".into()))?;
+        let proxy = proxy.context("cannot restart the proxy: the LND node has none")?;
         if hands_over {
             proxy.hand_over(END_WITHIN).await?;
         } else {

@@ -1,5 +1,5 @@
 use serde::Serialize;
-use tokio::time::Instant;
+use std::time::Duration;
 
 /// Latency percentiles, in milliseconds. They use the nearest-rank method, so each is an actual sample.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -48,8 +48,8 @@ pub(super) fn ms(us: u64) -> f64 {
     us as f64 / 1_000.0
 }
 
-pub(super) fn us_since(began: Instant) -> u64 {
-    u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX)
+pub(super) fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 use serde::Serialize;
 
 /// Results of all measurements that ran.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     /// The host and the build.
     pub machine: Machine,
@@ -56,25 +56,9 @@ pub struct Report {
 
 impl Report {
     pub(super) fn new(machine: Machine, options: &Options) -> Self {
-        Self {
-            machine,
-            settings: setup::settings(options),
-            quick: options.quick,
-            idle: None,
-            latency: None,
-            throughput: None,
-            failover: None,
-            restarts: None,
-            api: None,
-            clients: None,
-            history: None,
-            lost_disk: None,
-            open: None,
-            proxy: None,
-        }
+        Self { machine, settings: setup::settings(options), quick: options.quick, ..Self::default() }
     }
 
-    /// Prints the report as Markdown.
     pub(super) fn print(&self, progress: &ProgressLog) {
         progress.print("");
         self.print_machine(progress);
@@ -148,6 +132,10 @@ pub(super) fn table(header: &[&str]) -> Table {
     table
 }
 
+fn latency_table(title: &str, counted: &str) -> Table {
+    table(&[title, counted, "p50", "p90", "p95", "p99", "max"])
+}
+
 /// Formats p50, p90, p95, p99 and the maximum.
 pub(super) fn five(quantiles: &Quantiles) -> [String; 5] {
     [quantiles.p50_ms, quantiles.p90_ms, quantiles.p95_ms, quantiles.p99_ms, quantiles.max_ms].map(number)
@@ -162,10 +150,8 @@ pub(super) fn number(value: f64) -> String {
     }
 }
 
-fn row(name: &str, count: usize, quantiles: &Quantiles) -> Vec<String> {
-    let mut row = vec![name.to_owned(), count.to_string()];
-    row.extend(five(quantiles));
-    row
+fn row(name: &str, quantiles: &Quantiles) -> Vec<String> {
+    [name.to_owned(), quantiles.count.to_string()].into_iter().chain(five(quantiles)).collect()
 }
 
 fn print_idle(progress: &ProgressLog, idle: &IdleResults) {
@@ -183,11 +169,10 @@ fn print_idle(progress: &ProgressLog, idle: &IdleResults) {
 }
 
 fn print_latency(progress: &ProgressLog, latency: &LatencyResults) {
-    let mut table =
-        table(&["Intercepted → SETTLE, low load (ms)", "payments", "p50", "p90", "p95", "p99", "max"]);
+    let mut table = latency_table("Intercepted → SETTLE, low load (ms)", "payments");
     let (leader, follower) = (&latency.owner_is_leader, &latency.owner_is_follower);
-    table.add_row(row("link owner is leader", leader.count, leader));
-    table.add_row(row("link owner is follower", follower.count, follower));
+    table.add_row(row("link owner is leader", leader));
+    table.add_row(row("link owner is follower", follower));
     progress.print(&format!("\n{table}"));
     let cpu = latency.cpu.iter().map(|share| format!("{} {:.1}", share.process, share.cores * 100.0));
     progress.print(&format!("CPU, percent of a core: {}.", cpu.collect::<Vec<_>>().join(", ")));
@@ -254,48 +239,39 @@ pub(super) fn print_saturation(progress: &ProgressLog, name: &str, saturation: &
 }
 
 fn print_failover(progress: &ProgressLog, failover: &[FailoverResults]) {
-    let mut all = table(&["Until the next HTLC is settled (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
+    let mut all = latency_table("Until the next HTLC is settled (ms)", "times");
     for kind in failover {
-        all.add_row(row(kind.what, kind.times, &kind.answered));
+        all.add_row(row(kind.what, &Quantiles { count: kind.times, ..kind.answered }));
     }
     progress.print(&format!("\n{all}"));
-    let mut unheld = table(&["Interceptor slot empty (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
+    let mut unheld = latency_table("Interceptor slot empty (ms)", "times");
     for kind in failover.iter().filter(|kind| kind.unheld.count > 0) {
-        unheld.add_row(row(kind.what, kind.unheld.count, &kind.unheld));
+        unheld.add_row(row(kind.what, &kind.unheld));
     }
     progress.print(&format!("\n{unheld}"));
 }
 
 fn print_api(progress: &ProgressLog, api: &ApiResults) {
-    let mut all = table(&["Applications (ms)", "n", "p50", "p90", "p95", "p99", "max"]);
+    let mut all = latency_table("Applications (ms)", "n");
     for (what, calls) in [
         ("stored invoices", &api.stored),
         ("stateless invoices", &api.stateless),
         ("lookups, linearizable", &api.lookups),
         ("lookups, one shared connection per replica", &api.shared_lookups),
     ] {
-        all.add_row(row(
-            &format!("{what}: {}/s", number(calls.per_s)),
-            calls.answered.count,
-            &calls.answered,
-        ));
+        all.add_row(row(&format!("{what}: {}/s", number(calls.per_s)), &calls.answered));
     }
     let (single, everything) = (&api.single_event, &api.everything_event);
-    all.add_row(row(&format!("event for one of {} subscribers", api.single), single.count, single));
-    all.add_row(row(
-        &format!("event for all of {} subscribers", api.everything),
-        everything.count,
-        everything,
-    ));
+    all.add_row(row(&format!("event for one of {} subscribers", api.single), single));
+    all.add_row(row(&format!("event for all of {} subscribers", api.everything), everything));
     progress.print(&format!("\n{all}"));
 }
 
 fn print_clients(progress: &ProgressLog, clients: &ClientResults) {
-    let mut others =
-        table(&["AddInvoice by an active client (ms)", "calls", "p50", "p90", "p95", "p99", "max"]);
+    let mut others = latency_table("AddInvoice by an active client (ms)", "calls");
     let (before, with) = (&clients.others_before, &clients.others_with);
-    others.add_row(row("without idle clients", before.count, before));
-    others.add_row(row(&format!("with {} idle clients", clients.idle), with.count, with));
+    others.add_row(row("without idle clients", before));
+    others.add_row(row(&format!("with {} idle clients", clients.idle), with));
     progress.print(&format!("\n{others}"));
     progress.print(&format!(
         "Replica memory: {} MiB without the idle clients, {} MiB with them.",
@@ -322,10 +298,10 @@ fn print_clients(progress: &ProgressLog, clients: &ClientResults) {
 }
 
 fn print_proxy(progress: &ProgressLog, proxy: &ProxyResults) {
-    let mut all = table(&["Restarts of a proxy (ms)", "times", "p50", "p90", "p95", "p99", "max"]);
-    all.add_row(row("interceptor slot empty: reload", proxy.handed_over.count, &proxy.handed_over));
-    all.add_row(row("interceptor slot empty: SIGKILL", proxy.killed.count, &proxy.killed));
-    all.add_row(row("interceptor slot empty: SIGKILL, peers", proxy.killed_peer.count, &proxy.killed_peer));
+    let mut all = latency_table("Restarts of a proxy (ms)", "times");
+    all.add_row(row("interceptor slot empty: reload", &proxy.handed_over));
+    all.add_row(row("interceptor slot empty: SIGKILL", &proxy.killed));
+    all.add_row(row("interceptor slot empty: SIGKILL, peers", &proxy.killed_peer));
     progress.print(&format!("\n{all}"));
     progress.print(&format!(
         "{} proxy restarts of each kind. Proxy memory: {} MiB when idle. With {} pending HTLCs it used {} MiB.",
@@ -338,9 +314,9 @@ fn print_proxy(progress: &ProgressLog, proxy: &ProxyResults) {
 
 fn print_restarts(progress: &ProgressLog, restarts: &RollingRestartResults) {
     let how = if restarts.abruptly { "Replica failures" } else { "Graceful restarts" };
-    let mut all = table(&[&format!("{how}, under load (ms)"), "times", "p50", "p90", "p95", "p99", "max"]);
-    all.add_row(row("interceptor slot empty", restarts.unheld.count, &restarts.unheld));
-    all.add_row(row("latency of settled payments", restarts.answered.count, &restarts.answered));
+    let mut all = latency_table(&format!("{how}, under load (ms)"), "times");
+    all.add_row(row("interceptor slot empty", &restarts.unheld));
+    all.add_row(row("latency of settled payments", &restarts.answered));
     progress.print(&format!("\n{all}"));
     progress.print(&format!(
         "{} restarts, {} payments at {}/s: {} settled, {} of them at a second front node; {} failed.",
@@ -407,7 +383,7 @@ fn print_open(progress: &ProgressLog, open: &OpenInvoiceResults) {
         ("random page", &open.pages),
         ("new invoice while others expire", &open.expiry.calls),
     ] {
-        let mut row = row(name, times.count, times);
+        let mut row = row(name, times);
         row.push(number(times.p999_ms));
         calls.add_row(row);
     }

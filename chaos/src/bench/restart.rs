@@ -6,17 +6,18 @@
 //! failed it.
 
 use super::{
-    BenchError, Options,
+    Options,
     drive::LoadDriver,
     generator::{PaymentGenerator, PaymentShape},
     interceptor_gaps::StreamCounts,
-    quantiles::{Quantiles, us_since},
+    quantiles::{Quantiles, micros},
     setup,
 };
 use crate::{
-    cluster::{Cluster, ClusterError, Replica},
+    cluster::{Cluster, Replica},
     progress::ProgressLog,
 };
+use anyhow::{Result, bail};
 use mux_proto::lndsim::v1::{Verdict, verdict::Kind};
 use serde::Serialize;
 use std::{
@@ -66,10 +67,7 @@ pub struct RollingRestartResults {
     pub reasons: BTreeMap<String, u64>,
 }
 
-pub(super) async fn measure(
-    options: &Options,
-    progress: &ProgressLog,
-) -> Result<RollingRestartResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<RollingRestartResults> {
     let mut cluster = setup::start(options, "restart").await?;
     let times = if options.quick { cluster.replicas.len() } else { options.kills };
     let signal = if options.abruptly { "SIGKILL or SIGSTOP" } else { "SIGTERM" };
@@ -111,15 +109,15 @@ pub(super) async fn measure(
     })
 }
 
-async fn restart_all(cluster: &mut Cluster, times: usize, abruptly: bool) -> Result<(), BenchError> {
+async fn restart_all(cluster: &mut Cluster, times: usize, abruptly: bool) -> Result<()> {
     for number in 0..times {
         tokio::time::sleep(CALM).await;
         let at = number % cluster.replicas.len();
         if abruptly && (number / cluster.replicas.len()) % 2 == 1 {
             let process = &mut cluster.replicas[at].process;
-            process.pause().map_err(ClusterError::from)?;
+            process.pause()?;
             tokio::time::sleep(PAUSE_DURATION).await;
-            process.resume().map_err(ClusterError::from)?;
+            process.resume()?;
         } else {
             end(&mut cluster.replicas[at], abruptly).await?;
             cluster.restart_replica(at)?;
@@ -129,13 +127,13 @@ async fn restart_all(cluster: &mut Cluster, times: usize, abruptly: bool) -> Res
     Ok(())
 }
 
-async fn end(replica: &mut Replica, abruptly: bool) -> Result<(), BenchError> {
+async fn end(replica: &mut Replica, abruptly: bool) -> Result<()> {
     if abruptly {
-        return Ok(replica.process.kill().await.map_err(ClusterError::from)?);
+        return Ok(replica.process.kill().await?);
     }
-    let status = replica.process.terminate(END_WITHIN).await.map_err(ClusterError::from)?;
+    let status = replica.process.terminate(END_WITHIN).await?;
     if !status.success() {
-        return Err(BenchError::Missing(format!("graceful shutdown of {} failed: {status}", replica.name)));
+        bail!("graceful shutdown of {} failed: {status}", replica.name);
     }
     Ok(())
 }
@@ -150,7 +148,6 @@ struct PaymentOutcomes {
     answered_us: Vec<u64>,
 }
 
-/// A payment attempt in flight.
 #[derive(Clone, Copy, Debug)]
 struct PaymentAttempt {
     since: Instant,
@@ -168,7 +165,7 @@ struct Payers {
 }
 
 impl Payers {
-    async fn pay_until(&mut self, over: &AtomicBool) -> Result<(), BenchError> {
+    async fn pay_until(&mut self, over: &AtomicBool) -> Result<()> {
         let mut next = Instant::now();
         let mut drained_by = None;
         loop {
@@ -178,10 +175,7 @@ impl Payers {
                     return Ok(());
                 }
                 if Instant::now() > *drained_by.get_or_insert(next + DRAIN) {
-                    return Err(BenchError::Missing(format!(
-                        "{} payments are still pending 60 s after the last restart",
-                        self.open.len()
-                    )));
+                    bail!("{} payments are still pending 60 s after the last restart", self.open.len());
                 }
             } else {
                 self.ends.payments += 1;
@@ -202,7 +196,7 @@ impl Payers {
         }
     }
 
-    async fn begin(&mut self, payment: PaymentAttempt) -> Result<(), BenchError> {
+    async fn begin(&mut self, payment: PaymentAttempt) -> Result<()> {
         self.made += 1;
         let made = self.mint.payment(self.made, PaymentShape::SingleAt(payment.node))?;
         let tag = self.driver.begin(made).await?;
@@ -227,7 +221,7 @@ fn note(
     match verdict.kind() {
         Kind::Settled => {
             ends.settled += 1;
-            ends.answered_us.push(us_since(payment.since));
+            ends.answered_us.push(micros(payment.since.elapsed()));
             ends.settled_elsewhere += u64::from(payment.refused_by > 0);
         }
         Kind::FailedByNode if refused_by < nodes => {

@@ -1,7 +1,8 @@
 //! Starts the benchmark cluster and provides helpers that all measurements share.
 
-use super::{BenchError, Options, usage::CpuMeter};
-use crate::cluster::{Cluster, ClusterError, ClusterOptions, Executable, until};
+use super::{Options, usage::CpuMeter};
+use crate::cluster::{Cluster, ClusterOptions, Executable, Replica, ReplicaClient, until};
+use anyhow::{Result, bail};
 use std::{path::PathBuf, time::Duration};
 
 /// Timeout for the cluster to reach a requested state.
@@ -15,7 +16,7 @@ pub(super) const LNDS: u32 = 2;
 const SPREAD: Duration = Duration::from_secs(180);
 
 /// Starts a new cluster for the measurement `name`.
-pub(super) async fn start(options: &Options, name: &str) -> Result<Cluster, BenchError> {
+pub(super) async fn start(options: &Options, name: &str) -> Result<Cluster> {
     start_with(options, name, (REPLICAS, LNDS)).await
 }
 
@@ -24,7 +25,7 @@ pub(super) async fn start_with(
     options: &Options,
     name: &str,
     (replicas, lnds): (u16, u32),
-) -> Result<Cluster, BenchError> {
+) -> Result<Cluster> {
     let mut setup = ClusterOptions::new(Executable::this()?);
     (setup.replicas, setup.lnds) = (replicas, lnds);
     setup.start_as.binary.clone_from(&options.muxd);
@@ -33,20 +34,16 @@ pub(super) async fn start_with(
     setup.for_load = true;
     setup.dir = options.dir.as_ref().map(|dir| dir.join(name));
     if let Some(dir) = setup.dir.as_ref().filter(|dir| dir.exists()) {
-        return Err(BenchError::Missing(format!("{} already exists: choose another --dir", dir.display())));
+        bail!("{} already exists: choose another --dir", dir.display());
     }
     Ok(Cluster::start(setup).await?)
 }
 
 /// Returns the directory that will hold the cluster's data, for the disk probe.
-pub(super) fn data_root(options: &Options) -> Result<PathBuf, BenchError> {
-    match &options.dir {
-        Some(dir) => {
-            std::fs::create_dir_all(dir)?;
-            Ok(dir.clone())
-        }
-        None => Ok(std::env::temp_dir()),
-    }
+pub(super) fn data_root(options: &Options) -> Result<PathBuf> {
+    let Some(dir) = &options.dir else { return Ok(std::env::temp_dir()) };
+    std::fs::create_dir_all(dir)?;
+    Ok(dir.clone())
 }
 
 /// Returns descriptions of the settings that affect the results.
@@ -76,11 +73,11 @@ pub(super) fn meter(cluster: &Cluster) -> CpuMeter {
 }
 
 /// Waits until no replica owns two links, then returns the link owner of each simulated LND.
-pub(super) async fn owners(cluster: &mut Cluster) -> Result<Vec<usize>, BenchError> {
+pub(super) async fn owners(cluster: &mut Cluster) -> Result<Vec<usize>> {
     let nodes: Vec<_> = cluster.lnds.iter().map(|lnd| lnd.node).collect();
     let deadline = tokio::time::Instant::now() + SPREAD;
     loop {
-        cluster.wait_ready(READY).await.map_err(ClusterError::from)?;
+        cluster.wait_ready(READY).await?;
         let mut owners = Vec::new();
         for node in &nodes {
             owners.extend(cluster.owner_of(*node).await);
@@ -94,19 +91,17 @@ pub(super) async fn owners(cluster: &mut Cluster) -> Result<Vec<usize>, BenchErr
             return Ok(owners);
         }
         if tokio::time::Instant::now() >= deadline {
-            return Err(BenchError::Missing(
-                "timed out waiting for the links to be spread over the replicas".into(),
-            ));
+            bail!("timed out waiting for the links to be spread over the replicas");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Transfers leadership to replica `at` and waits until all replicas know the new leader.
-pub(super) async fn lead(cluster: &mut Cluster, at: usize) -> Result<(), BenchError> {
+pub(super) async fn lead(cluster: &mut Cluster, at: usize) -> Result<()> {
     let deadline = tokio::time::Instant::now() + READY;
     loop {
-        cluster.wait_ready(READY).await.map_err(ClusterError::from)?;
+        cluster.wait_ready(READY).await?;
         let leader = cluster.leader().await;
         if leader == Some(at) {
             return Ok(());
@@ -119,14 +114,14 @@ pub(super) async fn lead(cluster: &mut Cluster, at: usize) -> Result<(), BenchEr
         if tokio::time::Instant::now() >= deadline {
             let name = &cluster.replicas[at].name;
             let why = asked.map_or_else(String::new, |error| format!(": {error}"));
-            return Err(BenchError::Missing(format!("timed out transferring leadership to {name}{why}")));
+            bail!("timed out transferring leadership to {name}{why}");
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
 /// Returns the amount that the LND nodes have received so far, according to their channel balances.
-pub(super) async fn received_msat(cluster: &Cluster) -> Result<u64, BenchError> {
+pub(super) async fn received_msat(cluster: &Cluster) -> Result<u64> {
     let mut sum = 0;
     for lnd in &cluster.lnds {
         sum += lnd.state().await?.channels.iter().map(|channel| channel.local_msat).sum::<u64>();
@@ -135,7 +130,7 @@ pub(super) async fn received_msat(cluster: &Cluster) -> Result<u64, BenchError> 
 }
 
 /// Waits until every replica reports `count` settled invoices.
-pub(super) async fn settled_everywhere(cluster: &Cluster, count: u64) -> Result<(), BenchError> {
+pub(super) async fn settled_everywhere(cluster: &Cluster, count: u64) -> Result<()> {
     for replica in &cluster.replicas {
         let client = &replica.client;
         let what = format!("{} has {count} settled invoices", replica.name);
@@ -144,15 +139,14 @@ pub(super) async fn settled_everywhere(cluster: &Cluster, count: u64) -> Result<
             let settled = status.invoices_by_state.get("settled").copied().unwrap_or(0);
             (settled == count).then_some(())
         })
-        .await
-        .map_err(ClusterError::from)?;
+        .await?;
     }
     Ok(())
 }
 
 /// Waits until every replica has caught up and every link is up.
-pub(super) async fn healthy(cluster: &mut Cluster) -> Result<(), BenchError> {
-    cluster.wait_ready(READY).await.map_err(ClusterError::from)?;
+pub(super) async fn healthy(cluster: &mut Cluster) -> Result<()> {
+    cluster.wait_ready(READY).await?;
     let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
     let clients = &clients;
     until("every replica has caught up", READY, || async move {
@@ -161,7 +155,11 @@ pub(super) async fn healthy(cluster: &mut Cluster) -> Result<(), BenchError> {
         let newest = all.iter().map(|status| status.commit_index).max()?;
         all.iter().all(|status| status.applied_index + 5 >= newest).then_some(())
     })
-    .await
-    .map_err(ClusterError::from)?;
+    .await?;
     Ok(())
+}
+
+/// Creates a client with its own connection to the replica.
+pub(super) fn connect(replica: &Replica) -> Result<ReplicaClient> {
+    Ok(ReplicaClient::new(replica.grpc, &replica.dir)?)
 }

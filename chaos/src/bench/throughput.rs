@@ -1,7 +1,7 @@
 //! Measures the maximum payment rate and the invoice creation rate.
 
 use super::{
-    BenchError, Options,
+    Options,
     drive::{LoadDriver, PaymentCounts},
     generator::{PaymentGenerator, PaymentShape},
     invoices::{self, InvoiceCreationStats},
@@ -10,6 +10,7 @@ use super::{
     usage::CpuShare,
 };
 use crate::{cluster::Cluster, progress::ProgressLog};
+use anyhow::Result;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -75,20 +76,10 @@ pub struct WindowTrial {
     pub p99_ms: f64,
 }
 
-pub(super) async fn measure(
-    options: &Options,
-    progress: &ProgressLog,
-) -> Result<ThroughputResults, BenchError> {
+pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ThroughputResults> {
     let mut cluster = setup::start(options, "throughput").await?;
     setup::owners(&mut cluster).await?;
-    let mint = PaymentGenerator::open(&cluster).await?;
-    let mut bench = LoadedCluster {
-        cluster: &cluster,
-        mint,
-        driver: LoadDriver::open(&cluster).await?,
-        settled: 0,
-        parts: 0,
-    };
+    let mut bench = LoadedCluster::open(&cluster).await?;
     let single = bench.saturate(PaymentShape::Single, options, progress).await?;
     let four_parts = bench.saturate(PaymentShape::Parts(PARTS), options, progress).await?;
     let (settled, parts) = (bench.settled, bench.parts);
@@ -108,14 +99,19 @@ pub(super) struct LoadedCluster<'a> {
     pub(super) parts: u64,
 }
 
-impl LoadedCluster<'_> {
+impl<'a> LoadedCluster<'a> {
+    pub(super) async fn open(cluster: &'a Cluster) -> Result<Self> {
+        let (mint, driver) = (PaymentGenerator::open(cluster).await?, LoadDriver::open(cluster).await?);
+        Ok(Self { cluster, mint, driver, settled: 0, parts: 0 })
+    }
+
     /// Finds the window size with the highest rate at an acceptable p99 latency, then measures with it.
     pub(super) async fn saturate(
         &mut self,
         shape: PaymentShape,
         options: &Options,
         progress: &ProgressLog,
-    ) -> Result<SaturationResults, BenchError> {
+    ) -> Result<SaturationResults> {
         progress.say(format!("throughput: {shape:?}, searching for the best number of payments in flight."));
         let trial = if options.quick { Duration::from_millis(500) } else { TRIAL };
         let windows: Vec<usize> = match options.window {
@@ -159,7 +155,7 @@ impl LoadedCluster<'_> {
         window: usize,
         limit: Duration,
         rate: f64,
-    ) -> Result<SaturationResults, BenchError> {
+    ) -> Result<SaturationResults> {
         let count = ((rate * limit.as_secs_f64()) as usize).max(window);
         let payments = self.mint.make(count, shape).await?;
         let meter = setup::meter(self.cluster);

@@ -23,7 +23,6 @@ const TRIED: &[Mutant] = &[
     Mutant::ArchiveNotSynced,
 ];
 
-/// The result of a storage suite run.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum StorageResult {

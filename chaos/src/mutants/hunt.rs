@@ -3,7 +3,7 @@ use crate::sim::command::SeedProcess;
 use mux_raft::mutant::Mutant;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The reason why a seed did not pass.
@@ -96,16 +96,12 @@ impl MutantRunner {
 
     /// Runs `seeds` without a mutant. Returns their violations, and the errors of seeds without a result.
     fn unsound(&self, seeds: std::ops::RangeInclusive<u64>) -> (Vec<String>, Vec<String>) {
-        let known: Vec<u64> = self.sound.lock().keys().copied().collect();
-        let todo: Vec<u64> = seeds.clone().filter(|seed| !known.contains(seed)).collect();
-        let next = AtomicU64::new(0);
+        let todo: Vec<u64> = seeds.clone().filter(|seed| !self.sound.lock().contains_key(seed)).collect();
+        let next = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
-                    while let Some(seed) = usize::try_from(next.fetch_add(1, Ordering::Relaxed))
-                        .ok()
-                        .and_then(|number| todo.get(number))
-                    {
+                    while let Some(seed) = todo.get(next.fetch_add(1, Ordering::Relaxed)) {
                         let problem = self.problem(*seed, None);
                         self.sound.lock().insert(*seed, problem);
                     }

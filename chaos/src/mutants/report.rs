@@ -14,7 +14,6 @@ fn cell(text: &str) -> String {
     if short.len() < text.len() { format!("{short} …") } else { text }
 }
 
-/// The test result for one mutant.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct MutantResult {
     pub(super) name: &'static str,
@@ -65,7 +64,7 @@ pub(super) struct Report {
     /// Simulated seconds per seed.
     seconds: u64,
     budget_seconds: u64,
-    mutants: Vec<MutantResult>,
+    pub(super) mutants: Vec<MutantResult>,
     /// The result of the storage suite without a mutant, if the suite ran.
     sound_on_disk: Option<StorageResult>,
 }
@@ -73,10 +72,6 @@ pub(super) struct Report {
 impl Report {
     pub(super) fn new(seconds: u64, budget_seconds: u64, sound_on_disk: Option<StorageResult>) -> Self {
         Self { run: Provenance::here(), seconds, budget_seconds, mutants: Vec::new(), sound_on_disk }
-    }
-
-    pub(super) fn add(&mut self, found: MutantResult) {
-        self.mutants.push(found);
     }
 
     fn survivors(&self) -> usize {
@@ -113,7 +108,6 @@ impl Report {
         table
     }
 
-    /// Returns the table of storage suite results for the disk mutants.
     fn disk_table(&self) -> Table {
         let mut table = Table::new();
         table.load_preset(ASCII_MARKDOWN).set_header(["Mutant", "Violation"]);
@@ -127,7 +121,6 @@ impl Report {
         table
     }
 
-    /// Renders the results as a Markdown page.
     pub(super) fn markdown(&self) -> String {
         let (all, left) = (self.mutants.len(), self.survivors());
         let (caught, seconds, budget) = (all - left, self.seconds, self.budget_seconds);
@@ -170,7 +163,7 @@ mod tests {
     fn one_with_an_error_is_told_as_that_and_is_not_good() {
         let mut report = Report::new(30, 120, None);
         let errors = vec!["seed 1: it hangs".to_owned()];
-        report.add(MutantResult { caught: false, errors, ..found("one", None) });
+        report.mutants.push(MutantResult { caught: false, errors, ..found("one", None) });
         assert!(report.markdown().contains("NO RESULT: seed 1: it hangs"), "{}", report.markdown());
         assert!(!report.is_good(), "the exit code tells it");
     }
@@ -178,8 +171,8 @@ mod tests {
     #[test]
     fn the_page_counts_those_that_were_caught() {
         let mut report = Report::new(30, 120, None);
-        report.add(found("one", Some(31)));
-        report.add(found("two", None));
+        report.mutants.push(found("one", Some(31)));
+        report.mutants.push(found("two", None));
         let page = report.markdown();
         assert!(page.contains("\n1 of 2 were caught."), "{page}");
         assert!(!report.is_good());

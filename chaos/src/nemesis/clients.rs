@@ -24,6 +24,7 @@ use crate::{
     cluster::{CallError, ReplicaClient},
     ledger::InvoiceView,
 };
+use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use mux_raft::types::{PaymentHash, Preimage};
 use outcome::{CallEffect, effect};
 use parking_lot::Mutex;
@@ -56,7 +57,6 @@ pub(crate) struct Clients {
     pub(crate) known: Arc<Mutex<BTreeSet<PaymentHash>>>,
     /// Preimages of hold invoices, which the application needs to settle them.
     pub(crate) preimages: Arc<Mutex<BTreeMap<PaymentHash, Preimage>>>,
-    /// Whether auto-settle is on.
     pub(crate) auto_settle: bool,
     /// Fraction of accepted HTLC sets that the application ignores.
     pub(crate) overlooks: f64,
@@ -74,7 +74,6 @@ pub(crate) enum InvoiceAction {
 }
 
 impl Clients {
-    /// Returns whether the round is over.
     pub(crate) fn is_over(&self) -> bool {
         *self.over.borrow()
     }
@@ -180,4 +179,10 @@ fn model_state(state: mux_proto::mux::v1::InvoiceState) -> Option<mux_raft::mach
         ApiState::Canceled => ModelState::Canceled,
         ApiState::Expired => ModelState::Expired,
     })
+}
+
+/// Returns a request for a stored invoice with default terms.
+pub(crate) fn invoice_request(description: &str, amount_msat: u64) -> AddInvoiceRequest {
+    let what = Some(What::Description(description.into()));
+    AddInvoiceRequest { amount_msat, what, ..AddInvoiceRequest::default() }
 }

@@ -10,10 +10,7 @@ use std::{
     process::{ExitCode, ExitStatus, Stdio},
     time::Duration,
 };
-use tokio::{
-    process::{Child, Command},
-    signal::unix::{SignalKind, signal},
-};
+use tokio::process::{Child, Command};
 
 /// Timeout for the child's graceful shutdown.
 const END_MAX: Duration = Duration::from_secs(30);
@@ -21,10 +18,6 @@ const END_MAX: Duration = Duration::from_secs(30);
 /// Options for `unshare`. `--kill-child` kills everything in the namespaces when `unshare` exits.
 const UNSHARE: [&str; 7] =
     ["--net", "--mount", "--propagation=private", "--pid", "--fork", "--kill-child", "--"];
-
-/// Exit codes after SIGINT and SIGTERM, following the shell convention.
-const INTERRUPTED: u8 = 130;
-const TERMINATED: u8 = 143;
 
 /// Tests whether network namespaces can be created on this host.
 ///
@@ -45,15 +38,13 @@ pub(super) async fn probe(run: u32) -> Result<(), String> {
 /// # Errors
 /// Fails if the child cannot be started or waited for.
 pub(super) async fn run(run: u32, arguments: &[OsString]) -> std::io::Result<ExitCode> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let signalled = crate::signals::exit_code()?;
     let mut child = enclosed(run, arguments).spawn()?;
     // Take stdin, because `wait` would close it.
     let parent_lives = child.stdin.take();
     let interrupted = tokio::select! {
         status = child.wait() => Err(status?),
-        _ = interrupt.recv() => Ok(INTERRUPTED),
-        _ = terminate.recv() => Ok(TERMINATED),
+        code = signalled => Ok(code),
     };
     drop(parent_lives);
     let code = match interrupted {
@@ -78,11 +69,11 @@ fn enclosed(run: u32, arguments: &[OsString]) -> Command {
 }
 
 /// Waits for the child to exit after its standard input was closed, and kills it after a timeout.
-async fn end(child: &mut Child, interrupted: u8) -> std::io::Result<ExitCode> {
+async fn end(child: &mut Child, interrupted: ExitCode) -> std::io::Result<ExitCode> {
     if tokio::time::timeout(END_MAX, child.wait()).await.is_err() {
         child.kill().await?;
     }
-    Ok(ExitCode::from(interrupted))
+    Ok(interrupted)
 }
 
 fn code(status: ExitStatus) -> ExitCode {

@@ -41,7 +41,7 @@ const LEFT_KIB: u64 = 64;
 #[derive(Debug)]
 pub(crate) struct Net {
     backend: NetworkBackend,
-    wires: Mutex<NetworkFaults>,
+    faults: Mutex<NetworkFaults>,
     state: watch::Sender<ConditionMap>,
     relays: Mutex<Vec<Relay>>,
     /// Mount points of the fillable file systems, by replica id.
@@ -52,20 +52,6 @@ pub(crate) struct Net {
 enum NetworkBackend {
     Zones(Mutex<Zones>),
     Loopback(Arc<ProcessTable>),
-}
-
-struct AddressLookup;
-
-impl CallerLookup for AddressLookup {
-    fn source(&self, peer: SocketAddr) -> Option<Host> {
-        zones::owner(peer.ip())
-    }
-}
-
-impl CallerLookup for ProcessTable {
-    fn source(&self, peer: SocketAddr) -> Option<Host> {
-        self.owner(peer)
-    }
 }
 
 impl Net {
@@ -99,7 +85,7 @@ impl Net {
     fn on(backend: NetworkBackend) -> Self {
         Self {
             backend,
-            wires: Mutex::default(),
+            faults: Mutex::default(),
             state: watch::Sender::new(ConditionMap::new()),
             relays: Mutex::default(),
             small: Mutex::default(),
@@ -126,25 +112,18 @@ impl Net {
         ways: Vec<Direction>,
         wire: NetworkCondition,
     ) -> std::io::Result<()> {
-        let state = {
-            let mut wires = self.wires.lock();
-            wires.impose(fault, ways, wire);
-            wires.state()
-        };
-        self.apply(state)
+        self.update(|faults| faults.impose(fault, ways, wire))
     }
 
     /// Removes a fault's effects.
     pub(crate) fn lift(&self, fault: u64) -> std::io::Result<()> {
-        let state = {
-            let mut wires = self.wires.lock();
-            wires.lift(fault);
-            wires.state()
-        };
-        self.apply(state)
+        self.update(|faults| faults.lift(fault))
     }
 
-    fn apply(&self, mut state: ConditionMap) -> std::io::Result<()> {
+    fn update(&self, change: impl FnOnce(&mut NetworkFaults)) -> std::io::Result<()> {
+        let mut faults = self.faults.lock();
+        change(&mut faults);
+        let mut state = faults.state();
         if let NetworkBackend::Zones(zones) = &self.backend {
             zones.lock().sever(state.iter())?;
             // Routing rules drop these packets, so the relay does not need to block them.
@@ -215,11 +194,15 @@ impl Site for Net {
     }
 
     async fn reached(&self, host: Host, listener: SocketAddr) -> std::io::Result<SocketAddr> {
-        let (listen, sources): (_, Arc<dyn CallerLookup>) = match &self.backend {
-            NetworkBackend::Zones(zones) => {
-                (zones.lock().relay(host, listener.port())?, Arc::new(AddressLookup))
+        let (listen, sources): (_, CallerLookup) = match &self.backend {
+            NetworkBackend::Zones(zones) => (
+                zones.lock().relay(host, listener.port())?,
+                Arc::new(|peer: SocketAddr| zones::owner(peer.ip())),
+            ),
+            NetworkBackend::Loopback(pids) => {
+                let pids = Arc::clone(pids);
+                (SocketAddr::new(listener.ip(), 0), Arc::new(move |peer| pids.owner(peer)))
             }
-            NetworkBackend::Loopback(pids) => (SocketAddr::new(listener.ip(), 0), pids.clone()),
         };
         let ends = RelayEndpoints { host, target: listener, sources };
         let relay = Relay::start(listen, ends, self.state.subscribe()).await?;

@@ -1,14 +1,19 @@
 //! The end of a round. All faults are lifted, and every replica must serve payments again within a time limit.
 
-use super::{NemesisError, clients::roster::ReplicaList, faults::FaultEngine, round::RunContext};
+use super::{
+    clients::{invoice_request, roster::ReplicaList},
+    faults::FaultEngine,
+    round::RunContext,
+};
 use crate::{
-    cluster::{ClusterError, ReplicaClient},
+    cluster::ReplicaClient,
     ledger::check::Violation,
     payer::{Payer, PaymentPlan},
 };
+use anyhow::Result;
 use mux_proto::{
     lndsim::v1::channel_entry::Status,
-    mux::v1::{AddInvoiceRequest, InvoiceState, Settings, add_invoice_request::What},
+    mux::v1::{InvoiceState, Settings},
 };
 use mux_raft::types::PaymentHash;
 use std::time::Duration;
@@ -34,14 +39,14 @@ const TRY_AGAIN: Duration = Duration::from_millis(50);
 const FRESH_MSAT: u64 = 90_000;
 
 /// Turns auto-settle on or off, retrying at each replica in turn.
-pub(super) async fn set_auto_settle(roster: &ReplicaList, auto_settle: bool) -> Result<(), NemesisError> {
+pub(super) async fn set_auto_settle(roster: &ReplicaList, auto_settle: bool) -> Result<()> {
     let deadline = Instant::now() + HEAL_MAX;
     let settings = Settings { auto_settle: Some(auto_settle), ..Settings::default() };
     let clients = roster.all();
     for (_, client) in clients.iter().cycle() {
         match client.update_settings(settings).await {
             Ok(()) => return Ok(()),
-            Err(error) if Instant::now() > deadline => return Err(ClusterError::from(error).into()),
+            Err(error) if Instant::now() > deadline => return Err(error.into()),
             Err(_) => tokio::time::sleep(TRY_AGAIN).await,
         }
     }
@@ -80,11 +85,7 @@ pub(super) async fn heal(
 }
 
 async fn fresh(client: &ReplicaClient, payer: &Payer) -> Result<(), String> {
-    let request = AddInvoiceRequest {
-        amount_msat: FRESH_MSAT,
-        what: Some(What::Description("fresh".into())),
-        ..AddInvoiceRequest::default()
-    };
+    let request = invoice_request("fresh", FRESH_MSAT);
     let made = loop {
         match client.add_invoice(request.clone()).await {
             Ok(made) => break made,

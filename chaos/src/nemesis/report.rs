@@ -160,13 +160,11 @@ impl Report {
         };
         for (kind, times) in &self.faults_by_kind {
             let left_out = self.verdict.left_out_turns.get(kind).copied().unwrap_or(0);
-            table.add_row(row(kind.name(), times.to_string(), left_out.to_string()));
+            table.add_row(row(&kind.name(), times.to_string(), left_out.to_string()));
         }
         table.add_row(row(waits::SEVERAL, dash(), dash()));
-        for column in 1..7 {
-            if let Some(column) = table.column_mut(column) {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
+        for column in table.column_iter_mut().skip(1) {
+            column.set_cell_alignment(CellAlignment::Right);
         }
         progress.print(&format!("\n{table}"));
         progress.print(waits::TABLE_NOTE);

@@ -1,7 +1,7 @@
 //! One round: start the clients, inject faults, recover, and check the clients' observations.
 
 use super::{
-    Falsification, NemesisError,
+    Falsification,
     clients::{
         Clients, PreimageLeaks, application, cases, probe, roster::ReplicaList, watcher::EventSubscriber,
     },
@@ -18,6 +18,7 @@ use crate::{
     payer::RetryPolicy,
     progress::ProgressLog,
 };
+use anyhow::Result;
 use std::{
     sync::{
         Arc,
@@ -61,7 +62,6 @@ pub(super) struct RunContext {
 pub(super) struct RoundPlan {
     /// Number of the round, starting at 0.
     pub(super) number: u64,
-    /// Whether auto-settle is on.
     pub(super) auto_settle: bool,
     /// Whether faults are injected one at a time, each after payments have recovered.
     pub(super) alone: bool,
@@ -84,7 +84,7 @@ pub(super) async fn run(
     world: &RunContext,
     plan: &RoundPlan,
     watched: &mut Vec<Option<ReceivedEvent>>,
-) -> Result<RoundResults, NemesisError> {
+) -> Result<RoundResults> {
     let who = if plan.auto_settle { "auto-settle is on" } else { "an application settles" };
     let how = if plan.alone { "isolated faults" } else { "overlapping faults" };
     world.progress.say(format!("Round {}: {:?} of {how}; {who}.", plan.number + 1, plan.duration));

@@ -1,7 +1,7 @@
 //! One nemesis run, from starting the cluster to printing the report.
 
 use super::{
-    Arguments, DOES_NOT_COUNT, Falsification, NemesisError, VIOLATED,
+    Arguments, DOES_NOT_COUNT, Falsification, VIOLATED,
     clients::roster::ReplicaList,
     faults::{FaultEngine, FaultKind, FaultResources, FaultSchedule, SlowDisk, UpgradePhase},
     net::Net,
@@ -16,6 +16,7 @@ use crate::{
     progress::ProgressLog,
     provenance::Provenance,
 };
+use anyhow::{Context as _, Result, anyhow};
 use mux_raft::machine::level::FIRST;
 use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
 
@@ -29,7 +30,7 @@ pub(super) async fn run(
     net: Net,
     run: u32,
     loopback: Option<String>,
-) -> Result<ExitCode, NemesisError> {
+) -> Result<ExitCode> {
     // Record the commit first, because the checkout may change during the run.
     drop(Provenance::here());
     let progress =
@@ -71,14 +72,8 @@ pub(super) async fn run(
     let mut engine = FaultEngine::new(cluster, site, roster.clone(), toolbox, progress.clone());
     let world =
         RunContext { roster, ledger: Arc::new(Ledger::default()), progress: progress.clone(), seed, webhook };
-    let results = rounds(&mut engine, &world, kinds.clone(), &arguments).await;
-    let verdict = match results {
-        Ok(verdict) => verdict,
-        Err(error) => {
-            keep(&mut engine);
-            return Err(error);
-        }
-    };
+    let verdict = rounds(&mut engine, &world, kinds.clone(), &arguments).await;
+    let verdict = verdict.inspect_err(|_| keep(&mut engine))?;
     let report = Report::new(&arguments, loopback, &kinds, skipped, verdict, engine.cluster.dir());
     if !report.verdict.violations.is_empty() {
         keep(&mut engine);
@@ -86,7 +81,7 @@ pub(super) async fn run(
     }
     report.print(&progress);
     if arguments.json {
-        progress.print(&serde_json::to_string(&report).map_err(std::io::Error::from)?);
+        progress.print(&serde_json::to_string(&report)?);
     }
     Ok(match (report.verdict.violations.is_empty(), report.counts) {
         (false, _) => ExitCode::from(VIOLATED),
@@ -150,27 +145,19 @@ fn older(arguments: &Arguments) -> StartOptions {
 }
 
 /// Splits the requested fault kinds into possible and skipped ones. Disk throttling is checked separately.
-fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<FaultKind>, Vec<SkippedKind>), NemesisError> {
-    let mut wanted = Vec::new();
-    for name in &arguments.kinds {
-        let known = FaultKind::ALL.map(FaultKind::name).join(", ");
-        let kind = FaultKind::named(name);
-        wanted.push(kind.ok_or_else(|| {
-            NemesisError::Usage(format!("unknown fault kind {name:?}: expected one of {known}"))
-        })?);
-    }
+fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<FaultKind>, Vec<SkippedKind>)> {
+    let known = FaultKind::all().map(FaultKind::name).collect::<Vec<_>>().join(", ");
+    let parse = |name: &String| {
+        FaultKind::named(name)
+            .with_context(|| format!("unknown fault kind {name:?}: expected one of {known}"))
+    };
+    let mut wanted = arguments.kinds.iter().map(parse).collect::<Result<Vec<_>>>()?;
     if wanted.is_empty() {
-        wanted = FaultKind::ALL.to_vec();
+        wanted = FaultKind::all().collect();
     }
-    let mut skipped = Vec::new();
-    wanted.retain(|kind| {
-        let possible = net.has_zones() || !kind.needs_zones();
-        if !possible {
-            skipped
-                .push(SkippedKind { kind: *kind, why: "this fault needs a private mount namespace".into() });
-        }
-        possible
-    });
+    let impossible = wanted.extract_if(.., |kind| kind.needs_zones() && !net.has_zones());
+    let skip = |kind| SkippedKind { kind, why: "this fault needs a private mount namespace".into() };
+    let skipped = impossible.map(skip).collect();
     Ok((wanted, skipped))
 }
 
@@ -185,12 +172,12 @@ async fn rounds(
     world: &RunContext,
     kinds: Vec<FaultKind>,
     arguments: &Arguments,
-) -> Result<Verdict, NemesisError> {
+) -> Result<Verdict> {
     let first = engine.cluster.replicas[0].client.clone();
-    first.set_mpp_timeout(MPP_TIMEOUT_MS).await.map_err(crate::cluster::ClusterError::from)?;
+    first.set_mpp_timeout(MPP_TIMEOUT_MS).await?;
     let mut schedule = FaultSchedule::new(kinds, world.seed);
     let whole = Duration::try_from_secs_f64(arguments.minutes * 60.0)
-        .map_err(|error| NemesisError::Usage(format!("--minutes: {error}")))?;
+        .map_err(|error| anyhow!("--minutes: {error}"))?;
     let mut left = whole;
     let longest = Duration::from_secs(arguments.round.max(1));
     let mut verdict = Verdict::default();

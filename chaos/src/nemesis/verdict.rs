@@ -2,7 +2,7 @@
 //! replicas.
 
 use super::{
-    Falsification, NemesisError, availability,
+    Falsification, availability,
     clients::{Clients, cases::IdempotencyViolations, watcher::EventSubscriber},
     faults::{FaultEngine, FaultKind, FaultRecord},
     round::{RoundPlan, RunContext},
@@ -24,6 +24,7 @@ use crate::{
     },
     receiver::InvoiceChange,
 };
+use anyhow::Result;
 use mux_raft::types::PaymentHash;
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
@@ -34,10 +35,8 @@ const EVENTS_MAX: Duration = Duration::from_secs(30);
 /// Timeout for the cluster to become idle at the end of the run.
 const REST_MAX: Duration = Duration::from_secs(90);
 
-/// The results of one round.
 #[derive(Debug, Default)]
 pub(super) struct RoundResults {
-    /// Violated guarantees.
     pub(super) violations: Vec<Violation>,
     /// Recovery time after the last fault ended, in milliseconds.
     pub(super) healed_ms: Option<u64>,
@@ -62,7 +61,6 @@ impl RoundResults {
         }
     }
 
-    /// Returns a one-line summary.
     pub(super) fn summary(&self) -> String {
         let (invoices, calls, unknown) = self.history;
         let healed =
@@ -79,7 +77,6 @@ impl RoundResults {
 /// The results of the whole run.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Verdict {
-    /// Violated guarantees.
     pub(super) violations: Vec<Violation>,
     /// Non-linearizable histories, formatted as text.
     #[serde(skip)]
@@ -100,9 +97,7 @@ pub(super) struct Verdict {
     pub(super) calls_unknown: usize,
     /// Number of events that each subscriber received.
     pub(super) events: usize,
-    /// Payment totals.
     pub(super) payments: Totals,
-    /// The injected faults.
     pub(super) faults: Vec<FaultRecord>,
     /// Number of skipped faults per kind. See [`FaultEngine::skipped`].
     pub(super) left_out_turns: BTreeMap<FaultKind, u64>,
@@ -110,7 +105,6 @@ pub(super) struct Verdict {
     pub(super) waits_ms: BTreeMap<String, Vec<u64>>,
     /// Results of the availability check: payers with a working route must be able to pay.
     pub(super) ways: AvailabilityCounts,
-    /// Results of the webhook check.
     pub(super) webhooks: webhook::DeliveryStats,
     /// Invoice changes that one subscriber received.
     #[serde(skip)]
@@ -123,7 +117,6 @@ impl Verdict {
         self.calls > 0 && self.events > 0 && self.payments.settled > 0
     }
 
-    /// Adds the results of one round.
     pub(super) fn add(&mut self, results: RoundResults) {
         let (invoices, calls, unknown) = results.history;
         self.violations.extend(results.violations);
@@ -265,11 +258,11 @@ pub(super) async fn reconcile(
     world: &RunContext,
     verdict: &mut Verdict,
     falsify: bool,
-) -> Result<(), NemesisError> {
+) -> Result<()> {
     world.progress.say("Reconciling the ledgers of payers, LND nodes and replicas.");
     let mut payments = world.ledger.snapshot();
     let file = engine.cluster.dir().join("payments.json");
-    std::fs::write(file, serde_json::to_vec(&payments).map_err(std::io::Error::from)?)?;
+    std::fs::write(file, serde_json::to_vec(&payments)?)?;
     let view = engine.cluster.take_books(&payments, REST_MAX).await?;
     let is_settled = |payment: &&mut crate::ledger::PaymentRecord| {
         payment.ends == [PaymentOutcome::Settled] && !payment.order.foreign

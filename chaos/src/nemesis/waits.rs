@@ -55,7 +55,7 @@ pub(super) fn attribute(faults: &[FaultRecord], beats: &[Vec<u64>]) -> BTreeMap<
             let wait = Interval { from_ms: began_ms, to_ms: ended_ms };
             let is_its_own = is_alone && !others.iter().any(|other| other.meets(wait));
             if is_its_own && happened.concerns.contains(&lnd) {
-                waits.entry(happened.kind.name().to_owned()).or_default().push(ended_ms - began_ms);
+                waits.entry(happened.kind.name()).or_default().push(ended_ms - began_ms);
             } else if !is_its_own && told.insert((lnd, began_ms)) {
                 waits.entry(SEVERAL.to_owned()).or_default().push(ended_ms - began_ms);
             }

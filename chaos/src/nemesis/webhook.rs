@@ -94,14 +94,14 @@ impl Webhook {
     ) -> std::io::Result<Self> {
         let is_calm = Arc::new(AtomicBool::new(false));
         let calm = Arc::clone(&is_calm);
-        let whims = move |sequence, before| {
+        let faults = move |sequence, before| {
             if calm.load(Ordering::Relaxed) {
                 DeliveryFault::None
             } else {
-                hook::whim(seed, sequence, before)
+                hook::delivery_fault(seed, sequence, before)
             }
         };
-        let receiver = Arc::new(Receiver::start(ip, Box::new(whims)).await?);
+        let receiver = Arc::new(Receiver::start(ip, Box::new(faults)).await?);
         let (sender, registered) = watch::channel(None);
         let (asks, expects) = (roster.clone(), Arc::clone(&receiver));
         let registering = AbortOnDropHandle::new(tokio::spawn(async move {

@@ -160,6 +160,11 @@ impl Coverage {
         self.met_times(condition, 1);
     }
 
+    /// Records a condition if it was `reached`.
+    pub fn met_if(&self, condition: Condition, reached: bool) {
+        self.met_times(condition, u64::from(reached));
+    }
+
     /// Records that a condition was reached `times` times.
     pub fn met_times(&self, condition: Condition, times: u64) {
         if times > 0 {

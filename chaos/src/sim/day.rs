@@ -93,10 +93,10 @@ impl DaySimulation {
             self.height += 1;
             self.next_block_ms = self.time_ms + self.rng.random_range(BLOCK_MS);
         }
-        self.hear_of_blocks();
-        self.change_hands();
+        self.report_tips();
+        self.move_streams();
         self.pay();
-        self.go_on_with_holds();
+        self.advance_holds();
         self.apply(Command::Tick);
     }
 
@@ -129,10 +129,7 @@ impl DaySimulation {
         match &event.kind {
             EventKind::Settling { .. } => {
                 hold.decided = true;
-                self.coverage.met_times(
-                    Condition::OldHeight,
-                    u64::from(self.fronts[hold.front].is_blind(self.time_ms)),
-                );
+                self.coverage.met_if(Condition::OldHeight, self.fronts[hold.front].is_blind(self.time_ms));
                 (hold.is_preimage_given && height >= lnd_fails_at).then(|| {
                     format!("{hash} was decided at height {height}, but LND fails its HTLC at height {lnd_fails_at}")
                 })
@@ -161,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_pass_as_they_must_and_meet_what_they_are_for() {
+    fn days_have_no_violations_and_reach_their_conditions() {
         let coverage = Coverage::default();
         for seed in 1..=12 {
             assert_eq!(pass(seed, &coverage), Vec::<String>::new(), "seed {seed}");

@@ -5,10 +5,8 @@ mod clock;
 use super::net::{Network, Port};
 use super::time::SimTime;
 pub use clock::HostClock;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 use tokio::runtime::{self, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -180,12 +178,6 @@ impl Host {
     #[must_use]
     pub fn clock(&self) -> Option<&HostClock> {
         self.process.as_ref().map(|process| &process.clock)
-    }
-
-    /// Returns how long the process has been paused, or zero if it is not.
-    #[must_use]
-    pub fn behind(&self, now: SimTime) -> Duration {
-        self.process.as_ref().map_or(Duration::ZERO, |process| now.since(process.reached))
     }
 }
 

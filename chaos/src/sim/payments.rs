@@ -27,14 +27,13 @@ use crate::check::events;
 use crate::check::history::History;
 use crate::check::invoice::InvoiceModel;
 use crate::check::webhooks::Changes;
-use crate::ledger::{Ledger, Totals};
+use crate::ledger::Ledger;
 use crate::nemesis::clients::watcher::EventSubscriber;
 use crate::payer::Payer;
 use crate::sim::swarm::PaymentsConfig;
 use mux_raft::types::PaymentHash;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::watch;
@@ -63,12 +62,6 @@ struct PaymentsState {
     fresh: AtomicUsize,
     /// The payer used during the fault phase, once it has been created.
     payer: Mutex<Option<Payer>>,
-}
-
-impl fmt::Debug for Payments {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Payments").field("plan", &self.shared.plan).finish_non_exhaustive()
-    }
 }
 
 /// A guard that counts a payment as in flight until it is dropped.
@@ -134,12 +127,6 @@ impl Payments {
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.shared.ledger
-    }
-
-    /// Returns the number of payments by outcome.
-    #[must_use]
-    pub fn totals(&self) -> Totals {
-        self.shared.ledger.totals()
     }
 
     /// Returns the number of calls in the history.
@@ -223,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_saw_that_cannot_be_is_told() {
+    fn impossible_histories_are_reported() {
         let payments = Payments::new(1, RunConfig::draw(1).payments);
         let (history, hash) = (&payments.shared.history, PaymentHash([1; 32]));
         let now = |action, outcome| history.answered(hash, action, history.moment(), outcome);
@@ -239,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_subscribers_missed_is_told() {
+    async fn missed_events_are_reported() {
         let payments = Payments::new(1, RunConfig::draw(1).payments);
         payments.shared.watchers.lock().push(EventSubscriber::having("one", seen(&[1, 2, 3])));
         assert_eq!(payments.check(3), Vec::<String>::new());

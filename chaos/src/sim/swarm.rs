@@ -15,11 +15,10 @@ use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::replica::Timing;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The configuration of one run, derived from its seed.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct RunConfig {
     /// The seed from which the configuration is derived.
     pub seed: u64,
@@ -48,7 +47,7 @@ pub struct RunConfig {
 }
 
 /// The configuration of the background load.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct LoadConfig {
     /// The number of proposers at each replica.
     pub clients: usize,
@@ -63,7 +62,7 @@ pub struct LoadConfig {
 const HOARD: usize = 1_000;
 
 /// The configuration of the LND nodes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct LndSetup {
     /// The number of nodes, 2 or 3.
     pub nodes: usize,
@@ -72,7 +71,6 @@ pub struct LndSetup {
     /// Whether each node has a standby with its own address, which takes over on a restart.
     pub standbys: bool,
     /// Whether each node has a `muxd proxy` sidecar that the replicas connect to.
-    #[serde(default)]
     pub proxies: bool,
     /// The mean block interval, in milliseconds.
     pub block_ms: u64,
@@ -111,7 +109,7 @@ pub const QUICK_SYNC_MS: u64 = 25;
 const PACES: [u32; 4] = [1, 1, 2, 3];
 
 /// The configuration of the payers.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct PaymentsConfig {
     /// The weights of the payment kinds.
     pub mix: PaymentMix,
@@ -125,7 +123,7 @@ pub struct PaymentsConfig {
 }
 
 /// The relative weights of the payment kinds.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct PaymentMix {
     /// Single-part payments.
     pub single: u32,
@@ -191,7 +189,7 @@ impl RunConfig {
     pub fn draw(seed: u64) -> Self {
         let (rng, late) = (&mut random::stream(seed, "swarm"), &mut random::stream(seed, "more faults"));
         let mut faults = Vec::new();
-        for kind in FaultKind::ALL {
+        for kind in FaultKind::all() {
             // By default, a fault is enabled in one of four runs, with a mean interval of 3 to 60 seconds. Crashes at
             // fault points are more frequent because there are many points.
             let (chance, least, most) = match kind {
@@ -363,7 +361,7 @@ mod tests {
         assert_eq!(sizes, BTreeSet::from([3, 4, 5]));
         let paces: BTreeSet<u32> = drawn.iter().map(|swarm| swarm.pace).collect();
         assert_eq!(paces, BTreeSet::from([1, 2, 3]));
-        for kind in FaultKind::ALL {
+        for kind in FaultKind::all() {
             let with =
                 drawn.iter().filter(|swarm| swarm.faults.iter().any(|(fault, _)| *fault == kind)).count();
             assert!((45..120).contains(&with), "{kind:?} is enabled in {with} of 300 seeds");

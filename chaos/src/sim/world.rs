@@ -99,6 +99,7 @@ use schedule::FaultSchedule;
 use settlements::Settlements;
 use stale_replicas::StaleTail;
 use stalling_peers::StallingPeers;
+use std::fmt::Arguments;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +111,6 @@ const HEALED_WITHIN: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
 
 /// A simulated cluster.
-#[derive(Debug)]
 pub struct World {
     swarm: RunConfig,
     dir: String,
@@ -140,7 +140,7 @@ pub struct World {
     latecomer: LateMember,
     tail: StaleTail,
     book: ProposalRecord,
-    watch: InvariantChecker,
+    checker: InvariantChecker,
     ways: AvailabilityTracker,
     succession: LeaderStability,
     takeovers: TakeoverChecker,
@@ -159,7 +159,7 @@ impl World {
         let trace = Trace::new(replicas.chain(others), keep);
         let network = Network::new(seed, swarm.network.clone(), trace.clone());
         let (coverage, book) = (Coverage::default(), ProposalRecord::new(seed, swarm.load.clone()));
-        let chain = front_nodes::chain();
+        let chain = Chain::at(front_nodes::HEIGHT);
         let lnds = front_nodes::nodes(&swarm, ids.len() + 1, &chain, &network);
         let cluster = ClusterSetup::new(&ids, dir, &swarm, Arc::new(FrontNodeSetup::new(&swarm, &lnds)));
         let hosts: Vec<ReplicaHost> =
@@ -187,7 +187,7 @@ impl World {
             replacing: ReplacementQueue::default(),
             latecomer: LateMember::default(),
             tail: StaleTail::default(),
-            watch: InvariantChecker::new(hosts.len(), swarm.timing().election_max),
+            checker: InvariantChecker::new(hosts.len(), swarm.timing().election_max),
             blocks: BlockSchedule::new(&swarm),
             backends: BackendFaults::default(),
             silences: EventOutages::default(),
@@ -216,27 +216,23 @@ impl World {
     /// Injects faults for this duration, then ends them and waits for convergence. Stops at the first violation.
     #[must_use]
     pub fn run(mut self, time: Duration) -> (RunOutcome, Trace) {
-        let end = SimTime::ZERO + time;
         self.start_first_members();
         for at in 0..self.lnds.len() {
             self.start_lnd(at);
         }
-        while self.now < end && self.watch.is_fine() {
-            self.begin_and_end_faults();
-            self.tick();
-        }
-        if self.watch.is_fine() {
+        self.go_on(time);
+        if self.checker.is_fine() {
             self.heal();
         }
-        if self.watch.is_fine() {
+        if self.checker.is_fine() {
             self.run_final_checks();
         }
-        if self.watch.is_fine() {
+        if self.checker.is_fine() {
             self.run_hostile_swaps();
         }
-        if self.watch.is_fine() {
+        if self.checker.is_fine() {
             for text in day::pass(self.swarm.seed, &self.coverage) {
-                self.watch.violated(self.now, text);
+                self.checker.violated(self.now, text);
             }
         }
         self.finish()
@@ -245,8 +241,8 @@ impl World {
     fn tick(&mut self) {
         let until = self.now + self.swarm.tick();
         self.network.tick(self.now, until);
-        self.find_blocks_in_time();
-        self.pay_nodes_in_time();
+        self.mine_due_block();
+        self.pay_nodes_if_due();
         self.payments.set_time(HostClock::wall_at(self.now));
         let (replicas, lnds) = (self.hosts.len(), self.lnds.len());
         let mut order: Vec<usize> = (0..=replicas + lnds).collect();
@@ -263,25 +259,25 @@ impl World {
         self.now = until;
         // Run this check before removing crashed processes, because they may have acted on entries that they applied in
         // their last tick.
-        self.look_at_settlements();
-        self.look_at_settles();
-        self.look_at_offers();
-        self.look_at_fails();
-        self.look_at_closes();
-        self.look_at_resumes();
-        self.watch.look(self.now, &mut self.hosts, &self.trace, &self.coverage);
+        self.check_settlements();
+        self.check_sent_settles();
+        self.record_ghosts();
+        self.check_sent_fails();
+        self.check_force_closes();
+        self.check_sent_resumes();
+        self.checker.look(self.now, &mut self.hosts, &self.trace, &self.coverage);
         self.end_crashed_processes();
-        self.strike_when_decided();
+        self.kill_leader_if_decided();
         if self.now.is_multiple_of(LOOK) {
             self.look_at_links();
             self.sample_availability();
-            self.look_at_takeovers();
-            self.look_at_spread();
+            self.check_takeovers();
+            self.check_link_balance();
         }
-        self.go_on_leaving();
+        self.advance_shutdown();
         self.restart_stopped_replicas();
         for problem in self.network.take_double_votes().into_iter().chain(self.book.take_problems()) {
-            self.watch.violated(self.now, problem);
+            self.checker.violated(self.now, problem);
         }
     }
 
@@ -299,13 +295,13 @@ impl World {
         if how == CrashKind::Killed {
             self.orphans_streams(at);
         }
-        self.coverage.met_times(Condition::DiedDecided, u64::from(self.leads_untold(at)));
+        let leads = self.hosts.get(at).is_some_and(ReplicaHost::leads);
+        self.coverage.met_if(Condition::DiedDecided, leads && self.settlements.is_untold());
         let Some(host) = self.hosts.get_mut(at) else { return };
         let remains = host.end(how);
-        self.watch.process_ended(at);
-        self.trace.event(
-            self.now,
-            host.column(),
+        self.checker.process_ended(at);
+        self.log_replica(
+            at,
             format_args!("{how:?}; unsynced batches: {} written, {} lost", remains.unsynced, remains.lost),
         );
         self.note_remains(remains);
@@ -315,8 +311,8 @@ impl World {
     }
 
     fn note_remains(&self, remains: UnsyncedWrites) {
-        self.coverage.met_times(Condition::UnsyncedLost, u64::from(remains.lost > 0));
-        self.coverage.met_times(Condition::BatchTorn, u64::from(remains.torn));
+        self.coverage.met_if(Condition::UnsyncedLost, remains.lost > 0);
+        self.coverage.met_if(Condition::BatchTorn, remains.torn);
     }
 
     /// Ends the processes of replicas that stopped themselves, and restarts them as a supervisor would.
@@ -339,7 +335,9 @@ impl World {
             self.trace.event(self.now, host.column(), format_args!("stops: {reason}"));
             match blamed {
                 Some(condition) => self.coverage.met(condition),
-                None => self.watch.violated(self.now, format!("replica {id} stopped unexpectedly: {reason}")),
+                None => {
+                    self.checker.violated(self.now, format!("replica {id} stopped unexpectedly: {reason}"))
+                }
             }
             self.end_process(at, CrashKind::Killed);
             self.faults.starts_again(self.now, at);
@@ -347,23 +345,19 @@ impl World {
     }
 
     fn heal(&mut self) {
-        self.trace.event(self.now, trace::WORLD, format_args!("all faults end"));
-        self.watch.heals(self.now);
+        self.log(format_args!("all faults end"));
+        self.checker.heals(self.now);
         self.undo_all();
         self.book.stop();
         self.payments.stop();
         let deadline = self.now + HEALED_WITHIN;
         loop {
-            let look = self.now + LOOK;
-            while self.now < look && self.watch.is_fine() {
-                self.begin_and_end_faults();
-                self.tick();
-            }
+            self.go_on(LOOK);
             let unfinished = self.book.under_way();
-            let state = self.replacing.finished().and_then(|()| self.watch.converged(&self.hosts));
+            let state = self.replacing.finished().and_then(|()| self.checker.converged(&self.hosts));
             let state = state.and_then(|()| self.book.all_ended(&self.hosts));
             match state {
-                _ if !self.watch.is_fine() => return,
+                _ if !self.checker.is_fine() => return,
                 Ok(()) if unfinished == 0 => break,
                 _ if self.now < deadline => {}
                 state => {
@@ -371,18 +365,18 @@ impl World {
                     let text = format!(
                         "the cluster did not converge within {HEALED_WITHIN:?} of the last fault: {why}"
                     );
-                    return self.watch.violated(self.now, text);
+                    return self.checker.violated(self.now, text);
                 }
             }
         }
-        self.watch.healed(self.now);
+        self.checker.healed(self.now);
         // Earlier payments may have used up the inbound liquidity.
         for lnd in &self.lnds {
             lnd.command(Command::OpenChannel(OpenChannelRequest::default()));
         }
-        self.payers.pay_afresh(self.lnds.iter().map(LndHost::peer).collect());
+        self.payers.pay_after_recovery(self.lnds.iter().map(LndHost::peer).collect());
         for problem in self.book.check(&self.hosts) {
-            self.watch.violated(self.now, problem);
+            self.checker.violated(self.now, problem);
         }
     }
 
@@ -393,7 +387,7 @@ impl World {
         self.coverage.met_times(Condition::Overtaken, traffic.overtaken);
         let proposals = self.book.proposals();
         self.coverage.met_times(Condition::UnknownOutcome, proposals.unknown);
-        self.coverage.met_times(Condition::TermsPassed, u64::from(self.watch.terms() > 2));
+        self.coverage.met_if(Condition::TermsPassed, self.checker.terms() > 2);
         let payments = PaymentCounts::of(&self.payments);
         let ways = self.ways.into_counts();
         self.coverage.met_times(Condition::Forwarded, payments.forwards);
@@ -402,17 +396,17 @@ impl World {
             trace_hash: hex::encode(self.trace.hash()),
             events: self.trace.events(),
             simulated_ms: self.now.as_ms(),
-            healed_in_ms: self.watch.healed_in_ms(),
-            terms: self.watch.terms(),
-            entries: self.watch.entries(),
+            healed_in_ms: self.checker.healed_in_ms(),
+            terms: self.checker.terms(),
+            entries: self.checker.entries(),
             proposals,
             payments,
             ways,
             traffic,
-            faults: self.faults.counts(),
-            points: self.points.counts(),
+            faults: self.faults.counts,
+            points: self.points.counts,
             coverage: self.coverage.counts(),
-            violations: self.watch.into_violations(),
+            violations: self.checker.into_violations(),
         };
         (outcome, self.trace)
     }
@@ -423,10 +417,20 @@ impl World {
         lnd.start(self.now);
     }
 
-    /// Returns whether this replica is the leader while a decided HTLC set's preimage has not been sent to any LND
-    /// node.
-    fn leads_untold(&self, at: usize) -> bool {
-        self.hosts.get(at).is_some_and(ReplicaHost::leads) && self.settlements.is_untold()
+    fn replica_at(&self, id: HostId) -> Option<&ReplicaHost> {
+        self.hosts.iter().find(|host| host.host_id() == id)
+    }
+
+    fn log(&self, text: Arguments<'_>) {
+        self.trace.event(self.now, trace::WORLD, text);
+    }
+
+    fn log_replica(&self, at: usize, text: Arguments<'_>) {
+        self.trace.event(self.now, self.hosts[at].column(), text);
+    }
+
+    fn log_lnd(&self, at: usize, text: Arguments<'_>) {
+        self.trace.event(self.now, self.lnds[at].column(), text);
     }
 
     fn host_ids(&self) -> Vec<HostId> {

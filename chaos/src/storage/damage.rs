@@ -10,30 +10,6 @@ const PAGE_BYTES: u64 = 4096;
 /// Number of attempts to find a page whose corruption changes the file, before falling back to a bit flip.
 const PAGE_TRIES: usize = 16;
 
-/// A kind of file corruption.
-#[derive(Clone, Copy, Debug)]
-enum Corruption {
-    Cut,
-    Flip,
-    Zero,
-    Swap,
-}
-
-/// The corruption kinds to choose from. A kind that is listed more often is chosen more often. Bit flips and truncation
-/// apply to most files.
-const CORRUPTIONS: [Corruption; 10] = [
-    Corruption::Cut,
-    Corruption::Cut,
-    Corruption::Flip,
-    Corruption::Flip,
-    Corruption::Flip,
-    Corruption::Flip,
-    Corruption::Zero,
-    Corruption::Zero,
-    Corruption::Swap,
-    Corruption::Swap,
-];
-
 /// Corrupts a random file: flips a bit, truncates it, zeroes a page or swaps two pages. Returns a description.
 pub(super) fn inflict(data: &Path, random: &mut impl Rng) -> anyhow::Result<String> {
     let mut files = Vec::new();
@@ -44,11 +20,12 @@ pub(super) fn inflict(data: &Path, random: &mut impl Rng) -> anyhow::Result<Stri
     let (path, bytes) = files.swap_remove(random.random_range(0..files.len()));
     let name = path.strip_prefix(data).unwrap_or(&path).display().to_string();
     let file = OpenOptions::new().read(true).write(true).open(&path)?;
-    let done = match CORRUPTIONS[random.random_range(0..CORRUPTIONS.len())] {
-        Corruption::Cut => Some(cut(&file, bytes, random)?),
-        Corruption::Flip => None,
-        Corruption::Zero => zero(&file, bytes, random)?,
-        Corruption::Swap => swap(&file, bytes, random)?,
+    // Bit flips are the most frequent, because they apply to every file.
+    let done = match random.random_range(0..10_usize) {
+        0..2 => Some(cut(&file, bytes, random)?),
+        2..6 => None,
+        6..8 => zero(&file, bytes, random)?,
+        _ => swap(&file, bytes, random)?,
     };
     let what = match done {
         Some(what) => what,

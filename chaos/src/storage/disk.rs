@@ -126,7 +126,6 @@ impl Disk {
         self.mount()
     }
 
-    /// Fills the file system completely.
     pub(super) fn fill(&self) -> anyhow::Result<()> {
         let mut filler = File::create(self.path().join("filler"))?;
         let block = vec![0x5a; 1 << 16];

@@ -65,7 +65,6 @@ impl std::str::FromStr for AckLine {
     }
 }
 
-/// Returns the payment hash of the invoice with this number.
 pub(super) fn hash_of(number: u64) -> PaymentHash {
     let mut bytes = [0xa4; 32];
     bytes[..8].copy_from_slice(&number.to_be_bytes());

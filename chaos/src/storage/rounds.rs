@@ -12,7 +12,7 @@ use serde::Serialize;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 /// The fault points (named locations in the storage code) that a single replica reaches, either at every start or
@@ -191,9 +191,9 @@ impl StorageRun {
             StorageFault::PowerAtPoint | StorageFault::KillAtPoint => self.at_point(kind),
             StorageFault::PowerAtRandom | StorageFault::KillAtRandom => {
                 let mut writer = self.writer(&[])?;
-                writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("leads"))?;
+                writer.wait_for(&mut self.known, REACH_TIMEOUT, "leads")?;
                 let after = Duration::from_millis(self.random.random_range(20..900));
-                writer.for_as_long_as(&mut self.known, after)?;
+                writer.read_for(&mut self.known, after)?;
                 self.stop(writer, kind == StorageFault::PowerAtRandom)?;
                 self.look()?;
                 Ok(format!("{} after {} ms", kind.text(), after.as_millis()))
@@ -209,7 +209,7 @@ impl StorageRun {
         let point = self.turns.next();
         let nth = self.random.random_range(1..=often(point));
         let mut writer = self.writer(&["--point", point, "--nth", &nth.to_string()])?;
-        let met = writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("point"))?;
+        let met = writer.wait_for(&mut self.known, REACH_TIMEOUT, "point")?;
         self.stop(writer, kind == StorageFault::PowerAtPoint)?;
         if met {
             self.turns.was_met(point);
@@ -239,23 +239,17 @@ impl StorageRun {
         let more = self.random.random_range(1..SHORT_BYTES) | 1;
         let power = self.random.random_bool(0.5);
         let mut writer = self.writer(&["--short", &more.to_string()])?;
-        writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("limit"))?;
+        writer.wait_for(&mut self.known, REACH_TIMEOUT, "limit")?;
         let limit = writer.last.strip_prefix("limit ").and_then(|limit| limit.parse::<u64>().ok());
         let limit = limit.with_context(|| {
             format!("expected the file size limit from the writer, got {:?}", writer.last)
         })?;
-        let noticed = writer.until(&mut self.known, DETECTION_TIMEOUT, |line| line.starts_with("stopped"))?;
-        let why = writer.last.clone();
+        self.expect_stop(&mut writer, "short write", &["File too large"])?;
         // Writes beyond the limit are rejected, so a file that ends exactly at the limit received a partial write.
         let bytes = std::fs::metadata(log_of(&self.disk.path()))?.len();
         self.stop(writer, power)?;
         let was_short = bytes == limit;
         self.report.short += u64::from(was_short);
-        if !noticed || !why.contains("File too large") || !why.contains("check the disk") {
-            self.report
-                .violations
-                .push(format!("the replica did not report the short write; last output: {why:?}"));
-        }
         self.look()?;
         let (what, then) = (StorageFault::Short.text(), if power { ", then a power cut" } else { "" });
         let not = if was_short { "" } else { ", NOT SHORT: rejected entirely" };
@@ -264,17 +258,11 @@ impl StorageRun {
 
     fn full(&mut self) -> anyhow::Result<String> {
         let mut writer = self.writer(&[])?;
-        writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("leads"))?;
+        writer.wait_for(&mut self.known, REACH_TIMEOUT, "leads")?;
         self.disk.fill()?;
-        let noticed = writer.until(&mut self.known, DETECTION_TIMEOUT, |line| line.starts_with("stopped"))?;
-        let why = writer.last.clone();
+        self.expect_stop(&mut writer, "full disk", &["No space left"])?;
         self.stop(writer, false)?;
         self.disk.make_room()?;
-        if !noticed || !why.contains("No space left") || !why.contains("check the disk") {
-            self.report
-                .violations
-                .push(format!("the replica did not report the full disk; last output: {why:?}"));
-        }
         self.look()?;
         Ok(StorageFault::Full.text().to_owned())
     }
@@ -290,21 +278,14 @@ impl StorageRun {
         disk.power_on()?;
         self.disk = disk;
         let mut writer = self.writer(&[])?;
-        writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("leads"))?;
+        writer.wait_for(&mut self.known, REACH_TIMEOUT, "leads")?;
         let after = Duration::from_millis(self.random.random_range(20..900));
-        writer.for_as_long_as(&mut self.known, after)?;
+        writer.read_for(&mut self.known, after)?;
         self.disk.break_down()?;
-        let noticed = writer.until(&mut self.known, DETECTION_TIMEOUT, |line| line.starts_with("stopped"))?;
-        let why = writer.last.clone();
+        // ext4 becomes read-only when it cannot write its journal, which may happen first.
+        self.expect_stop(&mut writer, "write errors", &["Input/output error", "Read-only file system"])?;
         self.stop(writer, false)?;
         self.disk.replace()?;
-        // ext4 becomes read-only when it cannot write its journal, which may happen first.
-        let told = ["Input/output error", "Read-only file system"].iter().any(|fault| why.contains(fault));
-        if !noticed || !told || !why.contains("check the disk") {
-            self.report
-                .violations
-                .push(format!("the replica did not report the write errors; last output: {why:?}"));
-        }
         self.look()?;
         Ok(format!("{} after {} ms", StorageFault::Broken.text(), after.as_millis()))
     }
@@ -339,10 +320,21 @@ impl StorageRun {
         Ok(told)
     }
 
+    /// Waits for the writer to stop, and records a violation unless it blames the disk with one of these errors.
+    fn expect_stop(&mut self, writer: &mut Writer, fault: &str, errors: &[&str]) -> anyhow::Result<()> {
+        let stopped = writer.wait_for(&mut self.known, DETECTION_TIMEOUT, "stopped")?;
+        let why = &writer.last;
+        if !stopped || !errors.iter().any(|error| why.contains(error)) || !why.contains("check the disk") {
+            let violation = format!("the replica did not report the {fault}; last output: {why:?}");
+            self.report.violations.push(violation);
+        }
+        Ok(())
+    }
+
     /// Runs a writer until it acknowledges an invoice.
     fn write_some(&mut self) -> anyhow::Result<()> {
         let mut writer = self.writer(&[])?;
-        writer.until(&mut self.known, REACH_TIMEOUT, |line| line.starts_with("added"))?;
+        writer.wait_for(&mut self.known, REACH_TIMEOUT, "added")?;
         self.stop(writer, false)?;
         anyhow::ensure!(self.known.count() > 0, "the writer acknowledged nothing within {REACH_TIMEOUT:?}");
         Ok(())
@@ -351,7 +343,7 @@ impl StorageRun {
     fn stop(&mut self, mut writer: Writer, power: bool) -> anyhow::Result<()> {
         if power {
             self.disk.cut_power()?;
-            writer.for_as_long_as(&mut self.known, AFTERWARDS)?;
+            writer.read_for(&mut self.known, AFTERWARDS)?;
         }
         writer.end(&mut self.known)?;
         if power {
@@ -423,41 +415,40 @@ impl Writer {
     fn new(mut child: Child) -> anyhow::Result<Self> {
         let stdout: ChildStdout = child.stdout.take().context("the writer process has no stdout pipe")?;
         let (sender, lines) = channel();
-        std::thread::spawn(move || {
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
+        let mut output = BufReader::new(stdout).lines().map_while(Result::ok);
+        std::thread::spawn(move || output.try_for_each(|line| sender.send(line)));
         Ok(Self { child, lines, last: String::new() })
     }
 
-    /// Consumes the writer's output until a line matches. Returns whether that happened in time.
-    fn until(
+    /// Consumes the writer's output until a line starts with `prefix`. Returns whether that happened in time.
+    fn wait_for(
         &mut self,
         known: &mut Acknowledgements,
         within: Duration,
-        is_it: impl Fn(&str) -> bool,
+        prefix: &str,
     ) -> anyhow::Result<bool> {
         let deadline = Instant::now() + within;
-        loop {
-            match self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-                Ok(line) => {
-                    if self.take(known, line)? && is_it(&self.last) {
-                        return Ok(true);
-                    }
-                }
-                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return Ok(false),
+        while self.next_line(known, deadline)? {
+            if self.last.starts_with(prefix) {
+                return Ok(true);
             }
         }
+        Ok(false)
     }
 
-    fn for_as_long_as(&mut self, known: &mut Acknowledgements, time: Duration) -> anyhow::Result<()> {
-        self.until(known, time, |_| false).map(|_| ())
+    fn read_for(&mut self, known: &mut Acknowledgements, time: Duration) -> anyhow::Result<()> {
+        let deadline = Instant::now() + time;
+        while self.next_line(known, deadline)? {}
+        Ok(())
     }
 
-    fn take(&mut self, known: &mut Acknowledgements, line: String) -> anyhow::Result<bool> {
+    /// Consumes one line. Returns false if the output ends or the deadline passes first.
+    fn next_line(&mut self, known: &mut Acknowledgements, deadline: Instant) -> anyhow::Result<bool> {
+        let line = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        line.map_or(Ok(false), |line| self.take(known, line).map(|()| true))
+    }
+
+    fn take(&mut self, known: &mut Acknowledgements, line: String) -> anyhow::Result<()> {
         if line.starts_with("refused") {
             bail!("the writer failed to start: {line}");
         }
@@ -465,7 +456,7 @@ impl Writer {
             known.take(line);
         }
         self.last = line;
-        Ok(true)
+        Ok(())
     }
 
     /// Kills the writer and consumes its remaining output.

@@ -74,7 +74,7 @@ fn a_payment_that_failed_over_open_nodes_has_no_excuse() {
 }
 
 #[test]
-fn who_remembers_refusals_is_counted_apart() {
+fn remembered_failures_are_counted_separately() {
     let ways = |why| PaymentOutcome::NoRoute(vec![ExcludedRoute { front: NODE, why }]);
     let counts = |end| judge(&[payment(end, &[])], &[], &open(NODE, 0), 1_000).counts;
     assert_eq!(counts(ways(ExclusionReason::Unavailable("down".into()))).nobody_there, 1);
@@ -101,7 +101,7 @@ fn channels_that_are_closed_and_blocks_that_run_out_excuse_a_payment() {
 }
 
 #[test]
-fn an_open_node_refuses_nothing_for_want_of_a_client_for_long() {
+fn late_rejections_for_lack_of_an_interceptor_are_reported() {
     let refused = |unheld_ms, from_ms| {
         let htlc = HtlcEntry { added_unix_ms: 10_000, unheld_ms: Some(unheld_ms), ..HtlcEntry::default() };
         judge(&[], &[lnd(vec![htlc])], &open(NODE, from_ms), 1_000)
@@ -114,7 +114,7 @@ fn an_open_node_refuses_nothing_for_want_of_a_client_for_long() {
 }
 
 #[test]
-fn words_that_cost_a_node_its_name_are_noticed() {
+fn penalizing_failure_codes_are_reported() {
     let mut said = payment(PaymentOutcome::Settled, &[NODE]);
     // temporary_node_failure (NODE|2).
     said.parts[0].end = Some(PartOutcome::Failed(failure(0x2002)));

@@ -26,7 +26,6 @@ const LOOKS_MAX: usize = 25;
 /// Number of final lookups at random replicas, after the invoice has stopped changing.
 const LAST_LOOKS: usize = 2;
 
-/// The scenario for one invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum InvoiceScenario {
     /// The invoice is paid in this number of parts.

@@ -18,7 +18,6 @@ const SLOW_MAX_MS: u64 = 1_500;
 /// Delay before registration is retried. Webhooks may be unavailable while a replica runs an old version.
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 
-/// A registered webhook.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RegisteredWebhook {
     pub(crate) id: u64,
@@ -49,7 +48,7 @@ pub(crate) async fn register(
 }
 
 /// Returns the receiver's fault for an event that was already delivered `before` times. Deterministic for a seed.
-pub(crate) fn whim(seed: u64, sequence: u64, before: u32) -> DeliveryFault {
+pub(crate) fn delivery_fault(seed: u64, sequence: u64, before: u32) -> DeliveryFault {
     let mut rng = StdRng::seed_from_u64(seed ^ (sequence << 8) ^ u64::from(before));
     match rng.random_range(0..100) {
         chance if chance < BUSY && before < BUSY_MAX => DeliveryFault::Busy,
@@ -65,8 +64,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whims_are_the_seeds_and_nothing_is_turned_away_for_ever() {
-        let all = |seed, before| (1..1_000).map(|event| whim(seed, event, before)).collect::<Vec<_>>();
+    fn delivery_faults_follow_the_seed_and_rejections_are_limited() {
+        let all =
+            |seed, before| (1..1_000).map(|event| delivery_fault(seed, event, before)).collect::<Vec<_>>();
         assert_eq!(all(7, 0), all(7, 0));
         assert_ne!(all(7, 0), all(8, 0));
         assert!(all(7, 0).contains(&DeliveryFault::Busy) && !all(7, BUSY_MAX).contains(&DeliveryFault::Busy));

@@ -38,7 +38,7 @@ mod tests {
     use tonic::Status;
 
     #[test]
-    fn only_a_replicas_own_words_end_the_doubt() {
+    fn only_a_status_from_the_replica_makes_the_outcome_known() {
         let effect = |status: Status| effect::<()>(&Err(status.into()));
         assert_eq!(effect(Status::failed_precondition("settled")), CallEffect::Refused);
         assert_eq!(effect(Status::unavailable("no leader")), CallEffect::Nothing);

@@ -1,11 +1,11 @@
 //! A payer that pays continuously through one front node to measure how long payments are unavailable.
 
-use super::Clients;
+use super::{Clients, invoice_request};
 use crate::{
     ledger::{PaymentOutcome, unix_ms},
     payer::{Payer, PaymentPlan, RetryPolicy},
 };
-use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
+use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::NodePubkey;
 use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
@@ -62,10 +62,8 @@ pub(crate) async fn run(
 async fn mint(clients: Clients, sender: mpsc::Sender<String>, mut rng: StdRng) {
     loop {
         let request = AddInvoiceRequest {
-            amount_msat: rng.random_range(20_000..50_000),
-            what: Some(What::Description("probe".into())),
             stateless: true,
-            ..AddInvoiceRequest::default()
+            ..invoice_request("probe", rng.random_range(20_000..50_000))
         };
         match clients.roster.any(&mut rng).add_invoice(request).await {
             Ok(made) => {

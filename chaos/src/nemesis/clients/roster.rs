@@ -12,7 +12,6 @@ pub(crate) struct ReplicaList {
 }
 
 impl ReplicaList {
-    /// Creates a list of the given replicas.
     pub(crate) fn of(clients: Vec<(u64, ReplicaClient)>) -> Self {
         Self { clients: Arc::new(RwLock::new(clients)) }
     }

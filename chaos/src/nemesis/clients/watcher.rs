@@ -63,7 +63,6 @@ impl EventSubscriber {
         (Self { name: name.to_owned(), from_start, seen, changes, _task: task }, receiver)
     }
 
-    /// Returns the subscriber's name for messages.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }

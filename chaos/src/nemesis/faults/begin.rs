@@ -74,30 +74,22 @@ impl FaultEngine {
     }
 
     async fn stop_one(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
-        let Some((id, name)) = self.chosen(planned.chance, true).await else { return Ok(None) };
+        let Some((id, name)) = self.chosen(planned.chance, true, &[]).await else { return Ok(None) };
         let Some(at) = self.place(id) else { return Ok(None) };
         let process = &mut self.cluster.replicas[at].process;
-        if planned.kind == FaultKind::Kill {
+        let stage = if planned.kind == FaultKind::Kill {
             process.kill().await?;
-            let stage = FaultState::Dead(vec![id]);
-            return Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), stage)));
-        }
-        process.pause()?;
-        Ok(Some((
-            format!("{name}, for {:?}", planned.lasts),
-            FaultTarget::Replica(id),
-            FaultState::Paused(id),
-        )))
+            FaultState::Dead(vec![id])
+        } else {
+            process.pause()?;
+            FaultState::Paused(id)
+        };
+        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), stage)))
     }
 
     /// Chooses the replica that a fault will target. Returns its id and its name, which is marked if the replica is the
-    /// leader.
-    async fn chosen(&mut self, chance: u64, costs: bool) -> Option<(u64, String)> {
-        self.chosen_but(chance, costs, &[]).await
-    }
-
-    /// Works like [`FaultEngine::chosen`], but excludes the replicas in `but`. See [`FaultEngine::choose_but`].
-    async fn chosen_but(&mut self, chance: u64, costs: bool, but: &[u64]) -> Option<(u64, String)> {
+    /// leader. See [`FaultEngine::choose_but`].
+    async fn chosen(&mut self, chance: u64, costs: bool, but: &[u64]) -> Option<(u64, String)> {
         let id = self.choose_but(chance, costs, but).await?;
         let at = self.place(id)?;
         let leads = self.cluster.leader().await == Some(at);
@@ -120,7 +112,7 @@ impl FaultEngine {
 
     async fn part(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let chance = if planned.kind == FaultKind::MinorityLeader { 0 } else { planned.chance };
-        let Some((id, name)) = self.chosen(chance, true).await else { return Ok(None) };
+        let Some((id, name)) = self.chosen(chance, true, &[]).await else { return Ok(None) };
         let leads = name.ends_with("(leader)");
         if planned.kind == FaultKind::MinorityLeader && !leads {
             return Ok(None);
@@ -154,7 +146,7 @@ impl FaultEngine {
     async fn disturb(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let chance = planned.chance;
         let costs = !matches!(planned.kind, FaultKind::LndCut | FaultKind::Delay);
-        let Some((id, name)) = self.chosen(chance, costs).await else { return Ok(None) };
+        let Some((id, name)) = self.chosen(chance, costs, &[]).await else { return Ok(None) };
         let own = Host::Replica(id);
         let lnds = self.lnds();
         let lnd_at = usize::try_from(chance / 8).unwrap_or(0) % lnds.len();
@@ -165,12 +157,8 @@ impl FaultEngine {
         let (ways, wire, out, how) = match planned.kind {
             FaultKind::LndCut => {
                 target = FaultTarget::Link { replica: id, lnd: lnd_at };
-                (
-                    both(own, lnd).to_vec(),
-                    NetworkCondition::Severed,
-                    None,
-                    format!("and {lnd} are partitioned"),
-                )
+                let how = format!("and {lnd} are partitioned");
+                (both(own, lnd).to_vec(), NetworkCondition::Severed, None, how)
             }
             FaultKind::Delay => {
                 let delay_ms = DELAY_MS.start + chance % (DELAY_MS.end - DELAY_MS.start);
@@ -184,12 +172,8 @@ impl FaultEngine {
                 if let Some(lnd) = self.lnds().iter().position(|lnd| *lnd == other) {
                     target = FaultTarget::Link { replica: id, lnd };
                 }
-                (
-                    vec![way],
-                    NetworkCondition::Stalled,
-                    out,
-                    format!("and {other}: no traffic from {} to {}", way.0, way.1),
-                )
+                let how = format!("and {other}: no traffic from {} to {}", way.0, way.1);
+                (vec![way], NetworkCondition::Stalled, out, how)
             }
             _ => (all(), NetworkCondition::Cut, Some(id), "has all connections reset".to_owned()),
         };
@@ -209,7 +193,7 @@ impl FaultEngine {
 
     async fn slow(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let in_memory = self.net.small_disks();
-        let chosen = self.chosen_but(planned.chance, false, &in_memory).await;
+        let chosen = self.chosen(planned.chance, false, &in_memory).await;
         let Some((id, name)) = chosen else { return Ok(None) };
         let (Some(slow), Some(at)) = (&self.toolbox.slow, self.place(id)) else { return Ok(None) };
         slow.impose(planned.number, self.cluster.replicas[at].process.pid())?;
@@ -220,14 +204,11 @@ impl FaultEngine {
         // An external binary does not support the clock offset.
         let others = self.cluster.replicas.iter().filter(|replica| replica.start_as.binary.is_some());
         let others: Vec<u64> = others.map(|replica| replica.id).collect();
-        let Some((id, name)) = self.chosen_but(planned.chance, true, &others).await else { return Ok(None) };
+        let Some((id, name)) = self.chosen(planned.chance, true, &others).await else { return Ok(None) };
         let at = usize::try_from(planned.chance / 3).unwrap_or(0) % SKEWS_MS.len();
         self.restart_with_offset(id, SKEWS_MS[at]).await?;
-        Ok(Some((
-            format!("{name}, by {} ms", SKEWS_MS[at]),
-            FaultTarget::Replica(id),
-            FaultState::Skewed(id),
-        )))
+        let what = format!("{name}, by {} ms", SKEWS_MS[at]);
+        Ok(Some((what, FaultTarget::Replica(id), FaultState::Skewed(id))))
     }
 
     async fn kill_all(&mut self) -> Result<StartedFault, ClusterError> {

@@ -42,7 +42,6 @@ const LAST_LINES: usize = 4;
 pub(crate) struct FaultRecord {
     /// Sequence number of the fault in the run.
     pub(crate) number: u64,
-    /// The kind of fault.
     pub(crate) kind: FaultKind,
     /// Description of the target and the effect.
     pub(crate) what: String,
@@ -89,7 +88,6 @@ pub(super) enum FaultState {
     Replacement(Replacement),
 }
 
-/// The current step of a rolling restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RestartStep {
     /// Waiting to restart the next replica.
@@ -100,7 +98,6 @@ pub(super) enum RestartStep {
     Starting(u64),
 }
 
-/// An active fault.
 #[derive(Debug)]
 pub(super) struct ActiveFault {
     pub(super) planned: PlannedFault,
@@ -116,7 +113,6 @@ pub(crate) struct FaultEngine {
     pub(super) toolbox: FaultResources,
     pub(super) progress: ProgressLog,
     pub(super) active: Vec<ActiveFault>,
-    /// Id of the next new replica.
     pub(super) next_id: u64,
     /// Whether replicas of the old version are kept or upgraded.
     pub(crate) upgrade: UpgradePhase,
@@ -184,7 +180,7 @@ impl FaultEngine {
         let mut next = schedule.next_fault();
         let mut at = Instant::now() + next.map_or(duration, |planned| planned.after);
         while Instant::now() < end {
-            self.look_at_versions();
+            self.update_version_timer();
             if let Some(planned) = next.filter(|_| Instant::now() >= at) {
                 self.take_turn(planned).await?;
                 next = schedule.next_fault();
@@ -194,7 +190,7 @@ impl FaultEngine {
             self.try_waiting().await?;
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        self.rest_from_versions();
+        self.pause_version_timer();
         Ok(())
     }
 
@@ -291,7 +287,7 @@ impl FaultEngine {
                     return Ok(true);
                 }
                 if !runs {
-                    self.blame_the_disk(at, log_from);
+                    self.check_full_disk_exit(at, log_from);
                     self.start(id)?;
                 }
                 Ok(false)
@@ -302,11 +298,7 @@ impl FaultEngine {
                 }
                 Ok(false)
             }
-            FaultState::Skewed(id) => {
-                let id = *id;
-                self.restart_with_offset(id, 0).await?;
-                Ok(false)
-            }
+            FaultState::Skewed(id) => self.restart_with_offset(*id, 0).await.map(|()| false),
             FaultState::Limited(at) => {
                 super::lnd::lose_answers(&self.cluster.lnds[*at]).await;
                 Ok(false)
@@ -393,7 +385,7 @@ impl FaultEngine {
     }
 
     /// Records a violation unless the replica's log shows that the full disk caused its exit.
-    fn blame_the_disk(&mut self, at: usize, log_from: u64) {
+    fn check_full_disk_exit(&mut self, at: usize, log_from: u64) {
         let replica = &self.cluster.replicas[at];
         let said = super::disk::said_since(replica.process.log(), log_from);
         if !super::disk::is_to_blame(&said) {
@@ -439,7 +431,6 @@ impl FaultEngine {
     }
 }
 
-/// Returns the last lines of a log.
 fn last_lines(log: &str) -> String {
     let lines: Vec<_> = log.lines().collect();
     lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")

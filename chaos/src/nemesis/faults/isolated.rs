@@ -13,7 +13,6 @@ use crate::{
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
-/// The target of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultTarget {
     /// The whole cluster.
@@ -95,7 +94,7 @@ impl FaultEngine {
         let mut next = schedule.next_isolated();
         let mut quiet_since = None;
         while Instant::now() < end {
-            self.look_at_versions();
+            self.update_version_timer();
             let last_ms = self.happened.iter().map(|one| one.ended_ms.max(one.began_ms)).max().unwrap_or(0);
             let beats: Vec<Vec<u64>> = beats.iter().map(|beats| beats.lock().clone()).collect();
             if !self.active.is_empty() || !is_recovered(&beats, last_ms, unix_ms()) {
@@ -112,7 +111,7 @@ impl FaultEngine {
             self.look_after().await?;
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        self.rest_from_versions();
+        self.pause_version_timer();
         Ok(())
     }
 }
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_over_when_everybody_was_paid_after_it_can_be_felt() {
+    fn recovery_needs_a_payment_at_every_node_after_the_aftereffects() {
         let beats = |first, second| [vec![1, first], vec![second]];
         let felt = 10_000 + AFTEREFFECT_MS;
         assert!(is_recovered(&beats(felt + 1, felt + 2), 10_000, felt + 3));

@@ -1,9 +1,9 @@
 //! The kinds of faults that the nemesis injects.
 
+use clap::ValueEnum;
 use serde::Serialize;
 
-/// One kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum FaultKind {
     /// A replica is killed with SIGKILL and restarted later.
@@ -58,65 +58,18 @@ pub(crate) enum FaultKind {
 }
 
 impl FaultKind {
-    /// All fault kinds.
-    pub(crate) const ALL: [Self; 23] = [
-        Self::Kill,
-        Self::Pause,
-        Self::Rolling,
-        Self::Partition,
-        Self::OneWay,
-        Self::MinorityLeader,
-        Self::LndCut,
-        Self::Delay,
-        Self::HalfOpen,
-        Self::Reset,
-        Self::FullDisk,
-        Self::SlowDisk,
-        Self::SkewedClock,
-        Self::Outage,
-        Self::LndRestart,
-        Self::LndKill,
-        Self::StreamCut,
-        Self::ReplayStorm,
-        Self::LostSettle,
-        Self::ForceClose,
-        Self::Block,
-        Self::Replace,
-        Self::OtherVersion,
-    ];
-
-    /// Returns the name used on the command line and in reports.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Rolling => "rolling",
-            Self::Partition => "partition",
-            Self::OneWay => "one-way",
-            Self::MinorityLeader => "minority-leader",
-            Self::LndCut => "lnd-cut",
-            Self::Delay => "delay",
-            Self::HalfOpen => "half-open",
-            Self::Reset => "reset",
-            Self::FullDisk => "full-disk",
-            Self::SlowDisk => "slow-disk",
-            Self::SkewedClock => "skewed-clock",
-            Self::Outage => "outage",
-            Self::LndRestart => "lnd-restart",
-            Self::LndKill => "lnd-kill",
-            Self::StreamCut => "stream-cut",
-            Self::ReplayStorm => "replay-storm",
-            Self::LostSettle => "lost-settle",
-            Self::ForceClose => "force-close",
-            Self::Block => "block",
-            Self::Replace => "replace",
-            Self::OtherVersion => "other-version",
-        }
+    /// Returns all fault kinds in declaration order, which seeds depend on.
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied()
     }
 
-    /// Returns the kind with this name.
+    /// Returns the name used on the command line and in reports.
+    pub(crate) fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+    }
+
     pub(crate) fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == name)
+        Self::from_str(name, false).ok()
     }
 
     /// Returns the minimum and maximum duration in milliseconds, or zeros for a fault that determines its own duration.

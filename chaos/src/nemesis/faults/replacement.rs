@@ -16,7 +16,6 @@ const TRY_AGAIN: Duration = Duration::from_millis(300);
 /// Timeout for a removed replica to learn of its removal and exit.
 const END_MAX: Duration = Duration::from_secs(60);
 
-/// The current step of a replacement.
 #[derive(Debug)]
 enum ReplacementStep {
     /// The new replica catches up with the Raft log and becomes a voter.
@@ -27,7 +26,6 @@ enum ReplacementStep {
     Ending(u64, Instant),
 }
 
-/// A member replacement in progress.
 #[derive(Debug)]
 pub(super) struct Replacement {
     new: u64,

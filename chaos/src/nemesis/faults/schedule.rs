@@ -12,7 +12,6 @@ const PAUSE_MS: std::ops::Range<u64> = 400..3_000;
 pub(crate) struct PlannedFault {
     /// Sequence number of the fault in the run, starting at 1.
     pub(crate) number: u64,
-    /// The kind of fault.
     pub(crate) kind: FaultKind,
     /// Delay after the previous fault.
     pub(crate) after: Duration,
@@ -97,16 +96,16 @@ mod tests {
     #[test]
     fn the_same_seed_gives_the_same_faults_and_every_kind_comes_before_any_comes_again() {
         let next_fault = |seed| {
-            let mut schedule = FaultSchedule::new(FaultKind::ALL.to_vec(), seed);
-            (0..3 * FaultKind::ALL.len()).map(|_| schedule.next_fault().unwrap()).collect::<Vec<_>>()
+            let mut schedule = FaultSchedule::new(FaultKind::all().collect(), seed);
+            (0..3 * FaultKind::all().count()).map(|_| schedule.next_fault().unwrap()).collect::<Vec<_>>()
         };
         let faults = next_fault(7);
         assert_eq!(faults, next_fault(7));
         assert_ne!(faults, next_fault(8));
-        for round in faults.chunks(FaultKind::ALL.len()) {
+        for round in faults.chunks(FaultKind::all().count()) {
             assert_eq!(
                 round.iter().map(|fault| fault.kind).collect::<BTreeSet<_>>().len(),
-                FaultKind::ALL.len()
+                FaultKind::all().count()
             );
         }
         assert_eq!(FaultSchedule::new(Vec::new(), 1).next_fault(), None);
@@ -115,10 +114,10 @@ mod tests {
     #[test]
     fn those_that_come_alone_are_the_same_however_many_of_the_others_came_before() {
         let alone = |others: usize| {
-            let mut schedule = FaultSchedule::new(FaultKind::ALL.to_vec(), 7);
+            let mut schedule = FaultSchedule::new(FaultKind::all().collect(), 7);
             let before: Vec<_> = (0..others).map(|_| schedule.next_fault().unwrap().number).collect();
             let dealt: Vec<_> =
-                (0..FaultKind::ALL.len() - 1).map(|_| schedule.next_isolated().unwrap()).collect();
+                (0..FaultKind::all().count() - 1).map(|_| schedule.next_isolated().unwrap()).collect();
             assert!(
                 dealt.iter().all(|planned| !before.contains(&planned.number)),
                 "fault numbers are unique"
@@ -127,14 +126,17 @@ mod tests {
         };
         assert_eq!(alone(0), alone(5));
         let kinds: BTreeSet<_> = alone(0).iter().map(|planned| planned.kind).collect();
-        assert!(kinds.len() == FaultKind::ALL.len() - 1 && !kinds.contains(&FaultKind::Block), "{kinds:?}");
+        assert!(
+            kinds.len() == FaultKind::all().count() - 1 && !kinds.contains(&FaultKind::Block),
+            "{kinds:?}"
+        );
         assert_eq!(FaultSchedule::new(vec![FaultKind::Block], 1).next_isolated(), None);
     }
 
     #[test]
     fn every_kind_is_found_by_its_name() {
-        for kind in FaultKind::ALL {
-            assert_eq!(FaultKind::named(kind.name()), Some(kind));
+        for kind in FaultKind::all() {
+            assert_eq!(FaultKind::named(&kind.name()), Some(kind));
             assert_eq!(serde_json::to_value(kind).unwrap(), kind.name());
         }
     }

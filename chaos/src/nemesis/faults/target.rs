@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rolling_restart_leaves_a_replica_alone_that_another_fault_has_in_its_hands() {
+    fn a_rolling_restart_skips_a_replica_that_another_fault_controls() {
         let now = Instant::now();
         let stages = [
             FaultState::Dead(vec![2]),

@@ -19,7 +19,6 @@ enum TargetVersion {
     Old,
 }
 
-/// The upgrade phase of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum UpgradePhase {
     /// Replicas switch between versions in both directions. The last old replica stays, so that two versions run side
@@ -82,15 +81,15 @@ impl FaultEngine {
         self.cluster.replicas.iter().filter(|replica| replica.start_as.is_old()).count()
     }
 
-    /// Accumulates mixed-version time between successive calls, until [`FaultEngine::rest_from_versions`].
-    pub(super) fn look_at_versions(&mut self) {
+    /// Accumulates mixed-version time between successive calls, until [`FaultEngine::pause_version_timer`].
+    pub(super) fn update_version_timer(&mut self) {
         let all = self.cluster.replicas.iter_mut();
         let running: BTreeSet<bool> = all.filter_map(Replica::runs_old).collect();
         self.side_by_side.note(running.len() > 1, Instant::now());
     }
 
     /// Stops accumulating mixed-version time while no faults are injected.
-    pub(super) fn rest_from_versions(&mut self) {
+    pub(super) fn pause_version_timer(&mut self) {
         self.side_by_side.note(false, Instant::now());
     }
 

@@ -22,7 +22,6 @@ pub(crate) enum NetworkCondition {
 /// A sender and a receiver.
 pub(crate) type Direction = (Host, Host);
 
-/// Returns both directions between two hosts.
 pub(crate) fn both(one: Host, other: Host) -> [Direction; 2] {
     [(one, other), (other, one)]
 }
@@ -64,14 +63,14 @@ mod tests {
     #[test]
     fn the_worst_of_all_faults_counts_and_ends_with_its_fault() {
         let (a, b) = (Host::Replica(1), Host::Lnd(1));
-        let mut wires = NetworkFaults::default();
-        wires.impose(1, both(a, b).to_vec(), NetworkCondition::Delayed(Duration::from_millis(5)));
-        wires.impose(2, vec![(a, b)], NetworkCondition::Severed);
-        assert_eq!(wires.state()[&(a, b)], NetworkCondition::Severed);
-        assert_eq!(wires.state()[&(b, a)], NetworkCondition::Delayed(Duration::from_millis(5)));
-        wires.lift(2);
-        assert_eq!(wires.state()[&(a, b)], NetworkCondition::Delayed(Duration::from_millis(5)));
-        wires.lift(1);
-        assert!(wires.state().is_empty());
+        let mut faults = NetworkFaults::default();
+        faults.impose(1, both(a, b).to_vec(), NetworkCondition::Delayed(Duration::from_millis(5)));
+        faults.impose(2, vec![(a, b)], NetworkCondition::Severed);
+        assert_eq!(faults.state()[&(a, b)], NetworkCondition::Severed);
+        assert_eq!(faults.state()[&(b, a)], NetworkCondition::Delayed(Duration::from_millis(5)));
+        faults.lift(2);
+        assert_eq!(faults.state()[&(a, b)], NetworkCondition::Delayed(Duration::from_millis(5)));
+        faults.lift(1);
+        assert!(faults.state().is_empty());
     }
 }

@@ -29,11 +29,8 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
 /// The condition of each direction. Directions without an entry are open.
 pub(crate) type ConditionMap = BTreeMap<Direction, NetworkCondition>;
 
-/// Identifies the process that a connection comes from.
-pub(crate) trait CallerLookup: Send + Sync {
-    /// Returns the calling host, or `None` for a caller that faults do not apply to.
-    fn source(&self, peer: SocketAddr) -> Option<Host>;
-}
+/// Returns the host that a connection comes from, or `None` for a caller that faults do not apply to.
+pub(crate) type CallerLookup = Arc<dyn Fn(SocketAddr) -> Option<Host> + Send + Sync>;
 
 /// A running relay. Dropping it closes its listener and its connections.
 #[derive(Debug)]
@@ -50,11 +47,10 @@ pub(crate) struct RelayEndpoints {
     /// The address at which that host listens.
     pub(crate) target: SocketAddr,
     /// Identifies the callers.
-    pub(crate) sources: Arc<dyn CallerLookup>,
+    pub(crate) sources: CallerLookup,
 }
 
 impl Relay {
-    /// Starts a relay that listens at `listen`.
     pub(crate) async fn start(
         listen: SocketAddr,
         ends: RelayEndpoints,
@@ -93,7 +89,7 @@ async fn relay(
     ends: RelayEndpoints,
     mut state: watch::Receiver<ConditionMap>,
 ) {
-    let source = ends.sources.source(peer);
+    let source = (ends.sources)(peer);
     let there = source.map(|source| (source, ends.host));
     let back = source.map(|source| (ends.host, source));
     let is_cut = |state: &ConditionMap| {
@@ -167,14 +163,6 @@ mod tests {
     const CALLER: Host = Host::Replica(1);
     const CALLED: Host = Host::Replica(2);
 
-    struct FixedCaller;
-
-    impl CallerLookup for FixedCaller {
-        fn source(&self, _peer: SocketAddr) -> Option<Host> {
-            Some(CALLER)
-        }
-    }
-
     /// Starts an echo server that also reports each received byte on the returned channel.
     async fn echo() -> (SocketAddr, mpsc::Receiver<u8>) {
         let listener = TcpListener::bind(HERE).await.unwrap();
@@ -203,7 +191,7 @@ mod tests {
     async fn each_direction_is_held_back_on_its_own_and_a_cut_ends_the_connection() {
         let (target, mut arrived) = echo().await;
         let (set, state) = watch::channel(ConditionMap::new());
-        let ends = RelayEndpoints { host: CALLED, target, sources: Arc::new(FixedCaller) };
+        let ends = RelayEndpoints { host: CALLED, target, sources: Arc::new(|_| Some(CALLER)) };
         let relay = Relay::start(HERE, ends, state).await.unwrap();
         let mut stream = TcpStream::connect(relay.address()).await.unwrap();
         stream.write_u8(1).await.unwrap();

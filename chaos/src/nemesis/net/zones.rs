@@ -93,7 +93,6 @@ impl Zones {
         Ok(Placement { ip: own(host)?.into(), zone, enter })
     }
 
-    /// Returns the address of a host's relay.
     pub(super) fn relay(&self, host: Host, port: u16) -> std::io::Result<SocketAddr> {
         Ok(SocketAddr::new(relay(host)?.into(), port))
     }
@@ -229,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_tells_whose_it_is_and_relays_are_nobodys() {
+    fn an_address_identifies_its_host_unless_it_is_a_relay() {
         for host in [Host::Replica(1), Host::Replica(199), Host::Lnd(1), Host::Lnd(54)] {
             assert_eq!(owner(own(host).unwrap().into()), Some(host));
             for other in [router(host).unwrap(), relay(host).unwrap()] {

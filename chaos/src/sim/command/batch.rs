@@ -48,7 +48,7 @@ impl BatchTotals {
         let points = needed_points(need).filter(|point| !self.points.contains_key(*point));
         let points = points.map(|point| format!("a replica died at {point}"));
         // Each seed enables only some fault kinds, so only a large batch must cover all of them.
-        let kinds = FaultKind::ALL.into_iter().filter(|_| need == Requirement::InMany);
+        let kinds = FaultKind::all().filter(|_| need == Requirement::InMany);
         let faults = kinds.filter(|kind| !self.faults.contains_key(kind));
         conditions.chain(points).chain(faults.map(|kind| format!("the fault {kind:?}"))).collect()
     }
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_kind_of_fault_that_never_happened_is_missing_in_many_seeds() {
-        let kinds = FaultKind::ALL.into_iter().filter(|kind| *kind != FaultKind::LndFails);
+        let kinds = FaultKind::all().filter(|kind| *kind != FaultKind::LndFails);
         let sum = BatchTotals { faults: kinds.map(|kind| (kind, 1)).collect(), ..BatchTotals::default() };
         let faults = |need| {
             sum.missing(need).into_iter().filter(|text| text.starts_with("the fault ")).collect::<Vec<_>>()
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happened_is_written_to_a_file_of_the_seed() {
+    fn the_trace_file_is_named_after_the_seed() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = write_trace(&dir.path().join("new"), 17, "what happened").unwrap();
         assert!(path.ends_with("simulate-17.trace"), "{}", path.display());

@@ -81,7 +81,7 @@ impl DaySimulation {
     }
 
     /// Updates the tip of each node whose backend works, and has each stream holder report its node's tip.
-    pub(super) fn hear_of_blocks(&mut self) {
+    pub(super) fn report_tips(&mut self) {
         if self.rng.random_bool(SILENCE) {
             // Several nodes may share one backend.
             let (all, one) = (self.rng.random_bool(0.5), self.rng.random_range(0..self.fronts.len()));
@@ -107,7 +107,7 @@ impl DaySimulation {
 
     /// Moves streams between replicas, as LND does when a client disconnects. The claims reach the Raft log later, and
     /// not always in order.
-    pub(super) fn change_hands(&mut self) {
+    pub(super) fn move_streams(&mut self) {
         for at in 0..self.fronts.len() {
             let changes = self.rng.random_bool(CHANGE);
             // A new holder may lose the stream again before its claim is applied.

@@ -94,7 +94,7 @@ impl DaySimulation {
 
     /// Advances each payment: proposes its HTLC until it is recorded, settles it when the application wants to, and
     /// reports LND's final resolution.
-    pub(super) fn go_on_with_holds(&mut self) {
+    pub(super) fn advance_holds(&mut self) {
         let open: Vec<PaymentHash> = self.holds.keys().copied().collect();
         for hash in open {
             let Some(hold) = self.holds.get(&hash) else { continue };
@@ -141,7 +141,7 @@ impl DaySimulation {
         match self.apply(Command::OfferHtlcs { node, session, offers: vec![offer] }) {
             Some(Reply::Offers(replies)) => match replies.first() {
                 Some(OfferReply::Stale) => {
-                    self.coverage.met_times(Condition::NoHeight, u64::from(is_first));
+                    self.coverage.met_if(Condition::NoHeight, is_first);
                 }
                 Some(OfferReply::Decided(Verdict::Fail(reason))) if !is_late => {
                     self.wrong.push(format!("{hash} was rejected at height {}: {reason:?}", self.height));

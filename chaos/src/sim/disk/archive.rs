@@ -56,7 +56,6 @@ impl ArchiveDisk {
     }
 }
 
-/// Opens a host's archive.
 pub(super) struct ArchiveOpener(pub(super) SimDisk);
 
 impl OpenArchive for ArchiveOpener {

@@ -174,7 +174,7 @@ impl Engine for LogEngine {
         };
         // A write that fails with an I/O error may still reach the disk. A process that has exited writes nothing.
         if state.incarnation == self.incarnation
-            && state.mood == DiskHealth::Fails
+            && state.health == DiskHealth::Fails
             && state.rng.random_bool(0.5)
         {
             state.log.write(changes);

@@ -8,7 +8,6 @@ use mux_raft::store::OpenEngine;
 use mux_raft::types::StoreId;
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
-use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ pub(super) struct DiskState {
     pub(super) rng: StdRng,
     pub(super) log: LogDisk,
     pub(super) archive: ArchiveDisk,
-    pub(super) mood: DiskHealth,
+    pub(super) health: DiskHealth,
     /// The generation number of the process that may use the disk. Earlier processes have exited.
     pub(super) incarnation: u64,
     /// The duration of the sync in progress.
@@ -60,7 +59,7 @@ impl DiskHealth {
 }
 
 /// The latency of a disk, in milliseconds.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Latency {
     /// The latency of a Raft log sync.
     pub sync_ms: RangeInclusive<u64>,
@@ -88,7 +87,7 @@ impl SimDisk {
             rng,
             log: LogDisk::default(),
             archive: ArchiveDisk::default(),
-            mood: DiskHealth::Works,
+            health: DiskHealth::Works,
             incarnation: 0,
             sync_takes: Duration::ZERO,
             latency,
@@ -128,8 +127,8 @@ impl SimDisk {
     }
 
     /// Sets the disk's health.
-    pub fn set_health(&self, mood: DiskHealth) {
-        self.state().mood = mood;
+    pub fn set_health(&self, health: DiskHealth) {
+        self.state().health = health;
     }
 
     /// Sets the disk's latency.
@@ -141,7 +140,7 @@ impl SimDisk {
     #[must_use]
     pub fn is_well(&self, usual: &Latency) -> bool {
         let state = self.state();
-        state.mood == DiskHealth::Works && state.latency == *usual
+        state.health == DiskHealth::Works && state.latency == *usual
     }
 
     /// Applies the effects of a process exit. Any remaining task of that process can no longer write.
@@ -186,6 +185,6 @@ impl DiskState {
         if incarnation != self.incarnation {
             return Some("the process has exited".into());
         }
-        self.mood.error().map(str::to_owned)
+        self.health.error().map(str::to_owned)
     }
 }

@@ -24,6 +24,14 @@ fn entries(indices: impl IntoIterator<Item = u64>) -> Vec<Change> {
     indices.into_iter().map(put).collect()
 }
 
+fn synced_up_to(seed: u64, last: u64) -> (SimDisk, Box<dyn Engine>) {
+    let disk = disk(seed);
+    let (mut engine, _) = open(&disk);
+    engine.write(&entries(1..=last)).unwrap();
+    engine.sync().unwrap();
+    (disk, engine)
+}
+
 fn indices(loaded: &StoreContents) -> Vec<u64> {
     loaded.records.iter().map(|record| record.index).collect()
 }
@@ -31,10 +39,7 @@ fn indices(loaded: &StoreContents) -> Vec<u64> {
 #[test]
 fn a_kill_keeps_what_was_written() {
     for seed in 0..SEEDS {
-        let disk = disk(seed);
-        let (mut engine, _) = open(&disk);
-        engine.write(&entries(1..=3)).unwrap();
-        engine.sync().unwrap();
+        let (disk, mut engine) = synced_up_to(seed, 3);
         engine.write(&entries(4..=5)).unwrap();
         assert_eq!(disk.process_ended(CrashKind::Killed), UnsyncedWrites::default());
         assert_eq!(indices(&open(&disk).1), [1, 2, 3, 4, 5]);
@@ -46,10 +51,7 @@ fn a_kill_keeps_what_was_written() {
 fn a_power_cut_keeps_what_was_synced_and_a_part_of_the_rest_in_order() {
     let mut seen = BTreeSet::new();
     for seed in 0..SEEDS {
-        let disk = disk(seed);
-        let (mut engine, _) = open(&disk);
-        engine.write(&entries(1..=2)).unwrap();
-        engine.sync().unwrap();
+        let (disk, mut engine) = synced_up_to(seed, 2);
         engine.write(&entries(3..=4)).unwrap();
         engine.write(&entries(5..=6)).unwrap();
         let remains = disk.process_ended(CrashKind::PowerCut);
@@ -68,10 +70,7 @@ fn a_power_cut_keeps_what_was_synced_and_a_part_of_the_rest_in_order() {
 fn deletions_and_marks_are_lost_too() {
     let mut kept = BTreeSet::new();
     for seed in 0..SEEDS {
-        let disk = disk(seed);
-        let (mut engine, _) = open(&disk);
-        engine.write(&entries(1..=2)).unwrap();
-        engine.sync().unwrap();
+        let (disk, mut engine) = synced_up_to(seed, 2);
         let delete = Change::Delete { index: 1, bytes: 8 };
         engine.write(&[Change::Mark(Mark::Purged, vec![1]), delete]).unwrap();
         disk.process_ended(CrashKind::PowerCut);
@@ -97,10 +96,7 @@ fn a_full_disk_takes_nothing_and_loses_nothing() {
 fn a_failing_disk_may_have_lost_what_was_not_synced_and_nothing_else() {
     let mut seen = BTreeSet::new();
     for seed in 0..SEEDS {
-        let disk = disk(seed);
-        let (mut engine, _) = open(&disk);
-        engine.write(&entries(1..=1)).unwrap();
-        engine.sync().unwrap();
+        let (disk, mut engine) = synced_up_to(seed, 1);
         engine.write(&entries(2..=2)).unwrap();
         disk.set_health(DiskHealth::Fails);
         engine.sync().unwrap_err();

@@ -12,7 +12,6 @@ use mux_proto::lndsim::v1::{OpenChannelRequest, SetFlagsRequest, SetHeightReques
 use mux_raft::clock::Clock as _;
 use mux_raft::types::NodePubkey;
 use parking_lot::Mutex;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -67,14 +66,8 @@ pub struct LndHost {
     commitment_ms: u32,
     starts: usize,
     chain: Chain,
-    desk: PeerQueue,
+    peers: PeerQueue,
     running: Arc<Mutex<Option<RunningLnd>>>,
-}
-
-impl fmt::Debug for LndHost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LndHost").field("alias", &self.config.alias).finish_non_exhaustive()
-    }
 }
 
 impl LndHost {
@@ -98,7 +91,7 @@ impl LndHost {
             commitment_ms: like.commitment_ms,
             starts: 0,
             chain,
-            desk: PeerQueue::default(),
+            peers: PeerQueue::default(),
             running: Arc::default(),
             config,
         };
@@ -159,7 +152,7 @@ impl LndHost {
     /// Returns the interface through which payers send HTLCs to the node.
     #[must_use]
     pub fn peer(&self) -> Arc<dyn FrontPeer> {
-        Arc::new(SimPeer::new(self.node, self.desk.clone()))
+        Arc::new(SimPeer { node: self.node, peers: self.peers.clone() })
     }
 
     /// Returns whether the node's process exists, even if it is paused.
@@ -198,7 +191,7 @@ impl LndHost {
             config: self.config.clone(),
             journal: self.journal.clone(),
             chain: self.chain.clone(),
-            desk: self.desk.clone(),
+            peers: self.peers.clone(),
             running: Arc::clone(&self.running),
         };
         self.host.start(now, 0, |port, clock| start.run(port, clock));
@@ -208,7 +201,7 @@ impl LndHost {
     pub fn end(&mut self, how: CrashKind) {
         // Stop the writers first, so that nothing is written after the crash.
         let running = self.running.lock().take();
-        self.desk.close();
+        self.peers.close();
         if let Some(running) = &running {
             running.kill();
         }
@@ -241,7 +234,7 @@ struct LndProcess {
     config: Config,
     journal: MemoryJournal,
     chain: Chain,
-    desk: PeerQueue,
+    peers: PeerQueue,
     running: Arc<Mutex<Option<RunningLnd>>>,
 }
 
@@ -289,8 +282,8 @@ impl LndProcess {
             sidecar::start(&port, &self.address, macaroon, &listeners, seen);
         }
         *self.running.lock() = Some(Arc::clone(&node));
-        self.desk.open();
-        self.desk.serve(&node).await;
+        self.peers.open();
+        self.peers.serve(&node).await;
         drop(waiting);
     }
 }

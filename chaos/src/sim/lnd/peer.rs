@@ -20,7 +20,7 @@ pub struct PeerQueue {
 #[derive(Default)]
 struct Inner {
     open: bool,
-    wishes: VecDeque<PeerRequest>,
+    requests: VecDeque<PeerRequest>,
     /// The number of HTLC outcomes delivered so far.
     told: usize,
 }
@@ -41,18 +41,21 @@ impl PeerQueue {
         let mut inner = self.inner.lock();
         inner.open = false;
         // Dropping the requests wakes their callers with an error.
-        let wishes = std::mem::take(&mut inner.wishes);
+        let requests = std::mem::take(&mut inner.requests);
         drop(inner);
-        drop(wishes);
+        drop(requests);
     }
 
-    fn wish<T>(&self, wish: impl FnOnce(oneshot::Sender<T>) -> PeerRequest) -> Option<oneshot::Receiver<T>> {
+    fn request<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> PeerRequest,
+    ) -> Option<oneshot::Receiver<T>> {
         let (answer, waiting) = oneshot::channel();
         let mut inner = self.inner.lock();
         if !inner.open {
             return None;
         }
-        inner.wishes.push_back(wish(answer));
+        inner.requests.push_back(request(answer));
         drop(inner);
         self.wanted.notify_one();
         Some(waiting)
@@ -62,8 +65,8 @@ impl PeerQueue {
     /// cannot separate the two.
     pub(super) async fn serve(&self, node: &InProcessNode) {
         loop {
-            while let Some(wish) = self.next() {
-                carry_out(node, wish);
+            while let Some(request) = self.next() {
+                execute(node, request);
             }
             self.tell(node);
             let told = self.inner.lock().told;
@@ -76,7 +79,7 @@ impl PeerQueue {
     }
 
     fn next(&self) -> Option<PeerRequest> {
-        self.inner.lock().wishes.pop_front()
+        self.inner.lock().requests.pop_front()
     }
 
     fn tell(&self, node: &InProcessNode) {
@@ -88,9 +91,9 @@ impl PeerQueue {
     }
 }
 
-fn carry_out(node: &InProcessNode, wish: PeerRequest) {
+fn execute(node: &InProcessNode, request: PeerRequest) {
     // The caller may have stopped waiting, so send errors are ignored.
-    match wish {
+    match request {
         PeerRequest::Height(answer) => {
             let _ = answer.send(node.state().chain.unwrap_or_default().tip_height);
         }
@@ -107,16 +110,8 @@ fn carry_out(node: &InProcessNode, wish: PeerRequest) {
 
 /// A payer's interface to a simulated node.
 pub struct SimPeer {
-    node: NodePubkey,
-    desk: PeerQueue,
-}
-
-impl SimPeer {
-    /// Creates the interface for this node.
-    #[must_use]
-    pub fn new(node: NodePubkey, desk: PeerQueue) -> Self {
-        Self { node, desk }
-    }
+    pub(super) node: NodePubkey,
+    pub(super) peers: PeerQueue,
 }
 
 fn down() -> PeerError {
@@ -130,16 +125,17 @@ impl FrontPeer for SimPeer {
     }
 
     async fn height(&self) -> Result<BlockHeight, PeerError> {
-        let waiting = self.desk.wish(PeerRequest::Height).ok_or_else(down)?;
+        let waiting = self.peers.request(PeerRequest::Height).ok_or_else(down)?;
         waiting.await.map_err(|_| down())
     }
 
     async fn add_htlc(&self, htlc: NewHtlc) -> Result<HtlcKey, PeerError> {
-        let waiting = self.desk.wish(|answer| PeerRequest::Add(Box::new(htlc), answer)).ok_or_else(down)?;
+        let waiting =
+            self.peers.request(|answer| PeerRequest::Add(Box::new(htlc), answer)).ok_or_else(down)?;
         waiting.await.map_err(|_| down())?
     }
 
     async fn outcome(&self, key: HtlcKey) -> HtlcOutcome {
-        self.desk.ends.of(key).await
+        self.peers.ends.of(key).await
     }
 }

@@ -54,14 +54,8 @@ impl Body for IncomingBody {
 
 /// A guard that cancels a client's call if it is dropped before the call completes.
 pub(super) struct CallGuard {
-    port: Port,
-    key: StreamKey,
-}
-
-impl CallGuard {
-    pub(super) fn new(port: Port, key: StreamKey) -> Self {
-        Self { port, key }
-    }
+    pub(super) port: Port,
+    pub(super) key: StreamKey,
 }
 
 impl Drop for CallGuard {

@@ -67,34 +67,20 @@ impl ForceCloseMonitor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::{BufMut as _, Bytes, BytesMut};
 
     fn packet(connection: u64, content: Content) -> Packet {
         Packet { connection: ConnectionId(connection), to: End::Server, stream: StreamId(1), content }
     }
 
-    fn calls(path: &str) -> Content {
-        let (head, ()) = http::Request::post(path).body(()).unwrap().into_parts();
-        Content::Request(Box::new(head))
-    }
-
-    fn says(force: bool) -> Content {
-        let message = CloseChannelRequest { force, ..CloseChannelRequest::default() }.encode_to_vec();
-        let mut frame = BytesMut::new();
-        frame.put_u8(0);
-        frame.put_u32(u32::try_from(message.len()).unwrap());
-        frame.extend_from_slice(&message);
-        Content::Data(Bytes::from(frame))
-    }
-
     #[test]
-    fn who_closes_a_channel_of_a_node_whose_stream_he_never_had_is_told() {
+    fn force_close_by_a_replica_that_never_owned_the_link_is_reported() {
         let (owner, other, lnd) = (HostId(1), HostId(2), HostId(7));
         let mut closes = ForceCloseMonitor::default();
-        closes.see((owner, lnd), &packet(1, calls(INTERCEPTOR)));
+        closes.see((owner, lnd), &packet(1, Content::request(INTERCEPTOR)));
         for (by, connection, force) in [(owner, 1, true), (other, 2, false), (other, 2, true)] {
-            closes.see((by, lnd), &packet(connection, calls(CLOSE)));
-            closes.see((by, lnd), &packet(connection, says(force)));
+            closes.see((by, lnd), &packet(connection, Content::request(CLOSE)));
+            let request = CloseChannelRequest { force, ..CloseChannelRequest::default() };
+            closes.see((by, lnd), &packet(connection, Content::framed([request])));
         }
         assert_eq!(closes.take_by_strangers(), [(other, lnd)]);
         assert_eq!(closes.take_by_strangers(), [], "each close is reported only once");

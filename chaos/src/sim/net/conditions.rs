@@ -1,11 +1,10 @@
 use crate::sim::random;
 use rand::rngs::StdRng;
-use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The delays and fault probabilities for one direction between two hosts.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Conditions {
     /// The normal message delay, in milliseconds. It is never shorter than the driver's tick.
     pub delay_ms: RangeInclusive<u64>,
@@ -42,7 +41,6 @@ impl Default for Conditions {
 }
 
 impl Conditions {
-    /// Draws the delay of one message.
     pub(super) fn delay(&self, rng: &mut StdRng) -> Duration {
         let range = if random::chance(rng, self.slow) { &self.slow_ms } else { &self.delay_ms };
         random::time_in(rng, range)

@@ -15,7 +15,6 @@ pub(super) struct Connection {
     pub(super) hosts: [HostId; 2],
     /// Whether each end still has the connection open.
     pub(super) open: [bool; 2],
-    /// The keep-alive settings of each end.
     pub(super) keep_alive: [KeepAlive; 2],
     /// The time since which no round trip has been possible, and the keep-alive timeout of each end.
     pub(super) silent: Option<(SimTime, [Duration; 2])>,

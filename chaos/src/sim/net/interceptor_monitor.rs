@@ -17,7 +17,7 @@ pub(super) const INTERCEPTOR: &str = "/routerrpc.Router/HtlcInterceptor";
 /// The gRPC path of the proxy's interceptor stream.
 pub(super) const SIT: &str = "/mux.proxy.v1.SeatService/Sit";
 /// The length of the gRPC message prefix (a flag and the message length), in bytes.
-const PREFIX: usize = 5;
+pub(super) const PREFIX: usize = 5;
 
 /// The longest time that a replica may hold a forwarded HTLC while it has the stream and can reach the node.
 const KEPT_MAX: Duration = Duration::from_secs(2);
@@ -256,27 +256,14 @@ pub(super) fn messages(mut frame: &[u8]) -> impl Iterator<Item = &[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::{BufMut as _, Bytes, BytesMut};
     use mux_proto::routerrpc::CircuitKey;
 
     fn packet(connection: u64, to: End, content: Content) -> Packet {
         Packet { connection: ConnectionId(connection), to, stream: StreamId(1), content }
     }
 
-    fn opens(path: &str) -> Content {
-        let (head, ()) = http::Request::post(path).body(()).unwrap().into_parts();
-        Content::Request(Box::new(head))
-    }
-
-    /// Encodes gRPC messages into one HTTP/2 frame.
-    fn framed<M: Message>(sent: impl IntoIterator<Item = M>) -> Content {
-        let mut frame = BytesMut::new();
-        for message in sent {
-            frame.put_u8(0);
-            frame.put_u32(u32::try_from(message.encoded_len()).unwrap());
-            frame.extend_from_slice(&message.encode_to_vec());
-        }
-        Content::Data(Bytes::from(frame))
+    fn opens() -> Packet {
+        packet(1, End::Server, Content::request(INTERCEPTOR))
     }
 
     fn answer(action: ResolveHoldForwardAction, htlc_id: u64) -> ForwardHtlcInterceptResponse {
@@ -289,16 +276,20 @@ mod tests {
     }
 
     fn says(actions: &[ResolveHoldForwardAction]) -> Content {
-        framed(actions.iter().map(|action| answer(*action, 5)))
+        Content::framed(actions.iter().map(|action| answer(*action, 5)))
     }
 
     #[test]
-    fn what_is_failed_and_settled_is_told_with_the_stream_on_which_it_was() {
+    fn responses_are_reported_with_their_stream() {
         use ResolveHoldForwardAction::{Fail, Resume, Settle};
         let (replica, lnd, at) = (HostId(2), HostId(7), SimTime::from_ms);
         let mut answers = InterceptorMonitor::default();
-        answers.see((replica, lnd), at(10), &packet(1, End::Server, opens(INTERCEPTOR)));
-        answers.see((HostId(3), lnd), at(11), &packet(2, End::Server, opens("/lnrpc.Lightning/GetInfo")));
+        answers.see((replica, lnd), at(10), &opens());
+        answers.see(
+            (HostId(3), lnd),
+            at(11),
+            &packet(2, End::Server, Content::request("/lnrpc.Lightning/GetInfo")),
+        );
         answers.see((replica, lnd), at(12), &packet(1, End::Server, says(&[Settle, Resume])));
         answers.see((HostId(3), lnd), at(13), &packet(2, End::Server, says(&[Fail])));
         answers.see((HostId(9), replica), at(14), &packet(1, End::Client, says(&[Fail])));
@@ -312,13 +303,13 @@ mod tests {
         let expected = SentFail { by: replica, at: lnd, htlc: (4, 5), opened: at(10), waited: None };
         assert_eq!(answers.take_fails(), [expected, expected]);
         assert_eq!(answers.take_fails(), [], "each fail is reported only once");
-        answers.see((replica, lnd), at(30), &packet(1, End::Server, opens(INTERCEPTOR)));
+        answers.see((replica, lnd), at(30), &opens());
         answers.see((replica, lnd), at(31), &packet(1, End::Server, says(&[Fail])));
         assert_eq!(answers.take_fails(), [SentFail { opened: at(30), ..expected }]);
     }
 
     fn offered(chan_ids: &[u64]) -> Content {
-        framed((0..).zip(chan_ids).map(|(htlc_id, chan_id)| ForwardHtlcInterceptRequest {
+        Content::framed((0..).zip(chan_ids).map(|(htlc_id, chan_id)| ForwardHtlcInterceptRequest {
             incoming_circuit_key: Some(CircuitKey { chan_id: 4, htlc_id }),
             outgoing_requested_chan_id: *chan_id,
             auto_fail_height: 90,
@@ -328,15 +319,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_failed_is_told_with_the_time_since_it_was_heard_of() {
+    fn fails_are_reported_with_their_waiting_time() {
         let (replica, lnd, at) = (HostId(2), HostId(7), SimTime::from_ms);
         let mut answers = InterceptorMonitor::default();
-        answers.see((replica, lnd), at(10), &packet(1, End::Server, opens(INTERCEPTOR)));
+        answers.see((replica, lnd), at(10), &opens());
         let offer = packet(1, End::Client, offered(&[8]));
         answers.see((lnd, replica), at(20), &offer);
         assert_eq!(answers.take_offers(), [SentHtlc { by: lnd, to: replica, htlc: (4, 0) }]);
         answers.hear(at(25), &offer);
-        let fails = || packet(1, End::Server, framed([answer(ResolveHoldForwardAction::Fail, 0)]));
+        let fails = || packet(1, End::Server, Content::framed([answer(ResolveHoldForwardAction::Fail, 0)]));
         answers.see((replica, lnd), at(95), &fails());
         answers.see((replica, lnd), at(96), &fails());
         let waited: Vec<_> = answers.take_fails().iter().map(|sent| sent.waited).collect();
@@ -346,18 +337,18 @@ mod tests {
             "only the first response has a waiting time"
         );
         answers.hear(at(100), &offer);
-        answers.see((replica, lnd), at(110), &packet(1, End::Server, opens(INTERCEPTOR)));
+        answers.see((replica, lnd), at(110), &opens());
         answers.see((replica, lnd), at(120), &fails());
         assert_eq!(answers.take_fails()[0].waited, None, "the HTLC was delivered on an earlier stream");
     }
 
     #[test]
-    fn what_a_replica_that_runs_does_not_let_pass_is_told() {
+    fn forwards_held_too_long_are_reported() {
         let (replica, lnd) = (HostId(2), HostId(7));
         let almost = KEPT_MAX - Duration::from_millis(1);
         let opened_before = |age| {
             let mut answers = InterceptorMonitor::default();
-            answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, opens(INTERCEPTOR)));
+            answers.see((replica, lnd), SimTime::ZERO, &opens());
             // The second HTLC is for the virtual node, and the third is on chain.
             let offers = offered(&[FORWARD_CHANNEL, 8, FORWARD_CHANNEL]);
             answers.hear(SimTime::ZERO + age, &packet(1, End::Client, offers));
@@ -384,7 +375,7 @@ mod tests {
         assert_eq!(answers.wait(Duration::ZERO, |_| None), [], "the connection is gone");
         assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), []);
 
-        let lets_pass = |htlc_id| framed([answer(ResolveHoldForwardAction::Resume, htlc_id)]);
+        let lets_pass = |htlc_id| Content::framed([answer(ResolveHoldForwardAction::Resume, htlc_id)]);
         let mut answers = begin();
         answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, lets_pass(5)));
         assert_eq!(

@@ -1,3 +1,4 @@
+use super::interceptor_monitor::PREFIX;
 use super::packet::{ConnectionId, Content, End, Packet, StreamId};
 use crate::sim::host::HostId;
 use mux_proto::mux::raft::v1 as pb;
@@ -8,8 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The gRPC path prefixes of all calls between replicas, and of the Raft calls among them.
 const REPLICAS: &str = "/mux.raft.v1.";
 const RAFT: &str = "/mux.raft.v1.RaftTransport/";
-/// The length of the gRPC message prefix, in bytes.
-const PREFIX: usize = 5;
 
 /// Detects replicas that use their old ID after losing their disk. The votes and acknowledgements given under that ID
 /// are lost.
@@ -89,12 +88,11 @@ mod tests {
         (source, target): (ReplicaId, ReplicaId),
     ) -> Vec<String> {
         let packet = |to, content| Packet { connection: ConnectionId(1), to, stream: StreamId(1), content };
-        let (head, ()) = http::Request::post(path).body(()).unwrap().into_parts();
         let header = Some(pb::Header { source, target, ..pb::Header::default() });
-        speakers.see(HostId(1), &packet(End::Server, Content::Request(Box::new(head))));
+        speakers.see(HostId(1), &packet(End::Server, Content::request(path)));
         let asks = pb::VoteRequest { header, ..pb::VoteRequest::default() };
-        speakers.see(HostId(1), &packet(End::Server, Content::framed(&asks)));
-        speakers.see(HostId(2), &packet(End::Client, Content::framed(&pb::VoteResponse::default())));
+        speakers.see(HostId(1), &packet(End::Server, Content::framed([asks])));
+        speakers.see(HostId(2), &packet(End::Client, Content::framed([pb::VoteResponse::default()])));
         speakers.take_problems()
     }
 

@@ -344,7 +344,6 @@ impl Network {
         self.inner.lock().answers.take_settles()
     }
 
-    /// Closes one end of a connection.
     pub(super) fn close(&self, id: ConnectionId, end: End, at: SimTime) {
         let mut inner = self.inner.lock();
         let Some(connection) = inner.connections.get_mut(&id) else { return };

@@ -45,10 +45,7 @@ impl End {
     }
 
     pub(super) fn index(self) -> usize {
-        match self {
-            Self::Client => 0,
-            Self::Server => 1,
-        }
+        self as usize
     }
 }
 
@@ -90,15 +87,22 @@ pub enum Content {
 }
 
 impl Content {
-    /// Encodes a message with its gRPC prefix.
+    /// Creates the head of a request for this path.
     #[cfg(test)]
-    pub(super) fn framed(message: &impl prost::Message) -> Self {
-        use bytes::BufMut as _;
-        let mut bytes = bytes::BytesMut::new();
-        bytes.put_u8(0);
-        bytes.put_u32(u32::try_from(message.encoded_len()).unwrap());
-        bytes.extend_from_slice(&message.encode_to_vec());
-        Self::Data(bytes.into())
+    pub(super) fn request(path: &str) -> Self {
+        Self::Request(Box::new(http::Request::post(path).body(()).unwrap().into_parts().0))
+    }
+
+    /// Encodes messages into one frame, each with its gRPC prefix.
+    #[cfg(test)]
+    pub(super) fn framed(messages: impl IntoIterator<Item = impl prost::Message>) -> Self {
+        let mut frame = Vec::new();
+        for message in messages {
+            frame.push(0);
+            frame.extend(u32::try_from(message.encoded_len()).unwrap().to_be_bytes());
+            frame.extend(message.encode_to_vec());
+        }
+        Self::Data(frame.into())
     }
 
     /// Returns the payload's kind, for the trace.

@@ -101,12 +101,6 @@ impl Port {
         self.shared.cut.load(Ordering::Relaxed)
     }
 
-    /// Returns the ID of the port's host.
-    #[must_use]
-    pub fn host(&self) -> HostId {
-        self.shared.host
-    }
-
     /// Returns the simulated time. Call this only inside the process's runtime.
     #[must_use]
     pub fn now(&self) -> SimTime {
@@ -138,7 +132,6 @@ impl Port {
         (id, waiting)
     }
 
-    /// Abandons a connection attempt.
     pub(super) fn abandon(&self, id: ConnectionId) {
         self.shared.state.lock().connecting.remove(&id);
         if !self.is_cut() {
@@ -151,7 +144,6 @@ impl Port {
         self.shared.state.lock().made.contains(&id)
     }
 
-    /// Makes a call on a connection.
     pub(super) async fn call(
         &self,
         connection: ConnectionId,
@@ -163,15 +155,13 @@ impl Port {
         let (response, waiting) = oneshot::channel();
         let (frames, incoming) = mpsc::unbounded_channel();
         let (key, credit) = self.open_stream(connection, frames, response)?;
-        let call = CallGuard::new(self.clone(), key);
+        let call = CallGuard { port: self.clone(), key };
         self.send(key, Content::Request(Box::new(head)));
         if body.is_end_stream() {
             self.send(key, Content::Finished);
         } else {
             let port = self.clone();
-            let task = tokio::spawn(async move {
-                send_body(&port, key, &credit, body).await;
-            });
+            let task = tokio::spawn(async move { send_body(&port, key, &credit, body).await });
             self.set_task(key, task.abort_handle());
         }
         let gone = || Status::unavailable("the connection was lost");
@@ -207,7 +197,6 @@ impl Port {
         }
     }
 
-    /// Cancels a client's call.
     pub(super) fn cancel(&self, key: StreamKey) {
         let stream = self.shared.state.lock().streams.remove(&key);
         if let Some(stream) = stream {

@@ -56,29 +56,25 @@ impl Stream {
     }
 }
 
-/// Sends a body frame by frame, subject to flow control. Returns false if the body itself failed, and true if it was
-/// sent completely or can no longer be sent.
-pub(super) async fn send_body(port: &Port, key: StreamKey, credit: &Semaphore, mut body: Body) -> bool {
+/// Sends a body frame by frame, subject to flow control. A body that fails resets the stream.
+pub(super) async fn send_body(port: &Port, key: StreamKey, credit: &Semaphore, mut body: Body) {
     while let Some(frame) = body.frame().await {
         let Ok(frame) = frame else {
-            port.send(key, Content::Reset(Code::Cancelled));
-            return false;
+            return port.send(key, Content::Reset(Code::Cancelled));
         };
         match frame.into_data() {
             Ok(data) => {
-                let Ok(permit) = credit.acquire_many(cost(&data)).await else { return true };
+                let Ok(permit) = credit.acquire_many(cost(&data)).await else { return };
                 permit.forget();
                 port.send(key, Content::Data(data));
             }
             Err(frame) => {
                 let Ok(trailers) = frame.into_trailers() else { continue };
-                port.send(key, Content::Trailers(trailers));
-                return true;
+                return port.send(key, Content::Trailers(trailers));
             }
         }
     }
     port.send(key, Content::Finished);
-    true
 }
 
 /// Returns the number of window bytes that a frame uses.

@@ -1,3 +1,4 @@
+use super::interceptor_monitor::PREFIX;
 use super::packet::{ConnectionId, Content, End, Packet, StreamId};
 use mux_proto::mux::raft::v1 as pb;
 use mux_raft::types::ReplicaId;
@@ -6,8 +7,6 @@ use std::collections::BTreeMap;
 
 /// The gRPC path of Raft's vote request.
 const VOTE: &str = "/mux.raft.v1.RaftTransport/Vote";
-/// The length of the gRPC message prefix, in bytes.
-const PREFIX: usize = 5;
 
 /// Observes votes on the network and detects double votes. A replica must remember its vote across any crash.
 #[derive(Debug, Default)]
@@ -89,14 +88,13 @@ mod tests {
     ) {
         let packet =
             |to, content| Packet { connection: ConnectionId(1), to, stream: StreamId(call), content };
-        let (head, ()) = http::Request::post(VOTE).body(()).unwrap().into_parts();
         let header = Some(pb::Header { source: candidate, target: voter, ..pb::Header::default() });
         let vote = Some(pb::Vote { term, node_id: candidate, committed: false });
         let asks = pb::VoteRequest { header, vote, ..pb::VoteRequest::default() };
         let answers = pb::VoteResponse { granted, ..pb::VoteResponse::default() };
-        votes.see(&packet(End::Server, Content::Request(Box::new(head))));
-        votes.see(&packet(End::Server, Content::framed(&asks)));
-        votes.see(&packet(End::Client, Content::framed(&answers)));
+        votes.see(&packet(End::Server, Content::request(VOTE)));
+        votes.see(&packet(End::Server, Content::framed([asks])));
+        votes.see(&packet(End::Client, Content::framed([answers])));
     }
 
     #[test]

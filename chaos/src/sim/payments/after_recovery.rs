@@ -1,8 +1,8 @@
 use super::{InFlightGuard, Payments};
 use crate::cluster::ReplicaClient;
 use crate::ledger::PaymentOutcome;
+use crate::nemesis::clients::invoice_request;
 use crate::payer::{FrontPeer, Payer, PaymentPlan, RetryPolicy};
-use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use std::future::Future;
@@ -84,11 +84,7 @@ pub(super) fn pay_again(
 
 /// Creates an invoice and pays it. The error explains why it did not settle.
 async fn try_to_pay(payer: &Payer, replica: &ReplicaClient) -> Result<(), String> {
-    let request = AddInvoiceRequest {
-        amount_msat: AMOUNT_MSAT,
-        what: Some(What::Description("fresh".into())),
-        ..AddInvoiceRequest::default()
-    };
+    let request = invoice_request("fresh", AMOUNT_MSAT);
     let made = replica.add_invoice(request).await.map_err(|error| error.to_string())?;
     let plan = PaymentPlan::new("fresh", made.payment_request, 1);
     let payment = payer.pay(&plan).await.map_err(|error| error.to_string())?;
@@ -97,9 +93,9 @@ async fn try_to_pay(payer: &Payer, replica: &ReplicaClient) -> Result<(), String
 }
 
 impl Payments {
-    /// Returns the number of LND nodes through which payments settled after [`super::PaymentsHost::pay_afresh`].
+    /// Returns the number of LND nodes through which payments settled after [`super::PaymentsHost::pay_after_recovery`].
     #[must_use]
-    pub fn paid_afresh(&self) -> usize {
+    pub fn paid_after_recovery(&self) -> usize {
         self.shared.fresh.load(Ordering::Relaxed)
     }
 }

@@ -13,7 +13,6 @@ use mux_proto::mux::v1::Settings;
 use mux_raft::network::PeerChannel;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -48,12 +47,6 @@ pub struct PaymentsHost {
     host: Host,
     payments: Payments,
     replicas: Vec<(u64, String)>,
-}
-
-impl fmt::Debug for PaymentsHost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PaymentsHost").finish_non_exhaustive()
-    }
 }
 
 impl PaymentsHost {
@@ -98,7 +91,7 @@ impl PaymentsHost {
     }
 
     /// Starts reading all paid invoices from all replicas; see [`Payments::take_books`].
-    pub fn ask_for_books(&self) {
+    pub fn request_replica_views(&self) {
         let (payments, replicas) = (self.payments.clone(), self.replicas.clone());
         let Some(port) = self.host.port().cloned() else { return };
         self.host.spawn(async move {
@@ -106,11 +99,9 @@ impl PaymentsHost {
             replica_views::take(&payments, clients.collect()).await;
         });
     }
-}
 
-impl PaymentsHost {
-    /// Starts payments through each of these nodes after the faults have ended; see [`Payments::paid_afresh`].
-    pub fn pay_afresh(&self, peers: Vec<Arc<dyn FrontPeer>>) {
+    /// Starts payments through each of these nodes after the faults have ended; see [`Payments::paid_after_recovery`].
+    pub fn pay_after_recovery(&self, peers: Vec<Arc<dyn FrontPeer>>) {
         let Some(port) = self.host.port().cloned() else { return };
         let count = peers.len();
         for (number, peer) in peers.into_iter().enumerate() {
@@ -177,8 +168,7 @@ impl PaymentsProcess {
         let payer =
             Payer::new(self.peers, Arc::clone(&shared.ledger), patience, rng.random()).remembering(PAYERS);
         *shared.payer.lock() = Some(payer.clone());
-        let player = PaymentRunner::new(self.payments, clients, payer);
-        pay_for_ever(&player, &mut rng).await;
+        pay_until_over(&PaymentRunner { payments: self.payments, clients, payer }, &mut rng).await;
     }
 }
 
@@ -195,16 +185,16 @@ async fn configure(roster: &ReplicaList, auto_settle: bool, rng: &mut StdRng) {
     }
 }
 
-async fn pay_for_ever(player: &PaymentRunner, rng: &mut StdRng) {
+async fn pay_until_over(runner: &PaymentRunner, rng: &mut StdRng) {
     loop {
-        let pause = random::interval(rng, player.pause());
+        let pause = random::interval(rng, Duration::from_millis(runner.payments.shared.plan.pause_ms));
         tokio::time::sleep(pause).await;
-        if player.is_over() {
+        if runner.clients.is_over() {
             // Payments in flight continue in their own tasks.
             return std::future::pending().await;
         }
-        if player.under_way() < UNDER_WAY_MAX {
-            player.begin(rng);
+        if runner.payments.under_way() < UNDER_WAY_MAX {
+            runner.begin(rng);
         }
     }
 }

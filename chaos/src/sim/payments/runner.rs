@@ -37,28 +37,12 @@ const EXPIRES_WITHIN: Duration = Duration::from_secs(30);
 /// Runs simulated payments. Clones share all state.
 #[derive(Clone)]
 pub(super) struct PaymentRunner {
-    payments: Payments,
-    clients: Clients,
-    payer: Payer,
+    pub(super) payments: Payments,
+    pub(super) clients: Clients,
+    pub(super) payer: Payer,
 }
 
 impl PaymentRunner {
-    pub(super) fn new(payments: Payments, clients: Clients, payer: Payer) -> Self {
-        Self { payments, clients, payer }
-    }
-
-    pub(super) fn pause(&self) -> Duration {
-        Duration::from_millis(self.payments.shared.plan.pause_ms)
-    }
-
-    pub(super) fn is_over(&self) -> bool {
-        self.clients.is_over()
-    }
-
-    pub(super) fn under_way(&self) -> usize {
-        self.payments.under_way()
-    }
-
     /// Starts one payment in a new task.
     pub(super) fn begin(&self, rng: &mut StdRng) {
         let kind = PaymentKind::draw(&self.payments.shared.plan.mix, rng);

@@ -25,10 +25,10 @@ pub(super) struct WebhookReceiver {
 impl WebhookReceiver {
     /// Creates a receiver that misbehaves at random until the fault phase is over.
     pub(super) fn new(seed: u64, over: watch::Receiver<bool>) -> Self {
-        let whims = move |sequence, before| {
-            if *over.borrow() { DeliveryFault::None } else { hook::whim(seed, sequence, before) }
+        let faults = move |sequence, before| {
+            if *over.borrow() { DeliveryFault::None } else { hook::delivery_fault(seed, sequence, before) }
         };
-        let receiver = Arc::new(Receiver::at(RECEIVER, Box::new(whims)));
+        let receiver = Arc::new(Receiver::at(RECEIVER, Box::new(faults)));
         Self { receiver, registered: Arc::default() }
     }
 

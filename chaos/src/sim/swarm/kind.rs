@@ -1,7 +1,8 @@
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 /// A kind of fault that the simulation injects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize, Deserialize)]
 pub enum FaultKind {
     /// A replica is killed and restarted.
     Kill,
@@ -99,75 +100,14 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// All fault kinds.
-    pub const ALL: [Self; 45] = [
-        Self::Kill,
-        Self::KillLeader,
-        Self::PowerCut,
-        Self::PowerCutAll,
-        Self::Partition,
-        Self::OneWay,
-        Self::CutOffLeader,
-        Self::Pause,
-        Self::PauseLeader,
-        Self::Break,
-        Self::SlowLink,
-        Self::ClockJump,
-        Self::SlowDisk,
-        Self::FullDisk,
-        Self::FailingDisk,
-        Self::LndKill,
-        Self::LndRestart,
-        Self::LndCut,
-        Self::LndStorm,
-        Self::LndLosesAnswers,
-        Self::LndForceClose,
-        Self::LndFails,
-        Self::LndPause,
-        Self::LndCutOff,
-        Self::Blocks,
-        Self::KillDecider,
-        Self::CrashAtPoint,
-        Self::CrashInInstall,
-        Self::Wipe,
-        Self::Upgrade,
-        Self::StaleTail,
-        Self::LaggingOwner,
-        Self::Shrink,
-        Self::LndDropsFinals,
-        Self::Reorg,
-        Self::LndStrands,
-        Self::LastBlocks,
-        Self::BackendStops,
-        Self::BlocksLeap,
-        Self::ListsWait,
-        Self::LosesLeader,
-        Self::Leaves,
-        Self::LosesNamed,
-        Self::FoundedShort,
-        Self::HostilePeer,
-    ];
+    /// Returns all fault kinds in declaration order, which seeds depend on.
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied()
+    }
 
     /// Returns whether this kind is drawn from a separate random stream. Newly added kinds use that stream, so that
     /// existing seeds that do not enable them still produce the same runs.
-    pub(super) const fn is_late(self) -> bool {
-        matches!(
-            self,
-            Self::StaleTail
-                | Self::LaggingOwner
-                | Self::Shrink
-                | Self::LndDropsFinals
-                | Self::Reorg
-                | Self::LndStrands
-                | Self::LastBlocks
-                | Self::BackendStops
-                | Self::BlocksLeap
-                | Self::ListsWait
-                | Self::LosesLeader
-                | Self::Leaves
-                | Self::LosesNamed
-                | Self::FoundedShort
-                | Self::HostilePeer
-        )
+    pub(super) fn is_late(self) -> bool {
+        self >= Self::StaleTail
     }
 }

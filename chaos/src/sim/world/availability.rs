@@ -42,10 +42,9 @@ impl AvailabilityTracker {
 }
 
 impl World {
-    /// Samples the availability of each node.
     pub(super) fn sample_availability(&mut self) {
         let majority = self.working_majority();
-        self.look_at_succession(&majority);
+        self.check_leader_stability(&majority);
         // If a replica dropped out of the working majority, restart the takeover time limit for the replica that takes
         // its links.
         let lost_one = self.ways.worked.iter().any(|host| !majority.contains(host));
@@ -67,7 +66,7 @@ impl World {
     fn working_majority(&self) -> Vec<HostId> {
         let well = |(at, host): &(usize, &ReplicaHost)| {
             let runs = host.is_up() && !host.is_paused() && host.disk().is_well(&self.swarm.disk);
-            runs && self.watch.may_vote(*at)
+            runs && self.checker.may_vote(*at)
         };
         let well: Vec<HostId> =
             self.hosts.iter().enumerate().filter(well).map(|(_, host)| host.host_id()).collect();
@@ -92,7 +91,7 @@ impl World {
     pub(super) fn check_availability(&mut self, payments: &[PaymentRecord], lnds: &[LndView]) {
         let within_ms = u64::try_from((TAKEN_WITHIN * self.swarm.pace).as_millis()).unwrap_or(u64::MAX);
         let judged = judge(payments, lnds, &self.ways.open, within_ms);
-        judged.unexcused.into_iter().for_each(|text| self.watch.violated(self.now, text));
+        judged.unexcused.into_iter().for_each(|text| self.checker.violated(self.now, text));
         self.ways.counts = judged.counts;
     }
 }

@@ -1,12 +1,13 @@
 //! Faults that make LND nodes wait: stalled chain backends, thousands of blocks to catch up with, and busy databases.
 
 use super::World;
+use super::ghost_htlcs::is_over;
 use super::lnd_faults::LndFaultStep;
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::{LndHost, RunningLnd};
 use crate::sim::time::SimTime;
-use mux_proto::lndsim::v1::{HtlcEntry, SetChainViewRequest, SetFlagsRequest, StopChainBackendRequest};
+use mux_proto::lndsim::v1::{SetChainViewRequest, SetFlagsRequest, StopChainBackendRequest};
 use mux_raft::types::BlockHeight;
 use rand::Rng as _;
 use std::collections::BTreeMap;
@@ -54,8 +55,8 @@ impl BackendFaults {
 impl World {
     /// Stalls the chain backend of this node, or of all nodes, because several nodes may share a backend.
     pub(super) fn stop_backend(&mut self, at: usize) -> bool {
-        let all = self.faults.rng().random_bool(0.5);
-        let amid_block = self.faults.rng().random_bool(0.3);
+        let all = self.faults.rng.random_bool(0.5);
+        let amid_block = self.faults.rng.random_bool(0.3);
         let time = self.faults.time(1_000..=25_000);
         let nodes = (0..self.lnds.len()).filter(|other| all || *other == at);
         let nodes: Vec<usize> = nodes.filter(|at| !self.backends.stopped.contains_key(at)).collect();
@@ -65,28 +66,22 @@ impl World {
             self.lnds[*at].command(Command::StopChainBackend(request));
             self.faults.lnd_ends_in(self.now, time, LndFaultStep::Backend(*at));
         }
-        self.coverage.met_times(Condition::BackendStopped, u64::from(!nodes.is_empty()));
+        self.coverage.met_if(Condition::BackendStopped, !nodes.is_empty());
         !nodes.is_empty()
     }
 
-    /// Resumes the node's backend. Returns false if the node is down, because it would restart with the backend still
-    /// stalled.
-    pub(super) fn backend_goes_on(&mut self, at: usize) -> bool {
-        let runs = self.lnds[at].running().is_some();
-        if runs {
-            self.lnds[at].command(Command::StopChainBackend(StopChainBackendRequest::default()));
-            self.backends.stopped.remove(&at);
-        }
-        runs
+    pub(super) fn resume_backend(&mut self, at: usize) {
+        self.lnds[at].command(Command::StopChainBackend(StopChainBackendRequest::default()));
+        self.backends.stopped.remove(&at);
     }
 
     /// Makes the node replay its held HTLCs while it temporarily does not list its channels.
-    pub(super) fn let_lists_wait(&mut self, at: usize, node: &RunningLnd) -> bool {
+    pub(super) fn replay_without_lists(&mut self, at: usize, node: &RunningLnd) -> bool {
         if self.backends.unlisted.get(&at).is_some_and(Option::is_none) {
             return false;
         }
         self.silence_lists(at);
-        if self.faults.rng().random_bool(0.3) {
+        if self.faults.rng.random_bool(0.3) {
             return self.storm(at, node);
         }
         self.restart_twice(at, node.state().held_htlcs > 0)
@@ -100,20 +95,14 @@ impl World {
         self.backends.unlisted.insert(at, None);
         self.lnds[at].command(lists_wait(true));
         // A replica gives up on the channel list after 5 s, so cover both shorter and longer stalls.
-        let is_long = self.faults.rng().random_bool(0.4);
+        let is_long = self.faults.rng.random_bool(0.4);
         let time = self.faults.time(if is_long { 6_000..=12_000 } else { 500..=6_000 });
         self.faults.lnd_ends_in(self.now, time, LndFaultStep::Lists(at));
     }
 
-    /// Lets the node list its channels again. Returns false if the node is down, because it would restart with the
-    /// fault still active.
-    pub(super) fn lists_go_on(&mut self, at: usize) -> bool {
-        let runs = self.lnds[at].running().is_some();
-        if runs {
-            self.lnds[at].command(lists_wait(false));
-            self.backends.unlisted.insert(at, Some(self.now));
-        }
-        runs
+    pub(super) fn resume_lists(&mut self, at: usize) {
+        self.lnds[at].command(lists_wait(false));
+        self.backends.unlisted.insert(at, Some(self.now));
     }
 
     /// Mines thousands of blocks at once, as happens on test networks. Each node catches up at its own pace. Does
@@ -125,17 +114,13 @@ impl World {
             return false;
         }
         for at in 0..self.lnds.len() {
-            let pace = self.faults.rng().random_range(200..=2_000);
+            let pace = self.faults.rng.random_range(200..=2_000);
             let view =
                 SetChainViewRequest { blocks_per_second: Some(pace), ..SetChainViewRequest::default() };
             self.lnds[at].command(Command::SetChainView(view));
         }
-        let blocks = self.faults.rng().random_range(1_000..=5_000);
-        self.trace.event(
-            self.now,
-            crate::sim::trace::WORLD,
-            format_args!("{blocks} blocks are mined at once"),
-        );
+        let blocks = self.faults.rng.random_range(1_000..=5_000);
+        self.log(format_args!("{blocks} blocks are mined at once"));
         let nodes: Vec<_> = self.lnds.iter().map(LndHost::node).collect();
         nodes.into_iter().for_each(|node| self.ways.mark_unavailable_until(node, self.now + PAYS_WITHIN));
         self.find_blocks(blocks);
@@ -148,16 +133,12 @@ fn lists_wait(wait: bool) -> Command {
     Command::SetFlags(SetFlagsRequest { lists_wait: Some(wait), ..SetFlagsRequest::default() })
 }
 
-fn is_over(htlc: &HtlcEntry) -> bool {
-    htlc.r#final.is_some() || htlc.stage() == mux_proto::lndsim::v1::Stage::Vanished
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn few_blocks_are_found_while_anybody_hears_of_none() {
+    fn mining_is_limited_while_a_backend_is_stalled() {
         assert_eq!(BackendFaults::default().room(800_000), u32::MAX);
         let stopped = BTreeMap::from([(0, 800_002), (1, 800_000)]);
         let backends = BackendFaults { stopped, ..BackendFaults::default() };

@@ -7,7 +7,6 @@ use crate::sim::lnd::LndHost;
 use crate::sim::random;
 use crate::sim::swarm::RunConfig;
 use crate::sim::time::SimTime;
-use crate::sim::trace;
 use mux_proto::lndsim::v1::{HtlcEntry, SetHeightRequest};
 use mux_raft::types::LogIndex;
 use rand::Rng as _;
@@ -35,7 +34,6 @@ const LAST: u32 = 34;
 /// The number of blocks that a reorganization replaces.
 const REPLACED: RangeInclusive<u32> = 1..=6;
 
-/// The schedule for mining blocks.
 #[derive(Debug)]
 pub(super) struct BlockSchedule {
     rng: StdRng,
@@ -83,7 +81,7 @@ impl BlockSchedule {
 
 impl World {
     /// Mines a block if one is due.
-    pub(super) fn find_blocks_in_time(&mut self) {
+    pub(super) fn mine_due_block(&mut self) {
         let now = self.now;
         if self.blocks.is_stopped || (now < self.blocks.next && self.blocks.fast == 0) {
             return;
@@ -111,7 +109,7 @@ impl World {
 
     /// Returns whether the Raft log may contain a decision that is unapplied for lack of a quorum.
     fn may_have_decided(&mut self) -> bool {
-        let (now, applied) = (self.now, self.watch.entries());
+        let (now, applied) = (self.now, self.checker.entries());
         let waits = self.blocks.unapplied.filter(|(index, _)| *index > applied);
         self.blocks.unapplied = waits.or_else(|| {
             let last = self.hosts.iter().map(|host| host.disk().last_log_index()).max()?;
@@ -122,7 +120,7 @@ impl World {
 
     /// Returns whether the Raft log may contain a decision that is unapplied for lack of a leader.
     fn waits_for_a_leader(&self) -> bool {
-        let applied = self.watch.entries();
+        let applied = self.checker.entries();
         self.leader().is_none() && self.hosts.iter().any(|host| host.disk().last_log_index() > applied)
     }
 
@@ -148,14 +146,10 @@ impl World {
         }
         let (replaced, at_once) = (self.faults.rng.random_range(REPLACED), self.faults.rng.random_bool(0.5));
         let holds = |lnd: &LndHost| lnd.running().is_some_and(|node| node.state().held_htlcs > 0);
-        self.coverage.met_times(Condition::Reorganised, u64::from(self.lnds.iter().any(holds)));
+        self.coverage.met_if(Condition::Reorganised, self.lnds.iter().any(holds));
         self.chain.shrink(replaced);
         let height = self.chain.height();
-        self.trace.event(
-            self.now,
-            trace::WORLD,
-            format_args!("reorg removes {replaced} blocks; the height is now {height}"),
-        );
+        self.log(format_args!("reorg removes {replaced} blocks; the height is now {height}"));
         self.show_height();
         if at_once {
             self.find_blocks(replaced);
@@ -166,7 +160,7 @@ impl World {
     }
 
     /// Mines blocks until undecided HTLCs are close to expiry, unless a decided HTLC is not settled yet.
-    pub(super) fn hurry_to_the_end(&mut self) -> bool {
+    pub(super) fn mine_toward_expiry(&mut self) -> bool {
         let undecided = |htlc: &HtlcEntry| htlc.offers > 0 && htlc.answers.is_empty();
         let nodes = self.lnds.iter().filter_map(LndHost::running);
         let open = nodes.flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.r#final.is_none());
@@ -178,7 +172,7 @@ impl World {
         if left > LAST {
             self.find_blocks(left - LAST);
         }
-        self.trace.event(self.now, trace::WORLD, format_args!("blocks are mined up to height {first}"));
+        self.log(format_args!("blocks are mined up to height {first}"));
         self.blocks.storm(LAST);
         true
     }

@@ -34,7 +34,7 @@ impl World {
     pub(super) fn look_at_latecomer(&mut self, at: usize) {
         if self.latecomer.0 == Some(at) {
             self.latecomer = LateMember::default();
-            self.coverage.met_times(Condition::FoundedShort, u64::from(self.leader().is_some()));
+            self.coverage.met_if(Condition::FoundedShort, self.leader().is_some());
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn is_own(htlc: &HtlcEntry) -> bool {
 
 impl World {
     /// Pays each node periodically, in runs in which HTLCs are locked in together.
-    pub(super) fn pay_nodes_in_time(&self) {
+    pub(super) fn pay_nodes_if_due(&self) {
         // Skip the swap phase, in which scheduled mining is off. These payments would use the hostile payers' channels
         // and cause LND to force-close them.
         if self.blocks.is_stopped || !self.swarm.lnds.locks_together() || !self.now.is_multiple_of(EVERY) {

@@ -48,7 +48,7 @@ const NOT_BEFORE: Duration = Duration::from_secs(2);
 pub(super) struct FaultPoints {
     armed: Option<ArmedPoint>,
     /// The number of replica crashes at each point.
-    counts: BTreeMap<String, u64>,
+    pub(super) counts: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -113,10 +113,6 @@ impl FaultPoints {
         self.armed = None;
     }
 
-    pub(super) fn counts(&self) -> BTreeMap<String, u64> {
-        self.counts.clone()
-    }
-
     /// Runs a host from `now` to `until`, and crashes it if it reaches the armed point.
     pub(super) fn step(&mut self, at: usize, host: &mut ReplicaHost, now: SimTime, until: SimTime) {
         self.armed = self.armed.take().filter(|armed| now.since(armed.since) < PATIENCE);
@@ -161,16 +157,15 @@ impl World {
     pub(super) fn end_crashed_processes(&mut self) {
         for at in 0..self.hosts.len() {
             let Some(PointCrash { name, how, remains }) = self.hosts[at].take_died() else { continue };
-            self.trace.event(
-                self.now,
-                self.hosts[at].column(),
+            self.log_replica(
+                at,
                 format_args!(
                     "crashes at {name}; unsynced batches: {} written, {} lost",
                     remains.unsynced, remains.lost
                 ),
             );
             self.coverage.met(Condition::CrashedAtPoint);
-            self.coverage.met_times(Condition::DiedInInstall, u64::from(INSTALLING.contains(&name)));
+            self.coverage.met_if(Condition::DiedInInstall, INSTALLING.contains(&name));
             self.note_remains(remains);
             *self.points.counts.entry(name.to_owned()).or_default() += 1;
             self.end_process(at, how);
@@ -201,7 +196,11 @@ mod tests {
         let deadline = world.now + SOON;
         let mut dying: Option<(usize, Arc<Replica>)> = None;
         while world.points.counts.is_empty() {
-            assert!(world.now < deadline && world.watch.is_fine(), "no replica crashed: {world:?}");
+            assert!(
+                world.now < deadline && world.checker.is_fine(),
+                "no replica crashed: {:?}",
+                world.checker
+            );
             if dying.is_none()
                 && let Some(leader) = world.leader()
                 && let Some(seen) = world.hosts[leader].replica()
@@ -216,7 +215,7 @@ mod tests {
         assert!(!world.hosts[at].is_up(), "the crashed process should have been removed");
         let applied = replica.state().read(|state| state.applied().index);
         assert_eq!(
-            world.watch.entries(),
+            world.checker.entries(),
             applied,
             "the checker missed the last entries that the crashed replica applied"
         );

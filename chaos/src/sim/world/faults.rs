@@ -1,6 +1,6 @@
 use super::World;
 use super::lnd_faults::LndFaultStep;
-use super::replica_host::{ReplicaHost, RunningReplica};
+use super::replica_host::RunningReplica;
 use super::stale_replicas::StaleTail;
 use crate::sim::coverage::Condition;
 use crate::sim::disk::{DiskHealth, Latency};
@@ -8,8 +8,6 @@ use crate::sim::host::{CrashKind, HostId};
 use crate::sim::random;
 use crate::sim::swarm::FaultKind;
 use crate::sim::time::SimTime;
-use crate::sim::trace;
-use mux_raft::consensus::Consensus as _;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -26,7 +24,7 @@ pub(super) struct Faults {
     /// The actions that end faults, ordered by time.
     ends: BTreeMap<(SimTime, u64), FaultEnd>,
     count: u64,
-    counts: BTreeMap<FaultKind, u64>,
+    pub(super) counts: BTreeMap<FaultKind, u64>,
     /// The hosts whose replica may stop because of a disk fault, each with the time at which the fault ended, if it
     /// has.
     blamed: BTreeMap<HostId, (Condition, Option<SimTime>)>,
@@ -67,11 +65,6 @@ impl Faults {
         }
     }
 
-    /// Returns the number of injected faults by kind.
-    pub(super) fn counts(&self) -> BTreeMap<FaultKind, u64> {
-        self.counts.clone()
-    }
-
     /// If a disk fault explains why a replica stopped, returns the coverage condition for it. The fault must be active
     /// or have just ended, and `reason` must contain a disk error.
     pub(super) fn blame_disk(&self, now: SimTime, host: HostId, reason: &str) -> Option<Condition> {
@@ -102,11 +95,6 @@ impl Faults {
         self.ends_in(now, time, FaultEnd::Conditions(from, to));
     }
 
-    /// Returns the random stream for faults.
-    pub(super) fn rng(&mut self) -> &mut StdRng {
-        &mut self.rng
-    }
-
     fn ends_in(&mut self, now: SimTime, time: Duration, end: FaultEnd) {
         self.count += 1;
         self.ends.insert((now + time, self.count), end);
@@ -128,10 +116,10 @@ impl World {
         for end in self.faults.due(self.now) {
             self.end_fault(&end);
         }
-        self.go_on_replacing();
-        self.go_on_with_the_tail();
+        self.advance_replacement();
+        self.advance_stale_tail();
         self.look_at_cut_off_leaders();
-        self.go_on_stranding();
+        self.advance_stalling();
         for kind in self.schedule.due(self.now) {
             if self.begin(kind) {
                 *self.faults.counts.entry(kind).or_default() += 1;
@@ -146,7 +134,7 @@ impl World {
         self.replacing.calm();
         self.tail = StaleTail::default();
         self.upgrade_all();
-        self.end_leaving();
+        self.abort_shutdown();
         for end in std::mem::take(&mut self.faults.ends).into_values() {
             self.end_fault(&end);
         }
@@ -195,8 +183,8 @@ impl World {
             // This fault is set up at the start of the run.
             FaultKind::FoundedShort => false,
             FaultKind::Upgrade => self.upgrade_one(),
-            FaultKind::Leaves => self.let_one_leave(),
-            FaultKind::StaleTail => self.cut_off_with_a_tail(),
+            FaultKind::Leaves => self.begin_shutdown(),
+            FaultKind::StaleTail => self.begin_stale_tail(),
             FaultKind::Shrink => self.shrink(),
             FaultKind::LaggingOwner => self.let_owner_lag(),
             FaultKind::CrashAtPoint => self.points.arm(self.now, &mut self.faults.rng),
@@ -214,11 +202,7 @@ impl World {
                 }
             }
             FaultEnd::Release(links) => {
-                self.trace.event(
-                    self.now,
-                    trace::WORLD,
-                    format_args!("unblocks {} network directions", links.len()),
-                );
+                self.log(format_args!("unblocks {} network directions", links.len()));
                 for (from, to) in links {
                     self.network.release(*from, *to);
                 }
@@ -226,7 +210,7 @@ impl World {
             }
             FaultEnd::Resume(at) => {
                 if self.hosts[*at].is_paused() {
-                    self.trace.event(self.now, self.hosts[*at].column(), format_args!("resumes"));
+                    self.log_replica(*at, format_args!("resumes"));
                     self.hosts[*at].pause(false);
                 }
             }
@@ -285,7 +269,7 @@ impl World {
     }
 
     pub(super) fn hold(&mut self, links: Vec<(HostId, HostId)>, what: &str) -> bool {
-        self.trace.event(self.now, trace::WORLD, format_args!("{what}: blocks traffic on {links:?}"));
+        self.log(format_args!("{what}: blocks traffic on {links:?}"));
         for (from, to) in &links {
             self.network.hold(*from, *to);
         }
@@ -328,11 +312,16 @@ impl World {
 
     fn cut_off_leader(&mut self) -> bool {
         let Some(at) = self.leader() else { return false };
-        let leader = self.hosts[at].host_id();
-        let others = self.host_ids().into_iter().filter(|host| *host != leader);
-        let links: Vec<_> = others.flat_map(|other| [(leader, other), (other, leader)]).collect();
+        let links = self.directions_around(at);
         self.cuts_off(at, links.clone());
         self.hold(links, "leader isolated")
+    }
+
+    /// Returns both directions between this replica and each of the others.
+    pub(super) fn directions_around(&self, at: usize) -> Vec<(HostId, HostId)> {
+        let own = self.hosts[at].host_id();
+        let others = self.host_ids().into_iter().filter(|host| *host != own);
+        others.flat_map(|other| [(own, other), (other, own)]).collect()
     }
 
     /// Records that a leader is in the minority until these directions are unblocked.
@@ -344,19 +333,11 @@ impl World {
 
     /// Records coverage when the majority has replaced an isolated leader.
     fn look_at_cut_off_leaders(&mut self) {
-        if self.faults.cut_off.is_empty() {
-            return;
-        }
-        let later = |at: usize, host: &ReplicaHost, cut_off: &IsolatedLeader| {
-            let leads = |seen: &RunningReplica| {
-                seen.status.borrow().leads && seen.status.borrow().term > cut_off.term
-            };
-            at != cut_off.at && host.replica().is_some_and(leads)
-        };
         let (hosts, coverage) = (&self.hosts, &self.coverage);
         self.faults.cut_off.retain(|cut_off| {
-            let elected = hosts.iter().enumerate().any(|(at, host)| later(at, host, cut_off));
-            coverage.met_times(Condition::LeaderCutOff, u64::from(elected && hosts[cut_off.at].is_up()));
+            let elected =
+                hosts.iter().enumerate().any(|(at, host)| at != cut_off.at && host.leads_after(cut_off.term));
+            coverage.met_if(Condition::LeaderCutOff, elected && hosts[cut_off.at].is_up());
             !elected
         });
     }
@@ -366,8 +347,8 @@ impl World {
             return false;
         };
         let time = self.faults.time(50..=8_000);
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("pauses for {time:?}"));
-        self.coverage.met_times(condition, u64::from(time > self.swarm.timing().election_max));
+        self.log_replica(at, format_args!("pauses for {time:?}"));
+        self.coverage.met_if(condition, time > self.swarm.timing().election_max);
         self.hosts[at].pause(true);
         self.faults.ends_in(self.now, time, FaultEnd::Resume(at));
         true
@@ -395,12 +376,8 @@ impl World {
 
     fn break_between(&self, one: HostId, other: HostId) -> bool {
         let broken = self.network.break_connections(one, other);
-        self.trace.event(
-            self.now,
-            trace::WORLD,
-            format_args!("resets {broken} connections between {one:?} and {other:?}"),
-        );
-        self.coverage.met_times(Condition::ConnectionsBroken, u64::from(broken > 0));
+        self.log(format_args!("resets {broken} connections between {one:?} and {other:?}"));
+        self.coverage.met_if(Condition::ConnectionsBroken, broken > 0);
         broken > 0
     }
 
@@ -409,11 +386,7 @@ impl World {
         let least = self.faults.rng.random_range(20..=400);
         let mut slow = self.swarm.network.clone();
         slow.delay_ms = least..=least + self.faults.rng.random_range(0..=400);
-        self.trace.event(
-            self.now,
-            trace::WORLD,
-            format_args!("delays messages from {one:?} to {other:?} by {:?} ms", slow.delay_ms),
-        );
+        self.log(format_args!("delays messages from {one:?} to {other:?} by {:?} ms", slow.delay_ms));
         self.network.set_conditions(one, other, Some(slow));
         self.coverage.met(Condition::SlowLink);
         let time = self.faults.time(500..=10_000);
@@ -423,14 +396,14 @@ impl World {
 
     fn jump_clock(&mut self) -> bool {
         // A new cluster initializes its log time only if a majority of the clocks agree.
-        let knows_time = |seen: &RunningReplica| seen.replica.state().read(|state| state.time_ms() > 0);
+        let knows_time = |seen: &RunningReplica| seen.read(|state| state.time_ms() > 0);
         if !self.ahead().is_some_and(knows_time) {
             return false;
         }
         let Some(at) = self.any() else { return false };
         let far = *[2_000, 20_000, 60_000, 3_600_000].get(self.faults.rng.random_range(0..4)).unwrap_or(&0);
         let offset = self.faults.rng.random_range(-far..=far);
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("wall clock off by {offset} ms"));
+        self.log_replica(at, format_args!("wall clock off by {offset} ms"));
         self.hosts[at].set_wall_offset_ms(offset);
         // A leader with a wrong clock transfers leadership.
         self.succession.record_disturbance(self.now);
@@ -442,18 +415,18 @@ impl World {
         let Some(at) = self.any() else { return false };
         let least = self.faults.rng.random_range(20..=1_500);
         let latency = Latency { sync_ms: least..=least * 2, other_ms: 0..=least };
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("slow disk: {least} ms"));
+        self.log_replica(at, format_args!("slow disk: {least} ms"));
         self.hosts[at].disk().set_latency(latency);
         let time = self.faults.time(500..=8_000);
         self.faults.ends_in(self.now, time, FaultEnd::Disk(at));
         true
     }
 
-    fn spoil_disk(&mut self, mood: DiskHealth, condition: Condition) -> bool {
+    fn spoil_disk(&mut self, health: DiskHealth, condition: Condition) -> bool {
         let Some(at) = self.any() else { return false };
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("disk: {mood:?}"));
+        self.log_replica(at, format_args!("disk: {health:?}"));
         self.faults.blamed.insert(self.hosts[at].host_id(), (condition, None));
-        self.hosts[at].disk().set_health(mood);
+        self.hosts[at].disk().set_health(health);
         let time = self.faults.time(100..=5_000);
         self.faults.ends_in(self.now, time, FaultEnd::Disk(at));
         true

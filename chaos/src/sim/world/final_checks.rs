@@ -9,9 +9,7 @@ use crate::sim::coverage::Condition;
 use crate::sim::host::HostClock;
 use crate::sim::lnd::LndHost;
 use crate::sim::payments::ReplicaViews;
-use crate::sim::trace;
 use mux_proto::lndsim::v1::{HtlcEntry, channel_entry::Status};
-use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
 use mux_raft::machine::level::CLIENTS;
 use mux_raft::machine::model::InvoiceState;
@@ -40,7 +38,7 @@ impl World {
         let (deadline, mut mined) = (self.now + REST_WITHIN, self.now);
         loop {
             self.go_on(LOOK);
-            if !self.watch.is_fine() {
+            if !self.checker.is_fine() {
                 return;
             }
             let Err(missing) = self.rests() else { break };
@@ -49,7 +47,7 @@ impl World {
                 let text = format!(
                     "the cluster is not idle {REST_WITHIN:?} after convergence: {missing}; pending HTLCs: {held:?}"
                 );
-                return self.watch.violated(self.now, text);
+                return self.checker.violated(self.now, text);
             }
             let undone = self.settlements.undone().next().is_some();
             let (blocks, every) = if undone { (1, A_BLOCK_EVERY) } else { (BLOCKS, BLOCKS_EVERY) };
@@ -62,19 +60,19 @@ impl World {
                 self.find_blocks(blocks);
             }
         }
-        self.trace.event(self.now, trace::WORLD, format_args!("the cluster is idle"));
-        let (paid, nodes) = (self.payments.paid_afresh(), self.lnds.len());
+        self.log(format_args!("the cluster is idle"));
+        let (paid, nodes) = (self.payments.paid_after_recovery(), self.lnds.len());
         if paid < nodes {
             let why = self.payments.problems();
             let text =
                 format!("payments settled through only {paid} of {nodes} nodes after convergence: {why:?}");
-            return self.watch.violated(self.now, text);
+            return self.checker.violated(self.now, text);
         }
-        let Some(newest) = self.compare_books() else { return };
+        let Some(newest) = self.compare_records() else { return };
         self.look_at_the_last_events(newest);
-        self.look_at_a_replay();
+        self.check_state_after_restart();
         for problem in self.payments.check(newest) {
-            self.watch.violated(self.now, problem);
+            self.checker.violated(self.now, problem);
         }
     }
 
@@ -82,7 +80,7 @@ impl World {
     /// limit.
     fn look_at_the_last_events(&mut self, newest: u64) {
         let deadline = self.now + EVENTS_WITHIN;
-        while self.now < deadline && self.watch.is_fine() {
+        while self.now < deadline && self.checker.is_fine() {
             if self.payments.events_seen() >= newest && self.payments.told(newest) {
                 break;
             }
@@ -94,7 +92,7 @@ impl World {
     /// Advances the simulation without starting new faults.
     pub(super) fn go_on(&mut self, time: Duration) {
         let until = self.now + time;
-        while self.now < until && self.watch.is_fine() {
+        while self.now < until && self.checker.is_fine() {
             self.begin_and_end_faults();
             self.tick();
         }
@@ -119,12 +117,12 @@ impl World {
         if self.any_on_chain() {
             return Err("a channel is still being resolved on chain".into());
         }
-        self.watch.converged(&self.hosts)?;
+        self.checker.converged(&self.hosts)?;
         if !self.payments.has_webhook() && self.may_have_webhooks() {
             return Err("the webhook is not registered yet".into());
         }
         let newest = self.hosts.iter().filter_map(|host| host.replica()).map(|seen| {
-            seen.replica.state().read(|state| {
+            seen.read(|state| {
                 let under_way =
                     |state: InvoiceState| matches!(state, InvoiceState::Accepted | InvoiceState::Settling);
                 let busy = state.invoices_after(0).find(|invoice| under_way(invoice.state));
@@ -152,7 +150,7 @@ impl World {
     /// Returns whether all replicas are at a feature level that supports webhooks.
     fn may_have_webhooks(&self) -> bool {
         let mut replicas = self.hosts.iter().filter_map(ReplicaHost::replica);
-        replicas.all(|seen| seen.replica.state().read(State::feature_level) >= CLIENTS)
+        replicas.all(|seen| seen.read(State::feature_level) >= CLIENTS)
     }
 
     /// Returns whether there are unresolved HTLCs and only new blocks can resolve them.
@@ -161,7 +159,7 @@ impl World {
         let open = nodes.flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.outcome.is_none());
         let open: Vec<HtlcEntry> = open.collect();
         let forgotten = open.iter().any(|htlc| htlc.never_offered_again);
-        self.coverage.met_times(Condition::NeverOffered, u64::from(forgotten));
+        self.coverage.met_if(Condition::NeverOffered, forgotten);
         forgotten && blocks_alone_end(&open)
     }
 
@@ -169,7 +167,7 @@ impl World {
     /// parts stays ACCEPTED until its block deadline.
     fn only_lost_holds_are_left(&self) -> bool {
         let has_hold = |state: &State| state.accepted_sets().any(|invoice| state.is_committed(&invoice.hash));
-        self.payments.under_way() == 0 && self.ahead().is_some_and(|seen| seen.replica.state().read(has_hold))
+        self.payments.under_way() == 0 && self.ahead().is_some_and(|seen| seen.read(has_hold))
     }
 
     /// Returns whether any closed channel is not fully resolved yet.
@@ -183,31 +181,31 @@ impl World {
 
     /// Compares the records of payers, LND nodes and replicas. Returns the newest event's sequence number, or `None` if
     /// the comparison could not be made.
-    fn compare_books(&mut self) -> Option<u64> {
-        self.payers.ask_for_books();
+    fn compare_records(&mut self) -> Option<u64> {
+        self.payers.request_replica_views();
         let deadline = self.now + BOOKS_WITHIN;
         let books = loop {
             self.go_on(LOOK);
-            if !self.watch.is_fine() {
+            if !self.checker.is_fine() {
                 return None;
             }
             if let Some(books) = self.payments.take_books() {
                 break books;
             }
             if self.now > deadline {
-                self.watch.violated(
+                self.checker.violated(
                     self.now,
                     format!("could not read the invoices from all replicas within {BOOKS_WITHIN:?}"),
                 );
                 return None;
             }
         };
-        self.trace.event(self.now, trace::WORLD, format_args!("read the invoices from all replicas"));
+        self.log(format_args!("read the invoices from all replicas"));
         self.converge_again()?;
         self.compare_states();
         self.replay_everything();
         let newest = self.hosts.iter().filter_map(ReplicaHost::replica);
-        let newest = newest.map(|seen| seen.replica.state().read(State::event_sequence)).max();
+        let newest = newest.map(|seen| seen.read(State::event_sequence)).max();
         let mut view = self.view(books);
         let mut payments = self.payments.ledger().snapshot();
         self.settlements.look_back(&payments, &view.lnds, &self.coverage);
@@ -219,7 +217,7 @@ impl World {
         let mut told = BTreeSet::new();
         for violation in check::check(&payments, &view) {
             self.tell_of(&violation.evidence, (&payments, &view), &mut told);
-            self.watch.violated(self.now, format!("{}: {}", violation.rule, violation.evidence));
+            self.checker.violated(self.now, format!("{}: {}", violation.rule, violation.evidence));
         }
         newest
     }
@@ -228,14 +226,14 @@ impl World {
     fn converge_again(&mut self) -> Option<()> {
         let deadline = self.now + HEALED_WITHIN;
         loop {
-            let Err(why) = self.watch.converged(&self.hosts) else { return Some(()) };
+            let Err(why) = self.checker.converged(&self.hosts) else { return Some(()) };
             if self.now >= deadline {
                 let text = format!(
                     "the cluster did not converge within {HEALED_WITHIN:?} of the final invoice reads: {why}"
                 );
-                self.watch.violated(self.now, text);
+                self.checker.violated(self.now, text);
             }
-            if !self.watch.is_fine() {
+            if !self.checker.is_fine() {
                 return None;
             }
             // Check every tick, because on a slow network the applied indices are equal only briefly.
@@ -255,28 +253,23 @@ impl World {
             if !evidence.contains(&hash.to_string()) || !told.insert(number) {
                 continue;
             }
-            self.trace.event(self.now, trace::WORLD, format_args!("payment {number}: {payment:?}"));
+            self.log(format_args!("payment {number}: {payment:?}"));
             let of_it = |htlc: &&HtlcEntry| htlc.payment_hash.as_ref() == hash.0;
-            for (lnd, htlc) in view.lnds.iter().flat_map(|lnd| lnd.htlcs.iter().map(move |htlc| (lnd, htlc)))
-            {
-                if of_it(&htlc) {
+            for lnd in &view.lnds {
+                for htlc in lnd.htlcs.iter().filter(of_it) {
                     // Omit the HTLC's outcome, which contains the preimage.
                     let HtlcEntry { chan_id, htlc_id, added_unix_ms, offers, answers, r#final: end, .. } =
                         htlc;
                     let stage = htlc.stage();
-                    self.trace.event(
-                        self.now,
-                        trace::WORLD,
-                        format_args!(
-                            "{} {chan_id}/{htlc_id} added at {added_unix_ms}: {stage:?}, delivered {offers} times, {answers:?}, {end:?}",
-                            lnd.alias
-                        ),
-                    );
+                    self.log(format_args!(
+                        "{} {chan_id}/{htlc_id} added at {added_unix_ms}: {stage:?}, delivered {offers} times, {answers:?}, {end:?}",
+                        lnd.alias
+                    ));
                 }
             }
             for replica in &view.replicas {
                 let known = replica.invoices.get(&hash);
-                self.trace.event(self.now, trace::WORLD, format_args!("{}: {known:?}", replica.name));
+                self.log(format_args!("{}: {known:?}", replica.name));
             }
         }
     }
@@ -284,14 +277,13 @@ impl World {
     fn view(&self, mut replicas: ReplicaViews) -> ClusterView {
         for (books, host) in replicas.iter_mut().zip(&self.hosts) {
             let Some(seen) = host.replica() else { continue };
-            let state = seen.replica.state();
-            let (index, hash) = state.read(|state| (state.applied().index, state.chain_hash()));
+            let (index, hash) = seen.read(|state| (state.applied().index, state.chain_hash()));
             books.state_hashes = BTreeMap::from([(index, hash.to_vec())]);
             for (hash, invoice) in &mut books.invoices {
                 if let Some(at) = self.settlements.decided_at(hash) {
                     invoice.seen_decided_ms = HostClock::wall_at(at);
                     let entries = self.settlements.decided_by(hash);
-                    let proposed = entries.and_then(|entries| self.watch.first_durable(entries));
+                    let proposed = entries.and_then(|entries| self.checker.first_durable(entries));
                     invoice.proposed_ms = HostClock::wall_at(proposed.unwrap_or(at));
                 }
             }

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The chain height at the start of a run.
-const HEIGHT: u32 = 800_000;
+pub(super) const HEIGHT: u32 = 800_000;
 
 /// The aliases of the LND nodes.
 const ALIASES: [&str; 3] = ["alice", "bob", "carol"];
@@ -31,7 +31,6 @@ pub(super) struct FrontNodeSetup {
     pub(super) macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
-/// Returns the aliases of this run's LND nodes.
 pub(super) fn aliases(swarm: &RunConfig) -> impl Iterator<Item = &'static str> {
     ALIASES.into_iter().take(swarm.lnds.nodes)
 }
@@ -52,11 +51,6 @@ pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &Chain, network: &Ne
         LndHost::new(HostId(host), config, &swarm.lnds, chain.clone(), network)
     });
     nodes.collect()
-}
-
-/// Creates the initial chain.
-pub(super) fn chain() -> Chain {
-    Chain::at(HEIGHT)
 }
 
 /// Returns the network conditions between a client and a replica: one plain, ordered TCP connection.

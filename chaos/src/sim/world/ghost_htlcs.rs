@@ -7,7 +7,6 @@ use crate::sim::host::{HostClock, HostId};
 use crate::sim::lnd::LndHost;
 use crate::sim::net::{SentFail, SentHtlc};
 use mux_proto::lndsim::v1::{ChannelEntry, HtlcEntry, Stage, channel_entry::Status};
-use mux_raft::consensus::Consensus as _;
 use mux_raft::types::CircuitKey;
 use std::collections::BTreeMap;
 
@@ -25,7 +24,7 @@ pub(super) struct GhostHtlcs(BTreeMap<HtlcDelivery, u64>);
 
 impl World {
     /// Records the ghosts among the HTLCs that LND nodes have just sent, before any replica receives them.
-    pub(super) fn look_at_offers(&mut self) {
+    pub(super) fn record_ghosts(&mut self) {
         for sent in self.network.take_offers() {
             let offer = (sent.to, sent.by, sent.htlc);
             self.ghosts.0.remove(&offer);
@@ -41,16 +40,16 @@ impl World {
         let (chan_id, htlc_id) = sent.htlc;
         let Some(lnd) = self.lnd_at(sent.by) else { return false };
         let entry = lnd.running().and_then(|node| node.htlc(chan_id, htlc_id));
-        let replica = self.hosts.iter().find(|host| host.host_id() == sent.to);
+        let replica = self.replica_at(sent.to);
         let Some(seen) =
             replica.and_then(|host| host.replica()).filter(|_| entry.is_some_and(|it| is_over(&it)))
         else {
             return false;
         };
         let key = CircuitKey { node: lnd.node(), chan_id, htlc_id };
-        seen.replica.state().read(|state| match state.htlc(&key) {
+        seen.read(|state| match state.htlc(&key) {
             Some(known) => known.final_state.is_final(),
-            None => state.applied().index >= self.watch.entries(),
+            None => state.applied().index >= self.checker.entries(),
         })
     }
 

@@ -7,7 +7,6 @@ use super::replica_host::ReplicaHost;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
 use crate::sim::time::SimTime;
-use mux_raft::consensus::Consensus as _;
 use mux_raft::types::{NodePubkey, ReplicaId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -60,7 +59,7 @@ impl StoppingReplica {
 
 impl World {
     /// Starts the graceful shutdown of the replica with the most links.
-    pub(super) fn let_one_leave(&mut self) -> bool {
+    pub(super) fn begin_shutdown(&mut self) -> bool {
         if self.leaving.0.is_some() || self.leader().is_none() || self.replacing.finished().is_err() {
             return false;
         }
@@ -70,19 +69,15 @@ impl World {
             return false;
         };
         let (id, links) = (self.hosts[at].id(), links(at));
-        self.trace.event(
-            self.now,
-            self.hosts[at].column(),
-            format_args!("begins graceful shutdown with {} links", links.len()),
-        );
-        self.coverage.met_times(Condition::LeftWithLinks, u64::from(links.len() > 1));
+        self.log_replica(at, format_args!("begins graceful shutdown with {} links", links.len()));
+        self.coverage.met_if(Condition::LeftWithLinks, links.len() > 1);
         self.hosts[at].leave();
         self.leaving.0 = Some(StoppingReplica { at, id, links, given: None, under: (None, self.now) });
         true
     }
 
     /// Checks the link transfers of the replica that is shutting down, and ends its process when they are done.
-    pub(super) fn go_on_leaving(&mut self) {
+    pub(super) fn advance_shutdown(&mut self) {
         let Some(mut leaver) = self.leaving.0.take() else { return };
         // The shutdown may also transfer leadership.
         self.succession.record_disturbance(self.now);
@@ -94,7 +89,7 @@ impl World {
         // A replica that appears unreachable legitimately loses all its links at once.
         if leaver.keeps(self.now, links, leader) && self.nobody_seems_gone() {
             let text = format!("replica {} lost several links at once during graceful shutdown", leaver.id);
-            self.watch.violated(self.now, text);
+            self.checker.violated(self.now, text);
         }
         if self.hosts[leaver.at].has_left() {
             self.coverage.met(Condition::Left);
@@ -105,7 +100,7 @@ impl World {
     }
 
     /// Kills the replica that is shutting down, without waiting for its transfers.
-    pub(super) fn end_leaving(&mut self) {
+    pub(super) fn abort_shutdown(&mut self) {
         if let Some(leaver) = self.leaving.0.take().filter(|leaver| self.hosts[leaver.at].is_up()) {
             self.end_process(leaver.at, CrashKind::Killed);
         }
@@ -114,7 +109,7 @@ impl World {
     /// Returns the front nodes whose links this replica owns.
     fn links_of(&self, id: ReplicaId) -> BTreeSet<NodePubkey> {
         let Some(ahead) = self.ahead() else { return BTreeSet::new() };
-        ahead.replica.state().read(|state| {
+        ahead.read(|state| {
             let own = state.front_nodes().filter(|front| front.assigned == Some(id));
             own.map(|front| front.node).collect()
         })

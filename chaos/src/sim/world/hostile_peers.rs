@@ -5,7 +5,7 @@
 //! reports a second outgoing HTLC as a violation.
 
 use super::World;
-use super::lnd_faults::{ASK_AGAIN, LndFaultStep};
+use super::lnd_faults::LndFaultStep;
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::FORWARD_CHANNEL;
@@ -31,11 +31,7 @@ impl World {
         let is_held = |htlc: &HtlcEntry| htlc.forwarded_chan_id != 0 && htlc.stage() == Stage::Locked;
         if let Some(HtlcEntry { chan_id, .. }) = node.ledger().htlcs.into_iter().find(is_held) {
             let lnd = &self.lnds[at];
-            self.trace.event(
-                self.now,
-                lnd.column(),
-                format_args!("peer of {chan_id} withholds its revocation"),
-            );
+            self.log_lnd(at, format_args!("peer of {chan_id} withholds its revocation"));
             self.coverage.met(Condition::RevocationWithheld);
             let limit = SetStageLimitRequest { chan_id, limit: Stage::Signed.into(), release_after_ms: 0 };
             lnd.command(Command::SetStageLimit(limit));
@@ -48,17 +44,7 @@ impl World {
         self.set_downstream(at, Behaviour::Settle);
     }
 
-    /// Makes the peer cooperate again. Retries later if the simulated LND is down, because the peer's behaviour
-    /// survives a restart.
-    pub(super) fn release_forwards(&mut self, at: usize) {
-        if self.lnds[at].running().is_none() {
-            return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::ReleaseForwards(at));
-        }
-        self.set_downstream(at, Behaviour::Settle);
-        self.limit(at, Stage::Final);
-    }
-
-    fn set_downstream(&self, at: usize, behaviour: Behaviour) {
+    pub(super) fn set_downstream(&self, at: usize, behaviour: Behaviour) {
         let request = SetDownstreamRequest { chan_id: FORWARD_CHANNEL, behaviour: behaviour.into() };
         self.lnds[at].command(Command::SetDownstream(request));
     }

@@ -6,7 +6,7 @@ use crate::sim::disk::LogEvent;
 use crate::sim::panics;
 use crate::sim::time::SimTime;
 use crate::sim::trace::Trace;
-use mux_raft::consensus::{Consensus as _, RaftStatus};
+use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::types::{LogIndex, ReplicaId};
@@ -30,7 +30,6 @@ pub(super) struct InvariantChecker {
     violations: Vec<String>,
 }
 
-/// The last observed status of a replica.
 #[derive(Clone, Copy, Debug, Default)]
 struct ObservedStatus {
     term: u64,
@@ -161,7 +160,7 @@ impl InvariantChecker {
             }
             if seen.applied.has_changed().unwrap_or(false) {
                 if self.look_at_level(now, id, (seen, host_level), &mut known) {
-                    coverage.met_times(Condition::LevelRose, u64::from(upgraded));
+                    coverage.met_if(Condition::LevelRose, upgraded);
                     trace.event(now, column, format_args!("feature level {}", known.level));
                 }
                 let hash = self.look_at_state(now, id, seen, &mut known);
@@ -239,7 +238,7 @@ impl InvariantChecker {
     ) -> [u8; 32] {
         seen.applied.borrow_and_update();
         let read = |state: &State| (state.applied(), state.chain_hash(), state.time_ms());
-        let (at, hash, time_ms) = seen.replica.state().read(read);
+        let (at, hash, time_ms) = seen.read(read);
         if let Some(wrong) = self.clocks.judge(now, time_ms) {
             self.violated(now, format!("replica {id}: {wrong}"));
         }
@@ -276,7 +275,7 @@ impl InvariantChecker {
         (seen, knows): (&RunningReplica, u16),
         known: &mut ObservedStatus,
     ) -> bool {
-        let level = seen.replica.state().read(State::feature_level);
+        let level = seen.read(State::feature_level);
         if level > knows {
             self.violated(
                 now,
@@ -319,8 +318,7 @@ impl InvariantChecker {
             if status.feature_level < COMMAND_FORMAT {
                 return Err(format!("replica {id} is still at feature level {}", status.feature_level));
             }
-            let state = seen.replica.state();
-            let (applied, hash) = state.read(|state| (state.applied(), state.chain_hash()));
+            let (applied, hash) = seen.read(|state| (state.applied(), state.chain_hash()));
             // A former leader may have acknowledged entries just before it crashed. They are certain to be applied only
             // after an entry of the current term.
             if applied.term != status.term {

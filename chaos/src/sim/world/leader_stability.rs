@@ -27,7 +27,7 @@ impl LeaderStability {
 
 impl World {
     /// Checks for an unjustified leader change. `majority` lists the healthy replicas that can reach each other.
-    pub(super) fn look_at_succession(&mut self, majority: &[HostId]) {
+    pub(super) fn check_leader_stability(&mut self, majority: &[HostId]) {
         // Skip runs in which random delays can cause elections.
         let network = &self.swarm.network;
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
@@ -38,11 +38,11 @@ impl World {
         let leading = leading.and_then(|host| Some((host.host_id(), host.replica()?.status.borrow().term)));
         let before = self.succession.leader;
         // A leader with a wrong clock transfers leadership, even if the clock was wrong before its election.
-        let is_right = |leader: HostId| {
-            self.hosts.iter().any(|host| host.host_id() == leader && host.wall_offset_ms() == 0)
-        };
+        let is_right =
+            |leader: HostId| self.replica_at(leader).is_some_and(|host| host.wall_offset_ms() == 0);
+        // A disconnected replica may start an election when it reconnects, so all must be in the majority.
         let is_well = before.is_some_and(|(leader, _)| majority.contains(&leader) && is_right(leader))
-            && self.all_hear(majority);
+            && majority.len() == self.hosts.len();
         if !is_well {
             self.succession.record_disturbance(self.now);
         }
@@ -54,17 +54,11 @@ impl World {
             let text = format!(
                 "{now_leads:?} became leader in term {new_term} although {leader:?}, the leader of term {term}, was healthy"
             );
-            self.watch.violated(self.now, text);
+            self.checker.violated(self.now, text);
         }
         if new_term > term {
             self.succession.record_disturbance(self.now);
         }
         self.succession.leader = leading;
-    }
-
-    /// Returns whether `majority` contains all replicas. A disconnected replica may start an election when it
-    /// reconnects.
-    fn all_hear(&self, majority: &[HostId]) -> bool {
-        majority.len() == self.hosts.len()
     }
 }

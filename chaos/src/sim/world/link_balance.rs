@@ -3,7 +3,6 @@
 use super::World;
 use super::graceful_shutdown::Leader;
 use crate::sim::time::SimTime;
-use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
 use mux_raft::types::{NodePubkey, ReplicaId};
 use std::collections::BTreeMap;
@@ -55,15 +54,15 @@ fn is_uneven(replicas: &[ReplicaId], owners: &LinkAssignment) -> bool {
 
 impl World {
     /// Checks the number of links per replica.
-    pub(super) fn look_at_spread(&mut self) {
+    pub(super) fn check_link_balance(&mut self) {
         let leader = self.leading().filter(|_| self.nobody_seems_gone());
         let owners = |state: &State| state.front_nodes().map(|front| (front.node, front.assigned)).collect();
-        let owners = self.ahead().map(|ahead| ahead.replica.state().read(owners)).unwrap_or_default();
+        let owners = self.ahead().map(|ahead| ahead.read(owners)).unwrap_or_default();
         let replicas: Vec<ReplicaId> = self.hosts.iter().map(super::ReplicaHost::id).collect();
         if let Some(since) = self.spread.look(self.now, leader, &replicas, owners) {
             let text =
                 format!("links have been unbalanced by two or more since {since} in a healthy cluster");
-            self.watch.violated(self.now, text);
+            self.checker.violated(self.now, text);
         }
     }
 

@@ -144,31 +144,31 @@ pub(super) fn look_at_gates(links: &mut LinksSnapshot, state: &State, news: &[Ev
 
 impl World {
     /// Checks that every replica that sent a preimage has applied the settle decision.
-    pub(super) fn look_at_settles(&mut self) {
+    pub(super) fn check_sent_settles(&mut self) {
         for sent in self.network.take_settles() {
             let by = self.hosts.iter_mut().find(|host| host.host_id() == sent.by);
             let (id, applied) = match by.and_then(|host| Some((host.id(), host.seen()?))) {
-                Some((id, seen)) => (id.to_string(), seen.replica.state().read(State::event_sequence)),
+                Some((id, seen)) => (id.to_string(), seen.read(State::event_sequence)),
                 // The state of a replica that just crashed is unknown, so only require that some replica applied the
                 // decision.
                 None => ("(crashed)".into(), u64::MAX),
             };
             if let Some(wrong) = self.settlements.tells(sent.hash, applied) {
                 let text = format!("replica {id} settled HTLCs of {} {wrong}", sent.hash);
-                self.watch.violated(self.now, text);
+                self.checker.violated(self.now, text);
             }
         }
     }
 
     /// Checks the HTLCs that replicas failed. A replica must first apply everything that was acknowledged before it
     /// opened the stream, or it could miss a decision for the HTLC.
-    pub(super) fn look_at_fails(&mut self) {
+    pub(super) fn check_sent_fails(&mut self) {
         for sent in self.network.take_fails() {
             let buried = self.ghost_failed_too_early(&sent);
             let by = self.hosts.iter().find(|host| host.host_id() == sent.by);
             // Skip a replica that has just crashed.
             let Some((id, seen)) = by.and_then(|host| Some((host.id(), host.replica()?))) else { continue };
-            let applied = seen.replica.state().read(|state| state.applied().index);
+            let applied = seen.read(|state| state.applied().index);
             let known = self.book.reaches_before(sent.opened);
             if applied < known {
                 let opened = sent.opened;
@@ -176,11 +176,11 @@ impl World {
                     "replica {id} failed an HTLC with applied index {applied}, but entry {known} was acknowledged before \
                      it opened the stream at {opened}"
                 );
-                self.watch.violated(self.now, text);
+                self.checker.violated(self.now, text);
             }
             let wrong = self.failed_without_verdict(&sent, &seen.replica);
             for text in wrong.into_iter().chain(buried) {
-                self.watch.violated(self.now, format!("replica {id} {text}"));
+                self.checker.violated(self.now, format!("replica {id} {text}"));
             }
         }
     }
@@ -214,7 +214,7 @@ impl World {
     }
 
     /// Checks that forwarded HTLCs are resumed, with or without a leader.
-    pub(super) fn look_at_resumes(&mut self) {
+    pub(super) fn check_sent_resumes(&mut self) {
         for (chan_id, htlc_id) in self.network.take_kept() {
             // The simulated nodes share their channel ids, so another node may have an unrelated HTLC with this key.
             let nodes = self.lnds.iter().enumerate();
@@ -233,7 +233,7 @@ impl World {
                 continue;
             }
             let text = format!("a forwarded HTLC was not resumed in time: chan {chan_id} htlc {htlc_id}");
-            self.watch.violated(self.now, text);
+            self.checker.violated(self.now, text);
         }
         let passed = self.network.take_resumes().len();
         if passed > 0 && self.leader().is_none() {
@@ -241,7 +241,6 @@ impl World {
         }
     }
 
-    /// Clears the recorded links of replicas that are down.
     pub(super) fn clear_links_of_down_replicas(&mut self) {
         let up = self.hosts.iter().map(ReplicaHost::is_up);
         for (links, up) in self.settlements.links.iter_mut().zip(up) {

@@ -3,7 +3,6 @@
 use super::World;
 use super::replica_host::{ReplicaHost, RunningReplica};
 use crate::sim::coverage::Condition;
-use mux_raft::consensus::Consensus as _;
 use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd::link::LinkPhase;
 use std::collections::BTreeMap;
@@ -21,7 +20,8 @@ impl World {
 
     /// Returns the replica with the highest applied index.
     pub(super) fn ahead(&self) -> Option<&RunningReplica> {
-        most_advanced(&self.hosts)
+        let running = self.hosts.iter().filter_map(ReplicaHost::replica);
+        running.max_by_key(|seen| seen.read(|state| state.applied().index))
     }
 
     /// Updates the link owners, and records coverage for moved and degraded links.
@@ -29,30 +29,21 @@ impl World {
         for host in &self.hosts {
             let Some(seen) = host.replica() else { continue };
             let degraded = seen.links.status().iter().any(|link| link.phase == LinkPhase::Degraded);
-            self.coverage.met_times(Condition::LinkDegraded, u64::from(degraded));
+            self.coverage.met_if(Condition::LinkDegraded, degraded);
         }
-        let Some(ahead) = most_advanced(&self.hosts) else { return };
-        let owners = &mut self.owners.0;
-        let moved: Vec<(NodePubkey, ReplicaId, bool)> = ahead.replica.state().read(|state| {
+        let Some(ahead) = self.ahead() else { return };
+        let owners = &self.owners.0;
+        let moved: Vec<(NodePubkey, ReplicaId, bool)> = ahead.read(|state| {
             let assigned = state.front_nodes().filter_map(|front| Some((front.node, front.assigned?)));
             let new = assigned.filter(|(node, owner)| owners.get(node) != Some(owner));
             new.map(|(node, owner)| (node, owner, state.htlcs_of(&node).next().is_some())).collect()
         });
         for (node, owner, in_flight) in moved {
-            let before = owners.insert(node, owner);
-            self.trace.event(
-                self.now,
-                crate::sim::trace::WORLD,
-                format_args!("the link of {} is now owned by replica {owner}", node.short()),
-            );
+            let before = self.owners.0.insert(node, owner);
+            self.log(format_args!("the link of {} is now owned by replica {owner}", node.short()));
             if before.is_some() && in_flight {
                 self.coverage.met(Condition::LinkMoved);
             }
         }
     }
-}
-
-fn most_advanced(hosts: &[ReplicaHost]) -> Option<&RunningReplica> {
-    let running = hosts.iter().filter_map(ReplicaHost::replica);
-    running.max_by_key(|seen| seen.replica.state().read(|state| state.applied().index))
 }

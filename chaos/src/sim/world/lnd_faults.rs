@@ -12,6 +12,7 @@ use mux_proto::lndsim::v1::{
     ChannelEntry, ChannelRef, CutStreamsRequest, DropFinalEventsRequest, FailHtlcRequest, ForceCloseRequest,
     HtlcEntry, OpenChannelRequest, Power, RestartRequest, SetStageLimitRequest, Stage, channel_entry::Status,
     cut_streams_request::Mode, force_close_request::Commitment, restart_request::Phase,
+    set_downstream_request::Behaviour,
 };
 use mux_raft::types::PaymentHash;
 use rand::Rng as _;
@@ -19,7 +20,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The delay before retrying a command for an LND node that is down.
-pub(super) const ASK_AGAIN: Duration = Duration::from_millis(200);
+const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// The time within which both ends detect a stalled connection (LND's `grpc.server-ping-time` and
 /// `grpc.server-ping-timeout`).
@@ -97,7 +98,7 @@ impl World {
     pub(super) fn begin_lnd_fault(&mut self, kind: FaultKind) -> bool {
         let at = self.faults.rng.random_range(0..self.lnds.len());
         let Some(node) = self.lnds[at].running().filter(|_| !self.lnds[at].is_paused()) else { return false };
-        self.trace.event(self.now, self.lnds[at].column(), format_args!("{kind:?}"));
+        self.log_lnd(at, format_args!("{kind:?}"));
         let holds = u64::from(node.state().held_htlcs > 0);
         match kind {
             FaultKind::LndKill => {
@@ -121,10 +122,10 @@ impl World {
             FaultKind::LndDropsFinals => self.drop_finals(at),
             FaultKind::LndStrands => self.strand(at),
             FaultKind::Reorg => self.reorganise(),
-            FaultKind::LastBlocks => self.hurry_to_the_end(),
+            FaultKind::LastBlocks => self.mine_toward_expiry(),
             FaultKind::LndLosesAnswers => self.lose_answers(at),
             FaultKind::LndForceClose => self.force_close(at, &node),
-            FaultKind::LndFails => self.fail_one(at) || self.hurry_to_fail_one(),
+            FaultKind::LndFails => self.fail_one(at) || self.mine_until_one_fails(),
             FaultKind::LndPause => {
                 let time = self.faults.time(100..=8_000);
                 self.coverage.met_times(Condition::LndStoodStill, holds);
@@ -136,7 +137,7 @@ impl World {
             FaultKind::LndCutOff => self.cut_off(at),
             FaultKind::BackendStops => self.stop_backend(at),
             FaultKind::BlocksLeap => self.leap(),
-            FaultKind::ListsWait => self.let_lists_wait(at, &node),
+            FaultKind::ListsWait => self.replay_without_lists(at, &node),
             FaultKind::Blocks => {
                 let blocks = self.faults.rng.random_range(5..=200);
                 self.blocks.storm(blocks);
@@ -151,7 +152,7 @@ impl World {
     }
 
     /// Kills the leader as soon as an HTLC set is decided, if that fault is armed.
-    pub(super) fn strike_when_decided(&mut self) {
+    pub(super) fn kill_leader_if_decided(&mut self) {
         if self.settlements.strike && self.settlements.undone().next().is_some() {
             self.settlements.strike = !self.kill_leader();
         }
@@ -159,16 +160,29 @@ impl World {
 
     pub(super) fn end_lnd_fault(&mut self, end: &LndFaultStep) {
         match *end {
+            // Retry later if the node is down, because it would restart with the fault still active.
+            LndFaultStep::ReleaseForwards(at)
+            | LndFaultStep::Sign(at)
+            | LndFaultStep::Backend(at)
+            | LndFaultStep::Lists(at)
+            | LndFaultStep::Tell(at)
+                if self.lnds[at].running().is_none() =>
+            {
+                self.faults.lnd_ends_in(self.now, ASK_AGAIN, *end)
+            }
             LndFaultStep::Start(at) => {
                 if !self.lnds[at].is_up() {
                     self.start_lnd(at);
                 }
             }
             LndFaultStep::ReplayForward(at) => self.replay_forward(at),
-            LndFaultStep::ReleaseForwards(at) => self.release_forwards(at),
+            LndFaultStep::ReleaseForwards(at) => {
+                self.set_downstream(at, Behaviour::Settle);
+                self.limit(at, Stage::Final);
+            }
             LndFaultStep::Resume(at) => {
                 if self.lnds[at].is_paused() {
-                    self.trace.event(self.now, self.lnds[at].column(), format_args!("resumes"));
+                    self.log_lnd(at, format_args!("resumes"));
                     self.lnds[at].pause(false);
                 }
             }
@@ -177,22 +191,11 @@ impl World {
                 self.break_stream(at, ms);
             }
             LndFaultStep::Sign(at) => {
-                if self.lnds[at].running().is_none() {
-                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Sign(at));
-                }
                 self.stranding.end();
                 self.limit(at, Stage::Final);
             }
-            LndFaultStep::Backend(at) => {
-                if !self.backend_goes_on(at) {
-                    self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Backend(at));
-                }
-            }
-            LndFaultStep::Lists(at) => {
-                if !self.lists_go_on(at) {
-                    self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Lists(at));
-                }
-            }
+            LndFaultStep::Backend(at) => self.resume_backend(at),
+            LndFaultStep::Lists(at) => self.resume_lists(at),
             LndFaultStep::Again(at) => {
                 if self.swarm.has(FaultKind::ListsWait) {
                     self.silence_lists(at);
@@ -200,15 +203,7 @@ impl World {
                 self.restart(at);
             }
             LndFaultStep::Tell(at) => {
-                if self.lnds[at].running().is_none() {
-                    // Retry later, because the node would restart with the fault still active.
-                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Tell(at));
-                }
-                self.trace.event(
-                    self.now,
-                    self.lnds[at].column(),
-                    format_args!("sends final HTLC events again"),
-                );
+                self.log_lnd(at, format_args!("sends final HTLC events again"));
                 self.lnds[at].command(Command::DropFinalEvents(DropFinalEventsRequest { drop: false }));
                 let now_ms = HostClock::wall_at(self.now);
                 for silence in self.silences.0.iter_mut().filter(|one| one.at == at) {
@@ -238,7 +233,7 @@ impl World {
             }
             self.end_lnd_fault(&LndFaultStep::Start(at));
             if self.swarm.has(FaultKind::HostilePeer) {
-                self.release_forwards(at);
+                self.end_lnd_fault(&LndFaultStep::ReleaseForwards(at));
             }
             for replica in self.hosts.iter().map(super::ReplicaHost::host_id) {
                 self.network.release(replica, self.lnds[at].host_id());
@@ -353,7 +348,7 @@ impl World {
         // Prefer a channel with pending HTLCs.
         let busy = incoming.iter().find(|one| one.pending_htlcs > 0);
         let Some(channel) = busy.or_else(|| incoming.first()) else { return false };
-        self.coverage.met_times(Condition::ClosedWithHtlcs, u64::from(channel.pending_htlcs > 0));
+        self.coverage.met_if(Condition::ClosedWithHtlcs, channel.pending_htlcs > 0);
         self.stranding.closes(channel.chan_id);
         self.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
         let request = ForceCloseRequest {
@@ -396,7 +391,7 @@ impl World {
         let htlc = &held[self.faults.rng.random_range(0..held.len())];
         let (chan_id, htlc_id) = (htlc.chan_id, htlc.htlc_id);
         let what = format_args!("auto-fails HTLC {htlc_id} on channel {chan_id} one block early");
-        self.trace.event(self.now, self.lnds[at].column(), what);
+        self.log_lnd(at, what);
         self.coverage.met(Condition::FailedEarly);
         self.lnds[at].command(Command::FailHtlc(FailHtlcRequest { chan_id, htlc_id }));
         true
@@ -404,8 +399,8 @@ impl World {
 
     /// Mines blocks until some node has an HTLC that can be failed. Which HTLC gets there first is not known in
     /// advance.
-    fn hurry_to_fail_one(&mut self) -> bool {
-        let hurries = self.hurry_to_the_end();
+    fn mine_until_one_fails(&mut self) -> bool {
+        let hurries = self.mine_toward_expiry();
         self.blocks.fails_one |= hurries;
         hurries
     }
@@ -430,7 +425,7 @@ impl World {
             1 => vec![(replica, lnd)],
             _ => vec![(lnd, replica), (replica, lnd)],
         };
-        self.coverage.met_times(Condition::OwnerCutOff, u64::from(is_owner));
+        self.coverage.met_if(Condition::OwnerCutOff, is_owner);
         self.hold(links, "replica partitioned from LND")
     }
 }

@@ -56,7 +56,6 @@ struct CommittedEntry {
     known_in: u64,
 }
 
-/// A decoded change to a Raft log.
 #[derive(Debug)]
 enum DecodedChange {
     Entry(InspectedEntry, Bytes),

@@ -95,7 +95,7 @@ type ResultSlot = Arc<Mutex<Option<Result<(), String>>>>;
 /// * `at_once`: the replica has just started with an empty disk.
 /// * `was_taken_back`: it started with an empty disk earlier and was accepted as a new member.
 /// * `lost`: the IDs of its previous stores.
-fn tells_of_lost_disk(reason: &str, at_once: bool, was_taken_back: bool, lost: &[StoreId]) -> bool {
+fn is_lost_disk_reason(reason: &str, at_once: bool, was_taken_back: bool, lost: &[StoreId]) -> bool {
     if let Some((_, bound)) = reason.split_once(REFUSED_BOUND) {
         let had = lost.iter().any(|store| bound.starts_with(&format!("{};", store.short())));
         return had && (at_once || was_taken_back);
@@ -107,6 +107,10 @@ impl ReplacementQueue {
     /// Returns the active replacement if it is this replica rejoining by name.
     pub(super) fn returns(&mut self, at: usize) -> Option<&mut Replacement> {
         self.queue.front_mut().filter(|now| now.at == at && now.step == ReplacementStep::ComeBack)
+    }
+
+    fn expects_refusal(&self, at: usize) -> bool {
+        self.queue.front().is_some_and(|now| now.at == at && now.step == ReplacementStep::BeRefused)
     }
 
     /// Stops further disk losses.
@@ -131,7 +135,7 @@ impl World {
     /// Wipes a random replica's disk and starts its replacement.
     pub(super) fn wipe_one(&mut self) -> bool {
         // Wipe a disk only if all replicas have caught up. Otherwise committed entries could be lost.
-        if !self.replacing.queue.is_empty() || self.leader().is_none() || !self.watch.all_may_vote() {
+        if !self.replacing.queue.is_empty() || self.leader().is_none() || !self.checker.all_may_vote() {
             return false;
         }
         let Some(at) = self.any() else { return false };
@@ -140,10 +144,8 @@ impl World {
             return false;
         }
         let (old, new) = (self.hosts[at].id(), self.next_id());
-        let running = self.hosts.iter().filter_map(ReplicaHost::replica);
-        let enrolled =
-            running.filter(|seen| seen.replica.state().read(|state| state.store_of(old).is_some())).count()
-                > 0;
+        let mut running = self.hosts.iter().filter_map(ReplicaHost::replica);
+        let enrolled = running.any(|seen| seen.read(|state| state.store_of(old).is_some()));
         self.lose_disk(at);
         let (step, next_try) =
             (if named { ReplacementStep::ComeBack } else { ReplacementStep::BeRefused }, self.now);
@@ -155,9 +157,9 @@ impl World {
     /// Kills a replica and schedules its restart with an empty disk.
     pub(super) fn lose_disk(&mut self, at: usize) {
         self.end_process(at, CrashKind::Killed);
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("loses its disk"));
+        self.log_replica(at, format_args!("loses its disk"));
         self.hosts[at].wipe();
-        self.watch.wiped(at);
+        self.checker.wiped(at);
         if self.hosts[at].is_named() {
             self.network.silence(self.hosts[at].host_id(), self.hosts[at].id());
         }
@@ -173,12 +175,12 @@ impl World {
             return false;
         }
         let mut leaving: Vec<usize> = (0..all).collect();
-        leaving.shuffle(self.faults.rng());
+        leaving.shuffle(&mut self.faults.rng);
         leaving.truncate(all.saturating_sub(3).max(1));
         for at in leaving {
             let (old, new, next_try) = (self.hosts[at].id(), self.next_id(), self.now);
             let step = ReplacementStep::Leave;
-            self.trace.event(self.now, self.hosts[at].column(), format_args!("is scheduled for removal"));
+            self.log_replica(at, format_args!("is scheduled for removal"));
             let begun = Replacement::begin(at, (old, new), step, next_try);
             self.replacing.queue.push_back(Replacement { was_removed: true, ..begun });
         }
@@ -193,24 +195,18 @@ impl World {
 
     /// Returns whether a replica's stop is justified by the loss of its disk.
     pub(super) fn is_refused(&self, at: usize, reason: &str) -> bool {
-        let now = self.replacing.queue.front();
-        let at_once = now.is_some_and(|now| now.at == at && now.step == ReplacementStep::BeRefused);
+        let at_once = self.replacing.expects_refusal(at);
         // The replica may have been accepted as new while the peers that remember it were unreachable and the entry
         // that binds it to its lost store was uncommitted.
         let was_taken_back = self.replacing.taken_back.contains(&self.hosts[at].id());
-        tells_of_lost_disk(reason, at_once, was_taken_back, self.hosts[at].lost())
+        is_lost_disk_reason(reason, at_once, was_taken_back, self.hosts[at].lost())
     }
 
     /// Makes a rejected replica, whose process has exited, join under a new ID.
     pub(super) fn take_new_id(&mut self, at: usize) {
         let old = self.hosts[at].id();
         self.replacing.taken_back.remove(&old);
-        let is_known = self
-            .replacing
-            .queue
-            .front()
-            .is_some_and(|now| now.at == at && now.step == ReplacementStep::BeRefused);
-        if !is_known {
+        if !self.replacing.expects_refusal(at) {
             let (new, step, next_try) = (self.next_id(), ReplacementStep::BeRefused, self.now);
             self.replacing.queue.push_front(Replacement::begin(at, (old, new), step, next_try));
         }
@@ -222,13 +218,13 @@ impl World {
     }
 
     fn begin_as(&mut self, at: usize, new: ReplicaId) {
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("will rejoin as replica {new}"));
+        self.log_replica(at, format_args!("will rejoin as replica {new}"));
         self.hosts[at].become_another(new);
         self.faults.starts_again(self.now, at);
     }
 
     /// Advances the active replacement by one step, as an operator would.
-    pub(super) fn go_on_replacing(&mut self) {
+    pub(super) fn advance_replacement(&mut self) {
         let Some(mut now) = self.replacing.queue.pop_front() else { return };
         let done = match now.step {
             ReplacementStep::BeRefused => self.was_taken_back(&now),
@@ -253,14 +249,14 @@ impl World {
     /// accepted as new. This is safe because it votes only after it has caught up with the leader.
     fn was_taken_back(&mut self, now: &Replacement) -> bool {
         let Some(seen) = self.hosts[now.at].replica() else { return false };
-        let index = seen.replica.state().read(|state| state.applied().index);
+        let index = seen.read(|state| state.applied().index);
         if index > 0 {
             self.replacing.taken_back.insert(now.old);
         }
         if index > 0 && now.enrolled {
             let old = now.old;
             let text = format!("replica {old} applied entry {index} under its old ID after losing its disk");
-            self.watch.violated(self.now, text);
+            self.checker.violated(self.now, text);
         }
         index > 0
     }
@@ -271,11 +267,11 @@ impl World {
             return false;
         }
         let (at, new) = (now.at, now.new);
-        self.coverage.met_times(Condition::RemovedAlive, u64::from(self.hosts[at].is_up()));
+        self.coverage.met_if(Condition::RemovedAlive, self.hosts[at].is_up());
         if self.hosts[at].is_up() {
             self.end_process(at, CrashKind::Killed);
         }
-        self.watch.wiped(at);
+        self.checker.wiped(at);
         (now.step, now.next_try) = (ReplacementStep::Add, self.now);
         self.begin_as(at, new);
         false
@@ -289,9 +285,8 @@ impl World {
             Some((Some(Ok(())), _)) => {
                 now.asked = None;
                 let id = now.new;
-                self.trace.event(
-                    self.now,
-                    self.hosts[now.at].column(),
+                self.log_replica(
+                    now.at,
                     format_args!("replica {id}: membership step {:?} completed", now.step),
                 );
                 now.step = match now.step {
@@ -349,7 +344,7 @@ impl World {
             |at: &usize| self.hosts[*at].replica().is_some_and(|seen| seen.status.borrow().leader.is_some());
         let (knowing, others): (Vec<usize>, Vec<usize>) = running.into_iter().partition(informed);
         let running = if knowing.is_empty() { others } else { knowing };
-        let host = &self.hosts[running[self.faults.rng().random_range(0..running.len())]];
+        let host = &self.hosts[running[self.faults.rng.random_range(0..running.len())]];
         let Some(replica) = host.replica().map(|seen| Arc::clone(&seen.replica)) else { return };
         let answer = ResultSlot::default();
         let told = Arc::clone(&answer);
@@ -399,8 +394,10 @@ mod tests {
             (forgot, true, false, false),
             (full, true, true, false),
         ] {
-            assert_eq!(tells_of_lost_disk(reason, at_once, was_taken_back, &lost), rightly, "{reason}");
+            assert_eq!(is_lost_disk_reason(reason, at_once, was_taken_back, &lost), rightly, "{reason}");
         }
-        assert!([empty, forgot, bound].iter().all(|reason| !tells_of_lost_disk(reason, false, false, &lost)));
+        assert!(
+            [empty, forgot, bound].iter().all(|reason| !is_lost_disk_reason(reason, false, false, &lost))
+        );
     }
 }

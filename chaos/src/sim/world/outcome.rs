@@ -71,7 +71,7 @@ pub struct PaymentCounts {
 
 impl PaymentCounts {
     pub(super) fn of(payments: &Payments) -> Self {
-        let totals = payments.totals();
+        let totals = payments.ledger().totals();
         Self {
             begun: totals.payments,
             settled: totals.settled,
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_before_there_were_these_counts_is_read() {
+    fn missing_counts_default_to_zero() {
         let counts: PaymentCounts = serde_json::from_str(r#"{"begun": 3, "settled": 2}"#).unwrap();
         assert_eq!(counts, PaymentCounts { begun: 3, settled: 2, ..PaymentCounts::default() });
     }

@@ -7,7 +7,7 @@ use super::World;
 use super::member_replacement::Replacement;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
-use mux_raft::consensus::{Consensus as _, RaftStatus};
+use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
 use mux_raft::machine::level::SEATS;
 use rand::Rng as _;
@@ -27,7 +27,7 @@ impl World {
         let id = self.hosts[at].id();
         let leader = self.leader().and_then(|leader| self.hosts[leader].replica());
         let may = |state: &State| state.store_of(id).is_some() && state.feature_level() >= SEATS;
-        leader.is_some_and(|seen| seen.replica.state().read(may))
+        leader.is_some_and(|seen| seen.read(may))
     }
 
     /// Returns whether a replica stopped in order to rejoin under a new ID, and if so restarts it immediately.
@@ -36,10 +36,10 @@ impl World {
         let Some(now) = self.replacing.returns(at).filter(|_| reason.contains(BEGINS_ANEW)) else {
             return false;
         };
-        if self.faults.rng().random_bool(0.3) && !is_calm {
+        if self.faults.rng.random_bool(0.3) && !is_calm {
             now.again_at = Some(self.now + self.faults.time(AGAIN_MS));
         }
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("stops: {reason}"));
+        self.log_replica(at, format_args!("stops: {reason}"));
         self.end_process(at, CrashKind::Killed);
         self.start(at);
         true
@@ -48,7 +48,7 @@ impl World {
     /// Returns whether the replica has replaced its former ID as a voter. Until then, it may lose its disk again.
     pub(super) fn has_come_back(&mut self, now: &mut Replacement) -> bool {
         let votes = self.votes_again(now);
-        self.coverage.met_times(Condition::CameBack, u64::from(votes));
+        self.coverage.met_if(Condition::CameBack, votes);
         if !votes && self.hosts[now.at].is_up() && now.again_at.is_some_and(|at| self.now >= at) {
             now.again_at = None;
             self.coverage.met(Condition::LostAgain);

@@ -12,6 +12,7 @@ use crate::sim::swarm::{FaultKind, RunConfig};
 use crate::sim::time::SimTime;
 use crate::sim::trace::Column;
 use mux_raft::consensus::{Consensus, RaftStatus};
+use mux_raft::machine::State;
 use mux_raft::replica::{
     BootstrapMarker, BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths, Wiring,
 };
@@ -23,8 +24,6 @@ use muxd::server::{Node, Readiness};
 use muxd::webhook::{self, Allowed, DeliveryPolicy, NoNetwork, Sender};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::fmt;
-use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,7 +122,6 @@ fn address_of(id: ReplicaId) -> String {
     format!("replica-{id}:7401")
 }
 
-/// Returns the address of a replica's client API.
 pub(super) fn api_of(id: ReplicaId) -> String {
     format!("replica-{id}:api")
 }
@@ -178,9 +176,9 @@ pub(super) struct RunningReplica {
     leave: Arc<Notify>,
 }
 
-impl fmt::Debug for ReplicaHost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReplicaHost").field("id", &self.id).finish_non_exhaustive()
+impl RunningReplica {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        self.replica.state().read(read)
     }
 }
 
@@ -250,7 +248,6 @@ impl ReplicaHost {
         self.levels.1
     }
 
-    /// Returns whether the replica was upgraded during the run.
     pub(super) fn was_upgraded(&self) -> bool {
         self.levels.0 < self.levels.1
     }
@@ -372,13 +369,10 @@ impl ReplicaHost {
             return None;
         }
         let mut life = self.life.lock();
-        match &*life {
-            Lifecycle::Stopped(_) => match std::mem::take(&mut *life) {
-                Lifecycle::Stopped(reason) => Some(reason),
-                Lifecycle::Starting | Lifecycle::Running(..) | Lifecycle::Left => None,
-            },
-            Lifecycle::Starting | Lifecycle::Running(..) | Lifecycle::Left => None,
-        }
+        let Lifecycle::Stopped(reason) = &mut *life else { return None };
+        let reason = std::mem::take(reason);
+        *life = Lifecycle::Starting;
+        Some(reason)
     }
 
     /// Returns the running replica, and fetches its handles on first use.
@@ -387,12 +381,10 @@ impl ReplicaHost {
             && let Lifecycle::Running(replica, links, leave) = &*self.life.lock()
         {
             let (replica, links, leave) = (Arc::clone(replica), links.clone(), Arc::clone(leave));
-            let (status, applied) = (replica.status(), replica.cell().watch());
+            let (mut status, mut applied) = (replica.status(), replica.cell().watch());
+            status.mark_changed();
+            applied.mark_changed();
             self.seen = Some(RunningReplica { replica, links, status, applied, leave });
-            if let Some(seen) = &mut self.seen {
-                seen.status.mark_changed();
-                seen.applied.mark_changed();
-            }
         }
         self.seen.as_mut()
     }
@@ -412,6 +404,10 @@ impl ReplicaHost {
     /// Returns the running replica, if its handles have already been fetched.
     pub(super) fn replica(&self) -> Option<&RunningReplica> {
         self.seen.as_ref()
+    }
+
+    pub(super) fn leads_after(&self, term: u64) -> bool {
+        self.seen.as_ref().is_some_and(|seen| seen.status.borrow().leads && seen.status.borrow().term > term)
     }
 
     /// Returns whether the replica considers itself the leader.
@@ -436,6 +432,11 @@ struct ReplicaProcess {
 
 impl ReplicaProcess {
     async fn run(self, port: Port, clock: HostClock, life: Arc<Mutex<Lifecycle>>) {
+        let end = self.serve(port, clock, &life).await;
+        *life.lock() = end.unwrap_or_else(Lifecycle::Stopped);
+    }
+
+    async fn serve(self, port: Port, clock: HostClock, life: &Mutex<Lifecycle>) -> Result<Lifecycle, String> {
         let (id, seat) = (self.id, self.config.id);
         let wiring = Wiring {
             net: Some(Arc::new(RaftNet::new(port.clone()))),
@@ -446,25 +447,14 @@ impl ReplicaProcess {
             feature_level_max: self.feature_level_max,
             ..Wiring::default()
         };
-        let replica = match Replica::start_with(self.config, wiring).await {
-            Ok(replica) => replica,
-            Err(error) => {
-                *life.lock() = Lifecycle::Stopped(format!("cannot start the replica: {error}"));
-                return;
-            }
-        };
+        let replica = Replica::start_with(self.config, wiring).await;
+        let replica = replica.map_err(|error| format!("cannot start the replica: {error}"))?;
         let admit = RaftNet::admit(move |host| self.running.lock().get(&host).copied());
         port.listen(&address_of(seat), replica.routes(), Arc::clone(&admit));
         if id != seat {
             port.listen(&address_of(id), replica.routes(), admit);
         }
-        let webhooks = match webhooks(&port) {
-            Ok(webhooks) => webhooks,
-            Err(error) => {
-                *life.lock() = Lifecycle::Stopped(format!("cannot set up webhooks: {error}"));
-                return;
-            }
-        };
+        let webhooks = webhooks(&port).map_err(|error| format!("cannot set up webhooks: {error}"))?;
         let wiring = NodeWiring {
             lnd: Arc::new(SimLnds::new(port.clone(), Arc::clone(&self.fronts.macaroons))),
             met: self.met,
@@ -475,13 +465,8 @@ impl ReplicaProcess {
         let (config, keys) = (self.fronts.config.clone(), Arc::clone(&self.fronts.keys));
         let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
         let node = Node::start(config, keys, consensus, Arc::new(Readiness::default()), wiring);
-        let node = match Box::pin(node).await {
-            Ok(node) => node,
-            Err(error) => {
-                *life.lock() = Lifecycle::Stopped(format!("cannot start the links and API: {error}"));
-                return;
-            }
-        };
+        let node =
+            Box::pin(node).await.map_err(|error| format!("cannot start the links and API: {error}"))?;
         port.listen(&self.api, node.routes(), Arc::new(|_, _| ()));
         let leave = Arc::new(Notify::new());
         *life.lock() = Lifecycle::Running(Arc::clone(&replica), node.links(), Arc::clone(&leave));
@@ -496,7 +481,7 @@ impl ReplicaProcess {
             _ = leaves => Lifecycle::Left,
         };
         drop(node);
-        *life.lock() = end;
+        Ok(end)
     }
 }
 

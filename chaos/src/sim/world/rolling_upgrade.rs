@@ -14,7 +14,7 @@ impl World {
         if old.is_empty() {
             return false;
         }
-        let at = old[self.faults.rng().random_range(0..old.len())];
+        let at = old[self.faults.rng.random_range(0..old.len())];
         if old.len() < self.hosts.len() && self.leader().is_some() {
             self.coverage.met(Condition::VersionsMixed);
         }
@@ -22,7 +22,6 @@ impl World {
         true
     }
 
-    /// Upgrades all remaining replicas.
     pub(super) fn upgrade_all(&mut self) {
         let old: Vec<usize> = (0..self.hosts.len()).filter(|at| self.is_old(*at)).collect();
         for at in &old {
@@ -41,7 +40,7 @@ impl World {
         if self.hosts[at].is_up() {
             self.end_process(at, CrashKind::Killed);
         }
-        self.trace.event(self.now, self.hosts[at].column(), format_args!("is upgraded to the new version"));
+        self.log_replica(at, format_args!("is upgraded to the new version"));
         self.hosts[at].set_feature_level_max(COMMAND_FORMAT);
         self.faults.starts_again(self.now, at);
     }

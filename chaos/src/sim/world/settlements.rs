@@ -10,7 +10,6 @@ use crate::sim::coverage::{Condition, Coverage};
 use crate::sim::host::HostClock;
 use crate::sim::time::SimTime;
 use mux_proto::lndsim::v1::{ClientAnswer, HtlcEntry, htlc_failure::Speaker, outcome};
-use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::model::{DetailsCause, Event, EventKind, FailReason};
 use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
@@ -164,11 +163,8 @@ impl Settlements {
 
     /// Records the coverage conditions that can be determined only at the end of a run.
     pub(super) fn look_back(&self, payments: &[PaymentRecord], lnds: &[LndView], coverage: &Coverage) {
-        for htlc in lnds.iter().flat_map(|lnd| &lnd.htlcs) {
-            for condition in conditions_of(htlc) {
-                coverage.met(condition);
-            }
-        }
+        let htlcs = lnds.iter().flat_map(|lnd| &lnd.htlcs);
+        htlcs.flat_map(conditions_of).for_each(|condition| coverage.met(condition));
         payments.iter().filter_map(condition_of_payment).for_each(|condition| coverage.met(condition));
     }
 }
@@ -243,7 +239,7 @@ fn conditions_of(htlc: &HtlcEntry) -> Vec<Condition> {
 
 impl World {
     /// Checks the newly applied events and the outcomes that payers received.
-    pub(super) fn look_at_settlements(&mut self) {
+    pub(super) fn check_settlements(&mut self) {
         let (mut wrong, mut complete, mut joined) = (Vec::new(), Vec::new(), Vec::new());
         self.settlements.links.resize_with(self.hosts.len(), LinksSnapshot::default);
         self.clear_links_of_down_replicas();
@@ -251,11 +247,10 @@ impl World {
             let column = host.column();
             let Some(seen) = host.seen() else { continue };
             let known = self.settlements.sequence;
-            let cell = seen.replica.state();
             let Settlements { links, patience, .. } = &mut self.settlements;
             let links = &mut links[at];
             let known_up_to = links.applied();
-            let (applied, news, LinkFindings { wrong: unheld, met }, decided) = cell.read(|state| {
+            let (applied, news, LinkFindings { wrong: unheld, met }, decided) = seen.read(|state| {
                 let news: Vec<Event> = if state.event_sequence() <= known {
                     Vec::new()
                 } else {
@@ -299,7 +294,7 @@ impl World {
         wrong.extend(joined.into_iter().filter_map(|joined| self.look_at_joined(joined)));
         wrong.extend(self.look_at_outcomes());
         for text in wrong {
-            self.watch.violated(self.now, text);
+            self.checker.violated(self.now, text);
         }
     }
 

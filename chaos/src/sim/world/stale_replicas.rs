@@ -3,11 +3,9 @@
 
 use super::World;
 use super::lnd_faults::LndFaultStep;
-use super::replica_host::ReplicaHost;
 use crate::sim::coverage::Condition;
 use crate::sim::host::{CrashKind, HostId};
 use crate::sim::time::SimTime;
-use crate::sim::trace;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::CancelScope;
@@ -23,9 +21,7 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(3);
 
 /// The stale-tail fault in progress, if any.
 #[derive(Debug, Default)]
-pub(super) struct StaleTail {
-    current: Option<StaleTailProgress>,
-}
+pub(super) struct StaleTail(Option<StaleTailProgress>);
 
 #[derive(Debug)]
 struct StaleTailProgress {
@@ -57,37 +53,31 @@ fn proposal(number: u8) -> Command {
 
 impl World {
     /// Isolates the leader and proposes many commands to it.
-    pub(super) fn cut_off_with_a_tail(&mut self) -> bool {
-        let Some(at) = self.leader().filter(|_| self.tail.current.is_none()) else { return false };
+    pub(super) fn begin_stale_tail(&mut self) -> bool {
+        let Some(at) = self.leader().filter(|_| self.tail.0.is_none()) else { return false };
         let leader = &self.hosts[at];
         let Some((replica, term)) =
             leader.replica().map(|seen| (Arc::clone(&seen.replica), seen.status.borrow().term))
         else {
             return false;
         };
-        let proposals = self.faults.rng().random_range(30..=200);
+        let proposals = self.faults.rng.random_range(30..=200);
         leader.spawn(async move {
             let asked = (0..proposals).map(|number| replica.propose(proposal(number), None));
             drop(futures::future::join_all(asked).await);
         });
-        let (leader, hosts) = (leader.host_id(), self.host_ids());
-        let others = hosts.into_iter().filter(|host| *host != leader);
-        let links: Vec<_> = others.flat_map(|other| [(leader, other), (other, leader)]).collect();
-        self.trace.event(
-            self.now,
-            trace::WORLD,
-            format_args!("the leader is isolated with {proposals} uncommitted proposals"),
-        );
+        let links = self.directions_around(at);
+        self.log(format_args!("the leader is isolated with {proposals} uncommitted proposals"));
         links.iter().for_each(|(from, to)| self.network.hold(*from, *to));
         let until = self.now + ELECTED_WITHIN;
-        self.tail.current = Some(StaleTailProgress { at, term, links, step: TailStep::CutOff, until });
+        self.tail.0 = Some(StaleTailProgress { at, term, links, step: TailStep::CutOff, until });
         true
     }
 
     /// Advances the stale-tail fault: reconnects the former leader once there is a new one, and crashes it once it
     /// starts to follow.
-    pub(super) fn go_on_with_the_tail(&mut self) {
-        let Some(mut tail) = self.tail.current.take() else { return };
+    pub(super) fn advance_stale_tail(&mut self) {
+        let Some(mut tail) = self.tail.0.take() else { return };
         let log = self.hosts[tail.at].replica().map(|seen| {
             let status = seen.status.borrow();
             (status.term, status.last_log_index)
@@ -98,41 +88,29 @@ impl World {
         };
         match tail.step {
             TailStep::CutOff => {
-                let elected = |host: &ReplicaHost| {
-                    host.replica().is_some_and(|seen| {
-                        let status = seen.status.borrow();
-                        status.leads && status.term > tail.term
-                    })
-                };
-                if self.hosts.iter().any(elected) {
+                if self.hosts.iter().any(|host| host.leads_after(tail.term)) {
                     self.let_pass(&tail);
-                    let column = self.hosts[tail.at].column();
-                    self.trace.event(self.now, column, format_args!("reconnects with entries up to {end}"));
+                    self.log_replica(tail.at, format_args!("reconnects with entries up to {end}"));
                     (tail.step, tail.until) = (TailStep::Back { end }, self.now + REPLACED_WITHIN);
                 }
             }
             TailStep::Back { end: before } if term > tail.term && end > before => return,
             TailStep::Back { end: before } if term > tail.term && end < before => {
-                let column = self.hosts[tail.at].column();
-                self.trace.event(
-                    self.now,
-                    column,
-                    format_args!("log truncated from index {before} to {end}"),
-                );
+                self.log_replica(tail.at, format_args!("log truncated from index {before} to {end}"));
                 // Crash now, or after the replica has acknowledged some of the replacement entries.
                 let wait = self.faults.time(0..=60);
                 (tail.step, tail.until) = (TailStep::Replaced, self.now + wait);
                 if wait.is_zero() {
-                    return self.die_with_the_tail(tail.at);
+                    return self.crash_former_leader(tail.at);
                 }
             }
             TailStep::Back { .. } => {}
             TailStep::Replaced if self.now + Duration::from_millis(5) >= tail.until => {
-                return self.die_with_the_tail(tail.at);
+                return self.crash_former_leader(tail.at);
             }
             TailStep::Replaced => {}
         }
-        self.tail.current = Some(tail);
+        self.tail.0 = Some(tail);
     }
 
     fn let_pass(&self, tail: &StaleTailProgress) {
@@ -141,9 +119,9 @@ impl World {
         }
     }
 
-    fn die_with_the_tail(&mut self, at: usize) {
+    fn crash_former_leader(&mut self, at: usize) {
         self.coverage.met(Condition::TailReplaced);
-        let how = if self.faults.rng().random_bool(0.5) { CrashKind::PowerCut } else { CrashKind::Killed };
+        let how = if self.faults.rng.random_bool(0.5) { CrashKind::PowerCut } else { CrashKind::Killed };
         self.end_process(at, how);
         self.faults.starts_again(self.now, at);
     }
@@ -151,14 +129,15 @@ impl World {
     /// Records coverage if the link owner is lagging when its stream is about to break.
     pub(super) fn look_at_lagging_owner(&self, lnd: usize) {
         let owner = self.owner_of(self.lnds[lnd].node());
-        let lags = owner.and_then(|at| self.applied_by(at)).is_some_and(|index| index < self.watch.entries());
-        self.coverage.met_times(Condition::OwnerLags, u64::from(lags));
+        let lags =
+            owner.and_then(|at| self.applied_by(at)).is_some_and(|index| index < self.checker.entries());
+        self.coverage.met_if(Condition::OwnerLags, lags);
     }
 
     /// Delays the leader's messages to a follower that owns a link, and forces that follower to reopen its stream
     /// meanwhile.
     pub(super) fn let_owner_lag(&mut self) -> bool {
-        let lnd = self.faults.rng().random_range(0..self.lnds.len());
+        let lnd = self.faults.rng.random_range(0..self.lnds.len());
         let owner = self.owner_of(self.lnds[lnd].node());
         let (Some(leader), Some(owner)) = (self.leader(), owner) else { return false };
         if leader == owner || !self.hosts[owner].is_up() || !self.lnds[lnd].is_up() {
@@ -166,16 +145,15 @@ impl World {
         }
         let (from, to) = (self.hosts[leader].host_id(), self.hosts[owner].host_id());
         let mut slow = self.swarm.network.clone();
-        let least = self.faults.rng().random_range(100..=350);
+        let least = self.faults.rng.random_range(100..=350);
         slow.delay_ms = least..=least + 150;
-        self.trace.event(
-            self.now,
-            self.hosts[owner].column(),
+        self.log_replica(
+            owner,
             format_args!("messages from the leader are delayed by {:?} ms", slow.delay_ms),
         );
         self.network.set_conditions(from, to, Some(slow));
         let (breaks, ends) = (self.faults.time(200..=800), self.faults.time(3_500..=5_000));
-        let taken_ms = self.faults.rng().random_range(600..=1_800);
+        let taken_ms = self.faults.rng.random_range(600..=1_800);
         self.faults.lnd_ends_in(self.now, breaks, LndFaultStep::Cut(lnd, taken_ms));
         self.faults.conditions_end_in(self.now, ends, (from, to));
         true

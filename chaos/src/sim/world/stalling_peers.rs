@@ -39,7 +39,6 @@ impl StallingPeers {
         self.closed.insert(chan_id);
     }
 
-    /// Ends the fault.
     pub(super) fn end(&mut self) {
         self.at = None;
         self.channels.clear();
@@ -53,7 +52,7 @@ impl World {
             return false;
         }
         self.stranding.at = Some(at);
-        let limit = if self.faults.rng().random_bool(0.5) { Stage::Sent } else { Stage::Signed };
+        let limit = if self.faults.rng.random_bool(0.5) { Stage::Sent } else { Stage::Signed };
         self.limit(at, limit);
         let time = self.faults.time(10_000..=25_000);
         self.faults.lnd_ends_in(self.now, time, LndFaultStep::Sign(at));
@@ -61,7 +60,7 @@ impl World {
     }
 
     /// Mines blocks toward the height at which the cluster must force-close.
-    pub(super) fn go_on_stranding(&mut self) {
+    pub(super) fn advance_stalling(&mut self) {
         let Some(at) = self.stranding.at.filter(|_| self.now.is_multiple_of(STORM_EVERY)) else { return };
         let Some(node) = self.lnds[at].running() else { return };
         // Do not mine while a node is down, because its HTLCs could expire before it restarts.
@@ -90,13 +89,13 @@ impl World {
     }
 
     /// Checks that only a current or former link owner force-closes a node's channels.
-    pub(super) fn look_at_closes(&mut self) {
+    pub(super) fn check_force_closes(&mut self) {
         for (by, lnd) in self.network.take_closes_by_strangers() {
-            let replica = self.hosts.iter().find(|host| host.host_id() == by).map(ReplicaHost::id);
+            let replica = self.replica_at(by).map(ReplicaHost::id);
             let (Some(id), Some(lnd)) = (replica, self.lnd_at(lnd)) else { continue };
             let alias = lnd.alias();
             let text = format!("replica {id} force-closed a channel of {alias} without ever owning its link");
-            self.watch.violated(self.now, text);
+            self.checker.violated(self.now, text);
         }
     }
 
@@ -110,11 +109,7 @@ impl World {
         for chan_id in gone {
             self.stranding.channels.remove(&chan_id);
             if self.stranding.closed.insert(chan_id) {
-                self.trace.event(
-                    self.now,
-                    self.lnds[at].column(),
-                    format_args!("protective force-close of channel {chan_id}"),
-                );
+                self.log_lnd(at, format_args!("protective force-close of channel {chan_id}"));
                 self.coverage.met(Condition::Rescued);
                 self.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
             }

@@ -5,10 +5,8 @@
 //! The hash that is compared after each entry ([`State::chain_hash`]) covers only commands and their effects, not the
 //! whole state.
 
-use super::replica_host::RunningReplica;
 use super::{HEALED_WITHIN, LOOK, World};
 use crate::sim::host::CrashKind;
-use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
 use mux_raft::types::{LogIndex, ReplicaId};
 use rand::Rng as _;
@@ -18,9 +16,9 @@ use std::collections::BTreeMap;
 impl World {
     /// Compares the states of all replicas with the same applied index.
     pub(super) fn compare_states(&mut self) {
-        let states = self.hosts.iter().filter_map(|host| Some((host.id(), state_of(host.replica()?))));
+        let states = self.hosts.iter().filter_map(|host| Some((host.id(), host.replica()?.read(digest_of))));
         for text in differing(states) {
-            self.watch.violated(self.now, text);
+            self.checker.violated(self.now, text);
         }
     }
 
@@ -28,17 +26,17 @@ impl World {
     pub(super) fn replay_everything(&mut self) {
         let first = self.hosts.iter().find_map(|host| Some((host.id(), host.replica()?)));
         let Some((id, seen)) = first else { return };
-        let (upto, theirs) = seen.replica.state().read(|state| (state.applied(), led_to(state)));
-        let replayed = self.watch.replay(upto).map(|state| led_to(&state));
-        if let Some(problem) = unlike(replayed, (id, theirs)) {
-            self.watch
+        let (upto, theirs) = seen.read(|state| (state.applied(), digest_of(state)));
+        let replayed = self.checker.replay(upto).map(|state| digest_of(&state));
+        if let Some(problem) = replay_mismatch(replayed, (id, theirs)) {
+            self.checker
                 .violated(self.now, format!("{problem} (up to entry {} of term {})", upto.index, upto.term));
         }
     }
 
     /// Restarts a random replica and compares states as soon as another replica has the same applied index.
-    pub(super) fn look_at_a_replay(&mut self) {
-        if !self.watch.is_fine() {
+    pub(super) fn check_state_after_restart(&mut self) {
+        if !self.checker.is_fine() {
             return;
         }
         let at = self.faults.rng.random_range(0..self.hosts.len());
@@ -46,7 +44,7 @@ impl World {
         self.end_process(at, CrashKind::Killed);
         self.start(at);
         let deadline = self.now + HEALED_WITHIN;
-        while self.watch.is_fine() {
+        while self.checker.is_fine() {
             self.go_on(LOOK);
             let now = self.applied_by(at).filter(|index| *index >= before);
             let with = |index| {
@@ -60,30 +58,29 @@ impl World {
                 let text = format!(
                     "replica {id} restarted at entry {before} and did not catch up within {HEALED_WITHIN:?}: it is at entry {now}"
                 );
-                return self.watch.violated(self.now, text);
+                return self.checker.violated(self.now, text);
             }
         }
     }
 
     pub(super) fn applied_by(&self, at: usize) -> Option<LogIndex> {
         let seen = self.hosts.get(at)?.replica()?;
-        Some(seen.replica.state().read(|state| state.applied().index))
+        Some(seen.read(|state| state.applied().index))
     }
 }
 
 /// An applied index and the hash of the complete state at that index.
 type StateDigest = (LogIndex, [u8; 32]);
 
-fn state_of(seen: &RunningReplica) -> StateDigest {
-    seen.replica.state().read(led_to)
-}
-
-fn led_to(state: &State) -> StateDigest {
+fn digest_of(state: &State) -> StateDigest {
     (state.applied().index, Sha256::digest(state.encode_snapshot()).into())
 }
 
 /// Returns a violation if the replay failed or its result differs from a replica's state.
-fn unlike(replayed: Result<StateDigest, String>, (id, theirs): (ReplicaId, StateDigest)) -> Option<String> {
+fn replay_mismatch(
+    replayed: Result<StateDigest, String>,
+    (id, theirs): (ReplicaId, StateDigest),
+) -> Option<String> {
     match replayed {
         Ok(replayed) if replayed == theirs => None,
         Ok(_) => Some(format!("replaying the whole Raft log gives a different state than on replica {id}")),
@@ -121,18 +118,18 @@ mod tests {
             let envelope = Envelope { format: COMMAND_FORMAT, time_ms, request_id, command: Command::Tick };
             state.apply(LogPosition { term: 1, index }, Some(&envelope), &MemoryArchive::default()).unwrap();
         }
-        led_to(&state)
+        digest_of(&state)
     }
 
     #[test]
     fn a_replica_that_has_another_state_than_the_log_makes_is_noticed() {
-        let of = |replayed: StateDigest| unlike(Ok(replayed), (2, after(5, 1, 5_000)));
+        let of = |replayed: StateDigest| replay_mismatch(Ok(replayed), (2, after(5, 1, 5_000)));
         assert_eq!(of(after(5, 1, 5_000)), None);
         let text = "replaying the whole Raft log gives a different state than on replica 2";
         for other in [after(4, 1, 5_000), after(5, 2, 5_000), after(5, 1, 5_001)] {
             assert_eq!(of(other).as_deref(), Some(text));
         }
-        let cannot = unlike(Err("entry 3 is missing".into()), (2, after(5, 1, 5_000)));
+        let cannot = replay_mismatch(Err("entry 3 is missing".into()), (2, after(5, 1, 5_000)));
         assert_eq!(cannot.as_deref(), Some("entry 3 is missing"));
     }
 

@@ -19,9 +19,8 @@ use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
 use crate::sim::lnd::LndHost;
-use crate::sim::{random, trace};
+use crate::sim::random;
 use mux_proto::lndsim::v1::{Power, RestartRequest, SetChainViewRequest};
-use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::{State, level};
 use mux_raft::types::{BlockHeight, Preimage};
 use rand::Rng as _;
@@ -88,12 +87,12 @@ impl World {
         if !rng.random_bool(SHARE) {
             return;
         }
-        self.trace.event(self.now, trace::WORLD, format_args!("the swap phase with hostile payers starts"));
+        self.log(format_args!("the swap phase with hostile payers starts"));
         self.blocks.is_stopped = true;
         if let Err(violation) = self.play_swaps(&mut rng)
-            && self.watch.is_fine()
+            && self.checker.is_fine()
         {
-            self.watch.violated(self.now, violation);
+            self.checker.violated(self.now, violation);
         }
     }
 
@@ -153,7 +152,7 @@ impl World {
             }
             SwapAction::Lnd(at, command) => {
                 let height = self.chain.height();
-                self.trace.event(self.now, self.lnds[at].column(), format_args!("at {height}: {command:?}"));
+                self.log_lnd(at, format_args!("at {height}: {command:?}"));
                 self.lnds[at].command(*command);
             }
         }
@@ -173,9 +172,9 @@ impl World {
             }
             is_whole &= htlc.node_paid;
             let on_chain = htlc.r#final.is_some_and(|end| end.settled && !end.offchain);
-            self.coverage.met_times(Condition::HoldCollectedOnChain, u64::from(on_chain && htlc.node_paid));
-            self.coverage.met_times(Condition::Outbid, u64::from(htlc.outbid));
-            self.coverage.met_times(Condition::HoldLostDust, u64::from(htlc.dust && !htlc.node_paid));
+            self.coverage.met_if(Condition::HoldCollectedOnChain, on_chain && htlc.node_paid);
+            self.coverage.met_if(Condition::Outbid, htlc.outbid);
+            self.coverage.met_if(Condition::HoldLostDust, htlc.dust && !htlc.node_paid);
         }
         self.wait_for_final_state(&swap.preimage, is_whole)
     }
@@ -197,17 +196,13 @@ impl World {
                     && lnd.running().is_some_and(|node| node.state().power() == Power::ServerActive)
             };
             let leader = world.hosts.get(world.leader()?)?.replica()?;
-            leader
-                .replica
-                .state()
-                .read(|state| world.lnds.iter().all(|lnd| is_ready(state, lnd)))
-                .then_some(())
+            leader.read(|state| world.lnds.iter().all(|lnd| is_ready(state, lnd))).then_some(())
         })
     }
 
     fn wait_for<T>(&mut self, what: &str, mut poll: impl FnMut(&Self) -> Option<T>) -> Result<T, String> {
         let deadline = self.now + TIMEOUT;
-        while self.now < deadline && self.watch.is_fine() {
+        while self.now < deadline && self.checker.is_fine() {
             if let Some(result) = poll(self) {
                 return Ok(result);
             }

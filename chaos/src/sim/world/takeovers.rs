@@ -29,7 +29,6 @@ const MESSAGES: u32 = 7;
 /// The longest network delay at which the takeover time is still checked.
 const DELAY_MAX: Duration = Duration::from_millis(40);
 
-/// The state of the stream takeover checks.
 #[derive(Debug, Default)]
 pub(super) struct TakeoverChecker {
     calm_since: SimTime,
@@ -85,7 +84,7 @@ impl World {
     }
 
     /// Checks whether the streams of crashed owners were taken over in time.
-    pub(super) fn look_at_takeovers(&mut self) {
+    pub(super) fn check_takeovers(&mut self) {
         let network = &self.swarm.network;
         let delay = Duration::from_millis(*network.delay_ms.end());
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
@@ -117,7 +116,7 @@ impl World {
                     lnd.alias(),
                     orphan.since
                 );
-                self.watch.violated(self.now, text);
+                self.checker.violated(self.now, text);
             } else {
                 self.takeovers.orphans.push(orphan);
             }
@@ -156,7 +155,7 @@ impl World {
                     lnd.alias(),
                     kept.held_at
                 );
-                self.watch.violated(now, text);
+                self.checker.violated(now, text);
             }
         }
     }
@@ -173,7 +172,7 @@ impl World {
         let usual = |one, other| self.network.is_usual(one, other) && self.network.is_usual(other, one);
         others.iter().all(runs)
             && self.replacing.finished().is_ok()
-            && self.watch.all_may_vote()
+            && self.checker.all_may_vote()
             && hosts().all(|one| hosts().all(|other| one == other || usual(one, other)))
             && self.lnds.iter().all(|lnd| works(lnd) && hosts().all(|host| hear(host, lnd.host_id())))
     }

@@ -10,7 +10,6 @@ use crate::sim::world::PaymentCounts;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A violation found in a seed.
 #[derive(Debug, Serialize)]
 pub(super) struct SeedViolation {
     pub(super) seed: u64,

@@ -19,12 +19,10 @@ pub(super) struct LogView {
 }
 
 impl LogView {
-    /// Creates an empty log.
     pub(super) fn of(id: ReplicaId) -> Self {
         Self { id, ..Self::default() }
     }
 
-    /// Returns whether the replica may vote with this log.
     pub(super) fn may_vote(&self) -> bool {
         !self.learns && (self.purged.is_some() || !self.terms.is_empty())
     }
@@ -87,16 +85,9 @@ impl LogView {
     /// Records and checks a durable vote. Within a term, a vote may change only to follow the elected leader.
     pub(super) fn vote(&mut self, vote: InspectedVote) -> Result<(), String> {
         let known = std::mem::replace(&mut self.vote, vote);
-        let stands = vote.candidate == known.candidate;
-        let goes_on = match vote.term.cmp(&known.term) {
-            std::cmp::Ordering::Less => false,
-            std::cmp::Ordering::Equal => match (known.leads, vote.leads) {
-                (false, true) => true,
-                (true, false) => false,
-                (true, true) | (false, false) => stands,
-            },
-            std::cmp::Ordering::Greater => true,
-        };
+        let same_candidate = vote.leads == known.leads && vote.candidate == known.candidate;
+        let elected = vote.leads && !known.leads;
+        let goes_on = vote.term > known.term || (vote.term == known.term && (same_candidate || elected));
         if goes_on { Ok(()) } else { Err(format!("invalid vote change from {known:?} to {vote:?}")) }
     }
 }

@@ -264,7 +264,7 @@ fn a_mark_that_calls_another_entry_committed_is_noticed() {
 }
 
 #[test]
-fn who_leads_has_what_was_committed_before() {
+fn a_leader_has_all_committed_entries() {
     let elect = |winner: ReplicaId, voters: [ReplicaId; 2]| {
         let mut logs = cluster();
         voters.into_iter().for_each(|id| logs.durable(id, [vote(2, winner, id == winner)]));
