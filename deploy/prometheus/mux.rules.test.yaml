@@ -258,3 +258,18 @@ tests:
             exp_annotations:
               summary: "alice: the proxy has no standby, so a crash would fail payments"
               runbook_url: deploy/runbooks/MuxProxyNoStandby.md
+
+  - name: a channel stays unverified
+    interval: 1m
+    input_series:
+      - {series: 'mux_front_node_unverified_channels{job="mux",instance="mux-0",node="alice"}', values: 1x20 0x5}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: MuxChannelUnverified}
+      - eval_time: 20m
+        alertname: MuxChannelUnverified
+        exp_alerts:
+          - exp_labels: {job: mux, node: alice, severity: warning}
+            exp_annotations:
+              summary: "mux: LND alice has a channel that cannot carry hold invoices until LND restarts"
+              runbook_url: deploy/runbooks/MuxChannelUnverified.md
+      - {eval_time: 22m, alertname: MuxChannelUnverified}

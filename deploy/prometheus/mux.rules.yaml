@@ -89,6 +89,14 @@ groups:
           summary: "{{ $labels.job }}: the route hints of new invoices omit LND {{ $labels.node }}"
           runbook_url: deploy/runbooks/MuxFrontNodeUnused.md
 
+      - alert: MuxChannelUnverified
+        expr: max by (job, namespace, node) (mux_front_node_unverified_channels) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: LND {{ $labels.node }} has a channel that cannot carry hold invoices until LND restarts"
+          runbook_url: deploy/runbooks/MuxChannelUnverified.md
+
       - alert: MuxApiFails
         # Like LND, the LND-compatible services return Unknown for invalid requests, so that code is not counted for them.
         expr: |

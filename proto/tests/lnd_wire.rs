@@ -275,6 +275,7 @@ fn channel() -> Channel {
         max_accepted_htlcs: 483,
     });
     Channel {
+        lifetime: 0,
         active: true,
         remote_pubkey: "03cd".into(),
         channel_point: "ab:1".into(),

@@ -19,6 +19,7 @@
 //!   settle decision. `finals`: final HTLC resolutions. `timers`: timeouts and block deadlines. `events`: events for
 //!   subscribers.
 //! * `commitments`: the rules for accepted hold invoices. `deadlines`: the height at which an undecided set fails.
+//!   `channels`: which channels may carry hold invoices.
 //! * `settle_index`: when LND's API reports an invoice as settled.
 //! * `front_nodes`: adding and removing front nodes. `links`: link owners and sessions. `heights`: which block height
 //!   applies.
@@ -40,6 +41,7 @@ pub mod apply;
 pub mod archive;
 mod archive_reads;
 mod archiving;
+mod channels;
 mod clients;
 pub mod command;
 mod commitments;
@@ -75,6 +77,7 @@ mod webhooks;
 
 pub use apply::FatalApply;
 pub use archive::{ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, NewRecord};
+pub use channels::CHANNELS_PER_ENTRY_MAX;
 pub use clients::{DELETED_MAX, ROOT_KEYS_MAX, RootKey};
 pub use command::{Command, Envelope, RequestId};
 pub use delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};

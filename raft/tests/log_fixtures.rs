@@ -20,6 +20,7 @@
 //! * `level5` (0.5.0): archived unpaid invoices.
 //! * `level6` (0.6.0): application data in the Raft log.
 //! * `level7` (0.7.0): accepted hold invoices, pinned deadlines, and SETTLED at the decision.
+//! * `level8` (0.7.0): verified channels.
 //!
 //! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
 //! level is complete, and before it is released, write its fixtures with
@@ -64,7 +65,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The feature levels that have fixtures.
-const LEVELS: [u16; 7] = [1, 2, 3, 4, 5, 6, 7];
+const LEVELS: [u16; 8] = [1, 2, 3, 4, 5, 6, 7, 8];
 /// The cluster id in the fixtures' data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 
@@ -287,6 +288,13 @@ fn commitments_are_in_the_fixtures() {
 }
 
 #[test]
+fn verified_channels_are_in_the_fixtures() {
+    let state = FixtureReplayer::replay(level::VERIFIED_CHANNELS).state;
+    let is_verified = |chan_id| state.is_channel_verified(&support::node(2), chan_id);
+    assert!(is_verified(write::NEW_CHANNEL) && !is_verified(write::NEW_CHANNEL + 1));
+}
+
+#[test]
 fn every_kind_of_command_is_in_the_fixtures() {
     let of_level = |level| {
         FixtureReplayer::replay(level).commands().map(|command| kind(&command)).collect::<BTreeSet<_>>()
@@ -354,7 +362,8 @@ fn goes_on_alike(old: u16) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_of_an_old_version_starts_and_rises() {
-    for level in LEVELS {
+    // Each level mostly waits for elections, so they run concurrently.
+    let levels = LEVELS.map(async |level| {
         let dir = directory(level);
         let mut cluster = Cluster::prepare(1);
         slow(&mut cluster);
@@ -377,5 +386,6 @@ async fn a_data_directory_of_an_old_version_starts_and_rises() {
         cluster.leader().await;
         cluster.replica(1).read_barrier().await.unwrap();
         assert!(cluster.replica(1).state().read(|state| state.applied()) >= committed.at);
-    }
+    });
+    futures::future::join_all(levels).await;
 }

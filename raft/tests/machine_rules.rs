@@ -4,6 +4,8 @@
 
 #[path = "machine_rules/archive.rs"]
 mod archive;
+#[path = "machine_rules/channels.rs"]
+mod channels;
 #[path = "machine_rules/clients.rs"]
 mod clients;
 #[path = "machine_rules/commitments.rs"]

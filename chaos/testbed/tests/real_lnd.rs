@@ -9,6 +9,8 @@ mod figures;
 mod holds;
 #[path = "real_lnd/mod.rs"]
 mod network;
+#[path = "real_lnd/openings.rs"]
+mod openings;
 #[path = "real_lnd/proofs.rs"]
 mod proofs;
 #[path = "real_lnd/standby.rs"]

@@ -13,10 +13,12 @@
 //! * `targets` selects the front nodes to connect to, and `node_locks` ensures one supervisor for each.
 //! * `assign` is the leader's task that chooses link owners.
 //! * `supervisor` is the task of one link, and `core` is its HTLC logic.
+//! * `channel_verifier` finds the channels that may carry hold invoices.
 //! * `lnd_calls` has the LND calls other than the interceptor stream, and `spans` has the tracing spans.
 
 mod assign;
 mod backoff;
+mod channel_verifier;
 mod config;
 mod core;
 mod links;

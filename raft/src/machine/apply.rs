@@ -232,6 +232,7 @@ impl State {
             Command::NoteDeliveries { id, told, dead } => self.note_deliveries(*id, told, dead),
             Command::RemoveDeadLetter { id, sequence } => self.remove_dead_letter(*id, *sequence),
             Command::SetSettledAtDecision { enabled } => self.set_settled_at_decision(*enabled),
+            Command::VerifyChannels { node, chan_ids } => self.verify_channels(*node, chan_ids),
         }
     }
 
@@ -270,6 +271,7 @@ impl State {
             | Command::RemoveWebhook { .. }
             | Command::NoteDeliveries { .. }
             | Command::SetSettledAtDecision { .. }
+            | Command::VerifyChannels { .. }
             | Command::RemoveDeadLetter { .. } => GateScope::None,
         };
         match scope {

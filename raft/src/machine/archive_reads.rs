@@ -107,6 +107,7 @@ impl State {
             | Command::RemoveWebhook { .. }
             | Command::NoteDeliveries { .. }
             | Command::SetSettledAtDecision { .. }
+            | Command::VerifyChannels { .. }
             | Command::RemoveDeadLetter { .. } => {}
         }
         Ok(recall.recalled)

@@ -17,7 +17,7 @@ use std::fmt;
 
 /// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
 /// replica.
-pub const COMMAND_FORMAT: u16 = 7;
+pub const COMMAND_FORMAT: u16 = 8;
 
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -279,6 +279,14 @@ pub enum Command {
     SetSettledAtDecision {
         /// `true` to report it at the settle decision, `false` to report it at the final resolution.
         enabled: bool,
+    },
+    /// Lets new channels carry hold invoices, because a replica saw that they were not pending when LND last started.
+    /// Requires feature level 8.
+    VerifyChannels {
+        /// The front node.
+        node: NodePubkey,
+        /// The channels, at most [`CHANNELS_PER_ENTRY_MAX`](super::CHANNELS_PER_ENTRY_MAX).
+        chan_ids: Vec<u64>,
     },
 }
 

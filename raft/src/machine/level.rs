@@ -13,6 +13,7 @@
 //! | 5 | 0.5.0 | open invoices without a payment attempt are kept in the archive |
 //! | 6 | 0.6.0 | caller-supplied preimages, invoice deletion, macaroon root keys, webhooks; a hold invoice is canceled at its block deadline |
 //! | 7 | 0.7.0 | an accepted hold invoice is a commitment; an accepted set keeps its block deadline; `settle_index` can be assigned at the decision |
+//! | 8 | 0.7.0 | a new channel carries hold invoices only after a replica has verified it |
 
 use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
@@ -59,6 +60,9 @@ pub const CLIENTS: u16 = 6;
 /// The feature level from which only a cancel or the block deadline fails an accepted hold invoice: see `commitments`.
 pub const COMMITMENTS: u16 = 7;
 
+/// The feature level from which a new channel must be verified before it carries hold invoices: see `channels`.
+pub const VERIFIED_CHANNELS: u16 = 8;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -69,7 +73,7 @@ pub fn version_of(level: u16) -> &'static str {
         4 => "0.4.0",
         5 => "0.5.0",
         6 => "0.6.0",
-        7 => "0.7.0",
+        7 | 8 => "0.7.0",
         _ => "a later version",
     }
 }
@@ -112,6 +116,7 @@ impl Command {
             | Self::NoteDeliveries { .. }
             | Self::RemoveDeadLetter { .. } => CLIENTS,
             Self::SetSettledAtDecision { .. } => COMMITMENTS,
+            Self::VerifyChannels { .. } => VERIFIED_CHANNELS,
         }
     }
 

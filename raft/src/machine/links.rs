@@ -167,6 +167,9 @@ impl State {
         session.inactive_channels = inactive_channels.iter().copied().collect();
         if let Some(ChainTip { height, hash, synced }) = tip {
             front.tip = Some(Tip { height, hash, synced, confirmed_at_ms: time_ms });
+            if synced {
+                self.verify_channels_after(node, height);
+            }
         }
         Reply::Done
     }

@@ -316,6 +316,7 @@ pub enum TemporaryCause {
     /// LND failed the HTLC on its own.
     FailedByLnd,
     /// The set was complete but did not meet the settlement preconditions in time, for example because a link was down.
+    /// From feature level 8 on, also the cause for a part of a hold invoice on an unverified channel.
     GateClosed,
     /// The front node that held an HTLC of the set was removed. Used from feature level 3 on.
     FrontNodeRemoved,

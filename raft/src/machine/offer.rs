@@ -140,6 +140,9 @@ impl State {
             self.check_state(invoice)?;
         }
         self.check_amounts(invoice, offer)?;
+        if invoice.needs_preimage() && !in_doubt && !self.is_channel_verified(&key.node, key.chan_id) {
+            return Err(OfferRejection::Temporary(TemporaryCause::GateClosed));
+        }
         let held = self.index.held.get(&(key.node, key.chan_id)).copied().unwrap_or(0);
         if held >= self.core.settings.held_per_channel_max {
             return Err(OfferRejection::Temporary(TemporaryCause::ChannelFull));

@@ -111,6 +111,8 @@ impl State {
     /// Turns a backup's state into the initial state of a new cluster: clears the link owners and members, and marks
     /// every HTLC without a final resolution as in doubt.
     pub fn begin_anew(&mut self) {
+        // The backup lacks later verifications. Failing a replayed part for that reason could refund an accepted invoice.
+        self.channels.clear();
         for front in self.core.front_nodes.values_mut() {
             front.assigned = None;
             front.session = None;

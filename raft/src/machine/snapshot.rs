@@ -11,16 +11,12 @@
 //! that is still at level 1.
 
 use super::archive_reads::LoadedRecords;
-use super::clients::ClientState;
 use super::command::COMMAND_FORMAT;
-use super::deadlines::PinnedDeadlines;
-use super::desired_members::DesiredMembers;
 use super::index::Index;
 use super::level;
-use super::member_slots::MemberSlots;
 use super::state::{CoreState, ExtendedState, State};
-use super::unpaid::UnpaidIndex;
 use crate::mutant::{Mutant, planted};
+use serde::{Serialize, de::DeserializeOwned};
 
 /// The header length in bytes: `format`, `archived_up_to` and `archive_hash`.
 const HEADER_LEN: usize = 2 + 8 + 32;
@@ -89,32 +85,19 @@ impl State {
     }
 
     /// Appends the sections that later feature levels added, omitting trailing empty sections.
-    fn extend_with_later(&self, bytes: Vec<u8>) -> Vec<u8> {
-        let settle_modes = !self.settle_modes.is_empty();
-        let deadlines = settle_modes || !self.deadlines.is_empty();
-        let clients = deadlines || !self.clients.is_empty();
-        let resting = clients || !self.resting.is_empty();
-        let wanted = resting || !self.wanted.is_empty();
-        let seats = wanted || !self.seats.is_empty();
-        let plain = "the records are plain data";
-        let mut bytes = bytes;
-        if seats {
-            bytes = postcard::to_extend(&self.seats, bytes).expect(plain);
-        }
-        if wanted {
-            bytes = postcard::to_extend(&self.wanted, bytes).expect(plain);
-        }
-        if resting {
-            bytes = postcard::to_extend(&self.resting, bytes).expect(plain);
-        }
-        if clients {
-            bytes = postcard::to_extend(&self.clients, bytes).expect(plain);
-        }
-        if deadlines {
-            bytes = postcard::to_extend(&self.deadlines, bytes).expect(plain);
-        }
-        if settle_modes {
-            bytes = postcard::to_extend(&self.settle_modes, bytes).expect(plain);
+    fn extend_with_later(&self, mut bytes: Vec<u8>) -> Vec<u8> {
+        let sections = [
+            (self.seats.is_empty(), encode(&self.seats)),
+            (self.wanted.is_empty(), encode(&self.wanted)),
+            (self.resting.is_empty(), encode(&self.resting)),
+            (self.clients.is_empty(), encode(&self.clients)),
+            (self.deadlines.is_empty(), encode(&self.deadlines)),
+            (self.settle_modes.is_empty(), encode(&self.settle_modes)),
+            (self.channels.is_empty(), encode(&self.channels)),
+        ];
+        let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
+        for (_, section) in sections.iter().rev().skip(empty).rev() {
+            bytes.extend_from_slice(section);
         }
         bytes
     }
@@ -131,6 +114,7 @@ impl State {
             clients: self.clients.clone(),
             deadlines: self.deadlines.clone(),
             settle_modes: self.settle_modes.clone(),
+            channels: self.channels.clone(),
             index: Index::default(),
             recalled: LoadedRecords::default(),
         }
@@ -172,7 +156,6 @@ impl State {
             return Err(SnapshotError::UnknownFormat { found: format, needed: version_needed(body) });
         }
         let (_, records) = body.split_first_chunk::<HEADER_LEN>().ok_or_else(truncated)?;
-        let malformed = |error: postcard::Error| SnapshotError::Malformed(error.to_string());
         let ((core, extended), rest) = if format == level::FIRST {
             let (core, rest) = postcard::take_from_bytes::<CoreState>(records).map_err(malformed)?;
             ((core, ExtendedState::default()), rest)
@@ -181,52 +164,24 @@ impl State {
                 postcard::take_from_bytes::<(&str, CoreState, ExtendedState)>(records).map_err(malformed)?;
             ((core, extended), rest)
         };
-        let (seats, rest) = if format >= level::SEATS && !rest.is_empty() {
-            postcard::take_from_bytes::<MemberSlots>(rest).map_err(malformed)?
-        } else {
-            (MemberSlots::default(), rest)
-        };
-        let (wanted, rest) = if format >= level::WANTED && !rest.is_empty() {
-            postcard::take_from_bytes::<DesiredMembers>(rest).map_err(malformed)?
-        } else {
-            (DesiredMembers::default(), rest)
-        };
-        let (resting, rest) = if format >= level::RESTING && !rest.is_empty() {
-            postcard::take_from_bytes::<UnpaidIndex>(rest).map_err(malformed)?
-        } else {
-            (UnpaidIndex::default(), rest)
-        };
-        let (clients, rest) = if format >= level::CLIENTS && !rest.is_empty() {
-            postcard::take_from_bytes::<ClientState>(rest).map_err(malformed)?
-        } else {
-            (ClientState::default(), rest)
-        };
-        let (deadlines, rest) = if format >= level::COMMITMENTS && !rest.is_empty() {
-            postcard::take_from_bytes::<PinnedDeadlines>(rest).map_err(malformed)?
-        } else {
-            (PinnedDeadlines::default(), rest)
-        };
-        let (settle_modes, rest) = if format >= level::COMMITMENTS && !rest.is_empty() {
-            postcard::take_from_bytes(rest).map_err(malformed)?
-        } else {
-            (Vec::new(), rest)
-        };
-        if !rest.is_empty() {
-            return Err(SnapshotError::Malformed(format!("{} unexpected trailing bytes", rest.len())));
-        }
-        let (index, recalled) = Default::default();
+        let mut later = LaterSections { format, rest };
+        // The fields are decoded in this order, which is their order in the snapshot.
         let mut state = Self {
             core,
             extended,
-            seats,
-            wanted,
-            resting,
-            clients,
-            deadlines,
-            settle_modes,
-            index,
-            recalled,
+            seats: later.decode(level::SEATS)?,
+            wanted: later.decode(level::WANTED)?,
+            resting: later.decode(level::RESTING)?,
+            clients: later.decode(level::CLIENTS)?,
+            deadlines: later.decode(level::COMMITMENTS)?,
+            settle_modes: later.decode(level::COMMITMENTS)?,
+            channels: later.decode(level::VERIFIED_CHANNELS)?,
+            index: Index::default(),
+            recalled: LoadedRecords::default(),
         };
+        if !later.rest.is_empty() {
+            return Err(SnapshotError::Malformed(format!("{} unexpected trailing bytes", later.rest.len())));
+        }
         state.rebuild_index();
         Ok(state)
     }
@@ -236,6 +191,32 @@ impl State {
         self.index = Index::of(&self.core, &self.deadlines);
         self.refresh_heights();
     }
+}
+
+/// The undecoded sections that feature levels after 2 added to a snapshot.
+struct LaterSections<'a> {
+    format: u16,
+    rest: &'a [u8],
+}
+
+impl LaterSections<'_> {
+    /// Decodes the next section, which exists from feature level `since` on. A missing section is empty.
+    fn decode<T: DeserializeOwned + Default>(&mut self, since: u16) -> Result<T, SnapshotError> {
+        if self.format < since || self.rest.is_empty() {
+            return Ok(T::default());
+        }
+        let (section, rest) = postcard::take_from_bytes(self.rest).map_err(malformed)?;
+        self.rest = rest;
+        Ok(section)
+    }
+}
+
+fn encode(section: &impl Serialize) -> Vec<u8> {
+    postcard::to_stdvec(section).expect("the records are plain data")
+}
+
+fn malformed(error: postcard::Error) -> SnapshotError {
+    SnapshotError::Malformed(error.to_string())
 }
 
 /// Returns the version of `muxd` that a snapshot with an unsupported feature level requires.

@@ -5,6 +5,7 @@
 
 use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
+use super::channels::VerifiedChannels;
 use super::clients::ClientState;
 use super::command::RequestId;
 use super::deadlines::PinnedDeadlines;
@@ -52,6 +53,8 @@ pub struct State {
     pub(super) deadlines: PinnedDeadlines,
     /// The history of the settled-at-decision setting, oldest first, from feature level 7 on.
     pub(super) settle_modes: Vec<SettleModeChange>,
+    /// The channels that may carry hold invoices, from feature level 8 on.
+    pub(super) channels: BTreeMap<NodePubkey, VerifiedChannels>,
     pub(super) index: Index,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

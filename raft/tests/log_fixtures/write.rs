@@ -93,8 +93,11 @@ pub(crate) fn history() -> FixtureReplayer {
 /// The hold invoices of [`commands_of_holds`].
 pub(crate) const HOLDS: [u8; 2] = [201, 202];
 
+/// A channel that confirmed after the history began.
+pub(crate) const NEW_CHANNEL: u64 = 900_000 << 40;
+
 /// Returns commands that accept two hold invoices, each with one HTLC on chain and one lost, then increase
-/// `margin_blocks` and settle the first invoice.
+/// `margin_blocks` and settle the first invoice. A third invoice is paid through new channels.
 fn commands_of_holds(state: &State) -> Vec<Command> {
     let node = support::node(2);
     let (session, height) = (state.front_node(&node).unwrap().last_session, state.height_for(&node).unwrap());
@@ -129,7 +132,21 @@ fn commands_of_holds(state: &State) -> Vec<Command> {
         Command::Configure(Settings { margin_blocks: 40, ..Settings::default() }),
         Command::SettleInvoice { hash, set_id: None, preimage, keep_intent: true },
         Command::SetSettledAtDecision { enabled: true },
+        Command::VerifyChannels { node, chan_ids: vec![NEW_CHANNEL] },
     ]);
+    // The first part is refused, because its channel is not verified.
+    let mut invoice = support::new_invoice(203, InvoiceKind::Hold, 1_000);
+    invoice.terms.expires_at_ms = state.time_ms() + 3_600_000;
+    let offers = [NEW_CHANNEL + 1, NEW_CHANNEL].map(|chan_id| HtlcOffer {
+        chan_id,
+        terms: invoice.terms,
+        outgoing_expiry: height + 80,
+        incoming_expiry: height + 160,
+        auto_fail_height: height + 141,
+        ..support::part(203, 0, 500, 1_000)
+    });
+    commands.push(Command::AddInvoice(Box::new(invoice)));
+    commands.push(Command::OfferHtlcs { node, session, offers: offers.into() });
     commands
 }
 

@@ -34,6 +34,7 @@ impl ReferenceModel {
             | Command::RemoveWebhook { .. }
             | Command::NoteDeliveries { .. }
             | Command::SetSettledAtDecision { .. }
+            | Command::VerifyChannels { .. }
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {

@@ -84,6 +84,14 @@ impl HoldInvoice {
         until(&format!("the invoice of {:?} is {state:?}", self.payee), TIMEOUT, reached).await.unwrap()
     }
 
+    pub async fn wait_on_chain(&self, network: &Network) {
+        let on_chain = || async {
+            let invoice = network.clients()[0].invoice(self.hash).await.ok()??;
+            invoice.htlcs.iter().all(|htlc| htlc.on_chain).then_some(())
+        };
+        until("the cluster sees the HTLC on chain", TIMEOUT, on_chain).await.unwrap();
+    }
+
     pub async fn settle(&self, network: &Network) {
         let request = SettleInvoiceMsg { preimage: self.preimage.0.to_vec().into() };
         let settled = match self.payee {
@@ -160,7 +168,11 @@ impl Lnd {
 
     /// Force-closes this node's first channel.
     pub async fn force_close(&self) {
-        let channel = self.channels().await.remove(0);
+        self.force_close_channel(self.channels().await[0].chan_id).await;
+    }
+
+    pub async fn force_close_channel(&self, chan_id: u64) {
+        let channel = self.channels().await.into_iter().find(|channel| channel.chan_id == chan_id).unwrap();
         let (txid, index) = channel.channel_point.split_once(':').unwrap();
         let funding_txid = Some(FundingTxid::FundingTxidStr(txid.to_owned()));
         let channel_point = Some(ChannelPoint { funding_txid, output_index: index.parse().unwrap() });

@@ -24,7 +24,7 @@ struct HoldInvoicePair {
     expiry: u32,
 }
 
-async fn network() -> Network {
+pub(crate) async fn network() -> Network {
     Network::start(&Programs::find().unwrap(), &["payer", "reference-payer"], &["alice"], true).await
 }
 
@@ -66,7 +66,7 @@ impl HoldInvoicePair {
     }
 }
 
-async fn assert_collected(network: &Network, invoices: &[(usize, &HoldInvoice)]) {
+pub(crate) async fn assert_collected(network: &Network, invoices: &[(usize, &HoldInvoice)]) {
     for (payer, held) in invoices {
         let name = network.payers[*payer].name;
         assert!(network.mine_until_resolved(*payer, held.hash).await, "{name} was refunded");
@@ -86,12 +86,7 @@ async fn payer_force_closes_before_the_settle() {
         payer.force_close().await;
     }
     test.network.mine(8).await;
-    until("the cluster sees the HTLC on chain", TIMEOUT, || async {
-        let invoice = test.network.clients()[0].invoice(test.ours.hash).await.ok()??;
-        invoice.htlcs.iter().all(|htlc| htlc.on_chain).then_some(())
-    })
-    .await
-    .unwrap();
+    test.ours.wait_on_chain(&test.network).await;
     test.settle().await;
     test.assert_both_collected().await;
 }

@@ -190,7 +190,8 @@ impl Network {
             sat_by_address.insert(payer.address().await, CAPACITY * (self.fronts.len() as i64 + 1));
         }
         let fund = rpc::SendMany { sat_by_address, sat_per_vbyte: 10 };
-        self.spend(first, "/lnrpc.Lightning/SendMany", &fund).await;
+        self.publish(first, "/lnrpc.Lightning/SendMany", &fund).await;
+        self.mine(1).await;
         for payer in &self.payers {
             for front in &self.fronts {
                 self.open_channel(payer, front).await;
@@ -209,11 +210,35 @@ impl Network {
             node_pubkey: hex::decode(&front.pubkey).unwrap(),
             local_funding_amount: CAPACITY,
         };
-        self.spend(payer, "/lnrpc.Lightning/OpenChannelSync", &open).await;
+        self.publish(payer, "/lnrpc.Lightning/OpenChannelSync", &open).await;
+        self.mine(1).await;
     }
 
-    /// Retries a call that publishes a transaction until the payer has the coins, then confirms the transaction.
-    async fn spend<Req: prost::Message + Default + Clone + 'static>(
+    /// Publishes the funding transaction of another channel from this payer to the first front node.
+    pub async fn begin_opening(&self, payer: usize) {
+        let node_pubkey = hex::decode(&self.fronts[0].pubkey).unwrap();
+        let open = rpc::OpenChannel { sat_per_vbyte: 10, node_pubkey, local_funding_amount: CAPACITY / 2 };
+        self.publish(&self.payers[payer], "/lnrpc.Lightning/OpenChannelSync", &open).await;
+    }
+
+    /// Confirms the pending channels. Returns the newest channel of each of these payers, once it is usable.
+    pub async fn confirm_openings(&self, payers: &[usize]) -> Vec<u64> {
+        self.mine(6).await;
+        let mut newest = Vec::new();
+        for payer in payers.iter().map(|payer| &self.payers[*payer]) {
+            let usable = || async {
+                let channels = payer.channels().await;
+                let is_open = payer.info().await.num_pending_channels == 0;
+                let is_usable = is_open && payer.usable_channels().await == channels.len();
+                channels.iter().map(|channel| channel.chan_id).max().filter(|_| is_usable)
+            };
+            newest.push(until("the channels are usable", TIMEOUT, usable).await.unwrap());
+        }
+        newest
+    }
+
+    /// Retries a call that publishes a transaction until the payer has the coins.
+    async fn publish<Req: prost::Message + Default + Clone + 'static>(
         &self,
         payer: &Lnd,
         method: &'static str,
@@ -227,7 +252,6 @@ impl Network {
         sent.await.unwrap_or_else(|error| panic!("{error}: {refused:?}"));
         let known = || async { self.chain.has_transactions().await.then_some(()) };
         until("the transaction is in the mempool", TIMEOUT, known).await.unwrap();
-        self.mine(1).await;
     }
 
     /// Writes the macaroon that replicas use for this front node, and returns its path.

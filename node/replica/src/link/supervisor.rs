@@ -23,6 +23,7 @@ mod takeover;
 
 use super::LinksConfig;
 use super::backoff::{Backoff, jitter};
+use super::channel_verifier::ChannelVerifier;
 use super::core::{CoreConfig, LinkCore, MonoMs, StreamMode};
 use super::lnd_calls::finals::{self, HtlcUpdate};
 use super::lnd_calls::rescue;
@@ -110,6 +111,7 @@ pub(super) struct Supervisor {
     parts: SupervisorContext,
     lock: Arc<NodeLock>,
     core: LinkCore,
+    channels: ChannelVerifier,
     ownership: OwnershipPolicy,
     measure: LinkMetrics,
     jobs: JobSpawner,
@@ -171,6 +173,7 @@ impl Supervisor {
         };
         let mut supervisor = Self {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
+            channels: ChannelVerifier::default(),
             ownership: OwnershipPolicy::new(&timing),
             told: LoggedErrors::default(),
             measure: LinkMetrics::new(&parts.front.alias),
@@ -356,8 +359,12 @@ impl Supervisor {
             NodeUpdate::Committed(chan_id, commitment) => {
                 self.tell(|core, state, now| core.committed(chan_id, &commitment, state, now));
             }
-            NodeUpdate::Channels { active, room, sums, is_public, listing, asked_at } => {
+            NodeUpdate::Opened(chan_id) => self.channels.saw_opening(chan_id),
+            NodeUpdate::Channels { active, room, sums, is_public, listing, lifetimes, asked_at } => {
                 self.listed_at = Instant::now();
+                self.core.open_channels(lifetimes.iter().map(|(chan_id, _)| *chan_id).collect());
+                self.channels.listed(&lifetimes);
+                self.verify_channels();
                 let mut status = self.parts.status.write();
                 status.receivable_msat = Some(room.receivable_msat);
                 status.channels = Some(sums);
@@ -451,6 +458,25 @@ impl Supervisor {
         }
         self.tell(LinkCore::tick);
         self.measure.outstanding(self.core.held());
+        self.verify_channels();
+    }
+
+    fn verify_channels(&mut self) {
+        let (node, now, channels) = (self.parts.front.node, self.now(), &mut self.channels);
+        // Without a quorum, the state may lack what other replicas have verified.
+        let check = |state: &_| self.raft.quorum.then(|| channels.check(node, state, now)).flatten();
+        let Some(check) = self.parts.consensus.state().read(check) else { return };
+        if let Some(command) = check.command {
+            self.jobs.try_propose(command);
+        }
+        self.measure.unverified_channels(check.unverified);
+        for chan_id in check.newly_unverified {
+            tracing::warn!(
+                front_node = %self.parts.front.alias, chan_id,
+                "hold invoices cannot be paid through this channel, because LND may have restarted while it was \
+                 opening; restart LND once to allow them"
+            );
+        }
     }
 
     fn channels_unknown(&mut self) {

@@ -8,7 +8,7 @@ use super::{
     output::Output,
 };
 use mux_proto::lndsim::{
-    lnrpc::channel_event_update as event,
+    lnrpc::{PendingUpdate, channel_event_update as event},
     v1::{self as ctl, cut_streams_request::Mode, force_close_request, set_downstream_request::Behaviour},
 };
 use rand::Rng as _;
@@ -81,6 +81,11 @@ impl Core {
         self.db.channels.insert(chan_id, channel);
         self.dirty.channels.insert(chan_id);
         if let Some(channel) = self.lnrpc_channel(chan_id) {
+            let funding = PendingUpdate { txid: txid.into_iter().rev().collect(), output_index: 0 };
+            self.channel_event(
+                event::UpdateType::PendingOpenChannel,
+                event::Channel::PendingOpenChannel(funding),
+            );
             self.channel_event(event::UpdateType::OpenChannel, event::Channel::OpenChannel(channel));
         }
         Ok(reply)

@@ -37,6 +37,8 @@ pub(super) struct RescueState {
     unreported: BTreeMap<CircuitKey, HtlcOffer>,
     report_at: MonoMs,
     attempts: BTreeMap<u64, CloseAttempt>,
+    /// The channels in LND's last list, whether active or not.
+    open_channels: BTreeSet<u64>,
     /// Whether the macaroon lacks the permission for `CloseChannel`.
     forbidden: bool,
 }
@@ -143,8 +145,11 @@ impl LinkCore {
         if htlc.verdict != Some(Verdict::Settle) || blocks_left > LND_BROADCAST_DELTA.saturating_add(margin) {
             return false;
         }
-        if htlc.final_state == FinalState::Unconfirmed {
-            // The HTLC is no longer on an open channel, and has a separate alarm.
+        if htlc.final_state == FinalState::Unconfirmed
+            && !self.rescue.open_channels.contains(&htlc.key.chan_id)
+        {
+            // There is no channel to close, and the HTLC has a separate alarm. An UNCONFIRMED HTLC can still be on an
+            // open channel if its front node was removed and added again.
             return false;
         }
         if htlc.on_chain {
@@ -214,6 +219,11 @@ impl LinkCore {
         let pending = PendingProposal::Offers { stream: stream.number, htlcs: Vec::new() };
         let offers = self.rescue.unreported.values().take(OFFERS_PER_ENTRY_MAX).cloned().collect();
         self.propose(pending, Command::OfferHtlcs { node: self.config.node, session: up.session, offers });
+    }
+
+    /// Records the channels that LND lists as open.
+    pub(crate) fn open_channels(&mut self, chan_ids: BTreeSet<u64>) {
+        self.rescue.open_channels = chan_ids;
     }
 
     /// Records the end of a force-close attempt, successful or not.

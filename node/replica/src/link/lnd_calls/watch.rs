@@ -47,6 +47,9 @@ const CHANNELS_DEBOUNCE: Duration = Duration::from_millis(50);
 /// Delay before reopening a subscription that ended.
 const SUBSCRIBE_RETRY: Duration = Duration::from_secs(1);
 
+/// The maximum number of remembered pending channels. Peers can announce channels that never confirm.
+const PENDING_CHANNELS_MAX: usize = 10_000;
+
 /// An update from the watcher about a front node.
 pub(crate) enum NodeUpdate {
     /// The node is connected and serves calls. `is_checked` is whether its identity is already verified.
@@ -61,6 +64,8 @@ pub(crate) enum NodeUpdate {
     Tip(ChainTip),
     /// The peer of this channel signed a new commitment.
     Committed(u64, Commitment),
+    /// One event subscription reported this channel as pending and then as open.
+    Opened(u64),
     /// A new list of the node's channels.
     Channels {
         /// All ids of the active channels, including aliases.
@@ -73,6 +78,8 @@ pub(crate) enum NodeUpdate {
         is_public: bool,
         /// The pending HTLCs.
         listing: ChannelSnapshot,
+        /// The id and `lifetime` of each channel.
+        lifetimes: Vec<(u64, i64)>,
         /// Time at which the list was requested.
         asked_at: Instant,
     },
@@ -237,16 +244,14 @@ async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<NodeUpdate>)
             if let Ok(mut events) = client.channel_events().await {
                 // Changes from before the subscription was confirmed may have been missed.
                 changed.notify_one();
+                let mut pending = BTreeSet::new();
                 while let Ok(Some(event)) = events.message().await {
                     // LND 0.21 also sends an event for each commitment of each channel. Those do not need a new list.
                     if event.r#type() != UpdateType::ChannelUpdate {
                         changed.notify_one();
-                    } else if let Some(Changed::UpdatedChannel(update)) = event.channel
-                        && let Some(channel) = update.channel
-                        && channel.pending_htlcs.iter().any(|htlc| htlc.incoming)
-                    {
-                        let node_update = NodeUpdate::Committed(channel.chan_id, commitment(&channel));
-                        let _ = updates.send(node_update).await;
+                    }
+                    if let Some(update) = event.channel.and_then(|change| update_for(change, &mut pending)) {
+                        let _ = updates.send(update).await;
                     }
                 }
             }
@@ -280,6 +285,28 @@ async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<NodeUpdate>)
     }
 }
 
+/// Translates a channel event. `pending` has the channel points that this subscription has reported as pending.
+fn update_for(change: Changed, pending: &mut BTreeSet<String>) -> Option<NodeUpdate> {
+    match change {
+        Changed::PendingOpenChannel(funding) => {
+            if pending.len() >= PENDING_CHANNELS_MAX {
+                pending.pop_first();
+            }
+            let txid: Vec<u8> = funding.txid.iter().rev().copied().collect();
+            pending.insert(format!("{}:{}", hex::encode(txid), funding.output_index));
+            None
+        }
+        Changed::OpenChannel(channel) => {
+            pending.remove(&channel.channel_point).then_some(NodeUpdate::Opened(channel.chan_id))
+        }
+        Changed::UpdatedChannel(update) => {
+            let channel = update.channel.filter(|all| all.pending_htlcs.iter().any(|htlc| htlc.incoming))?;
+            Some(NodeUpdate::Committed(channel.chan_id, commitment(&channel)))
+        }
+        _ => None,
+    }
+}
+
 /// Returns the minimum time between the starts of two `ListChannels` calls, from the durations of the last two.
 /// Consistently slow calls are made less often. A single slow call has only waited for the chain backend, so it does
 /// not delay the next one.
@@ -309,6 +336,7 @@ fn summarise(channels: &[Channel], asked_at: Instant) -> NodeUpdate {
         sums: sums(channels),
         is_public,
         listing: listing(channels),
+        lifetimes: channels.iter().map(|channel| (channel.chan_id, channel.lifetime)).collect(),
         asked_at,
     }
 }
@@ -349,6 +377,19 @@ mod tests {
             panic!("expected a channel update")
         };
         assert_eq!(room, InboundLiquidity { active: 2, inactive: 1, receivable_msat: 10_000 });
+    }
+
+    #[test]
+    fn an_opening_counts_only_if_the_same_subscription_saw_the_channel_pending() {
+        let funding = mux_proto::lnrpc::PendingUpdate { txid: vec![1, 2].into(), output_index: 3 };
+        let channel = Channel { channel_point: "0201:3".into(), chan_id: 7, ..Default::default() };
+        let mut pending = BTreeSet::new();
+        assert!(update_for(Changed::OpenChannel(channel.clone()), &mut pending).is_none());
+        update_for(Changed::PendingOpenChannel(funding), &mut pending);
+        assert!(matches!(
+            update_for(Changed::OpenChannel(channel), &mut pending),
+            Some(NodeUpdate::Opened(7))
+        ));
     }
 
     #[test]

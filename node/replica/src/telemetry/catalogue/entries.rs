@@ -208,6 +208,11 @@ pub const CATALOGUE: &[Metric] = &[
         "Inbound liquidity of a front node's active channels, in msat; 0 if this replica is not connected to it",
     ),
     gauge(
+        "mux_front_node_unverified_channels",
+        &["node"],
+        "Channels that may not carry hold invoices until LND restarts, because LND may have restarted while they were opening",
+    ),
+    gauge(
         "mux_link_unoffered_htlcs",
         &["node"],
         "HTLCs for this cluster that are pending in LND but not delivered to the interceptor, so no replica can settle or fail them",

@@ -169,10 +169,13 @@ fn a_lost_report_of_an_on_chain_htlc_is_repeated_until_it_is_recorded() {
 }
 
 #[test]
-fn the_channel_of_an_unconfirmed_htlc_is_not_closed_again() {
+fn the_channel_of_an_unconfirmed_htlc_is_closed_only_if_it_is_still_open() {
     let mut rig = stranded();
     let outcome = mux_raft::machine::command::FinalOutcome::Unconfirmed;
     rig.tell(|core, state, now| core.final_known(htlc(0), outcome, state, now));
     set_height(&mut rig, EXPIRY - 20);
     assert_eq!((rig.alarms, rig.closed_channels.len()), (0, 0));
+    rig.core.open_channels(BTreeSet::from([CHANNEL]));
+    set_height(&mut rig, EXPIRY - 19);
+    assert_eq!(rig.closed_channels, [CHANNEL]);
 }

@@ -1,0 +1,66 @@
+//! Which channels may carry the parts of a hold invoice, from feature level 8 on.
+//!
+//! If a channel is pending when LND starts, and is force-closed before LND restarts again, LND records it as closed
+//! with channel id 0 (contractcourt/chain_watcher.go). After the next restart, LND delivers only one of the on-chain
+//! HTLCs that share that id and an index (htlcswitch/held_htlc_set.go), and the others cannot be claimed. LND's API
+//! does not show which channels are affected. A new channel therefore carries no hold invoice until a replica has
+//! verified that it is not.
+
+use super::level;
+use super::links::{invalid, unknown};
+use super::reply::Reply;
+use super::state::State;
+use crate::types::{BlockHeight, NodePubkey};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The maximum number of channels in one entry. Keeps an entry below the log store's 7 KB limit.
+pub const CHANNELS_PER_ENTRY_MAX: usize = 512;
+
+/// The first block height of LND's alias range. A zero-conf channel is known by its alias, and does not stay pending.
+const ALIAS_HEIGHT: u64 = 16_000_000;
+
+/// The verified channels of one front node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct VerifiedChannels {
+    /// The node's first reported height. No replica saw the opening of earlier channels, so they count as verified.
+    since_height: BlockHeight,
+    /// The verified channels that confirmed later.
+    later: BTreeSet<u64>,
+}
+
+impl VerifiedChannels {
+    fn contains(&self, chan_id: u64) -> bool {
+        let height = chan_id >> 40;
+        height <= self.since_height.into() || height >= ALIAS_HEIGHT || self.later.contains(&chan_id)
+    }
+}
+
+impl State {
+    /// Returns whether a channel may carry the parts of a hold invoice.
+    #[must_use]
+    pub fn is_channel_verified(&self, node: &NodePubkey, chan_id: u64) -> bool {
+        self.channels.get(node).is_none_or(|verified| verified.contains(chan_id))
+    }
+
+    /// Starts to require verification for the channels that confirm after `height`, unless that has already started.
+    pub(super) fn verify_channels_after(&mut self, node: NodePubkey, height: BlockHeight) {
+        if self.feature_level() >= level::VERIFIED_CHANNELS {
+            let first = || VerifiedChannels { since_height: height, later: BTreeSet::new() };
+            self.channels.entry(node).or_insert_with(first);
+        }
+    }
+
+    pub(super) fn verify_channels(&mut self, node: NodePubkey, chan_ids: &[u64]) -> Reply {
+        if self.front_node(&node).is_none() {
+            return unknown(node);
+        }
+        if chan_ids.len() > CHANNELS_PER_ENTRY_MAX {
+            return invalid(format!("an entry can verify at most {CHANNELS_PER_ENTRY_MAX} channels"));
+        }
+        if let Some(verified) = self.channels.get_mut(&node) {
+            verified.later.extend(chan_ids);
+        }
+        Reply::Done
+    }
+}

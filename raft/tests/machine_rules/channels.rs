@@ -1,0 +1,62 @@
+//! A new channel carries the parts of a hold invoice only after a replica has verified it.
+
+use crate::support::*;
+use mux_raft::machine::command::*;
+use mux_raft::machine::model::*;
+use mux_raft::machine::reply::*;
+use mux_raft::machine::{State, level};
+
+const NEW: u64 = (HEIGHT as u64 + 1) << 40;
+
+fn at_level(level: u16) -> MachineHarness {
+    let mut world = MachineHarness::new(2);
+    world.run(Command::raise_feature_level_to(level));
+    world.report_all();
+    world.report(1, HEIGHT + 1);
+    world.add(1, InvoiceKind::Hold, 1000);
+    world
+}
+
+fn over(chan_id: u64, htlc_id: u64) -> HtlcOffer {
+    HtlcOffer { chan_id, ..of_kind(InvoiceKind::Hold, part(1, htlc_id, 100, 1000)) }
+}
+
+#[test]
+fn a_part_is_refused_until_its_own_front_node_has_verified_the_channel() {
+    let mut world = at_level(level::VERIFIED_CHANNELS);
+    world.run(Command::VerifyChannels { node: node(2), chan_ids: vec![NEW] });
+    assert_eq!(temporary(world.judge(1, over(NEW, 0))), TemporaryCause::GateClosed);
+    world.run(Command::VerifyChannels { node: node(1), chan_ids: vec![NEW] });
+    assert!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap() == world.state);
+    world.hold(1, over(NEW, 1));
+}
+
+#[test]
+fn earlier_channels_aliases_other_invoices_and_lower_levels_need_no_verification() {
+    let mut world = at_level(level::VERIFIED_CHANNELS);
+    world.hold(1, over(NEW - 1, 0));
+    world.hold(1, over(16_000_000 << 40, 0));
+    world.hold(1, HtlcOffer { chan_id: NEW, ..part(2, 0, 100, 1000) });
+    at_level(level::COMMITMENTS).hold(1, over(NEW, 0));
+}
+
+#[test]
+fn an_oversized_entry_and_an_unknown_front_node_are_rejected() {
+    let mut world = at_level(level::VERIFIED_CHANNELS);
+    for (number, count) in [(1, 513), (9, 1)] {
+        let reply = world.run(Command::VerifyChannels { node: node(number), chan_ids: vec![NEW; count] });
+        assert!(matches!(reply, Reply::Rejected(_)), "{reply:?}");
+    }
+    assert!(!world.state.is_channel_verified(&node(1), NEW));
+}
+
+#[test]
+fn after_a_restore_a_part_is_not_failed_for_a_verification_that_the_backup_lacks() {
+    let mut world = at_level(level::VERIFIED_CHANNELS);
+    world.state.begin_anew();
+    world.next_term();
+    world.assign(1, 1);
+    world.up(1, 1, 101);
+    world.report(1, HEIGHT + 1);
+    world.hold(1, over(NEW, 0));
+}
