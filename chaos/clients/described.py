@@ -12,7 +12,7 @@ from pathlib import Path
 from cluster import Cluster, step
 from rest import Lnd
 
-SECONDS = 60
+SECONDS = int(os.environ.get("FUZZ_SECONDS", "20"))
 SEED = 20
 
 

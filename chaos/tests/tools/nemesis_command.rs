@@ -4,14 +4,11 @@
 use serde_json::Value;
 use std::process::Command;
 
-/// Runs the nemesis on loopback. Returns its exit code, its output and the JSON on its last line.
+/// Runs the nemesis without the programs that create network namespaces. Returns its exit code, its output and the JSON
+/// on its last line.
 fn nemesis(arguments: &[&str]) -> (Option<i32>, String, Value) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nemesis"));
-    verdict(command.args(["--network", "loopback", "--json"]).args(arguments))
-}
-
-fn verdict(command: &mut Command) -> (Option<i32>, String, Value) {
-    let output = command.output().unwrap();
+    let output = command.env("PATH", "/nonexistent").arg("--json").args(arguments).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr);
     println!("{text}\n{errors}");
@@ -35,6 +32,8 @@ fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
     assert_eq!(report["violations"], Value::Array(Vec::new()));
     assert!(text.contains("ATTENTION: NO ZONES"), "a run on loopback must print a warning");
     assert_eq!(report["zones"], false);
+    let why = report["no_zones_because"].as_str().unwrap();
+    assert!(why.contains("cannot start unshare (util-linux)") && text.contains(why), "{why}");
     assert_eq!(count(&report, "/seed"), 11);
     for kind in KINDS {
         assert!(
@@ -55,24 +54,10 @@ fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
 }
 
 #[test]
-fn where_no_zones_can_be_made_it_says_why_and_runs_on_loopback() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_nemesis"));
-    // Hide the programs that create network namespaces.
-    command.env("PATH", "/nonexistent");
-    command.args(["--json", "--minutes", "0.08", "--seed", "12", "--kinds", "block"]);
-    let (_, text, report) = verdict(&mut command);
-    assert_eq!(report["violations"], Value::Array(Vec::new()));
-    assert_eq!(report["zones"], false);
-    let why = report["no_zones_because"].as_str().unwrap();
-    assert!(why.contains("cannot start unshare (util-linux)"), "{why}");
-    assert!(text.contains("ATTENTION: NO ZONES") && text.contains(why), "{text}");
-}
-
-#[test]
 fn a_falsified_history_ledger_event_stream_or_webhook_is_found_and_the_evidence_is_kept() {
     let doctor = "history,ledger,events,webhooks";
     let arguments = ["--minutes", "0.08", "--seed", "12", "--kinds", "block", "--doctor", doctor];
-    let (code, text, report) = nemesis(&arguments);
+    let (code, text, report) = nemesis(&[&arguments[..], &["--network", "loopback"]].concat());
     assert_eq!(code, Some(1));
     let violations = report["violations"].as_array().unwrap();
     let rules: Vec<_> = violations.iter().map(|violation| violation["rule"].as_str().unwrap()).collect();

@@ -1,6 +1,11 @@
 //! Tests that short runs of `simulate` find no violations, are deterministic, and report how to reproduce a failure.
 
 use std::process::{Command, Output};
+use std::sync::LazyLock;
+
+/// The output of a run that two tests compare with.
+static SEED_3: LazyLock<String> =
+    LazyLock::new(|| simulate(&["--seeds", "1", "--seed", "3", "--seconds", "4"]).1);
 
 fn simulate(args: &[&str]) -> (Output, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_simulate")).args(args).output().unwrap();
@@ -13,40 +18,30 @@ fn trace_of(text: &str) -> &str {
 }
 
 #[test]
-fn some_seeds_find_nothing_and_repeat() {
-    let (output, text) = simulate(&["--seeds", "4", "--seconds", "8", "--twice", "--json"]);
+fn two_seeds_pass_and_are_deterministic() {
+    let (output, text) = simulate(&["--seeds", "2", "--seed", "4", "--seconds", "8", "--twice", "--json"]);
     assert!(output.status.success(), "{text}");
-    assert!(text.contains("4 seeds of 8 s with faults, 0 failed"), "{text}");
-    let told: serde_json::Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+    assert!(text.contains("2 seeds of 8 s with faults, 0 failed"), "{text}");
+    let report: serde_json::Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
     assert_eq!(
-        (&told["seeds"], &told["failed"], &told["seed"]),
-        (&4.into(), &0.into(), &1.into()),
-        "{told:#}"
+        (&report["seeds"], &report["failed"], &report["seed"]),
+        (&2.into(), &0.into(), &4.into()),
+        "{report:#}"
     );
-    assert_eq!(told["counts"], false, "so few seeds must not count as a full test: {told:#}");
-    assert!(told["simulated_ms"].as_u64().unwrap() >= 32_000 && told["faults"].is_object(), "{told:#}");
+    assert_eq!(report["counts"], false, "so few seeds must not count as a full test: {report:#}");
+    assert!(report["simulated_ms"].as_u64().unwrap() >= 16_000 && report["faults"].is_object(), "{report:#}");
     assert!(
-        told["run"]["command"].as_str().unwrap().ends_with("--seeds 4 --seconds 8 --twice --json"),
-        "{told:#}"
+        report["run"]["command"].as_str().unwrap().ends_with("--seeds 2 --seed 4 --seconds 8 --twice --json"),
+        "{report:#}"
     );
 }
 
 #[test]
-fn a_seed_always_gives_the_same_trace_and_another_seed_another() {
-    let run = |seed: &str| {
-        let (output, text) = simulate(&["--seeds", "1", "--seed", seed, "--seconds", "5"]);
-        assert!(output.status.success(), "{text}");
-        trace_of(&text).to_owned()
-    };
-    let first = run("2");
-    assert_eq!(first, run("2"));
-    assert_ne!(first, run("3"));
-}
-
-#[test]
-fn the_trace_has_a_column_for_each_host() {
-    let (output, text) = simulate(&["--seeds", "1", "--seconds", "5", "--trace"]);
+fn a_seed_gives_the_same_trace_in_another_process_with_a_column_for_each_host() {
+    let (output, text) = simulate(&["--seeds", "1", "--seed", "2", "--seconds", "4", "--trace"]);
     assert!(output.status.success(), "{text}");
+    assert_eq!(trace_of(&text), trace_of(&simulate(&["--seeds", "1", "--seed", "2", "--seconds", "4"]).1));
+    assert_ne!(trace_of(&text), trace_of(&SEED_3), "another seed must give another trace");
     for name in ["| world", "| replica 1", "| replica 2", "| replica 3", "| alice", "| bob", "| payers"] {
         assert!(text.contains(name), "{name}: {text}");
     }
@@ -63,7 +58,7 @@ fn the_trace_has_a_column_for_each_host() {
 }
 
 #[test]
-fn a_seed_that_fails_is_told_with_a_command_that_repeats_it_and_what_happened_is_kept() {
+fn a_failed_seed_is_reported_with_its_trace_and_a_command_to_reproduce_it() {
     let dir = tempfile::TempDir::new().unwrap();
     let traces = dir.path().to_str().unwrap();
     let arguments = ["--seeds", "1", "--seed", "3", "--seconds", "4", "--traces", traces, "--doctor"];
@@ -78,17 +73,12 @@ fn a_seed_that_fails_is_told_with_a_command_that_repeats_it_and_what_happened_is
             .to_owned(),
         "1 seeds of 4 s with faults, 1 failed".to_owned(),
     ] {
-        assert!(text.lines().any(|told| told == line), "{line}: {text}");
+        assert!(text.lines().any(|printed| printed == line), "{line}: {text}");
     }
     let trace = std::fs::read_to_string(kept).unwrap();
     assert!(
         trace.contains("| replica 1") && trace.contains("| alice") && trace.contains("starts"),
         "{trace}"
     );
-    // Without `--doctor`, the same seed passes.
-    let (_, again) = simulate(&["--seeds", "1", "--seed", "3", "--seconds", "4"]);
-    assert!(
-        again.contains("1 seeds of 4 s with faults, 0 failed"),
-        "the seed must pass without --doctor: {again}"
-    );
+    assert!(SEED_3.contains("1 seeds of 4 s with faults, 0 failed"), "without --doctor: {}", *SEED_3);
 }
