@@ -1,7 +1,7 @@
 //! Property tests over random histories. The invariants hold after every entry, two replicas agree, snapshots do not
 //! change the state, and a naive reference model reaches the same decisions and invoice states.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::panic)]
 
 #[path = "machine_properties/actions.rs"]
 mod actions;
@@ -21,11 +21,11 @@ use mux_raft::machine::command::{Command, Envelope};
 use mux_raft::machine::model::{InvoiceState, Verdict};
 use mux_raft::machine::{Applied, LogPosition, State};
 use mux_raft::types::CircuitKey;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use reference::ReferenceModel;
 use state_view::StateView;
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 /// The number of histories per run. `PROPTEST_CASES` overrides it.
@@ -163,19 +163,10 @@ impl Coverage {
     }
 }
 
-#[test]
-fn promises_hold_in_random_histories() {
-    let cases = std::env::var("PROPTEST_CASES").ok().and_then(|text| text.parse().ok()).unwrap_or(CASES);
-    let mut runner = TestRunner::new(Config {
-        cases,
-        max_shrink_iters: 4000,
-        failure_persistence: None,
-        ..Config::default()
-    });
-    let coverage = RefCell::new(Coverage::default());
-    // Half of the histories stay at level 1. The others raise the level, mostly after several invoices have finished.
-    let histories = (prop::option::weighted(0.5, 0..60_usize), actions::actions());
-    let result = runner.run(&histories, |(raise_at, actions)| {
+/// Runs `cases` random histories. Each raises the feature level before the action that `raise_at` selects, if any.
+fn run_histories(cases: u32, raise_at: impl Strategy<Value = Option<usize>>, coverage: &Mutex<Coverage>) {
+    let config = Config { cases, max_shrink_iters: 4000, failure_persistence: None, ..Config::default() };
+    let result = TestRunner::new(config).run(&(raise_at, actions::actions()), |(raise_at, actions)| {
         let mut history = History::new();
         for (at, action) in actions.iter().enumerate() {
             if raise_at == Some(at) {
@@ -183,12 +174,23 @@ fn promises_hold_in_random_histories() {
             }
             history.run(action);
         }
-        coverage.borrow_mut().add(&history);
+        coverage.lock().add(&history);
         Ok(())
     });
     if let Err(failure) = result {
         panic!("{failure}");
     }
+}
+
+#[test]
+fn invariants_hold_in_random_histories() {
+    let cases = std::env::var("PROPTEST_CASES").ok().and_then(|text| text.parse().ok()).unwrap_or(CASES);
+    let coverage = Mutex::new(Coverage::default());
+    // Half of the histories stay at level 1. The others raise the level, mostly after several invoices have finished.
+    std::thread::scope(|scope| {
+        scope.spawn(|| run_histories(cases / 2, Just(None), &coverage));
+        run_histories(cases.div_ceil(2), (0..60_usize).prop_map(Some), &coverage);
+    });
     let coverage = coverage.into_inner();
     println!(
         "decisions {}, settled {}, partial {}, retried {}, archived {}, replayed from the archive {}, failed {:?}",

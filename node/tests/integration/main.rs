@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
 
+// Tests start in alphabetical order, and these wait longest, so the name makes them start first.
+#[path = "link_stream.rs"]
+mod a_link_stream;
 mod api_calls;
 mod certificates;
 mod cli_output;
@@ -10,7 +13,6 @@ mod commands_support;
 mod config_layers;
 mod documented_commands;
 mod invoice_bolt11;
-mod link_stream;
 mod link_support;
 mod link_takeover;
 mod onion_bolt4;

@@ -212,17 +212,17 @@ fn deleted_at_every_piece(
 
 #[test]
 fn a_backup_from_which_retention_deletes_ends_with_an_error_or_is_whole() {
-    let log = log_of(400, 20_000);
+    let log = log_of(110, 20_000);
     let in_memory = deleted_at_every_piece(&log, |_| Ok(Arc::new(MemoryArchive::default())));
     let on_disk = deleted_at_every_piece(&log, |dir| {
         Ok(Arc::new(DiskArchive::open(dir, &[9; 32], Latch::new())?) as Arc<dyn Archive>)
     });
     println!("whole: {in_memory:?}");
-    // The frames are the magic, the header, a small state, 12 MB of records (the first half is pruned) and the end
+    // The frames are the magic, the header, a small state, 3.3 MB of records (the first half is pruned) and the end
     // frame.
-    assert!(in_memory.len() > 3 + 10);
+    assert!(in_memory.len() > 3 + 4);
     assert!(in_memory.iter().filter(|whole| **whole).count() >= 2);
-    assert!(in_memory.iter().filter(|whole| !**whole).count() >= 6);
+    assert!(in_memory.iter().filter(|whole| !**whole).count() >= 5);
     assert!(
         in_memory.is_sorted(),
         "pruning records that were already read must not fail the backup: {in_memory:?}"

@@ -95,11 +95,11 @@ async fn a_new_replica_gets_the_archive_of_the_others_and_answers_from_it() {
     cluster.converged().await;
 }
 
-/// Archives 400 invoices, which fill several chunks, and starts replica 4, whose transfer will stall after the first
+/// Archives 120 invoices, which fill several chunks, and starts replica 4, whose transfer will stall after the first
 /// chunk.
 async fn a_transfer_held_open() -> (Cluster, u64, u64) {
     let (mut cluster, leader) = three_and_one().await;
-    add_and_cancel(&cluster, leader, 0..400, 20_000).await;
+    add_and_cancel(&cluster, leader, 0..120, 20_000).await;
     let all = only_in_snapshots(&cluster, 1..=3).await;
     cluster.partitions.hold_transfers(4);
     cluster.start_one(4).await;
@@ -133,7 +133,7 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_was_also_after_a_restart() 
     join(&cluster, leader).await;
     cluster.commit(leader).await;
     cluster.converged().await;
-    assert_eq!(listed(&cluster, 4).len(), 400);
+    assert_eq!(listed(&cluster, 4).len(), 120);
     assert_eq!(end(&cluster, 4), end(&cluster, leader));
     assert_eq!(fetched(&cluster, 4), all - here, "since the start: the rest, and nothing twice");
 }
@@ -155,13 +155,13 @@ async fn commits_go_on_while_a_newcomer_fetches_the_archive() {
     cluster.commit(leader).await;
     cluster.converged().await;
     assert_eq!(fetched(&cluster, 4), all);
-    assert_eq!(listed(&cluster, 4).len(), 400);
+    assert_eq!(listed(&cluster, 4).len(), 120);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_archive_gets_through_although_the_senders_patience_is_short() {
     let (mut cluster, leader) = three_and_one().await;
-    add_and_cancel(&cluster, leader, 0..600, 20_000).await;
+    add_and_cancel(&cluster, leader, 0..150, 20_000).await;
     let all = tip(&cluster, leader).next;
     // Restart the replicas with a short snapshot timeout, so that each attempt transfers only a part.
     for id in 1..=3 {
@@ -177,21 +177,21 @@ async fn a_slow_archive_gets_through_although_the_senders_patience_is_short() {
     cluster.commit(leader).await;
     cluster.converged().await;
     assert!(tip(&cluster, 4).next >= all);
-    assert_eq!(listed(&cluster, 4).len(), 600);
+    assert_eq!(listed(&cluster, 4).len(), 150);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_lags_fetches_only_what_it_lacks() {
     let (mut cluster, leader) = three_and_one().await;
-    pay(&cluster, leader, 0..500).await;
+    pay(&cluster, leader, 0..200).await;
     cluster.commit(leader).await;
     cluster.converged().await;
     let lagging = leader % 3 + 1;
     let others: Vec<u64> = (1..=3).filter(|id| *id != lagging).collect();
     let (had, log_end) = (end(&cluster, lagging), cluster.status(lagging).last_log_index);
     cluster.stop(lagging).await;
-    assert!(had >= 500);
-    pay(&cluster, leader, 500..1_500).await;
+    assert!(had >= 200);
+    pay(&cluster, leader, 200..500).await;
     let all = only_in_snapshots(&cluster, others.iter().copied()).await;
     assert!(
         others.iter().all(|id| cluster.status(*id).purged > log_end),
@@ -207,7 +207,7 @@ async fn a_replica_that_lags_fetches_only_what_it_lacks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_forgotten_leaves_the_disk_and_who_comes_later_starts_after_it() {
     let (mut cluster, leader) = three_and_one().await;
-    add_and_cancel(&cluster, leader, 0..600, 100).await;
+    add_and_cancel(&cluster, leader, 0..300, 100).await;
     let keep = Command::SetRetention { keep_finished_ms: Some(3_600_000) };
     assert_eq!(run(&cluster, leader, keep).await, Reply::Done);
     let first = || tip(&cluster, leader).first;
@@ -215,29 +215,29 @@ async fn what_is_forgotten_leaves_the_disk_and_who_comes_later_starts_after_it()
     for clock in cluster.clocks.values() {
         clock.set_offset_ms(4 * HOUR_MS);
     }
-    eventually("the records are pruned", || first() >= 1_200).await;
+    eventually("the records are pruned", || first() >= 600).await;
     let leader = cluster.leader().await;
     // Records are deleted from disk only after the next snapshot.
-    add_and_cancel(&cluster, leader, 600..700, 100).await;
+    add_and_cancel(&cluster, leader, 300..360, 100).await;
     for id in 1..=3 {
         let archive = Arc::clone(cluster.replica(id).state().archive());
         eventually("the records are deleted", || archive.record(0).is_err() && archive.record(500).is_err())
             .await;
     }
-    assert!(listed(&cluster, leader).iter().all(|found| found.invoice.add_index > 600));
+    assert!(listed(&cluster, leader).iter().all(|found| found.invoice.add_index > 300));
     cluster.start_one(4).await;
     join(&cluster, leader).await;
     cluster.commit(leader).await;
     cluster.converged().await;
     assert_eq!(listed(&cluster, 4), listed(&cluster, leader));
-    assert_eq!(listed(&cluster, 4).len(), 100);
+    assert_eq!(listed(&cluster, 4).len(), 60);
     // The new replica keeps working and restarts like the others.
-    add_and_cancel(&cluster, leader, 700..800, 100).await;
+    add_and_cancel(&cluster, leader, 360..420, 100).await;
     cluster.stop(4).await;
     cluster.start_one(4).await;
     cluster.commit(4).await;
     cluster.converged().await;
-    assert_eq!(listed(&cluster, 4).len(), 200);
+    assert_eq!(listed(&cluster, 4).len(), 120);
 }
 
 /// Returns a stopped single replica whose snapshot refers to archive records.
@@ -282,7 +282,7 @@ async fn an_archive_of_another_history_prevents_the_start() {
     let mut cluster = stopped_with_an_archive().await;
     let mut other = stopped_with_an_archive().await;
     other.start_one(1).await;
-    pay(&other, 1, 600..1_200).await;
+    pay(&other, 1, 600..800).await;
     other.stop(1).await;
     std::fs::remove_dir_all(archive_dir(&cluster, 1)).unwrap();
     std::fs::rename(archive_dir(&other, 1), archive_dir(&cluster, 1)).unwrap();

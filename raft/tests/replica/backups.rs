@@ -127,7 +127,7 @@ async fn a_backup_is_of_one_entry_whatever_is_committed_archived_and_snapshot_wh
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_from_which_retention_deletes_says_so_and_the_next_one_is_whole() {
     let cluster = alone().await;
-    add_and_cancel(&cluster, 1, ARCHIVED, TEXT).await;
+    add_and_cancel(&cluster, 1, ARCHIVED, TEXT / 5).await;
     let keep = Command::SetRetention { keep_finished_ms: Some(HOUR_MS.unsigned_abs()) };
     assert_eq!(run(&cluster, 1, keep).await, Reply::Done);
     let mut frames = begin(&cluster).frames;

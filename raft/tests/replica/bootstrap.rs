@@ -1,13 +1,14 @@
 //! A cluster is bootstrapped only once: replicas with empty disks do not bootstrap a second one on their own.
 
 use crate::cluster::{Cluster, eventually};
+use futures::future::join_all;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::members::{MemberError, RefusalKind};
 use mux_raft::replica::{BootstrapMarker, BootstrapPolicy};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A delay longer than replicas wait for peers that are starting at the same time.
-const BOOTSTRAP_WAIT: Duration = Duration::from_secs(5);
+const BOOTSTRAP_WAIT: Duration = Duration::from_secs(4);
 
 pub(crate) fn order(seconds_left: i64) -> BootstrapPolicy {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
@@ -72,12 +73,8 @@ async fn without_an_order_the_cluster_begins_when_all_first_members_are_there() 
 /// A second, empty cluster would look healthy, and lose its acknowledged writes when the third replica came back.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_that_lost_their_disks_do_not_found_a_second_cluster() {
-    found_no_second_cluster(BootstrapPolicy::WhenAllAnswer).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nor_do_they_when_the_order_has_ended() {
-    found_no_second_cluster(order(-1)).await;
+    // Without a bootstrap marker and with an expired one. Both cases mostly wait, so they run concurrently.
+    join_all([BootstrapPolicy::WhenAllAnswer, order(-1)].map(found_no_second_cluster)).await;
 }
 
 async fn found_no_second_cluster(founding: BootstrapPolicy) {

@@ -1,8 +1,8 @@
 //! Desired members join automatically, and never reuse the data of a removed replica.
 
+use crate::a_member_slots::comes_back;
 use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices;
-use crate::member_slots::comes_back;
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::level;
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, RefusalKind};

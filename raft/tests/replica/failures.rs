@@ -12,9 +12,19 @@ fn with_faults(cluster: &mut Cluster) -> Vec<FaultInjector> {
     faults
 }
 
+/// Starts three replicas whose proposals and reads time out sooner than usual.
+async fn start_with_short_timeout() -> Cluster {
+    let mut cluster = Cluster::prepare(3);
+    for config in cluster.configs.values_mut() {
+        config.timing.propose = Duration::from_millis(1_500);
+    }
+    cluster.start_all().await;
+    cluster
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_proposals_and_reads_end_as_unavailable() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = start_with_short_timeout().await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     cluster.stop(others[0]).await;
@@ -99,7 +109,7 @@ async fn concurrent_proposals_share_syncs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_leader_acknowledges_nothing_and_follows_when_it_returns() {
-    let cluster = Cluster::start(3).await;
+    let cluster = start_with_short_timeout().await;
     let old = cluster.leader().await;
     let committed = cluster.commit(old).await;
     cluster.isolate(old);
@@ -110,7 +120,7 @@ async fn an_isolated_leader_acknowledges_nothing_and_follows_when_it_returns() {
     let new = cluster.leader_among(&others).await;
     let next = cluster.commit(new).await;
     assert!(next.at.term > committed.at.term && next.at.index > committed.at.index);
-    assert!(!cluster.status(old).quorum);
+    eventually("the old leader has no quorum", || !cluster.status(old).quorum).await;
     cluster.partitions.heal();
     cluster.leader().await;
     cluster.commit(old).await;

@@ -3,6 +3,7 @@ use mux_proto::mux::raft::v1::leader_gateway_client::LeaderGatewayClient;
 use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
 use mux_proto::mux::raft::v1::{AppendRequest, ClockRequest, Header, Vote, VoteRequest};
 use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::State;
 use mux_raft::replica::{Replica, StartError, TlsPaths};
 use mux_raft::types::ReplicaId;
 use std::collections::BTreeMap;
@@ -132,9 +133,18 @@ async fn a_data_directory_serves_one_replica_of_one_cluster_at_a_time() {
     cluster.replica(1).read_barrier().await.unwrap();
 }
 
-/// Waits until the Raft log has recorded the store id and the log position of every replica.
-async fn known_to_all(cluster: &Cluster) {
+/// Waits until the Raft log has recorded the store id of every replica.
+async fn stores_are_known(cluster: &Cluster) {
+    let knows = |state: &State| (1..=3).all(|id| state.store_of(id).is_some());
     eventually("the stores are known", || {
+        cluster.running.values().all(|replica| replica.state().read(knows))
+    })
+    .await;
+}
+
+/// Waits until the Raft log has recorded the store id and the log position of every replica, which takes 5 s.
+async fn known_to_all(cluster: &Cluster) {
+    eventually("the log positions are known", || {
         cluster.running.values().all(|replica| {
             replica.state().read(|state| {
                 (1..=3).all(|id| state.store_of(id).is_some() && state.log_end_of(id).is_some())
@@ -167,7 +177,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 async fn a_second_replica_with_the_same_id_and_a_store_of_its_own_is_refused_and_stops() {
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
-    known_to_all(&cluster).await;
+    stores_are_known(&cluster).await;
     let mut second = cluster.configs[&2].clone();
     second.data_dir = cluster.dir.path().join("second");
     second.listen = "127.0.0.1:0".parse().unwrap();
@@ -205,7 +215,7 @@ async fn of_two_new_replicas_with_one_id_the_cluster_takes_one_and_the_other_sto
     assert_eq!(second.state().read(|state| state.applied().index), 0, "it took part in nothing");
     second.shutdown().await;
     drop(second);
-    known_to_all(&cluster).await;
+    stores_are_known(&cluster).await;
     for id in 1..=3 {
         cluster.commit(id).await;
         assert_eq!(cluster.status(id).fatal, None);
@@ -244,7 +254,7 @@ async fn of_two_new_replicas_at_one_address_the_one_that_was_there_when_ids_were
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_in_the_place_of_another_is_not_given_entries() {
     let mut cluster = Cluster::start(3).await;
-    known_to_all(&cluster).await;
+    stores_are_known(&cluster).await;
     let leader = cluster.leader().await;
     let victim = cluster.follower().await;
     cluster.stop(victim).await;
@@ -266,7 +276,7 @@ async fn a_replica_in_the_place_of_another_is_not_given_entries() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_processes_with_copies_of_one_data_directory_are_both_refused() {
     let mut cluster = Cluster::start(3).await;
-    known_to_all(&cluster).await;
+    stores_are_known(&cluster).await;
     let victim = cluster.follower().await;
     cluster.stop(victim).await;
     let mut second = cluster.configs[&victim].clone();
@@ -292,7 +302,7 @@ async fn two_processes_with_copies_of_one_data_directory_are_both_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_copy_that_is_refused_does_no_harm_to_the_replica_itself() {
     let mut cluster = Cluster::start(3).await;
-    known_to_all(&cluster).await;
+    stores_are_known(&cluster).await;
     let victim = cluster.follower().await;
     cluster.commit(victim).await;
     cluster.stop(victim).await;
@@ -309,10 +319,10 @@ async fn a_stale_copy_that_is_refused_does_no_harm_to_the_replica_itself() {
     assert!(!reason.contains("two processes"), "{reason}");
     copy.shutdown().await;
     // Keep running until any delayed message from a previous process would have arrived.
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(8);
+    let until = std::time::Instant::now() + Duration::from_secs(6);
     while std::time::Instant::now() < until {
         cluster.commit(victim).await;
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!((1..=3).all(|id| cluster.status(id).fatal.is_none()));
 }
@@ -369,7 +379,7 @@ async fn an_older_copy_of_its_own_disk_is_refused_when_somebody_else_leads_meanw
 async fn an_older_copy_of_its_own_disk_is_refused_after_a_restart_of_all() {
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
-    known_to_all(&cluster).await;
+    stores_are_known(&cluster).await;
     let reason = restored(&mut cluster, 2, async |cluster| {
         let end = cluster.commit(2).await.at;
         eventually("it is noted", || {

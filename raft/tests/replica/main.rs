@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 
+// Tests start in alphabetical order, and these wait longest, so the name makes them start first.
+#[path = "member_slots.rs"]
+mod a_member_slots;
 mod addresses;
 mod archive;
 mod backups;
@@ -22,7 +25,6 @@ mod identity;
 mod invoices;
 mod joining;
 mod leadership;
-mod member_slots;
 mod members;
 mod restoring;
 mod retention;

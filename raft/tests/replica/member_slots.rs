@@ -1,6 +1,6 @@
 //! A named replica rejoins automatically after it loses its disk, always under a new id.
 
-use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
+use crate::cluster::{Cluster, eventually};
 use crate::desired_members::change;
 use crate::identity::stops;
 use mux_raft::consensus::Consensus as _;
@@ -9,6 +9,9 @@ use mux_raft::members::MemberChange;
 use mux_raft::replica::Replica;
 use mux_raft::types::ReplicaId;
 use std::time::Duration;
+
+/// A delay longer than the period without contact after which a member slot is reassigned.
+const REASSIGNMENT_WAIT: Duration = Duration::from_secs(7);
 
 async fn start(count: u64) -> Cluster {
     let mut cluster = Cluster::prepare(count);
@@ -130,8 +133,7 @@ async fn a_second_replica_with_the_same_name_is_refused_while_the_first_one_answ
     let told = "two replicas have the same name";
     eventually(told, || second.status().borrow().waits.as_ref().is_some_and(|waits| waits.contains(told)))
         .await;
-    // Wait longer than the period without contact after which a member slot is reassigned.
-    tokio::time::sleep(Duration::from_secs(8)).await;
+    tokio::time::sleep(REASSIGNMENT_WAIT).await;
     assert!(second.comes_back_as().is_none() && second.status().borrow().fatal.is_none());
     cluster.commit(2).await;
     assert!((1..=3).all(|id| cluster.status(id).fatal.is_none()));
@@ -152,7 +154,7 @@ async fn where_a_majority_of_the_disks_is_lost_the_replicas_wait_for_a_person() 
         })
         .await;
     }
-    let ended = tokio::time::timeout(WAIT_TIMEOUT / 3, stops(cluster.replica(1))).await;
+    let ended = tokio::time::timeout(REASSIGNMENT_WAIT, stops(cluster.replica(1))).await;
     assert!(ended.is_err(), "{ended:?}");
     assert!((1..=3).all(|seat| !cluster.status(seat).leads));
 }

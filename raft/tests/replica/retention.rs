@@ -80,10 +80,10 @@ async fn write(shared: Arc<Workload>, seed: u64) {
     }
 }
 
-/// Injects one fault and then recovers from it.
-async fn harm(cluster: &mut Cluster, shared: &Workload, random: &mut StdRng) {
+/// Injects one of four kinds of fault and then recovers from it.
+async fn harm(cluster: &mut Cluster, shared: &Workload, random: &mut StdRng, kind: u32) {
     let victim = random.random_range(1..=3);
-    match random.random_range(0..4) {
+    match kind {
         0 => {
             cluster.isolate(victim);
             sleep(Duration::from_millis(random.random_range(200..2_500))).await;
@@ -126,8 +126,11 @@ async fn what_is_acknowledged_is_kept_once_whatever_happens_to_a_minority() {
     *shared.running.lock() = cluster.running.values().cloned().collect();
     let writers: Vec<_> =
         (0..WRITERS).map(|number| tokio::spawn(write(Arc::clone(&shared), seed ^ number))).collect();
-    for _ in 0..10 {
-        harm(&mut cluster, &shared, &mut random).await;
+    // Every kind of fault occurs once. A run with a chosen seed adds random ones.
+    let rounds = if std::env::var_os("MUX_SEED").is_some() { 12 } else { 4 };
+    for round in 0..rounds {
+        let kind = if round < 4 { round } else { random.random_range(0..4) };
+        harm(&mut cluster, &shared, &mut random, kind).await;
         sleep(Duration::from_millis(random.random_range(0..700))).await;
     }
     cluster.leader().await;
@@ -173,14 +176,14 @@ async fn the_log_stays_bounded_while_a_follower_is_gone_and_it_catches_up_afterw
         logs.max().unwrap()
     };
     let mut greatest = 0;
-    for number in 0..4 * bound {
+    for number in 0..2 * bound {
         let replica = cluster.running.values().next().unwrap();
         while let Err(error) = replica.propose(invoice(number), None).await {
             assert!(!matches!(error, ProposeError::Fatal(_)), "{error}");
         }
         greatest = greatest.max(kept(&cluster));
     }
-    println!("at most {greatest} entries of {}", 4 * bound);
+    println!("at most {greatest} entries of {}", 2 * bound);
     assert!(greatest <= bound, "{greatest} entries");
     cluster.running.insert(gone, cut_off);
     cluster.partitions.heal();

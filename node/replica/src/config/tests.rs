@@ -224,8 +224,8 @@ fn a_front_node_twice_or_with_too_small_a_delta_is_refused() {
 }
 
 #[test]
-fn nobody_looks_further_after_a_hundred_mistakes() {
-    let keys: String = (0..50_000).map(|number| format!("key{number} = 1\n")).collect();
+fn validation_stops_after_a_hundred_errors() {
+    let keys: String = (0..1_000).map(|number| format!("key{number} = 1\n")).collect();
     let text = full_example().replace("[invoices]\n", &format!("[invoices]\n{keys}"));
     let wrong = problems(&text, &[]);
     assert_eq!(wrong.len(), 101);

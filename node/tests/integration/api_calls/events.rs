@@ -1,5 +1,5 @@
 use super::server::{Server, ServerOptions, soon};
-use mux_proto::mux::v1::{EventKind, SubscribeEventsRequest, SubscribeEventsResponse};
+use mux_proto::mux::v1::{AddInvoiceRequest, EventKind, SubscribeEventsRequest, SubscribeEventsResponse};
 use mux_raft::machine::command::FinalOutcome;
 use tonic::{Code, Streaming};
 
@@ -86,8 +86,9 @@ async fn streams_end_with_a_word_when_the_replica_stops() {
 async fn many_events_arrive_complete() {
     let server = Server::start().await;
     // Produce more events than fit into one batch or the subscriber's queue.
+    let mut client = server.invoices().await;
     for _ in 0..700 {
-        server.add(1).await;
+        client.add_invoice(AddInvoiceRequest { amount_msat: 1, ..Default::default() }).await.unwrap();
     }
     let mut events = subscribe(&server, SubscribeEventsRequest::default()).await;
     for sequence in 1..=700 {

@@ -48,6 +48,7 @@ async fn listed(server: &Server) -> Vec<Invoice> {
 #[tokio::test]
 async fn an_invoice_tells_its_application_which_address_was_paid() {
     let server = start().await;
+    let mut lookups = Vec::new();
     for (at, (name, comment, address, description, memo)) in (1..).zip([
         ("shop", "", "shop@pay.example", "", "shop@pay.example"),
         ("bar", "", "bar@pay.example", "", "bar@pay.example"),
@@ -75,12 +76,16 @@ async fn an_invoice_tells_its_application_which_address_was_paid() {
         assert_eq!((found.lightning_address.as_str(), found.description.as_str()), (address, description));
         assert_eq!(server.get(&found.hash).await, found);
         let request = lnrpc::PaymentHash { r_hash: found.hash.clone(), ..Default::default() };
-        let shown = server.lightning().await.lookup_invoice(request).await.unwrap().into_inner();
-        assert_eq!(shown.memo, memo);
+        // The lookup of an invoice with an unresolved HTLC waits for seconds, so the lookups run together at the end.
+        let mut lightning = server.lightning().await;
+        lookups.push(async move {
+            assert_eq!(lightning.lookup_invoice(request).await.unwrap().into_inner().memo, memo)
+        });
         let request = SubscribeEventsRequest { hash: found.hash, ..Default::default() };
         let mut events = server.invoices().await.subscribe_events(request).await.unwrap().into_inner();
         assert_eq!(events.message().await.unwrap().unwrap().lightning_address, address);
     }
+    futures::future::join_all(lookups).await;
     let (mut api, (url, mut got)) = (webhooks(&server).await, receiver().await);
     api.add_webhook(AddWebhookRequest { url, ..Default::default() }).await.unwrap();
     api.redeliver_event(RedeliverEventRequest { id: 1, sequence: 1 }).await.unwrap();

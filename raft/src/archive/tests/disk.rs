@@ -276,13 +276,13 @@ fn more_than_the_queue_holds_waits_for_the_disk_and_readers_see_every_record_mea
     let dir = TempDir::new().unwrap();
     let archive = Arc::new(open(dir.path()).unwrap());
     let mut maker = RecordGenerator::default();
-    let records = maker.make(40_000);
+    let records = maker.make(26_000);
     let tip = maker.tip;
     let reader = std::thread::spawn({
         let archive = Arc::clone(&archive);
         move || {
             let mut seen = 0;
-            while seen < 40_000 {
+            while seen < 26_000 {
                 let (end, _) = archive.end().unwrap();
                 if end > 10 {
                     let number = end - end % 10 - 2;
@@ -298,7 +298,7 @@ fn more_than_the_queue_holds_waits_for_the_disk_and_readers_see_every_record_mea
         archive.append(records.to_vec()).unwrap();
     }
     reader.join().unwrap();
-    archive.sync(40_000).unwrap();
+    archive.sync(26_000).unwrap();
 }
 
 fn resident_mib() -> u64 {

@@ -29,8 +29,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachineAdapter, TempDir> for DiskSt
     }
 }
 
-#[test]
-fn openraft_is_content_with_log_and_state_machine() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    runtime.block_on(Box::pin(Suite::test_all(DiskStoreBuilder))).unwrap();
+/// The paused clock skips the suite's sleeps, which are meant for stores that purge in the background.
+#[tokio::test(start_paused = true)]
+async fn log_and_state_machine_pass_the_openraft_test_suite() {
+    Box::pin(Suite::test_all(DiskStoreBuilder)).await.unwrap();
 }

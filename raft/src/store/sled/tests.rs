@@ -234,10 +234,12 @@ fn widest_window(engine: &mut SledEngine, changes: &[Change]) -> usize {
 #[test]
 #[ignore = "run by the other test"]
 fn child_measures_what_is_written_between_syncs() {
+    // The number of bytes to write for each entry size; small entries count as 1,000 bytes.
+    let total: u64 = std::env::var("MUX_SLED_BYTES").map_or(1_500_000, |total| total.parse().unwrap());
     for bytes in [60, 200, 1_000, 2_500, 4_096, PIECE_BYTES, 15_000, 30_000] {
         let dir = TempDir::new().unwrap();
         let (mut engine, _) = reopen(&dir);
-        let entries = (8_000_000 / bytes as u64).min(6_000);
+        let entries = total / bytes.max(1_000) as u64;
         let changes: Vec<Change> = (0..entries).map(|index| put(index, bytes)).collect();
         let puts = widest_window(&mut engine, &changes);
         let changes: Vec<Change> = (0..entries).map(|index| Change::Delete { index, bytes }).collect();
