@@ -6,9 +6,9 @@ use mux_proto::lnmux::{self, service_client::ServiceClient as LnmuxClient};
 use mux_proto::mux::v1::{
     AddInvoiceRequest, AddInvoiceResponse, AddMemberRequest, AddWebhookRequest, AddWebhookResponse,
     CancelInvoiceRequest, Consistency, GetInvoiceRequest, GetStatusRequest, GetStatusResponse, Invoice,
-    ListInvoicesRequest, ListInvoicesResponse, ListWebhooksRequest, RemoveMemberRequest, Settings,
-    SettleInvoiceRequest, SubscribeEventsRequest, SubscribeEventsResponse, TransferLeaderRequest,
-    UpdateSettingsRequest, Webhook, cluster_service_client::ClusterServiceClient,
+    ListInvoicesRequest, ListInvoicesResponse, ListMembersRequest, ListWebhooksRequest, MemberInfo,
+    RemoveMemberRequest, Settings, SettleInvoiceRequest, SubscribeEventsRequest, SubscribeEventsResponse,
+    TransferLeaderRequest, UpdateSettingsRequest, Webhook, cluster_service_client::ClusterServiceClient,
     invoice_service_client::InvoiceServiceClient, webhook_service_client::WebhookServiceClient,
 };
 use mux_raft::{
@@ -320,6 +320,14 @@ impl ReplicaClient {
         let mut request = Request::new(AddMemberRequest { id, address, wait_and_promote: true });
         request.set_timeout(within);
         call(within, self.cluster.clone().add_member(request)).await.map(drop)
+    }
+
+    /// Lists the members, as the leader sees them.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn members(&self) -> Result<Vec<MemberInfo>, CallError> {
+        Ok(call(CALL_TIMEOUT, self.cluster.clone().list_members(ListMembersRequest {})).await?.members)
     }
 
     /// Removes a replica permanently.

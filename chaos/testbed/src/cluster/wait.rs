@@ -3,8 +3,9 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The polling interval.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// Bounds of the polling interval. It is a tenth of the time waited so far, so that a long wait costs little CPU time.
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
+const INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// A condition was not met in time.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -32,7 +33,8 @@ where
     F: Future<Output = Option<T>>,
     Look: FnMut() -> F,
 {
-    let deadline = Instant::now() + within;
+    let began = Instant::now();
+    let deadline = began + within;
     loop {
         if let Ok(Some(found)) = tokio::time::timeout_at(deadline, look()).await {
             return Ok(found);
@@ -40,6 +42,6 @@ where
         if Instant::now() >= deadline {
             return Err(WaitError { what: what.to_owned(), within, because: String::new() });
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep((began.elapsed() / 10).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
     }
 }

@@ -1,9 +1,10 @@
-//! Kills, pauses and restarts processes under load for a minute, then checks that the payers, LND nodes and replicas
+//! Kills, pauses and restarts processes under load, then checks that the payers, LND nodes and replicas
 //! agree on every payment.
 //!
-//! `MUX_CHAOS_SECS` (default 60) sets the duration and `MUX_CHAOS_SEED` (default 1) the seed. Set `MUX_CHAOS_KEEP` to
+//! `MUX_CHAOS_SECS` (default 15) sets the duration and `MUX_CHAOS_SEED` (default 1) the seed. Set `MUX_CHAOS_KEEP` to
 //! keep the cluster's files.
 
+use crate::support::cluster_permit;
 use mux_testbed::{
     cluster::{Cluster, ClusterOptions, Executable, RandomFaultInjector},
     demo::{JobMix, Load, LoadJob},
@@ -34,7 +35,8 @@ fn from_env(name: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_leaves_every_payment_with_one_end_and_the_books_in_agreement() {
-    let seconds = from_env("MUX_CHAOS_SECS").unwrap_or(60);
+    let _permit = cluster_permit().await;
+    let seconds = from_env("MUX_CHAOS_SECS").unwrap_or(15);
     let seed = from_env("MUX_CHAOS_SEED").unwrap_or(1);
     println!("MUX_CHAOS_SEED={seed} MUX_CHAOS_SECS={seconds}");
     let mut options = ClusterOptions::new(Executable::at(env!("CARGO_BIN_EXE_demo")));

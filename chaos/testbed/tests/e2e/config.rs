@@ -3,7 +3,7 @@
 use crate::support::{ALICE, BOB, SOON, TestCluster};
 use clap::Parser as _;
 use mux_proto::mux::v1::{FrontNodeStatus, InvoiceState, Settings};
-use mux_raft::{machine::level::REMOVAL_FAILS_SETS, types::NodePubkey};
+use mux_raft::types::NodePubkey;
 use mux_testbed::{
     cluster::{ReplicaClient, fetch, until},
     ledger::{Expectation, PartOutcome},
@@ -128,6 +128,7 @@ async fn a_forced_removal_refuses_the_payment_that_waits_there_as_a_whole() {
 
     world.step("no replica reports an expiry time for the removed node's certificate");
     until("the expiry metric of carol's certificate is infinite", RELOAD_TIMEOUT, || async {
+        reload_files(&world);
         let ends = certificates_ends(&world, "carol").await;
         (ends.len() == 3 && ends.iter().all(|end| end.is_infinite())).then_some(())
     })
@@ -155,19 +156,13 @@ async fn a_forced_removal_refuses_the_payment_that_waits_there_as_a_whole() {
     world.check_ledger().await;
 }
 
-/// Adds the front node carol. Waits until its link is healthy, every replica monitors its certificate, and the feature
-/// level is high enough that removing a node fails its HTLC sets.
+/// Adds the front node carol. Waits until its link is healthy and every replica monitors its certificate.
 async fn carol_joins(world: &mut TestCluster) {
     let (address, carol) = (world.cluster.lnds[CAROL].grpc.to_string(), world.cluster.lnds[CAROL].node);
     until("carol is added", SOON, || async { add(world, &address, &[]).await.ok() }).await.unwrap();
     everywhere(world, carol, |front| front.is_some_and(|front| front.healthy)).await;
-    until("the feature level lets a removal fail HTLC sets", SOON, || async {
-        let status = world.cluster.replicas[0].client.status().await.ok()?;
-        (status.feature_level >= u32::from(REMOVAL_FAILS_SETS)).then_some(())
-    })
-    .await
-    .unwrap();
     until("every replica watches carol's certificate", RELOAD_TIMEOUT, || async {
+        reload_files(world);
         let ends = certificates_ends(world, "carol").await;
         (ends.len() == 3 && ends.iter().all(|end| end.is_finite())).then_some(())
     })
@@ -283,6 +278,7 @@ async fn an_lnds_certificate_and_macaroon_are_exchanged_by_swapped_symlinks_and_
 
     world.step("the macaroon is replaced: every replica reloads it, and the link stays up");
     secret.swap("v2", [&cert, &narrow]);
+    reload_files(&world);
     for replica in &world.cluster.replicas {
         logged(replica.process.log(), "reloaded: new connections use it what=\"macaroon-alice\"").await;
     }
@@ -344,6 +340,11 @@ async fn seen(world: &TestCluster, node: NodePubkey, fits: impl Fn(&FrontNodeSta
 async fn answers(address: std::net::SocketAddr, dir: &Path) -> bool {
     let Ok(client) = ReplicaClient::new(address, dir) else { return false };
     client.status().await.is_ok()
+}
+
+/// Makes every replica check its files now, instead of at its next poll.
+fn reload_files(world: &TestCluster) {
+    world.cluster.replicas.iter().for_each(|replica| hang_up(replica.process.pid()));
 }
 
 fn hang_up(pid: u32) {

@@ -1,5 +1,6 @@
 //! Runs and stops the README's first command, `demo`, as a user would.
 
+use crate::support::cluster_permit;
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_testbed::cluster::{ReplicaClient, until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -17,8 +18,9 @@ fn demo() -> Command {
     Command::new(env!("CARGO_BIN_EXE_demo"))
 }
 
-#[test]
-fn demo_pays_through_two_kills_and_its_ledger_balances() {
+#[tokio::test]
+async fn demo_pays_through_two_kills_and_its_ledger_balances() {
+    let _permit = cluster_permit().await;
     let output = demo().args(["--payments", "30", "--json", "--seed", "7"]).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -96,6 +98,7 @@ fn is_gone(pid: &str) -> bool {
 
 #[tokio::test]
 async fn kept_cluster_can_be_paid_until_it_is_told_to_end() {
+    let _permit = cluster_permit().await;
     let mut kept = RunningDemo::start();
     let address = kept.all("replicas", "grpc")[1].parse().unwrap();
     let client = ReplicaClient::new(address, &kept.dir().join("cluster")).unwrap();
@@ -126,6 +129,7 @@ async fn kept_cluster_can_be_paid_until_it_is_told_to_end() {
 
 #[tokio::test]
 async fn no_process_outlives_a_killed_demo() {
+    let _permit = cluster_permit().await;
     let kept = RunningDemo::start();
     kept.signal(Signal::KILL);
     kept.wait_gone().await;

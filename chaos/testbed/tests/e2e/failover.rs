@@ -14,20 +14,24 @@ use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_go_on_whichever_replica_is_lost() {
-    let mut world = TestCluster::start(|options| options.proxied = true).await;
+    let mut world = TestCluster::start(|options| {
+        options.proxied = true;
+        options.settings.push(("links.degraded_after_ms".into(), "2000".into()));
+    })
+    .await;
 
     world.step("another replica takes over a link whose owner died");
-    let owner = owner(&mut world, ALICE).await;
+    let owner = world.owner(ALICE).await;
     world.cluster.replicas[owner].process.kill().await.unwrap();
     pay_through(&world, ALICE).await;
     world.cluster.restart_replica(owner).unwrap();
     world.cluster.wait_ready(SOON).await.unwrap();
 
     world.step("the link moves away from a replica that is cut off from its LND");
-    let owner = self::owner(&mut world, BOB).await;
+    let owner = world.owner(BOB).await;
     world.cluster.ways[owner][BOB].set(RelayState::Cut);
     pay_through(&world, BOB).await;
-    assert_ne!(self::owner(&mut world, BOB).await, owner);
+    assert_ne!(world.owner(BOB).await, owner);
     world.cluster.ways[owner][BOB].set(RelayState::Open);
 
     world.step("with two of three dead after the decision, the survivor still settles, and forwarded HTLCs are resumed");
@@ -35,18 +39,13 @@ async fn payments_go_on_whichever_replica_is_lost() {
 
     world.step("on SIGTERM a replica hands over and exits with 0");
     for lnd in [ALICE, BOB] {
-        let owner = self::owner(&mut world, lnd).await;
+        let owner = world.owner(lnd).await;
         orderly(&mut world, owner, lnd).await;
     }
     let leader = world.cluster.leader().await.unwrap();
     orderly(&mut world, leader, ALICE).await;
 
     world.check_ledger().await;
-}
-
-async fn owner(world: &mut TestCluster, lnd: usize) -> usize {
-    let node = world.cluster.lnds[lnd].node;
-    world.cluster.owner_of(node).await.unwrap()
 }
 
 async fn pay_through(world: &TestCluster, lnd: usize) {
@@ -58,7 +57,7 @@ async fn pay_through(world: &TestCluster, lnd: usize) {
 /// Commits a settle decision, kills two replicas, and makes LND lose the settle. The surviving replica must send it
 /// again.
 async fn survivor(world: &mut TestCluster) {
-    let survivor = owner(world, ALICE).await;
+    let survivor = world.owner(ALICE).await;
     let alice = world.cluster.lnds[ALICE].node;
     world.limit(ALICE, Stage::Mailbox).await;
     let (text, hash) = world.invoice(400_000).await;

@@ -2,6 +2,12 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
 
+/// The longest tests. Tests start in alphabetical order, so this name keeps them from running alone at the end.
+#[path = "."]
+mod begin_first {
+    mod readme;
+    mod replays;
+}
 mod chaos_cluster;
 mod config;
 mod demo_command;
@@ -14,9 +20,7 @@ mod members;
 mod observability;
 mod payments;
 mod proxy;
-mod readme;
 mod readme_support;
-mod replays;
 mod restore;
 mod rolling;
 mod support;

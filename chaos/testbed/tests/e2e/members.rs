@@ -1,7 +1,6 @@
 //! Adds and removes replicas with `muxcli member` while payments continue.
 
 use crate::support::{SOON, TestCluster, payments::BackgroundPayments};
-use mux_raft::machine::level::{ARCHIVE, WANTED};
 use mux_testbed::{cluster::until, payer::PaymentPlan};
 use std::path::Path;
 
@@ -56,12 +55,17 @@ async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
     world.cluster.wait_ready(SOON).await.unwrap();
 
     world.step("removing one of three replicas requires --force");
-    let id = world.cluster.replicas[0].id.to_string();
-    let refused = world.try_cli(1, &["member", "remove", &id]).await;
-    assert!(
-        refused.code == REFUSED && refused.err.contains("the next failure stops the cluster"),
-        "{refused:?}"
-    );
+    // A follower that appears unreachable may be removed without --force, so ask to remove the leader. While a follower
+    // appears unreachable, that is refused for another reason.
+    until("the removal of the leader is refused as a risk", SOON, || async {
+        let status =
+            world.cluster.replicas[1].client.status().await.ok().filter(|status| status.leader != 0)?;
+        let said = world.try_cli(1, &["member", "remove", &status.leader.to_string()]).await;
+        assert!(!said.done(), "{said:?}");
+        (said.code == REFUSED && said.err.contains("the next failure stops the cluster")).then_some(())
+    })
+    .await
+    .unwrap();
     world.check_ledger().await;
 }
 
@@ -69,12 +73,6 @@ async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins() {
     let mut world = TestCluster::start(|_| {}).await;
-    until("the feature level supports recording removals", SOON, || async {
-        let status = world.cluster.replicas[0].client.status().await.ok()?;
-        (status.feature_level >= u32::from(ARCHIVE)).then_some(())
-    })
-    .await
-    .unwrap();
     let (_, address) = world.cluster.start_another(4, &[]).await.unwrap();
 
     world.step("replica 4 is added to every configuration, and all replicas restart");
@@ -126,12 +124,6 @@ async fn three_become_five_become_three_become_five_with_what_was_on_their_disks
     let three = ["member", "want", "mux-0", "mux-1", "mux-2"];
     let five = [&three[..], &["mux-3", "mux-4"]].concat();
     let mut world = TestCluster::start(|_| {}).await;
-    until("the feature level supports desired members", SOON, || async {
-        let status = world.cluster.replicas[0].client.status().await.ok()?;
-        (status.feature_level >= u32::from(WANTED)).then_some(())
-    })
-    .await
-    .unwrap();
     let load = BackgroundPayments::start(&world);
     let (request, hash) = world.invoice(1_000_000).await;
 
@@ -169,9 +161,8 @@ async fn three_become_five_become_three_become_five_with_what_was_on_their_disks
         world.cluster.restart_replica(at).unwrap();
     }
     until("all five replicas are voters", SOON * 3, || async {
-        let said = world.try_cli(0, &["member", "list"]).await;
-        let votes = said.out.lines().filter(|line| line.contains(" voter ") || line.contains(" leader "));
-        (said.done() && votes.count() == 5).then_some(())
+        let members = world.cluster.replicas[0].client.members().await.ok()?;
+        (members.iter().filter(|member| member.voter).count() == 5).then_some(())
     })
     .await
     .unwrap();

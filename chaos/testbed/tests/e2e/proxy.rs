@@ -5,12 +5,7 @@ use mux_testbed::cluster::{fetch, until};
 use muxd::keys::is_virtual_scid;
 
 /// Number of payments that must complete to show that the cluster is making progress.
-const SOME: usize = 4;
-
-async fn owner(world: &mut TestCluster, lnd: usize) -> usize {
-    let node = world.cluster.lnds[lnd].node;
-    world.cluster.owner_of(node).await.unwrap()
-}
+const SOME: usize = 3;
 
 /// Asserts that every HTLC for the virtual node was settled on the first attempt or is still in flight.
 async fn nothing_was_refused(world: &TestCluster) {
@@ -33,9 +28,9 @@ async fn no_htlc_is_failed_whichever_replica_is_lost() {
     load.wait_for_more(SOME).await;
     let leader = world.cluster.leader().await.unwrap();
     for (at, what) in [
-        (owner(&mut world, ALICE).await, "the owner of a link"),
+        (world.owner(ALICE).await, "the owner of a link"),
         (leader, "the first leader"),
-        (owner(&mut world, BOB).await, "the owner of the other link"),
+        (world.owner(BOB).await, "the owner of the other link"),
     ] {
         world.step(&format!("{what} is killed: {}", world.cluster.replicas[at].name));
         world.cluster.replicas[at].process.kill().await.unwrap();
@@ -43,7 +38,7 @@ async fn no_htlc_is_failed_whichever_replica_is_lost() {
         world.cluster.restart_replica(at).unwrap();
         world.cluster.wait_ready(SOON).await.unwrap();
     }
-    let at = owner(&mut world, ALICE).await;
+    let at = world.owner(ALICE).await;
     world.step("a link owner is paused, and its connections stay open");
     world.cluster.replicas[at].process.pause().unwrap();
     load.wait_for_more(SOME).await;

@@ -6,7 +6,11 @@ use crate::readme_support::{
     lnd,
     machine::{ManualRunner, poll_until},
 };
-use std::{path::Path, time::Duration};
+use crate::support::cluster_permit;
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 const DEMO: &str = env!("CARGO_BIN_EXE_demo");
 
@@ -51,6 +55,8 @@ const RELOADED_MAX: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_manual_tells_to_do_works_as_it_is_written() {
+    let _permit = cluster_permit().await;
+    let began = Instant::now();
     let mut machine = ManualRunner::new(Path::new(DEMO), &["alice", "bob", "carol"]).await;
     let mut flags = 0;
     for (page, sections) in PAGES {
@@ -61,7 +67,7 @@ async fn what_the_manual_tells_to_do_works_as_it_is_written() {
 
         let mut section = "";
         for block in &all {
-            println!("{page}:{}: {}", block.line, block.section);
+            println!("{:6.1} s  {page}:{}: {}", began.elapsed().as_secs_f64(), block.line, block.section);
             if block.section != section {
                 before(&mut machine, &block.section).await;
                 section = &block.section;

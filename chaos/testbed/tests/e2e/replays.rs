@@ -121,11 +121,6 @@ async fn pay_through(world: &TestCluster, lnd: usize) -> (PaymentHash, Duration)
     (hash, begun.elapsed())
 }
 
-async fn owner(world: &mut TestCluster, lnd: usize) -> usize {
-    let node = world.cluster.lnds[lnd].node;
-    world.cluster.owner_of(node).await.unwrap()
-}
-
 fn assert_answered_once_per_offer(htlc: &HtlcEntry) {
     assert!(htlc.answers.len() <= htlc.offers as usize, "{htlc:?}");
     assert!(htlc.answers.iter().all(|answer| answer.error.is_empty()), "{htlc:?}");
@@ -171,12 +166,12 @@ async fn looked_up(world: &TestCluster, hash: PaymentHash) {
 /// Stalls the link owner's connection to LND without closing it. The replica stays healthy in Raft, and LND's
 /// interceptor slot stays occupied.
 async fn half_open(world: &mut TestCluster) {
-    let owner = owner(world, BOB).await;
+    let owner = world.owner(BOB).await;
     world.cluster.ways[owner][BOB].set(RelayState::Stalled);
     let paying = tokio::time::timeout(HALF_OPEN_MAX, pay_through(world, BOB)).await;
     let (hash, took) = paying.expect("the link moves, and the HTLC that waits is answered");
     println!("          after {took:?}");
-    assert_ne!(self::owner(world, BOB).await, owner);
+    assert_ne!(world.owner(BOB).await, owner);
     assert!(world.cluster.replicas[owner].is_up());
     world.wait_state(hash, InvoiceState::Settled).await;
     world.cluster.ways[owner][BOB].set(RelayState::Open);
@@ -190,7 +185,7 @@ async fn replay_of_nothing(world: &mut TestCluster) {
     let (text, hash) = world.invoice(500_000).await;
     let paying = world.begin(one_part(world, "answered, then its owner dies", &text, ALICE));
     world.wait_htlc(ALICE, hash, |htlc| !htlc.answers.is_empty()).await;
-    let owner = owner(world, ALICE).await;
+    let owner = world.owner(ALICE).await;
     let streams = state(world, ALICE).await.streams_accepted;
     world.cluster.replicas[owner].process.kill().await.unwrap();
     world.cluster.restart_replica(owner).unwrap();

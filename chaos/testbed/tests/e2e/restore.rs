@@ -210,7 +210,7 @@ async fn a_backup_that_is_saved_while_payments_run_costs_no_money_and_nothing_ac
     let (later, open) = world.invoice(AMOUNT_MSAT).await;
 
     world.step("a backup is saved while payments run, which continue until the cluster is lost");
-    let loads: Vec<_> = (0..4).map(|_| BackgroundPayments::start(&world)).collect();
+    let loads: Vec<_> = (0..4).map(|_| BackgroundPayments::with_pause(&world, Duration::ZERO)).collect();
     for load in &loads {
         load.wait_for_more(3).await;
     }

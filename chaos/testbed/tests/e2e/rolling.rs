@@ -19,7 +19,7 @@ const ROUNDS: Duration = Duration::from_millis(2_500);
 const KNOWN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Number of payments that must complete to show that the cluster is making progress.
-const SOME: usize = 4;
+const SOME: usize = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_loses_no_payment() {

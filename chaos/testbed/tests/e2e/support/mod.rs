@@ -6,7 +6,7 @@ pub mod payments;
 
 use mux_proto::{
     lndsim::v1::{HtlcEntry, MineBlocksRequest, SetStageLimitRequest, Stage},
-    mux::v1::{Invoice, InvoiceState},
+    mux::v1::{Invoice, InvoiceState, MemberInfo},
 };
 use mux_raft::types::PaymentHash;
 use mux_testbed::{
@@ -18,8 +18,14 @@ use mux_testbed::{
     },
     payer::{PaymentPlan, RetryPolicy},
 };
-use std::{sync::Arc, time::Duration};
-use tokio::task::JoinHandle;
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    task::JoinHandle,
+};
 
 /// Default timeout when waiting for a condition.
 pub const SOON: Duration = Duration::from_secs(20);
@@ -35,16 +41,29 @@ pub const ALICE: usize = 0;
 /// Index of the second LND node.
 pub const BOB: usize = 1;
 
+/// More clusters than this starve each other until replicas miss their heartbeats.
+const CLUSTERS_PER_CORE: usize = 2;
+
+/// Waits until the machine has room for another cluster. Hold the permit while the cluster runs.
+pub async fn cluster_permit() -> SemaphorePermit<'static> {
+    static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
+        Semaphore::new(CLUSTERS_PER_CORE * std::thread::available_parallelism().map_or(1, usize::from))
+    });
+    PERMITS.acquire().await.unwrap()
+}
+
 /// A running cluster, with a payer and the ledger of its payments.
 pub struct TestCluster {
     pub cluster: Cluster,
     pub load: Load,
     pub ledger: Arc<Ledger>,
     began: std::time::Instant,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl TestCluster {
     pub async fn start(change: impl FnOnce(&mut ClusterOptions)) -> Self {
+        let permit = cluster_permit().await;
         let began = std::time::Instant::now();
         let mut options = ClusterOptions::new(Executable::at(env!("CARGO_BIN_EXE_demo")));
         change(&mut options);
@@ -56,7 +75,7 @@ impl TestCluster {
         }
         let ledger = Arc::new(Ledger::default());
         let load = Load::new(&cluster, ledger.clone(), RetryPolicy::default(), 1).await.unwrap();
-        Self { cluster, load, ledger, began }
+        Self { cluster, load, ledger, began, _permit: permit }
     }
 
     /// Reconnects the load generator to the current set of replicas.
@@ -124,28 +143,25 @@ impl TestCluster {
         serde_json::from_str(&out).unwrap_or_else(|error| panic!("{error}: {out}"))
     }
 
-    /// Waits, as the manual instructs, until `muxcli member list` shows `count` voters that are reachable and caught
-    /// up.
+    /// Waits until a replica lists `count` voters that are reachable and caught up.
     pub async fn wait_members(&self, at: usize, count: usize) {
-        let mut seen = serde_json::Value::Null;
-        let began = std::time::Instant::now();
-        while began.elapsed() < SOON {
-            let said = self.try_cli(at, &["member", "list", "--json"]).await;
-            if said.done() {
-                seen = serde_json::from_str(&said.out).unwrap();
-                let members = seen["members"].as_array().unwrap();
-                let well = |member: &serde_json::Value| {
-                    member["reachable"] == true
-                        && member["leaving"] == false
-                        && member["voter"] == true
-                        && member["lag_entries"].as_u64().is_some_and(|lag| lag <= LAG_MAX)
-                };
-                if members.len() == count && members.iter().all(well) {
-                    return;
-                }
-            }
-        }
-        panic!("expected {count} healthy members: {seen:#}");
+        let client = &self.cluster.replicas[at].client;
+        let is_healthy = |member: &MemberInfo| {
+            member.reachable
+                && !member.leaving
+                && member.voter
+                && member.lag_entries.is_some_and(|lag| lag <= LAG_MAX)
+        };
+        let healthy = until("all members are healthy", SOON, || async {
+            client.members().await.ok().filter(|all| all.len() == count && all.iter().all(is_healthy))
+        });
+        assert!(healthy.await.is_ok(), "expected {count} healthy members: {:#?}", client.members().await);
+    }
+
+    /// Returns the index of the replica that owns the link to an LND node.
+    pub async fn owner(&mut self, lnd: usize) -> usize {
+        let node = self.cluster.lnds[lnd].node;
+        self.cluster.owner_of(node).await.unwrap()
     }
 
     /// Returns the index of a running replica.

@@ -2,47 +2,53 @@
 
 use super::{SOON, TestCluster};
 use mux_testbed::demo::LoadJob;
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
-    time::{Duration, Instant},
-};
-use tokio::task::JoinHandle;
+use std::time::Duration;
+use tokio::{sync::watch, task::JoinHandle, time::timeout};
+
+/// Pause between payments while the test waits for something else. Without it, one test would use a whole core.
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// Makes one payment after another until stopped. The final ledger check detects lost payments.
 pub struct BackgroundPayments {
-    stop: Arc<AtomicBool>,
-    done: Arc<AtomicUsize>,
+    /// The number of payments that the test waits for. Dropping the sender stops the payments.
+    awaited: watch::Sender<usize>,
+    done: watch::Receiver<usize>,
     task: JoinHandle<()>,
 }
 
 impl BackgroundPayments {
     pub fn start(world: &TestCluster) -> Self {
-        let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (load, until, count) = (world.load.clone(), Arc::clone(&stop), Arc::clone(&done));
+        Self::with_pause(world, PAUSE)
+    }
+
+    pub fn with_pause(world: &TestCluster, pause: Duration) -> Self {
+        let ((awaited, mut target), (count, done)) = (watch::channel(0), watch::channel(0));
+        let load = world.load.clone();
         let task = tokio::spawn(async move {
-            while !until.load(Ordering::Relaxed) {
+            for paid in 1.. {
                 load.run(LoadJob::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();
-                count.fetch_add(1, Ordering::Relaxed);
+                count.send_replace(paid);
+                // No pause follows an awaited payment, so the test's next step meets a payment in flight.
+                let _ = timeout(pause, target.wait_for(|target| paid <= *target)).await;
+                if target.has_changed().is_err() {
+                    break;
+                }
             }
         });
-        Self { stop, done, task }
+        Self { awaited, done, task }
     }
 
     /// Waits until `more` additional payments have completed.
     pub async fn wait_for_more(&self, more: usize) {
-        let enough = self.done.load(Ordering::Relaxed) + more;
-        let began = Instant::now();
-        while self.done.load(Ordering::Relaxed) < enough {
-            assert!(began.elapsed() < SOON * 2 && !self.task.is_finished(), "payments have stopped");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let mut done = self.done.clone();
+        let enough = *done.borrow() + more;
+        self.awaited.send_replace(enough);
+        let reached = timeout(SOON * 2, done.wait_for(|done| *done >= enough)).await;
+        assert!(matches!(reached, Ok(Ok(_))), "payments have stopped");
     }
 
     pub async fn stop(self) {
-        self.stop.store(true, Ordering::Relaxed);
+        drop(self.awaited);
         self.task.await.unwrap();
     }
 }
