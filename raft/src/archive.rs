@@ -83,7 +83,7 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
     /// Fails if the archive cannot be written or lacks these records. The replica must stop.
     fn sync(&self, next: u64) -> Result<(), ArchiveUnreadable>;
 
-    /// Deletes the records before the tip's first record. Call this only once a durable snapshot contains that tip.
+    /// Deletes the records before `tip.first`. Call this only once a durable snapshot of the state contains `tip`.
     ///
     /// # Errors
     /// Fails if the archive cannot be written. The replica must stop.
@@ -101,7 +101,8 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
     /// Fails if the archive cannot be read or lacks the preceding record.
     fn hash_before(&self, number: u64) -> Result<[u8; 32], ArchiveUnreadable>;
 
-    /// Checks that the archive holds the records of a state's tip, by comparing the record range and the rolling hash.
+    /// Checks that the archive holds the records that a state refers to, by comparing the record range and the rolling
+    /// hash in `tip`.
     ///
     /// # Errors
     /// Fails if the archive does not match the tip or cannot be read.

@@ -25,12 +25,10 @@ impl Latch {
         });
     }
 
-    /// Returns the reason why the replica stopped, if it did.
     pub(crate) fn reason(&self) -> Option<String> {
         self.reason.borrow().clone()
     }
 
-    /// Waits until the replica stops and returns the reason.
     pub(crate) async fn tripped(&self) -> String {
         let mut receiver = self.reason.subscribe();
         let reason = receiver.wait_for(Option::is_some).await.map(|reason| reason.clone());

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
-/// The `expect` message for errors that cannot occur when applying local entries.
 const IN_ORDER: &str = "local entries are created in order and in the current format";
 
 /// The simulated outcome of proposals.
@@ -33,14 +32,14 @@ pub enum SimulatedOutcome {
 #[derive(Debug)]
 pub struct LocalConsensus {
     cell: StateCell,
-    inner: Mutex<Inner>,
+    inner: Mutex<LocalClusterState>,
     status: watch::Sender<RaftStatus>,
     gone: watch::Sender<BTreeSet<ReplicaId>>,
 }
 
 #[derive(Debug)]
-struct Inner {
-    weather: SimulatedOutcome,
+struct LocalClusterState {
+    outcome: SimulatedOutcome,
     term: u64,
     time_ms: LogTimeMs,
 }
@@ -63,7 +62,7 @@ impl LocalConsensus {
             feature_level: level::FIRST,
             ..RaftStatus::default()
         });
-        let inner = Mutex::new(Inner { weather: SimulatedOutcome::Fair, term: 1, time_ms });
+        let inner = Mutex::new(LocalClusterState { outcome: SimulatedOutcome::Fair, term: 1, time_ms });
         Self { cell: StateCell::default(), inner, status, gone: watch::Sender::default() }
     }
 
@@ -73,9 +72,9 @@ impl LocalConsensus {
     }
 
     /// Selects the simulated outcome of subsequent proposals.
-    pub fn set_weather(&self, weather: SimulatedOutcome) {
-        self.inner.lock().weather = weather;
-        self.status.send_modify(|status| status.quorum = weather != SimulatedOutcome::NoQuorum);
+    pub fn set_weather(&self, outcome: SimulatedOutcome) {
+        self.inner.lock().outcome = outcome;
+        self.status.send_modify(|status| status.quorum = outcome != SimulatedOutcome::NoQuorum);
     }
 
     /// Advances log time and commits a [`Command::Tick`], so that the state machine sees the new time.
@@ -132,8 +131,8 @@ impl Consensus for LocalConsensus {
         command: Command,
         request_id: Option<RequestId>,
     ) -> Result<Committed, ProposeError> {
-        let weather = self.inner.lock().weather;
-        match weather {
+        let outcome = self.inner.lock().outcome;
+        match outcome {
             SimulatedOutcome::Fair => Ok(self.commit(command, request_id)),
             SimulatedOutcome::NoQuorum => Err(ProposeError::Unavailable("no quorum".into())),
             SimulatedOutcome::AnswerLost => {
@@ -143,7 +142,7 @@ impl Consensus for LocalConsensus {
             SimulatedOutcome::AnswerLate => {
                 let mut changes = self.status.subscribe();
                 let committed = self.commit(command, request_id);
-                while self.inner.lock().weather == SimulatedOutcome::AnswerLate {
+                while self.inner.lock().outcome == SimulatedOutcome::AnswerLate {
                     // The sender lives as long as `self`.
                     let _ = changes.changed().await;
                 }
@@ -153,8 +152,8 @@ impl Consensus for LocalConsensus {
     }
 
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError> {
-        let weather = self.inner.lock().weather;
-        match weather {
+        let outcome = self.inner.lock().outcome;
+        match outcome {
             SimulatedOutcome::Fair | SimulatedOutcome::AnswerLate => {
                 Ok(self.cell.read(|state| state.applied().index))
             }
@@ -177,7 +176,7 @@ impl Consensus for LocalConsensus {
     }
 
     async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
-        if self.inner.lock().weather == SimulatedOutcome::NoQuorum {
+        if self.inner.lock().outcome == SimulatedOutcome::NoQuorum {
             return Err(ProposeError::Unavailable("no leader is known".into()));
         }
         let status = self.status.borrow();

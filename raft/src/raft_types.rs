@@ -27,12 +27,10 @@ pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershi
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
-/// Builds the log id of an entry.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(openraft::vote::leader_id_std::CommittedLeaderId::new(term), index)
 }
 
-/// Converts an openraft log id to a [`LogPosition`].
 pub(crate) fn position(id: LogId) -> LogPosition {
     LogPosition { term: id.leader_id.term, index: id.index }
 }

@@ -39,17 +39,16 @@ use crate::beat::Ticker;
 use crate::consensus::{Committed, Consensus, ProposeError, RaftStatus, StateCell, TakeoverRequests};
 pub use crate::damage::blame;
 pub use crate::latch::Latch;
-use crate::log::LogStore;
 use crate::machine::{Command, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView};
-use crate::network::{Participation, TlsMaterial};
+use crate::network::{ParticipationLevel, TlsMaterial};
 use crate::snapshot::SnapshotDirectory;
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
 pub use config::{
     BootstrapMarker, BootstrapPolicy, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
 };
 use core::ReplicaCore;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt as _};
 use startup::StartedReplica;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -186,32 +185,33 @@ impl Drop for Replica {
 /// Runs the replica's tasks until shutdown or a fatal error. Then closes, in this order: the listener (so that nothing
 /// more is acknowledged), Raft, the log, the archive (once no snapshot is being written) and the directory lock.
 async fn supervise(started: StartedReplica, stop: CancellationToken, closed: watch::Sender<bool>) {
-    let StartedReplica {
-        core,
-        log,
-        directory,
-        snapshots,
-        archive,
-        blocking,
-        clearance,
-        server,
-        stop_serving,
-        ..
-    } = started;
+    let StartedReplica { core, directory, snapshots, server, stop_serving, .. } = started;
     let mut tasks = JoinSet::new();
     tasks.spawn(status_keeper::keep_status(Arc::clone(&core), stop.clone()));
-    tasks.spawn(leadership::lead(Arc::clone(&core), stop.clone()));
-    tasks.spawn(upgrade::keep_feature_level(Arc::clone(&core), stop.clone()));
-    tasks.spawn(divergence::compare_states(Arc::clone(&core), stop.clone()));
-    tasks.spawn(members::tell_leader(Arc::clone(&core), stop.clone()));
-    tasks.spawn(members::notice_removal(Arc::clone(&core), stop.clone()));
-    tasks.spawn(members::follow_addresses(Arc::clone(&core), stop.clone()));
-    tasks.spawn(members::seat_successors(Arc::clone(&core), stop.clone()));
-    tasks.spawn(members::welcome_wanted(Arc::clone(&core), stop.clone()));
-    tasks.spawn(failure_detector::stay_with_others(Arc::clone(&core), stop.clone()));
-    tasks.spawn(leadership::replace_dead_leader(Arc::clone(&core), stop.clone()));
-    if clearance.get() != Participation::Vote {
-        tasks.spawn(admission::bootstrap_or_join(Arc::clone(&core), log.clone(), clearance, stop.clone()));
+    let mut background = vec![
+        leadership::lead(Arc::clone(&core)).boxed(),
+        upgrade::keep_feature_level(Arc::clone(&core)).boxed(),
+        divergence::compare_states(Arc::clone(&core)).boxed(),
+        members::announce_leaving(Arc::clone(&core)).boxed(),
+        members::notice_removal(Arc::clone(&core)).boxed(),
+        members::follow_addresses(Arc::clone(&core)).boxed(),
+        members::promote_replacements(Arc::clone(&core)).boxed(),
+        members::add_desired_members(Arc::clone(&core)).boxed(),
+        failure_detector::monitor_peers(Arc::clone(&core)).boxed(),
+        leadership::replace_dead_leader(Arc::clone(&core)).boxed(),
+    ];
+    if core.participation.get() != ParticipationLevel::Vote {
+        background.push(admission::bootstrap_or_join(Arc::clone(&core)).boxed());
+    }
+    for task in background {
+        let stop = stop.clone();
+        tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = task => {}
+            }
+        });
     }
     let reason = tokio::select! {
         biased;
@@ -226,24 +226,23 @@ async fn supervise(started: StartedReplica, stop: CancellationToken, closed: wat
     stop.cancel();
     core.proposals.close();
     stop_serving.cancel();
-    close(&core, log, server).await;
+    close(&core, server).await;
     if timeout(SHUTDOWN_TIMEOUT, idle(&snapshots)).await.is_err() {
         tracing::error!("timed out at shutdown waiting for a snapshot to be written");
     }
-    startup::close(archive, &blocking).await;
+    startup::close(Arc::clone(core.cell.archive()), core.peers.blocking()).await;
     drop(directory);
     while tasks.join_next().await.is_some() {}
     closed.send_replace(true);
 }
 
-/// Waits until no snapshot is being written.
 async fn idle(snapshots: &SnapshotDirectory) {
     while snapshots.is_busy() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-async fn close(core: &ReplicaCore, log: LogStore, server: Option<JoinHandle<()>>) {
+async fn close(core: &ReplicaCore, server: Option<JoinHandle<()>>) {
     match timeout(SHUTDOWN_TIMEOUT, core.raft.shutdown()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::error!(%error, "Raft shut down with an error"),
@@ -257,7 +256,7 @@ async fn close(core: &ReplicaCore, log: LogStore, server: Option<JoinHandle<()>>
             server_handle.abort();
         }
     }
-    log.close().await;
+    core.log.close().await;
 }
 
 #[async_trait::async_trait]

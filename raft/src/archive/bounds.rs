@@ -16,7 +16,6 @@ pub(super) struct ArchiveBounds {
 }
 
 impl ArchiveBounds {
-    /// Creates the bounds of an archive that was read from disk.
     pub(super) fn new(end: (u64, [u8; 32]), base: (u64, [u8; 32]), hole: (u64, [u8; 32])) -> Self {
         Self { end: if end.0 > base.0 { end } else { base }, base, hole }
     }
@@ -56,14 +55,15 @@ impl ArchiveBounds {
     pub(super) fn start_at(&mut self, number: u64, hash: [u8; 32]) -> bool {
         let past = number > self.end.0;
         if past {
-            // Keep an existing gap, because applying the Raft log may still produce its records.
+            // Keep an existing gap of missing records open, because applying the Raft log may still produce them.
             let hole = if self.hole.0 < self.base.0 { self.hole } else { self.end };
             *self = Self { end: (number, hash), base: (number, hash), hole };
         }
         past
     }
 
-    /// Closes the gap if the tip of a durable snapshot shows that all its records are pruned.
+    /// Stops tracking the gap of never-received records, once a durable snapshot (`tip`) shows that all of them are
+    /// pruned.
     pub(super) fn forget(&mut self, tip: &ArchiveTip) {
         if tip.first >= self.base.0 {
             self.hole = self.base;

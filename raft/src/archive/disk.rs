@@ -39,15 +39,16 @@ use crate::types::{CircuitKey, PaymentHash};
 use error::StoreError;
 use filter::KeyFilter;
 use parking_lot::{Mutex, MutexGuard};
-use queue::Queue;
+use queue::WriteQueue;
 use record::StoredRecord;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Instant;
-use store::{InvoiceLookup, Store, digest_of};
+use store::{ArchiveDatabase, InvoiceLookup, digest_of};
 use writer::SharedArchiveState;
 
 /// The reason why an archive cannot be opened.
@@ -84,7 +85,7 @@ pub(crate) struct DiskArchive {
 }
 
 /// The location of a listed record: the write queue or the file.
-enum RecordSource {
+enum RecordLocation {
     Waiting(Arc<NewRecord>),
     File(u64),
 }
@@ -92,9 +93,6 @@ enum RecordSource {
 impl DiskArchive {
     /// Opens the archive in this directory, or creates an empty one. Blocks. Later I/O errors stop the replica through
     /// `latch`.
-    ///
-    /// # Errors
-    /// Fails if the archive belongs to another cluster or cannot be read.
     pub(crate) fn open(dir: &Path, cluster_id: &[u8; 32], latch: Latch) -> Result<Self, ArchiveOpenError> {
         let failed = |error: StoreError| match error {
             StoreError::Foreign => {
@@ -107,11 +105,11 @@ impl DiskArchive {
             )),
         };
         let started = Instant::now();
-        let store = Store::open(dir, cluster_id).map_err(failed)?;
-        let (ends, first) = ends_of(&store).map_err(failed)?;
+        let store = ArchiveDatabase::open(dir, cluster_id).map_err(failed)?;
+        let (bounds, first) = ends_of(&store).map_err(failed)?;
         let filter = KeyFilter::new(store.read().and_then(|reader| reader.channels()).map_err(failed)?);
-        tracing::info!(first, end = ends.end().0, took = ?started.elapsed(), "opened the archive");
-        let shared = Arc::new(SharedArchiveState::new(store, Queue::new(ends, first, filter), latch));
+        tracing::info!(first, end = bounds.end().0, took = ?started.elapsed(), "opened the archive");
+        let shared = Arc::new(SharedArchiveState::new(store, WriteQueue::new(bounds, first, filter), latch));
         let unusable = |error: &dyn std::fmt::Display| ArchiveOpenError::Unusable(error.to_string());
         shared.export();
         let spawn = |name: &str, work: fn(&SharedArchiveState)| {
@@ -120,14 +118,14 @@ impl DiskArchive {
             thread.spawn(move || work(&shared)).map_err(|error| unusable(&error))
         };
         let threads = vec![
-            spawn("archive", SharedArchiveState::run_to_the_end)?,
-            spawn("archive-filter", |shared| shared.learn_hashes())?,
-            spawn("archive-check", |shared| shared.check_for_ever())?,
+            spawn("archive", SharedArchiveState::run_writer)?,
+            spawn("archive-filter", |shared| shared.load_filters())?,
+            spawn("archive-check", |shared| shared.check_forever())?,
         ];
         Ok(Self { shared, threads: Mutex::new(threads) })
     }
 
-    fn queue(&self) -> Result<MutexGuard<'_, Queue>, ArchiveUnreadable> {
+    fn queue(&self) -> Result<MutexGuard<'_, WriteQueue>, ArchiveUnreadable> {
         let queue = self.shared.queue.lock();
         queue.check()?;
         Ok(queue)
@@ -141,12 +139,12 @@ impl DiskArchive {
         self.shared.with_store(|store| read(&store.read()?))
     }
 
-    /// Returns the latest matching record within the tip's range, from the write queue or the file.
+    /// Returns the latest matching invoice among the records `tip.first..tip.next`, from the write queue or the file.
     fn find<'key>(
         &self,
         tip: &ArchiveTip,
-        waiting: impl Fn(&Queue) -> Option<Arc<NewRecord>>,
-        lookup: impl FnOnce(&Queue) -> Option<InvoiceLookup<'key>>,
+        waiting: impl Fn(&WriteQueue) -> Option<Arc<NewRecord>>,
+        lookup: impl FnOnce(&WriteQueue) -> Option<InvoiceLookup<'key>>,
         is_it: impl Fn(&ArchivedInvoice) -> bool,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable> {
         if tip.first == tip.next {
@@ -172,10 +170,10 @@ impl DiskArchive {
     }
 
     /// Returns the rolling hash after a record, if the record is stored.
-    fn hash_after(&self, queue: &Queue, number: u64) -> Result<Option<[u8; 32]>, StoreError> {
+    fn hash_after(&self, queue: &WriteQueue, number: u64) -> Result<Option<[u8; 32]>, StoreError> {
         match queue.waiting.get(number) {
             Some(record) => Ok(Some(record.hash_after)),
-            None => self.shared.look(|store| store.read()?.hash_after(number)),
+            None => self.shared.try_with_store(|store| store.read()?.hash_after(number)),
         }
     }
 }
@@ -186,7 +184,7 @@ impl Drop for DiskArchive {
     }
 }
 
-fn ends_of(store: &Store) -> Result<(ArchiveBounds, u64), StoreError> {
+fn ends_of(store: &ArchiveDatabase) -> Result<(ArchiveBounds, u64), StoreError> {
     let reader = store.read()?;
     let (base, end) = (reader.base()?, reader.end_before(u64::MAX)?);
     let before_base = reader.end_before(base.0)?;
@@ -243,7 +241,7 @@ impl Archive for DiskArchive {
         let started = Instant::now();
         let mut queue = self.queue()?;
         for record in records {
-            if !queue.ends.take(record.number, record.hash_after)? {
+            if !queue.bounds.take(record.number, record.hash_after)? {
                 match self.hash_after(&queue, record.number) {
                     Ok(Some(hash)) if hash == record.hash_after => continue,
                     Ok(_) => return Err(other(record.number)),
@@ -283,7 +281,7 @@ impl Archive for DiskArchive {
 
     fn sync(&self, next: u64) -> Result<(), ArchiveUnreadable> {
         let mut queue = self.queue()?;
-        let (end, _) = queue.ends.end();
+        let (end, _) = queue.bounds.end();
         if end < next {
             return Err(missing(end));
         }
@@ -306,7 +304,7 @@ impl Archive for DiskArchive {
     }
 
     fn end(&self) -> Result<(u64, [u8; 32]), ArchiveUnreadable> {
-        Ok(self.queue()?.ends.end())
+        Ok(self.queue()?.bounds.end())
     }
 
     fn hash_before(&self, number: u64) -> Result<[u8; 32], ArchiveUnreadable> {
@@ -314,7 +312,7 @@ impl Archive for DiskArchive {
         {
             let queue = self.queue()?;
             let waiting = queue.waiting.get(before).map(|record| record.hash_after);
-            if let Some(hash) = queue.ends.hash_before(number).or(waiting) {
+            if let Some(hash) = queue.bounds.hash_before(number).or(waiting) {
                 return Ok(hash);
             }
         }
@@ -322,14 +320,14 @@ impl Archive for DiskArchive {
     }
 
     fn check(&self, tip: &ArchiveTip) -> Result<(), ArchiveUnreadable> {
-        let (ends, first) = {
+        let (bounds, first) = {
             let queue = self.queue()?;
-            (queue.ends, queue.first)
+            (queue.bounds, queue.first)
         };
         if first > tip.first {
             return Err(missing(tip.first));
         }
-        ends.check(tip, |number| self.hash_before(number))
+        bounds.check(tip, |number| self.hash_before(number))
     }
 
     fn invoices(
@@ -344,19 +342,19 @@ impl Archive for DiskArchive {
             let queue = self.queue()?;
             let inside = |(_, record): &(u64, &Arc<NewRecord>)| tip.contains(record.number);
             let found = queue.waiting.numbered(order, &numbers).filter(inside);
-            let found = found.map(|(value, record)| (value, RecordSource::Waiting(Arc::clone(record))));
+            let found = found.map(|(value, record)| (value, RecordLocation::Waiting(Arc::clone(record))));
             // Applying Raft log entries needs the queue lock too, so copy at most one page of records.
             if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() }
         };
         self.read(|reader| {
             let passes = |number| tip.contains(number);
             let filed = reader.numbered(order, &numbers, newest_first, (limit, &passes))?;
-            let mut found: BTreeMap<u64, RecordSource> =
-                filed.into_iter().map(|(value, number)| (value, RecordSource::File(number))).collect();
+            let mut found: BTreeMap<u64, RecordLocation> =
+                filed.into_iter().map(|(value, number)| (value, RecordLocation::File(number))).collect();
             found.extend(waiting);
-            let load = |source: RecordSource| match source {
-                RecordSource::Waiting(record) => Ok(invoice_in(&record.record)),
-                RecordSource::File(number) => Ok(into_invoice(reader.indexed(number)?.record)),
+            let load = |source: RecordLocation| match source {
+                RecordLocation::Waiting(record) => Ok(invoice_in(&record.record)),
+                RecordLocation::File(number) => Ok(into_invoice(reader.indexed(number)?.record)),
             };
             let found = found.into_values();
             if newest_first {
@@ -419,7 +417,7 @@ impl Archive for DiskArchive {
     }
 
     fn is_checked(&self) -> bool {
-        self.shared.is_checked()
+        self.shared.checked.load(Ordering::Acquire)
     }
 
     fn close(&self) {

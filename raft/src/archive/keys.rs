@@ -36,10 +36,10 @@ impl RecordKeys {
         match record {
             ArchiveRecord::Invoice(archived) => {
                 let invoice = &archived.invoice;
-                // Unpaid records have their own index, because a reader with an older tip must still find them after
-                // the final record is added.
-                let rests = invoice.state == InvoiceState::Open;
-                let added = if rests { InvoiceOrder::Resting } else { InvoiceOrder::Added };
+                // Invoices that were archived unpaid have their own index. When such an invoice finishes, it gets a
+                // second record, and a reader of an earlier state must still find the first.
+                let is_unpaid = invoice.state == InvoiceState::Open;
+                let added = if is_unpaid { InvoiceOrder::Resting } else { InvoiceOrder::Added };
                 let numbers = [
                     (added, invoice.add_index),
                     (InvoiceOrder::Decided, invoice.decision_index),

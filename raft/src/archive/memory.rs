@@ -21,7 +21,7 @@ pub struct MemoryArchive {
 #[derive(Debug, Default)]
 struct ArchiveContents {
     records: RecordMap,
-    ends: ArchiveBounds,
+    bounds: ArchiveBounds,
     /// The bounds at the last sync.
     synced: ArchiveBounds,
     /// The records pruned since the last sync.
@@ -38,7 +38,7 @@ impl MemoryArchive {
         kept.extend(forgotten);
         kept.retain(|record| synced.has_had(record.number));
         kept.sort_unstable_by_key(|record| record.number);
-        *inner = ArchiveContents { ends: synced, synced, ..ArchiveContents::default() };
+        *inner = ArchiveContents { bounds: synced, synced, ..ArchiveContents::default() };
         kept.into_iter().for_each(|record| inner.records.insert(record));
     }
 }
@@ -62,7 +62,7 @@ impl ArchiveContents {
 
     fn push(&mut self, record: NewRecord) -> Result<(), ArchiveUnreadable> {
         let number = record.number;
-        if self.ends.take(number, record.hash_after)? {
+        if self.bounds.take(number, record.hash_after)? {
             self.records.insert(Arc::new(record));
             return Ok(());
         }
@@ -112,24 +112,24 @@ impl Archive for MemoryArchive {
     }
 
     fn start_at(&self, number: u64, hash: [u8; 32]) -> Result<(), ArchiveUnreadable> {
-        self.inner.write().ends.start_at(number, hash);
+        self.inner.write().bounds.start_at(number, hash);
         Ok(())
     }
 
     fn sync(&self, next: u64) -> Result<(), ArchiveUnreadable> {
         let mut inner = self.inner.write();
-        let (end, _) = inner.ends.end();
+        let (end, _) = inner.bounds.end();
         if end < next {
             return Err(missing(end));
         }
-        inner.synced = inner.ends;
+        inner.synced = inner.bounds;
         inner.forgotten.clear();
         Ok(())
     }
 
     fn forget(&self, tip: &ArchiveTip) -> Result<(), ArchiveUnreadable> {
         let mut inner = self.inner.write();
-        inner.ends.forget(tip);
+        inner.bounds.forget(tip);
         let first = tip.first.saturating_sub(1);
         let forgotten: Vec<_> = inner.records.range(0, first).map(|(_, record)| Arc::clone(record)).collect();
         inner.forgotten.extend(forgotten);
@@ -138,12 +138,12 @@ impl Archive for MemoryArchive {
     }
 
     fn end(&self) -> Result<(u64, [u8; 32]), ArchiveUnreadable> {
-        Ok(self.inner.read().ends.end())
+        Ok(self.inner.read().bounds.end())
     }
 
     fn hash_before(&self, number: u64) -> Result<[u8; 32], ArchiveUnreadable> {
         let inner = self.inner.read();
-        if let Some(hash) = inner.ends.hash_before(number) {
+        if let Some(hash) = inner.bounds.hash_before(number) {
             return Ok(hash);
         }
         let before = inner.records.get(number.saturating_sub(1)).map(|record| record.hash_after);
@@ -151,8 +151,8 @@ impl Archive for MemoryArchive {
     }
 
     fn check(&self, tip: &ArchiveTip) -> Result<(), ArchiveUnreadable> {
-        let ends = self.inner.read().ends;
-        ends.check(tip, |number| self.hash_before(number))
+        let bounds = self.inner.read().bounds;
+        bounds.check(tip, |number| self.hash_before(number))
     }
 
     fn invoices(

@@ -21,7 +21,6 @@ impl RecordMap {
         self.records.get(&number)
     }
 
-    /// Returns the lowest record number.
     pub(super) fn first(&self) -> Option<u64> {
         self.records.first_key_value().map(|(number, _)| *number)
     }
@@ -59,7 +58,6 @@ impl RecordMap {
         }
     }
 
-    /// Removes all records before `first`.
     pub(super) fn remove_before(&mut self, first: u64) {
         let numbers: Vec<u64> = self.records.range(..first).map(|(number, _)| *number).collect();
         for number in numbers {
@@ -67,7 +65,7 @@ impl RecordMap {
         }
     }
 
-    /// Returns the latest record with this payment hash within the tip's range.
+    /// Returns the latest record with this payment hash among the records `tip.first..tip.next`.
     pub(super) fn of_hash(&self, tip: &ArchiveTip, hash: &PaymentHash) -> Option<&Arc<NewRecord>> {
         if tip.first >= tip.next {
             return None;
@@ -113,7 +111,6 @@ fn remove_if<K: Ord>(map: &mut BTreeMap<K, u64>, key: &K, number: u64) {
     }
 }
 
-/// Returns the invoice in a record, or `None` for an event record.
 pub(super) fn invoice_in(record: &ArchiveRecord) -> Option<ArchivedInvoice> {
     match record {
         ArchiveRecord::Invoice(archived) => Some(ArchivedInvoice::clone(archived)),
@@ -121,7 +118,6 @@ pub(super) fn invoice_in(record: &ArchiveRecord) -> Option<ArchivedInvoice> {
     }
 }
 
-/// Returns the record's events that come after `sequence`.
 pub(super) fn events_in(record: &ArchiveRecord, sequence: u64) -> impl Iterator<Item = Event> {
     let events = match record {
         ArchiveRecord::Events(events) => events.as_slice(),

@@ -60,14 +60,12 @@ pub(super) struct EndFrame {
     pub(super) hash: [u8; 32],
 }
 
-/// A chunk of records.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RecordsFrame {
     pub(super) first: u64,
     pub(super) records: Vec<Vec<u8>>,
 }
 
-/// Encodes a frame.
 pub(super) fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("frame payloads are far smaller than 4 GiB");
     let mut bytes = Vec::with_capacity(payload.len().saturating_add(FRAME_HEAD_BYTES).saturating_add(4));

@@ -76,17 +76,17 @@ pub fn restore_new_cluster(plan: &RestorePlan) -> Result<Restoration, RestoreErr
             backup.header.label.cluster_name
         )));
     }
-    let place = StagingDirectory::prepare(&plan.data_dir)?;
+    let staging = StagingDirectory::prepare(&plan.data_dir)?;
     let mut state = backup.state.clone();
     state.begin_anew();
-    let voided = match fill(plan, place.path(), &mut state) {
+    let voided = match fill(plan, staging.path(), &mut state) {
         Ok(voided) => voided,
         Err(error) => {
-            place.give_up();
+            staging.discard();
             return Err(error);
         }
     };
-    place.finish()?;
+    staging.finish()?;
     let open = state.invoice_counts().get(&InvoiceState::Open).copied().unwrap_or(0);
     let in_doubt = state.restored().map_or(0, |restored| restored.asked);
     Ok(Restoration { backup, in_doubt, open, voided })
@@ -94,25 +94,22 @@ pub fn restore_new_cluster(plan: &RestorePlan) -> Result<Restoration, RestoreErr
 
 /// Writes the archive, snapshot and Raft log into `dir`. Returns the number of canceled invoices.
 fn fill(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, RestoreError> {
-    let failed = |error: &dyn std::fmt::Display| RestoreError::Storage(error.to_string());
-    let directory = DataDirectory::open(dir).map_err(|error| failed(&error))?;
+    let directory = DataDirectory::open(dir).map_err(failed)?;
     let voided = fill_archive(plan, &directory.archive(), state)?;
     let at = state.applied();
     let last = log_id(at.term, at.index);
     let node = BasicNode::new(&plan.address);
     let members =
         Membership::new(vec![BTreeSet::from([plan.replica])], BTreeMap::from([(plan.replica, node)]));
-    let members = members.map_err(|error| failed(&error))?;
+    let members = members.map_err(failed)?;
     let meta =
         SnapshotMeta { last_log_id: Some(last), last_membership: StoredMembership::new(Some(last), members) };
-    let snapshots =
-        SnapshotDirectory::open(&directory.snapshots(), plan.cluster_id).map_err(|error| failed(&error))?;
-    let (file, _) = SnapshotFile::write(&snapshots.unfinished_path(), plan.cluster_id, &meta, state)
-        .map_err(|error| failed(&error))?;
-    snapshots.keep(&file, &meta).map_err(|error| failed(&error))?;
+    let snapshots = SnapshotDirectory::open(&directory.snapshots(), plan.cluster_id).map_err(failed)?;
+    let (file, _) =
+        SnapshotFile::write(&snapshots.unfinished_path(), plan.cluster_id, &meta, state).map_err(failed)?;
+    snapshots.keep(&file, &meta).map_err(failed)?;
     let identity = Identity { cluster_id: plan.cluster_id, replica: plan.replica };
-    let (mut engine, _) =
-        SledEngine::opener().open(&directory.log(), identity).map_err(|error| failed(&error))?;
+    let (mut engine, _) = SledEngine::opener().open(&directory.log(), identity).map_err(failed)?;
     let mark = marks::encode_log_id(Some(last));
     // Store a vote, so that the replica's next term is higher than that of its last entry.
     let vote = marks::encode_vote(&vote(at.term, plan.replica, false));
@@ -121,23 +118,21 @@ fn fill(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, Restor
         Change::Mark(Mark::Purged, mark.clone()),
         Change::Mark(Mark::Committed, mark),
     ];
-    engine.write(&changes).and_then(|()| engine.sync()).map_err(|error| failed(&error))?;
+    engine.write(&changes).and_then(|()| engine.sync()).map_err(failed)?;
     Ok(voided)
 }
 
 /// Writes the backup's records to a new archive, and cancels open invoices if requested. Returns the number of canceled
 /// invoices.
 fn fill_archive(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, RestoreError> {
-    let failed = |error: &dyn std::fmt::Display| RestoreError::Storage(error.to_string());
-    let archive = DiskArchive::open(dir, &plan.cluster_id, Latch::new()).map_err(|error| failed(&error))?;
+    let archive = DiskArchive::open(dir, &plan.cluster_id, Latch::new()).map_err(failed)?;
     let begins = *state.archive_tip();
-    archive.start_at(begins.first, begins.first_hash).map_err(|error| failed(&error))?;
+    archive.start_at(begins.first, begins.first_hash).map_err(failed)?;
     let append = |records| archive.wait_for_room().and_then(|()| archive.append(records));
     reader::read(&plan.backup, |records| append(records).map_err(|error| error.to_string()))?;
-    let voided =
-        if plan.void_open { void_open(state, &archive).map_err(|error| failed(&error))? } else { 0 };
+    let voided = if plan.void_open { void_open(state, &archive).map_err(failed)? } else { 0 };
     let tip = state.archive_tip();
-    archive.sync(tip.next).and_then(|()| archive.check(tip)).map_err(|error| failed(&error))?;
+    archive.sync(tip.next).and_then(|()| archive.check(tip)).map_err(failed)?;
     archive.close();
     Ok(voided)
 }
@@ -152,6 +147,10 @@ fn void_open(state: &mut State, archive: &DiskArchive) -> Result<u64, ArchiveUnr
         }
         archive.append(records)?;
     }
+}
+
+fn failed(error: impl std::fmt::Display) -> RestoreError {
+    RestoreError::Storage(error.to_string())
 }
 
 pub(super) fn storage(path: &Path) -> impl Fn(io::Error) -> RestoreError {

@@ -1,9 +1,9 @@
 //! Stages a restored data directory, so that it appears either complete or not at all.
 //!
 //! A directory that does not exist yet is built next to its final path and then renamed. An existing directory may be a
-//! mounted volume, which cannot be replaced or renamed, so its contents are built in the subdirectory [`MAKING`], on
+//! mounted volume, which cannot be replaced or renamed, so its contents are built in the subdirectory [`BUILDING`], on
 //! the same disk. When that is complete, it is renamed to [`MOVING`] and its contents are moved up. A replica refuses
-//! to start while either subdirectory exists. Files next to `MAKING` do not belong to the restore and are never
+//! to start while either subdirectory exists. Files next to `BUILDING` do not belong to the restore and are never
 //! touched.
 
 use super::restore::{RestoreError, storage};
@@ -13,23 +13,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The name of the subdirectory in which the restored files are built.
-const MAKING: &str = ".restoring";
+const BUILDING: &str = ".restoring";
 
 /// The name of the staging subdirectory once it is complete and its files are being moved into the data directory.
 const MOVING: &str = ".restored";
 
 /// The directory that `mkfs` creates in a new file system.
-const FOUND: &str = "lost+found";
+const LOST_FOUND: &str = "lost+found";
 
 /// Returns whether a restore into this data directory was interrupted.
 pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
-    [MAKING, MOVING].iter().any(|name| data_dir.join(name).exists())
+    [BUILDING, MOVING].iter().any(|name| data_dir.join(name).exists())
 }
 
 /// A data directory that is being built by a restore.
 pub(super) struct StagingDirectory {
     target: PathBuf,
-    making: PathBuf,
+    building: PathBuf,
     within: bool,
 }
 
@@ -40,7 +40,7 @@ impl StagingDirectory {
     /// Returns [`RestoreError::Refused`] if the directory contains other files.
     pub(super) fn prepare(target: &Path) -> Result<Self, RestoreError> {
         let within = target.exists();
-        let making = if within { target.join(MAKING) } else { beside(target) };
+        let building = if within { target.join(BUILDING) } else { beside(target) };
         if within {
             let moving = target.join(MOVING);
             let others = entries(target)?;
@@ -53,30 +53,27 @@ impl StagingDirectory {
             for moved in others {
                 remove(&moved)?;
             }
-            // Remove `MOVING` last, because it marks the other files as leftovers of a restore.
+            // Remove the `.restored` directory last, because its presence marks the other files as leftovers of a
+            // restore.
             remove(&moving)?;
         }
-        remove(&making)?;
-        Ok(Self { target: target.to_owned(), making, within })
+        remove(&building)?;
+        Ok(Self { target: target.to_owned(), building, within })
     }
 
-    /// Returns the directory in which to build the restored files.
     pub(super) fn path(&self) -> &Path {
-        &self.making
+        &self.building
     }
 
     /// Moves the restored files to their final location.
-    ///
-    /// # Errors
-    /// Returns [`RestoreError::Storage`] if a file operation fails.
     pub(super) fn finish(self) -> Result<(), RestoreError> {
         if !self.within {
-            fs::rename(&self.making, &self.target).map_err(storage(&self.target))?;
+            fs::rename(&self.building, &self.target).map_err(storage(&self.target))?;
             let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());
             return sync(parent.unwrap_or_else(|| Path::new(".")));
         }
         let moving = self.target.join(MOVING);
-        fs::rename(&self.making, &moving).map_err(storage(&moving))?;
+        fs::rename(&self.building, &moving).map_err(storage(&moving))?;
         sync(&self.target)?;
         for made in entries(&moving)? {
             let name = made.file_name().unwrap_or_default();
@@ -88,9 +85,9 @@ impl StagingDirectory {
     }
 
     /// Removes the staging directory after a failed restore, so that no copy of the invoices is left behind.
-    pub(super) fn give_up(self) {
+    pub(super) fn discard(self) {
         // If the removal fails, the next restore removes the directory.
-        let _ = remove(&self.making);
+        let _ = remove(&self.building);
     }
 }
 
@@ -100,7 +97,7 @@ fn entries(dir: &Path) -> Result<Vec<PathBuf>, RestoreError> {
         entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()
     });
     let mut entries = read.map_err(storage(dir))?;
-    let own = [FOUND, MAKING, MOVING].map(OsStr::new);
+    let own = [LOST_FOUND, BUILDING, MOVING].map(OsStr::new);
     entries.retain(|entry| !entry.file_name().is_some_and(|name| own.contains(&name)));
     Ok(entries)
 }
@@ -119,7 +116,7 @@ fn sync(dir: &Path) -> Result<(), RestoreError> {
 
 fn beside(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_os_string();
-    name.push(MAKING);
+    name.push(BUILDING);
     dir.with_file_name(name)
 }
 
@@ -127,10 +124,10 @@ fn beside(dir: &Path) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn make(place: &StagingDirectory) {
-        fs::create_dir_all(place.path().join("log")).unwrap();
-        fs::write(place.path().join("log/entries"), "x").unwrap();
-        fs::write(place.path().join("LOCK"), "").unwrap();
+    fn make(staging: &StagingDirectory) {
+        fs::create_dir_all(staging.path().join("log")).unwrap();
+        fs::write(staging.path().join("log/entries"), "x").unwrap();
+        fs::write(staging.path().join("LOCK"), "").unwrap();
     }
 
     fn names(dir: &Path) -> Vec<String> {
@@ -147,16 +144,16 @@ mod tests {
         use std::os::unix::fs::MetadataExt as _;
         let dir = tempfile::tempdir().unwrap();
         let (new, volume) = (dir.path().join("new"), dir.path().join("volume"));
-        fs::create_dir_all(volume.join(FOUND)).unwrap();
+        fs::create_dir_all(volume.join(LOST_FOUND)).unwrap();
         let inode = fs::metadata(&volume).unwrap().ino();
         for target in [&new, &volume] {
-            let place = StagingDirectory::prepare(target).unwrap();
-            make(&place);
-            place.finish().unwrap();
+            let staging = StagingDirectory::prepare(target).unwrap();
+            make(&staging);
+            staging.finish().unwrap();
             assert!(target.join("log/entries").exists());
         }
         assert_eq!(names(&new), ["LOCK", "log"]);
-        assert_eq!(names(&volume), ["LOCK", "log", FOUND]);
+        assert_eq!(names(&volume), ["LOCK", "log", LOST_FOUND]);
         assert_eq!(fs::metadata(&volume).unwrap().ino(), inode, "a mount cannot be replaced");
         assert_eq!(names(dir.path()), ["new", "volume"], "nothing is left elsewhere");
     }
@@ -185,17 +182,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         fs::create_dir(&data).unwrap();
-        let place = StagingDirectory::prepare(&data).unwrap();
-        make(&place);
+        let staging = StagingDirectory::prepare(&data).unwrap();
+        make(&staging);
         // Simulate a power cut after half of the files were moved.
-        fs::rename(place.path(), data.join(MOVING)).unwrap();
+        fs::rename(staging.path(), data.join(MOVING)).unwrap();
         fs::rename(data.join(MOVING).join("LOCK"), data.join("LOCK")).unwrap();
-        drop(place);
+        drop(staging);
         assert!(is_unfinished(&data));
-        let place = StagingDirectory::prepare(&data).unwrap();
+        let staging = StagingDirectory::prepare(&data).unwrap();
         assert_eq!(names(&data), Vec::<String>::new());
-        make(&place);
-        place.give_up();
+        make(&staging);
+        staging.discard();
         assert_eq!(names(&data), Vec::<String>::new());
         assert!(!is_unfinished(&data));
     }

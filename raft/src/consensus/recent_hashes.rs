@@ -14,14 +14,14 @@ const REPORTED_MAX: usize = 16;
 /// The state hashes after the most recently applied entries.
 #[derive(Debug, Default)]
 pub(crate) struct RecentHashes {
-    inner: Mutex<HashQueues>,
+    inner: Mutex<StateHashHistory>,
 }
 
 #[derive(Debug, Default)]
-struct HashQueues {
+struct StateHashHistory {
     /// Hashes in ascending order of entry index.
     hashes: VecDeque<(LogIndex, StateHash)>,
-    told: VecDeque<(LogIndex, StateHash)>,
+    reported: VecDeque<(LogIndex, StateHash)>,
 }
 
 impl RecentHashes {
@@ -33,7 +33,8 @@ impl RecentHashes {
 
     /// Discards all hashes and records this one, after a snapshot has replaced the state.
     pub(crate) fn reset(&self, index: LogIndex, hash: StateHash) {
-        *self.inner.lock() = HashQueues { hashes: VecDeque::from([(index, hash)]), told: VecDeque::new() };
+        *self.inner.lock() =
+            StateHashHistory { hashes: VecDeque::from([(index, hash)]), reported: VecDeque::new() };
     }
 
     pub(crate) fn newest(&self) -> Option<(LogIndex, StateHash)> {
@@ -41,17 +42,17 @@ impl RecentHashes {
     }
 
     /// Returns the hash after entry `index`, if it is still stored, and retains it for the leader's follow-up request.
-    pub(crate) fn tell(&self, index: LogIndex) -> Option<StateHash> {
+    pub(crate) fn report(&self, index: LogIndex) -> Option<StateHash> {
         let mut recent = self.inner.lock();
         let at = recent.hashes.binary_search_by_key(&index, |(index, _)| *index).ok()?;
         let (index, hash) = *recent.hashes.get(at)?;
-        push(&mut recent.told, (index, hash), REPORTED_MAX);
+        push(&mut recent.reported, (index, hash), REPORTED_MAX);
         Some(hash)
     }
 
-    pub(crate) fn told(&self, index: LogIndex) -> Option<StateHash> {
+    pub(crate) fn reported(&self, index: LogIndex) -> Option<StateHash> {
         let recent = self.inner.lock();
-        recent.told.iter().rev().find(|(told, _)| *told == index).map(|(_, hash)| *hash)
+        recent.reported.iter().rev().find(|(reported, _)| *reported == index).map(|(_, hash)| *hash)
     }
 }
 
@@ -73,24 +74,24 @@ mod tests {
     #[test]
     fn only_entries_that_are_remembered_are_compared() {
         let hashes = RecentHashes::default();
-        assert_eq!((hashes.newest(), hashes.tell(1)), (None, None));
+        assert_eq!((hashes.newest(), hashes.report(1)), (None, None));
         let entries = u64::try_from(RECENT_MAX).unwrap() + 10;
         for index in 1..=entries {
             hashes.note(index, if index == entries { B } else { A });
         }
         assert_eq!(hashes.newest(), Some((entries, B)));
-        assert_eq!((hashes.tell(10), hashes.tell(11), hashes.tell(entries)), (None, Some(A), Some(B)));
+        assert_eq!((hashes.report(10), hashes.report(11), hashes.report(entries)), (None, Some(A), Some(B)));
         assert_eq!(
-            (hashes.told(11), hashes.told(12)),
+            (hashes.reported(11), hashes.reported(12)),
             (Some(A), None),
             "only hashes that were reported are retained"
         );
         hashes.reset(entries + 5, C);
         assert_eq!(
-            (hashes.tell(entries), hashes.told(11)),
+            (hashes.report(entries), hashes.reported(11)),
             (None, None),
             "a reset discards the earlier hashes"
         );
-        assert_eq!(hashes.tell(entries + 5), Some(C));
+        assert_eq!(hashes.report(entries + 5), Some(C));
     }
 }

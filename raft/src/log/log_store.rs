@@ -1,5 +1,5 @@
-use super::memory::LogMemory;
-use super::writer::{LogWriter, PendingMarks, WriterJob};
+use super::memory::InMemoryLog;
+use super::writer::{LogWriter, PendingMetadataWrites, WriterJob};
 use crate::blocking::Blocking;
 use crate::codec::{entry, marks};
 use crate::fault;
@@ -27,9 +27,9 @@ const READ_BYTES_MAX: usize = 1 << 20;
 /// The Raft log, implementing openraft's storage traits. Clones share the same log.
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
-    memory: Arc<RwLock<LogMemory>>,
+    memory: Arc<RwLock<InMemoryLog>>,
     jobs: mpsc::Sender<WriterJob>,
-    urgent: PendingMarks,
+    urgent: PendingMetadataWrites,
     id: StoreId,
 }
 
@@ -51,9 +51,9 @@ impl LogStore {
         }
         let id = StoreId(loaded.store_id);
         let (memory, garbage) =
-            LogMemory::load(loaded).map_err(|error| EngineError::Damaged(error.to_string()))?;
+            InMemoryLog::load(loaded).map_err(|error| EngineError::Damaged(error.to_string()))?;
         tracing::info!(store = %id, last = ?memory.last(), purged = ?memory.purged, "opened the Raft log");
-        let ((jobs, receiver), urgent) = (mpsc::channel(QUEUE_CAPACITY), PendingMarks::default());
+        let ((jobs, receiver), urgent) = (mpsc::channel(QUEUE_CAPACITY), PendingMetadataWrites::default());
         let (queue, place) = ((receiver, urgent.clone()), (latch, dir.to_path_buf()));
         let writer = LogWriter::new(engine, queue, garbage, place, blocking.clone()).run();
         if blocking.is_inline() {
@@ -74,7 +74,6 @@ impl LogStore {
         memory.last().is_none() && memory.vote.is_none() && memory.probation.is_none()
     }
 
-    /// Returns the store's unique id.
     pub(crate) fn id(&self) -> StoreId {
         self.id
     }
@@ -86,8 +85,8 @@ impl LogStore {
 
     /// Makes the log continue from a durable snapshot. If the log lacks the snapshot's last entry, all its entries are
     /// obsolete and are discarded. This happens after a crash between saving a snapshot and purging the log.
-    pub(crate) async fn go_on_from(&self, snapshot: LogId) -> io::Result<()> {
-        let cut = self.memory.write().go_on_from(snapshot);
+    pub(crate) async fn continue_from(&self, snapshot: LogId) -> io::Result<()> {
+        let cut = self.memory.write().continue_from(snapshot);
         let Some(cut) = cut else { return Ok(()) };
         tracing::warn!(%snapshot, entries = cut.len(), "discarding Raft log entries that the latest snapshot supersedes");
         self.send(WriterJob::Truncate(cut)).await?;
@@ -107,7 +106,7 @@ impl LogStore {
         self.memory.read().probation
     }
 
-    /// Sets the value of [`LogStore::probation`] and waits until it is durable.
+    /// Durably sets the index that this replica must apply before it may vote.
     pub(crate) async fn set_probation(&self, until: Option<LogIndex>) -> io::Result<()> {
         self.save_mark(Mark::Probation, marks::encode_index(until)).await?;
         self.memory.write().probation = until;

@@ -7,7 +7,7 @@ use std::ops::{Bound, RangeBounds};
 
 /// The unpurged, contiguous entries of the Raft log, together with its metadata records ([`Mark`]s).
 #[derive(Debug, Default)]
-pub(super) struct LogMemory {
+pub(super) struct InMemoryLog {
     slots: VecDeque<StoredEntry>,
     pub(super) purged: Option<LogId>,
     pub(super) committed: Option<LogId>,
@@ -26,22 +26,22 @@ pub(super) type RemovedEntry = (LogIndex, usize);
 
 /// The reason why a store's contents are not a valid Raft log.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LoadError {
-    #[error("entry {0}: {1}")]
+pub(super) enum LogLoadError {
+    #[error("cannot decode entry {0}: {1}")]
     Entry(LogIndex, CodecError),
-    #[error("{0:?} mark: {1}")]
+    #[error("cannot decode the {0:?} metadata record: {1}")]
     Mark(Mark, CodecError),
     #[error("entry {expected} is missing: the next entry is {found}")]
     Hole { expected: LogIndex, found: LogIndex },
 }
 
-impl LogMemory {
-    /// Verifies and loads every entry and mark of a store. Also returns the entries that an interrupted purge left on
+impl InMemoryLog {
+    /// Verifies and loads every entry and metadata record. Also returns the entries that an interrupted purge left on
     /// disk.
-    pub(super) fn load(loaded: StoreContents) -> Result<(Self, Vec<RemovedEntry>), LoadError> {
+    pub(super) fn load(loaded: StoreContents) -> Result<(Self, Vec<RemovedEntry>), LogLoadError> {
         let mut memory = Self::default();
         for (mark, bytes) in &loaded.marks {
-            let wrong = |error| LoadError::Mark(*mark, error);
+            let wrong = |error| LogLoadError::Mark(*mark, error);
             match mark {
                 Mark::Vote => memory.vote = Some(marks::decode_vote(bytes).map_err(wrong)?),
                 Mark::Committed => memory.committed = marks::decode_log_id(bytes).map_err(wrong)?,
@@ -57,9 +57,9 @@ impl LogMemory {
                 continue;
             }
             let entry =
-                entry::decode(&record.bytes).map_err(|error| LoadError::Entry(record.index, error))?;
+                entry::decode(&record.bytes).map_err(|error| LogLoadError::Entry(record.index, error))?;
             if record.index != expected || entry.log_id.index != expected {
-                return Err(LoadError::Hole { expected, found: entry.log_id.index });
+                return Err(LogLoadError::Hole { expected, found: entry.log_id.index });
             }
             memory.slots.push_back(StoredEntry { entry, bytes: record.bytes.len() });
             expected = expected.saturating_add(1);
@@ -85,11 +85,11 @@ impl LogMemory {
     }
 
     /// Appends an entry whose size on disk is `bytes`.
-    pub(super) fn push(&mut self, entry: Entry, bytes: usize) -> Result<(), LoadError> {
+    pub(super) fn push(&mut self, entry: Entry, bytes: usize) -> Result<(), LogLoadError> {
         if let Some(slot) = self.slots.back() {
             let expected = slot.entry.log_id.index.saturating_add(1);
             if entry.log_id.index != expected {
-                return Err(LoadError::Hole { expected, found: entry.log_id.index });
+                return Err(LogLoadError::Hole { expected, found: entry.log_id.index });
             }
         }
         self.slots.push_back(StoredEntry { entry, bytes });
@@ -125,7 +125,7 @@ impl LogMemory {
 
     /// Removes all entries and marks the log as purged up to `snapshot`, unless that entry is present or already
     /// purged. Returns the removed entries in descending order.
-    pub(super) fn go_on_from(&mut self, snapshot: LogId) -> Option<Vec<RemovedEntry>> {
+    pub(super) fn continue_from(&mut self, snapshot: LogId) -> Option<Vec<RemovedEntry>> {
         let purged = self.purged.is_some_and(|purged| snapshot.index <= purged.index);
         if self.slots.is_empty() || purged || self.has(snapshot) {
             return None;
@@ -136,7 +136,6 @@ impl LogMemory {
         Some(removed)
     }
 
-    /// Returns the stored entries in `range`.
     pub(super) fn range(&self, range: impl RangeBounds<LogIndex>) -> Vec<Entry> {
         self.slots_in(range).map(|slot| slot.entry.clone()).collect()
     }

@@ -34,22 +34,22 @@ const GARBAGE_MAX: usize = 8_192;
 /// deletion. Normally only one follows.
 ///
 /// These batches delete more entries than one write batch can add. Appends wait for them, because the backlog would
-/// otherwise grow without limit under load. Votes are rare and do not wait; see [`PendingMarks`].
+/// otherwise grow without limit under load. Votes are rare and do not wait; see [`PendingMetadataWrites`].
 const PIECES_PER_BATCH: usize = 16;
 
 /// Counts the queued metadata writes (such as votes) that a caller is waiting for. The writer pauses deletions while
 /// the count is not zero, so such a write waits for at most one deletion batch.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PendingMarks(Arc<AtomicUsize>);
+pub(super) struct PendingMetadataWrites(Arc<AtomicUsize>);
 
-/// A guard that counts one queued mark write until it is dropped.
+/// A guard that counts one queued metadata write (such as a vote) until it is dropped.
 #[derive(Debug)]
-pub(super) struct PendingMarkGuard(PendingMarks);
+pub(super) struct PendingWriteGuard(PendingMetadataWrites);
 
-impl PendingMarks {
-    pub(super) fn begin(&self) -> PendingMarkGuard {
+impl PendingMetadataWrites {
+    pub(super) fn begin(&self) -> PendingWriteGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
-        PendingMarkGuard(self.clone())
+        PendingWriteGuard(self.clone())
     }
 
     fn waits(&self) -> bool {
@@ -57,7 +57,7 @@ impl PendingMarks {
     }
 }
 
-impl Drop for PendingMarkGuard {
+impl Drop for PendingWriteGuard {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -74,7 +74,7 @@ pub(super) enum WriterJob {
         bytes: Vec<u8>,
         done: oneshot::Sender<io::Result<()>>,
         /// Pauses deletions until the writer dequeues this job.
-        urgent: PendingMarkGuard,
+        urgent: PendingWriteGuard,
     },
     Truncate(Vec<RemovedEntry>),
     Purge {
@@ -95,7 +95,7 @@ pub(super) enum WriterJob {
 pub(super) struct LogWriter {
     engine: Option<Box<dyn Engine>>,
     jobs: mpsc::Receiver<WriterJob>,
-    urgent: PendingMarks,
+    urgent: PendingMetadataWrites,
     /// The commit position that has not been written yet; see [`WriterJob::Committed`].
     committed: Option<LogId>,
     latch: Latch,
@@ -125,7 +125,7 @@ enum SyncWaiter {
 }
 
 impl SyncWaiter {
-    fn tell(self, result: io::Result<()>) {
+    fn notify(self, result: io::Result<()>) {
         match self {
             Self::Append(callback) => callback.io_completed(result),
             // The receiver is gone when the replica is shutting down.
@@ -143,7 +143,7 @@ impl WriteBatch {
 impl LogWriter {
     pub(super) fn new(
         engine: Box<dyn Engine>,
-        (jobs, urgent): (mpsc::Receiver<WriterJob>, PendingMarks),
+        (jobs, urgent): (mpsc::Receiver<WriterJob>, PendingMetadataWrites),
         garbage: Vec<RemovedEntry>,
         (latch, dir): (Latch, PathBuf),
         blocking: Blocking,
@@ -170,7 +170,7 @@ impl LogWriter {
             Err(_) => self.fail("the storage engine panicked"),
         };
         for waiting in std::mem::take(&mut self.batch.waiting) {
-            waiting.tell(Err(io::Error::other(reason.clone())));
+            waiting.notify(Err(io::Error::other(reason.clone())));
         }
         while let Some(job) = self.jobs.recv().await {
             match job {
@@ -248,7 +248,7 @@ impl LogWriter {
                 self.batch.waiting.push(SyncWaiter::Append(done));
             }
             WriterJob::Mark { mark: Mark::Vote, done, .. } if planted(Mutant::VoteNotPersisted) => {
-                SyncWaiter::Mark(done).tell(Ok(()));
+                SyncWaiter::Mark(done).notify(Ok(()));
             }
             WriterJob::Mark { mark, bytes, done, urgent } => {
                 drop(urgent);
@@ -268,8 +268,8 @@ impl LogWriter {
                     // Delete the truncated entries after `upto` first, or they would appear to continue the log.
                     self.delete_cut(upto.index.saturating_add(1)).await?;
                 }
-                // Write the purge mark first. The purged entries are then ignored even if a crash interrupts their
-                // deletion.
+                // Write the last purged log id first. The purged entries are then ignored even if a crash interrupts
+                // their deletion.
                 self.batch.changes.push(Change::Mark(Mark::Purged, marks::encode_log_id(Some(upto))));
                 self.garbage.extend(removed);
                 if replaces {
@@ -315,7 +315,7 @@ impl LogWriter {
         let written = writing.elapsed();
         fault::point("log.written");
         if planted(Mutant::AckBeforeSync) {
-            std::mem::take(&mut self.batch.waiting).into_iter().for_each(|waiting| waiting.tell(Ok(())));
+            std::mem::take(&mut self.batch.waiting).into_iter().for_each(|waiting| waiting.notify(Ok(())));
         }
         self.blocking.pass(Work::LogSync).await;
         let started = Instant::now();
@@ -327,7 +327,7 @@ impl LogWriter {
         metrics::counter!("mux_log_entries_written_total").increment(u64::try_from(entries).unwrap_or(0));
         let batch = std::mem::take(&mut self.batch);
         for waiting in batch.waiting {
-            waiting.tell(Ok(()));
+            waiting.notify(Ok(()));
         }
         fault::point("log.told");
         Ok(())

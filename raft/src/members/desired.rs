@@ -1,6 +1,6 @@
 //! Rules for the desired members: which current members must be removed, and whether that is safe.
 
-use super::rules::judge_removal;
+use super::rules::check_removal;
 use super::{MemberList, Refusal, RefusalKind};
 use crate::machine::{NAME_LENGTH_MAX, NAMES_MAX};
 use crate::types::ReplicaId;
@@ -36,13 +36,14 @@ impl MemberList {
 
 /// Checks that all undesired members can be removed one after the other, without counting on members that have not
 /// joined yet.
-pub(super) fn judge_wanted(
+pub(super) fn check_desired(
     list: &MemberList,
     names: &BTreeMap<ReplicaId, String>,
     force: bool,
 ) -> Result<Vec<String>, Refusal> {
-    let sound = |name: &String| !name.is_empty() && name.len() <= NAME_LENGTH_MAX;
-    if names.is_empty() || names.len() > NAMES_MAX || names.contains_key(&0) || !names.values().all(sound) {
+    let is_valid = |name: &String| !name.is_empty() && name.len() <= NAME_LENGTH_MAX;
+    if names.is_empty() || names.len() > NAMES_MAX || names.contains_key(&0) || !names.values().all(is_valid)
+    {
         let text = format!("list all desired members: 1 to {NAMES_MAX} names, such as mux-0 mux-1 mux-2");
         return Err(Refusal::new(RefusalKind::Invalid, text));
     }
@@ -61,7 +62,7 @@ pub(super) fn judge_wanted(
     let mut left = list.clone();
     let mut warnings = Vec::new();
     for id in list.unwanted(names) {
-        warnings = judge_removal(&left, id, force)
+        warnings = check_removal(&left, id, force)
             .map_err(|refusal| {
                 let text =
                     format!("nothing was changed, because replica {id} cannot be removed: {}", refusal.text);

@@ -1,4 +1,4 @@
-use super::desired::judge_wanted;
+use super::desired::check_desired;
 use super::{MemberChange, MemberList, MemberView, PROMOTE_LAG_MAX, Refusal, RefusalKind};
 use crate::types::ReplicaId;
 use std::collections::BTreeSet;
@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 /// A [`Refusal`] with advice on what to do instead.
 pub fn judge(list: &MemberList, change: &MemberChange) -> Result<Option<Vec<String>>, Refusal> {
     match change {
-        MemberChange::AddLearner { id, address } => judge_add(list, *id, address),
-        MemberChange::Promote { id } => judge_promotion(list, *id),
-        MemberChange::Remove { id, force } => judge_removal(list, *id, *force),
-        MemberChange::Want { names, force } => judge_wanted(list, names, *force).map(Some),
+        MemberChange::AddLearner { id, address } => check_add(list, *id, address),
+        MemberChange::Promote { id } => check_promotion(list, *id),
+        MemberChange::Remove { id, force } => check_removal(list, *id, *force),
+        MemberChange::Want { names, force } => check_desired(list, names, *force).map(Some),
     }
 }
 
@@ -48,11 +48,11 @@ pub fn judge_drain(members: &[MemberView], id: ReplicaId, force: bool) -> Result
     }
 }
 
-fn judge_add(list: &MemberList, id: ReplicaId, address: &str) -> Result<Option<Vec<String>>, Refusal> {
-    let sound = address
+fn check_add(list: &MemberList, id: ReplicaId, address: &str) -> Result<Option<Vec<String>>, Refusal> {
+    let is_valid = address
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0));
-    if id == 0 || !sound {
+    if id == 0 || !is_valid {
         let text = "a member needs an id of 1 or higher and the host:port of its Raft listener";
         return Err(Refusal::new(RefusalKind::Invalid, text));
     }
@@ -84,7 +84,7 @@ pub(crate) fn not_there(list: &MemberList, id: ReplicaId, address: &str, why: &s
     Refusal::new(RefusalKind::Exists, text)
 }
 
-fn judge_promotion(list: &MemberList, id: ReplicaId) -> Result<Option<Vec<String>>, Refusal> {
+fn check_promotion(list: &MemberList, id: ReplicaId) -> Result<Option<Vec<String>>, Refusal> {
     let member = list.get(id).ok_or_else(|| {
         let text = format!("replica {id} is not a member; add it first: muxcli member add {id} HOST:PORT");
         Refusal::new(RefusalKind::NotFound, text)
@@ -110,11 +110,11 @@ fn judge_promotion(list: &MemberList, id: ReplicaId) -> Result<Option<Vec<String
         return Err(Refusal::new(RefusalKind::NotYet, text));
     }
     after.insert(id);
-    let outlook = QuorumHealth::of(&after, &reachable(&list.members));
-    judge_outlook(&before, &outlook, &list.members, id, true).map(Some)
+    let health = QuorumHealth::of(&after, &reachable(&list.members));
+    check_quorum(&before, &health, &list.members, id, true).map(Some)
 }
 
-pub(super) fn judge_removal(
+pub(super) fn check_removal(
     list: &MemberList,
     id: ReplicaId,
     force: bool,
@@ -135,13 +135,13 @@ pub(super) fn judge_removal(
         let text = format!("replica {id} is the last voter; add another one first, or shut the cluster down");
         return Err(Refusal::new(RefusalKind::Impossible, text));
     }
-    let outlook = QuorumHealth::of(&after, &reachable(&list.members));
-    judge_outlook(&before, &outlook, &list.members, id, force).map(Some)
+    let health = QuorumHealth::of(&after, &reachable(&list.members));
+    check_quorum(&before, &health, &list.members, id, force).map(Some)
 }
 
 /// Checks that a quorum of the new voters can acknowledge the change, and that the cluster still tolerates a failure
 /// afterwards.
-fn judge_outlook(
+fn check_quorum(
     before: &QuorumHealth,
     after: &QuorumHealth,
     members: &[MemberView],

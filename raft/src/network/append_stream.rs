@@ -1,5 +1,5 @@
 use super::net::PeerChannel;
-use super::peers::Peers;
+use super::peers::PeerConnections;
 use crate::codec::wire;
 use crate::raft_types::TypeConfig;
 use crate::types::ReplicaId;
@@ -15,18 +15,17 @@ use tonic::{Status, Streaming};
 
 /// Time without a response, while one is outstanding, after which the stream is closed and reopened. The value is
 /// generous because a response waits for the peer's disk.
-const STALL: Duration = Duration::from_secs(2);
+pub(super) const STALL: Duration = Duration::from_secs(2);
 
 /// The sending side of pipelined replication. Requests are sent as openraft produces them, and responses arrive in
 /// order. The stream fails if a response is outstanding for too long.
 #[derive(Debug)]
 pub(super) struct AppendStream {
-    peers: Peers,
+    peers: PeerConnections,
     target: ReplicaId,
     owed: Arc<Mutex<OutstandingResponses>>,
 }
 
-/// The responses that are outstanding on a stream.
 #[derive(Debug, Default)]
 struct OutstandingResponses {
     count: u64,
@@ -51,12 +50,8 @@ impl OutstandingResponses {
 }
 
 impl AppendStream {
-    pub(super) fn new(peers: Peers, target: ReplicaId) -> Self {
+    pub(super) fn new(peers: PeerConnections, target: ReplicaId) -> Self {
         Self { peers, target, owed: Arc::default() }
-    }
-
-    pub(super) fn stall(&self) -> Duration {
-        STALL
     }
 
     /// Opens the stream. The response stream ends when the input ends, after the first unsuccessful response, or on an

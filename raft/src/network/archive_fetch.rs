@@ -1,6 +1,6 @@
 use super::MESSAGE_BYTES_MAX;
 use super::net::Lane;
-use super::peers::Peers;
+use super::peers::PeerConnections;
 use crate::archive::Archive;
 use crate::blocking::Work;
 use crate::consensus::StateCell;
@@ -26,9 +26,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// their state references. An interrupted transfer (e.g. after the sender's snapshot deadline) resumes where it
 /// stopped.
 #[derive(Clone, Debug)]
-pub(crate) struct ArchiveFetch {
+pub(crate) struct ArchiveFetcher {
     cell: Arc<StateCell>,
-    peers: Peers,
+    peers: PeerConnections,
     /// Number of records fetched from other replicas since startup.
     fetched: Arc<AtomicU64>,
     /// Allows one fetch at a time. The sender may retry before this replica notices that the previous attempt was
@@ -43,8 +43,8 @@ struct ArchivePosition {
     hash: [u8; 32],
 }
 
-impl ArchiveFetch {
-    pub(crate) fn new(cell: Arc<StateCell>, peers: Peers, fetched: Arc<AtomicU64>) -> Self {
+impl ArchiveFetcher {
+    pub(crate) fn new(cell: Arc<StateCell>, peers: PeerConnections, fetched: Arc<AtomicU64>) -> Self {
         Self { cell, peers, fetched, one: Arc::default() }
     }
 
@@ -144,7 +144,6 @@ impl ArchiveFetch {
         Ok(in_time(client.fetch(request)).await?.into_inner())
     }
 
-    /// Runs an operation on the archive as blocking work.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Archive) -> Result<T, ArchiveUnreadable> + Send + 'static,

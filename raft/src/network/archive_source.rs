@@ -15,28 +15,28 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Serves this replica's archive records to other replicas.
 #[derive(Clone, Debug)]
-pub(crate) struct ArchiveSource {
+pub(crate) struct ArchiveTransferService {
     pub(crate) archive: Arc<dyn Archive>,
     pub(crate) guard: PeerGuard,
     pub(crate) blocking: Blocking,
 }
 
 /// An archive transfer in progress. Each chunk is read only when the receiver is ready for it.
-struct OutgoingTransfer {
-    source: ArchiveSource,
+struct OutgoingArchiveTransfer {
+    source: ArchiveTransferService,
     receiver: ReplicaId,
     begins: bool,
     next: u64,
     until: u64,
 }
 
-impl OutgoingTransfer {
+impl OutgoingArchiveTransfer {
     async fn chunk(mut self) -> Result<Option<(pb::ArchiveChunk, Self)>, Status> {
         if self.next >= self.until {
             return Ok(None);
         }
         if !std::mem::take(&mut self.begins) {
-            self.source.guard.transfers_go_on(self.receiver).await;
+            self.source.guard.wait_while_paused(self.receiver).await;
         }
         self.source.guard.check_link(self.receiver)?;
         let (archive, first, until) = (Arc::clone(&self.source.archive), self.next, self.until);
@@ -59,7 +59,7 @@ fn absent(error: &ArchiveUnreadable) -> Status {
 }
 
 #[tonic::async_trait]
-impl ArchiveTransfer for ArchiveSource {
+impl ArchiveTransfer for ArchiveTransferService {
     type FetchStream = BoxStream<'static, Result<pb::ArchiveChunk, Status>>;
 
     async fn fetch(
@@ -81,9 +81,10 @@ impl ArchiveTransfer for ArchiveSource {
         }
         tracing::info!(receiver, from, until = message.until, "sending archive records");
         let until = message.until;
-        let transfer = OutgoingTransfer { source: self.clone(), receiver, begins: true, next: from, until };
+        let transfer =
+            OutgoingArchiveTransfer { source: self.clone(), receiver, begins: true, next: from, until };
         Ok(Response::new(
-            futures::stream::try_unfold(transfer, OutgoingTransfer::chunk).into_stream().boxed(),
+            futures::stream::try_unfold(transfer, OutgoingArchiveTransfer::chunk).into_stream().boxed(),
         ))
     }
 }

@@ -1,4 +1,4 @@
-use super::identity::StoreRegistry;
+use super::identity::StoreIdRegistry;
 use super::inbound::InboundConnectionInfo;
 use super::net::CallerId;
 use super::partitions::Partitions;
@@ -16,7 +16,7 @@ pub(crate) struct PeerGuard {
     cluster_id: [u8; 32],
     callers: CallerAuth,
     partitions: Partitions,
-    stores: StoreRegistry,
+    stores: StoreIdRegistry,
 }
 
 /// The method of identifying callers.
@@ -30,7 +30,7 @@ pub(crate) enum CallerAuth {
 
 /// The caller's identity as known from the connection, before any message is read.
 #[derive(Debug)]
-pub(crate) enum Caller {
+pub(crate) enum CallerCredentials {
     /// The end-entity certificate (DER). TLS has verified it against the cluster's CA.
     Certificate(Vec<u8>),
     Replica(ReplicaId),
@@ -43,30 +43,35 @@ impl PeerGuard {
         cluster_id: [u8; 32],
         callers: CallerAuth,
         partitions: Partitions,
-        stores: StoreRegistry,
+        stores: StoreIdRegistry,
     ) -> Self {
         Self { id, cluster_id, callers, partitions, stores }
     }
 
-    /// Returns the identity of the caller of `request`.
-    pub(crate) fn caller<T>(&self, request: &Request<T>) -> Caller {
+    pub(crate) fn caller<T>(&self, request: &Request<T>) -> CallerCredentials {
         match self.callers {
             CallerAuth::ByCertificate(_) => {
                 let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
                 let chain = connection.and_then(TlsConnectInfo::peer_certs);
                 let first = chain.as_ref().and_then(|chain| chain.first());
-                first.map_or(Caller::Unknown, |certificate| Caller::Certificate(certificate.to_vec()))
+                first.map_or(CallerCredentials::Unknown, |certificate| {
+                    CallerCredentials::Certificate(certificate.to_vec())
+                })
             }
             CallerAuth::ByNet => {
                 let named = request.extensions().get::<CallerId>();
-                named.map_or(Caller::Unknown, |CallerId(id)| Caller::Replica(*id))
+                named.map_or(CallerCredentials::Unknown, |CallerId(id)| CallerCredentials::Replica(*id))
             }
         }
     }
 
     /// Checks that a message is addressed to this replica and comes from this cluster, that the connection belongs to
     /// the claimed sender, and that both replicas use the data directories registered in the Raft log.
-    pub(crate) fn check(&self, header: Option<&pb::Header>, caller: &Caller) -> Result<ReplicaId, Status> {
+    pub(crate) fn check(
+        &self,
+        header: Option<&pb::Header>,
+        caller: &CallerCredentials,
+    ) -> Result<ReplicaId, Status> {
         let header = self.check_cluster(header)?;
         // Target 0 matches any replica: a sender with an empty log does not know which id is at which address.
         if header.target != self.id && header.target != 0 {
@@ -86,13 +91,13 @@ impl PeerGuard {
     pub(crate) fn check_nameless(
         &self,
         header: Option<&pb::Header>,
-        caller: &Caller,
+        caller: &CallerCredentials,
     ) -> Result<Option<(ReplicaId, StoreId)>, Status> {
         let header = self.check_cluster(header)?;
         if header.source != 0 {
             return Ok(None);
         }
-        if !matches!((&self.callers, caller), (CallerAuth::ByNet, Caller::Replica(_))) {
+        if !matches!((&self.callers, caller), (CallerAuth::ByNet, CallerCredentials::Replica(_))) {
             self.check_caller(caller, header.source_seat, header.source_seat)?;
         }
         self.check_link(header.source_seat)?;
@@ -125,19 +130,24 @@ impl PeerGuard {
     }
 
     /// Waits while a test has paused archive transfers to the peer.
-    pub(super) async fn transfers_go_on(&self, to: ReplicaId) {
-        self.partitions.transfers_go_on(to).await;
+    pub(super) async fn wait_while_paused(&self, to: ReplicaId) {
+        self.partitions.wait_while_paused(to).await;
     }
 
-    fn check_caller(&self, caller: &Caller, source: ReplicaId, seat: ReplicaId) -> Result<(), Status> {
+    fn check_caller(
+        &self,
+        caller: &CallerCredentials,
+        source: ReplicaId,
+        seat: ReplicaId,
+    ) -> Result<(), Status> {
         match (&self.callers, caller) {
-            (CallerAuth::ByCertificate(tls), Caller::Certificate(certificate)) => {
+            (CallerAuth::ByCertificate(tls), CallerCredentials::Certificate(certificate)) => {
                 tls.check_name(certificate, seat).map_err(|reason| {
                     Status::permission_denied(format!("certificate of replica {source}: {reason}"))
                 })
             }
-            (CallerAuth::ByNet, Caller::Replica(caller)) if *caller == source => Ok(()),
-            (CallerAuth::ByNet, Caller::Replica(caller)) => {
+            (CallerAuth::ByNet, CallerCredentials::Replica(caller)) if *caller == source => Ok(()),
+            (CallerAuth::ByNet, CallerCredentials::Replica(caller)) => {
                 Err(Status::permission_denied(format!("replica {caller} claims to be replica {source}")))
             }
             _ => Err(Status::unauthenticated("no client certificate")),
@@ -146,11 +156,7 @@ impl PeerGuard {
 
     /// Fails if a simulated partition blocks messages from the peer.
     pub(crate) fn check_link(&self, source: ReplicaId) -> Result<(), Status> {
-        if self.partitions.pass(source, self.id) {
-            Ok(())
-        } else {
-            Err(Status::unavailable("blocked by a simulated network partition"))
-        }
+        self.partitions.check(source, self.id)
     }
 }
 
@@ -164,12 +170,13 @@ mod tests {
 
     const CLUSTER: [u8; 32] = [7; 32];
 
-    fn stores(id: ReplicaId) -> StoreRegistry {
-        StoreRegistry::new((id, id), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new()).unwrap()
+    fn stores(id: ReplicaId) -> StoreIdRegistry {
+        StoreIdRegistry::new((id, id), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new())
+            .unwrap()
     }
 
     /// Returns replica 1's result for a message that claims to come from replica 2 and carries the caller id `named`.
-    fn verdict(callers: CallerAuth, named: Option<CallerId>) -> Result<ReplicaId, Code> {
+    fn check_result(callers: CallerAuth, named: Option<CallerId>) -> Result<ReplicaId, Code> {
         let guard = PeerGuard::new(1, CLUSTER, callers, Partitions::default(), stores(1));
         let mut request = Request::new(());
         if let Some(named) = named {
@@ -181,15 +188,18 @@ mod tests {
 
     #[test]
     fn a_network_that_names_callers_is_believed_and_nothing_else_on_it() {
-        assert_eq!(verdict(CallerAuth::ByNet, Some(CallerId(2))), Ok(2));
-        assert_eq!(verdict(CallerAuth::ByNet, Some(CallerId(3))), Err(Code::PermissionDenied));
-        assert_eq!(verdict(CallerAuth::ByNet, None), Err(Code::Unauthenticated));
+        assert_eq!(check_result(CallerAuth::ByNet, Some(CallerId(2))), Ok(2));
+        assert_eq!(check_result(CallerAuth::ByNet, Some(CallerId(3))), Err(Code::PermissionDenied));
+        assert_eq!(check_result(CallerAuth::ByNet, None), Err(Code::Unauthenticated));
     }
 
     #[test]
     fn where_certificates_count_a_name_without_one_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let tls = Arc::new(TlsMaterial::load(&test_files::write(dir.path()), 1).unwrap());
-        assert_eq!(verdict(CallerAuth::ByCertificate(tls), Some(CallerId(2))), Err(Code::Unauthenticated));
+        assert_eq!(
+            check_result(CallerAuth::ByCertificate(tls), Some(CallerId(2))),
+            Err(Code::Unauthenticated)
+        );
     }
 }

@@ -24,10 +24,6 @@ pub(super) struct HeartbeatStream {
 }
 
 impl HeartbeatStream {
-    /// Opens the stream.
-    ///
-    /// # Errors
-    /// The status of the failed call.
     pub(super) async fn open(
         stream: AppendStream,
         client: RaftTransportClient<PeerChannel>,

@@ -18,18 +18,18 @@ const LATE: Duration = Duration::from_secs(5);
 /// Number of earlier processes that are remembered for each replica.
 const FORMER_MAX: usize = 16;
 
-/// Maximum number of self-reported member slots that are stored.
+/// Maximum number of peers whose claimed member slot is remembered before the Raft log confirms it.
 const SEATS_MAX: usize = 64;
 
 /// Maps replicas to the ids of their stores (data directories) and checks messages against that mapping. This replica's
 /// store id comes from its disk; the others come from the Raft log.
 #[derive(Clone, Debug)]
-pub(crate) struct StoreRegistry {
-    inner: Arc<Inner>,
+pub(crate) struct StoreIdRegistry {
+    inner: Arc<RegistryState>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct RegistryState {
     id: ReplicaId,
     /// This replica's member slot, which is the id in its certificate.
     seat: ReplicaId,
@@ -38,23 +38,23 @@ struct Inner {
     /// The member slots that other replicas report for themselves, used until the local state knows those replicas.
     seats: Mutex<BTreeMap<ReplicaId, ReplicaId>>,
     own: StoreId,
-    run: RunId,
+    run: ProcessId,
     cell: Arc<StateCell>,
     latch: Latch,
-    /// Whether message headers carry this process's random id ([`RunId`]); see [`StoreRegistry::introduce`].
+    /// Whether message headers carry this process's random id ([`ProcessId`]); see [`StoreIdRegistry::introduce`].
     introduced: AtomicBool,
     runs: Mutex<BTreeMap<ReplicaId, ProcessHistory>>,
 }
 
 /// The random id of one process.
-type RunId = [u8; 16];
+type ProcessId = [u8; 16];
 
 /// The processes that have sent messages under one replica id.
 #[derive(Debug)]
 struct ProcessHistory {
-    current: RunId,
+    current: ProcessId,
     since: Instant,
-    former: VecDeque<RunId>,
+    former: VecDeque<ProcessId>,
     /// Whether two of the processes are running at the same time. Both are then rejected.
     banned: bool,
 }
@@ -62,7 +62,7 @@ struct ProcessHistory {
 impl ProcessHistory {
     /// Records a message from process `run` and returns whether to accept it. If an earlier process sends a message
     /// long after a later one started, both are running, from copies of one data directory.
-    fn take(&mut self, run: RunId, now: Instant) -> bool {
+    fn take(&mut self, run: ProcessId, now: Instant) -> bool {
         if run == self.current {
             return !self.banned;
         }
@@ -81,7 +81,7 @@ impl ProcessHistory {
     }
 }
 
-impl StoreRegistry {
+impl StoreIdRegistry {
     pub(crate) fn new(
         (id, seat): (ReplicaId, ReplicaId),
         own: StoreId,
@@ -92,16 +92,15 @@ impl StoreRegistry {
         OsRng.try_fill_bytes(&mut run)?;
         let introduced = AtomicBool::new(false);
         let (nameless, seats, runs) = (AtomicBool::new(false), Mutex::default(), Mutex::default());
-        let inner = Inner { id, seat, nameless, seats, own, run, cell, latch, introduced, runs };
+        let inner = RegistryState { id, seat, nameless, seats, own, run, cell, latch, introduced, runs };
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Returns this replica's store id.
     pub(crate) fn own(&self) -> StoreId {
         self.inner.own
     }
 
-    /// Starts sending this process's [`RunId`] in message headers. A replica omits it until it has passed the startup
+    /// Starts sending the [`ProcessId`] in message headers. A replica omits it until it has passed the startup
     /// checks in `replica::admission`. A process that runs on an outdated copy of the data fails those checks, and so
     /// is not mistaken for the real replica.
     pub(crate) fn introduce(&self) {
@@ -109,7 +108,7 @@ impl StoreRegistry {
         self.inner.introduced.store(true, Ordering::Release);
     }
 
-    /// Makes this replica send messages without a replica id until [`StoreRegistry::introduce`] is called. A named
+    /// Makes this replica send messages without a replica id until [`StoreIdRegistry::introduce`] is called. A named
     /// replica does this when its disk is empty, because an earlier replica with the same name may have used its
     /// configured id.
     pub(crate) fn be_nameless(&self) {
@@ -144,12 +143,11 @@ impl StoreRegistry {
         self.seat_of(header.source)
     }
 
-    /// Returns the store id that the Raft log has registered for a replica.
+    /// Returns the id of the data directory that the Raft log has registered for a replica.
     fn of(&self, replica: ReplicaId) -> Option<StoreId> {
         self.inner.cell.read(|state| state.store_of(replica))
     }
 
-    /// Builds the header of a message to `target`.
     pub(super) fn header(&self, cluster_id: &[u8; 32], target: ReplicaId) -> pb::Header {
         let bytes = |store: StoreId| store.0.to_vec();
         let (nameless, introduced) = (self.is_nameless(), self.inner.introduced.load(Ordering::Acquire));
@@ -201,13 +199,13 @@ impl StoreRegistry {
                  cluster"
             ))),
             (Some(_), Some(_)) => self.check_run(header),
-            // No store is registered for the sender yet, so there is nothing to compare with.
+            // The Raft log has no data directory id for the sender yet, so there is nothing to compare with.
             (None, _) => Ok(()),
         }
     }
 
     fn check_run(&self, header: &pb::Header) -> Result<(), Status> {
-        let Ok(run) = RunId::try_from(header.source_run.as_ref()) else { return Ok(()) };
+        let Ok(run) = ProcessId::try_from(header.source_run.as_ref()) else { return Ok(()) };
         let now = Instant::now();
         let mut runs = self.inner.runs.lock();
         let of_source = runs.entry(header.source).or_insert_with(|| ProcessHistory {
@@ -226,8 +224,8 @@ impl StoreRegistry {
         )))
     }
 
-    /// Stops this replica if a peer rejected its request because another store or process uses the same replica id.
-    pub(crate) fn heed(&self, peer: ReplicaId, status: &Status) {
+    /// Stops this replica if a peer reports that another data directory or process uses the same replica id.
+    pub(crate) fn stop_if_duplicate(&self, peer: ReplicaId, status: &Status) {
         if status.code() == Code::AlreadyExists && !self.is_nameless() {
             self.inner.latch.trip(format!("refused by replica {peer}: {}", status.message()));
         }

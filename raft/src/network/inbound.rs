@@ -40,7 +40,7 @@ pub struct ConnectionLimiter {
     places: Arc<Semaphore>,
     silence: Duration,
     /// The time of the last warning about a rejected connection.
-    told: Arc<Mutex<Option<Instant>>>,
+    last_warning: Arc<Mutex<Option<Instant>>>,
 }
 
 impl ConnectionLimiter {
@@ -48,7 +48,7 @@ impl ConnectionLimiter {
     /// sends nothing for `silence` is closed.
     #[must_use]
     pub fn new(listener: &'static str, max: usize, silence: Duration) -> Self {
-        Self { listener, max, places: Arc::new(Semaphore::new(max)), silence, told: Arc::default() }
+        Self { listener, max, places: Arc::new(Semaphore::new(max)), silence, last_warning: Arc::default() }
     }
 
     /// Returns the number of open connections.
@@ -73,16 +73,16 @@ impl ConnectionLimiter {
                     continue;
                 }
             };
-            let place = match Arc::clone(&self.places).try_acquire_owned() {
-                Ok(place) => Some(place),
+            let slot = match Arc::clone(&self.places).try_acquire_owned() {
+                Ok(slot) => Some(slot),
                 Err(_) if make_room() => {
                     let given_up = timeout(SLOT_WAIT, Arc::clone(&self.places).acquire_owned());
                     given_up.await.ok().and_then(Result::ok)
                 }
                 Err(_) => None,
             };
-            if let Some(place) = place {
-                return self.seat(tcp, place);
+            if let Some(slot) = slot {
+                return self.admit(tcp, slot);
             }
             self.refused();
         }
@@ -90,9 +90,9 @@ impl ConnectionLimiter {
 
     fn refused(&self) {
         metrics::counter!("mux_connections_refused_total", "listener" => self.listener).increment(1);
-        let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= LOG_EVERY) {
-            *told = Some(Instant::now());
+        let mut last_warning = self.last_warning.lock();
+        if last_warning.is_none_or(|last_warning| last_warning.elapsed() >= LOG_EVERY) {
+            *last_warning = Some(Instant::now());
             tracing::warn!(
                 listener = self.listener,
                 places = self.max,
@@ -101,30 +101,30 @@ impl ConnectionLimiter {
         }
     }
 
-    fn seat(&self, tcp: TcpStream, place: OwnedSemaphorePermit) -> InboundConnection {
+    fn admit(&self, tcp: TcpStream, slot: OwnedSemaphorePermit) -> InboundConnection {
         // A failure to set `TCP_NODELAY` only adds latency.
         let _ = tcp.set_nodelay(true);
         metrics::gauge!("mux_connections", "listener" => self.listener).set(self.count() as f64);
         let heard = Instant::now();
         let about = InboundConnectionInfo { address: tcp.peer_addr().ok(), calls: Calls::default() };
-        let place = ConnectionSlot { guests: self.clone(), permit: Some(place) };
+        let slot = ConnectionSlot { limiter: self.clone(), permit: Some(slot) };
         let waking = Box::pin(sleep_until(heard + self.silence));
-        InboundConnection { tcp, about, heard, waking, waits_in_silence: false, place }
+        InboundConnection { tcp, about, heard, waking, waits_in_silence: false, slot }
     }
 }
 
 /// A connection slot, released on drop.
 #[derive(Debug)]
 struct ConnectionSlot {
-    guests: ConnectionLimiter,
+    limiter: ConnectionLimiter,
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         drop(self.permit.take());
-        metrics::gauge!("mux_connections", "listener" => self.guests.listener)
-            .set(self.guests.count() as f64);
+        metrics::gauge!("mux_connections", "listener" => self.limiter.listener)
+            .set(self.limiter.count() as f64);
     }
 }
 
@@ -137,7 +137,7 @@ pub struct InboundConnection {
     /// A timer that fires no later than the idle deadline.
     waking: Pin<Box<Sleep>>,
     waits_in_silence: bool,
-    place: ConnectionSlot,
+    slot: ConnectionSlot,
 }
 
 impl InboundConnection {
@@ -232,7 +232,7 @@ impl AsyncRead for InboundConnection {
         if self.waits_in_silence && self.about.calls.any() {
             self.heard = Instant::now();
         }
-        let silent_at = self.heard + self.place.guests.silence;
+        let silent_at = self.heard + self.slot.limiter.silence;
         while self.waking.as_mut().poll(cx).is_ready() {
             if Instant::now() >= silent_at {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -291,15 +291,15 @@ mod tests {
     #[tokio::test]
     async fn who_finds_no_place_is_refused_at_once_and_a_place_can_be_taken_again() {
         let (listener, address) = listener().await;
-        let guests = ConnectionLimiter::new("test", 1, SOON);
+        let limiter = ConnectionLimiter::new("test", 1, SOON);
         let _first = TcpStream::connect(address).await.unwrap();
-        let first = guests.next(&listener, || false).await;
-        let accepting = guests.clone();
+        let first = limiter.next(&listener, || false).await;
+        let accepting = limiter.clone();
         let next = tokio::spawn(async move { accepting.next(&listener, || false).await });
         let mut second = TcpStream::connect(address).await.unwrap();
         let closed = timeout(SOON, second.read(&mut [0])).await.unwrap();
         assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
-        assert_eq!(guests.count(), 1);
+        assert_eq!(limiter.count(), 1);
         drop(first);
         let mut third = TcpStream::connect(address).await.unwrap();
         let mut accepted = timeout(SOON, next).await.unwrap().unwrap();
@@ -310,27 +310,27 @@ mod tests {
     #[tokio::test]
     async fn a_useless_connection_gives_way() {
         let (listener, address) = listener().await;
-        let guests = ConnectionLimiter::new("test", 1, SOON);
+        let limiter = ConnectionLimiter::new("test", 1, SOON);
         let _clients =
             (TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap());
-        let mut useless = Some(guests.next(&listener, || false).await);
-        timeout(SOON, guests.next(&listener, || useless.take().is_some())).await.unwrap();
+        let mut useless = Some(limiter.next(&listener, || false).await);
+        timeout(SOON, limiter.next(&listener, || useless.take().is_some())).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_says_nothing_for_too_long_is_gone_and_who_speaks_stays() {
         let (listener, address) = listener().await;
         let silence = Duration::from_secs(60);
-        let guests = ConnectionLimiter::new("test", 2, silence);
+        let limiter = ConnectionLimiter::new("test", 2, silence);
         let mut client = TcpStream::connect(address).await.unwrap();
-        let mut guest = guests.next(&listener, || false).await;
+        let mut inbound = limiter.next(&listener, || false).await;
         for _ in 0..4 {
             tokio::time::advance(silence / 2).await;
             client.write_all(b"x").await.unwrap();
-            assert_eq!(guest.read_u8().await.unwrap(), b'x');
+            assert_eq!(inbound.read_u8().await.unwrap(), b'x');
         }
         let heard = Instant::now();
-        assert_eq!(guest.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(inbound.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(heard.elapsed() >= silence && heard.elapsed() < silence + SOON);
     }
 
@@ -338,14 +338,14 @@ mod tests {
     async fn who_waits_for_an_answer_may_be_silent_if_his_protocol_has_no_sign_of_life() {
         let (listener, address) = listener().await;
         let silence = Duration::from_secs(60);
-        let guests = ConnectionLimiter::new("test", 1, silence);
+        let limiter = ConnectionLimiter::new("test", 1, silence);
         let _client = TcpStream::connect(address).await.unwrap();
-        let mut guest = guests.next(&listener, || false).await;
-        guest.may_wait_in_silence();
-        let call = guest.connect_info().calls.begin(1).unwrap();
-        assert!(timeout(silence * 10, guest.read_u8()).await.is_err(), "the connection must stay open");
+        let mut inbound = limiter.next(&listener, || false).await;
+        inbound.may_wait_in_silence();
+        let call = inbound.connect_info().calls.begin(1).unwrap();
+        assert!(timeout(silence * 10, inbound.read_u8()).await.is_err(), "the connection must stay open");
         drop(call);
-        assert_eq!(guest.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(inbound.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]

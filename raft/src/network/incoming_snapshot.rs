@@ -39,7 +39,6 @@ impl IncomingSnapshot {
         Ok(Self { path, taken: false, file: Arc::new(file), blocking, latch })
     }
 
-    /// Runs a blocking operation on the file.
     async fn with_file(
         &self,
         work: impl FnOnce(&File) -> io::Result<()> + Send + 'static,

@@ -20,6 +20,11 @@ impl Partitions {
         !self.blocked.read().contains(&(from, to))
     }
 
+    pub(super) fn check(&self, from: ReplicaId, to: ReplicaId) -> Result<(), tonic::Status> {
+        let blocked = || tonic::Status::unavailable("blocked by a simulated network partition");
+        self.pass(from, to).then_some(()).ok_or_else(blocked)
+    }
+
     /// Blocks messages from `from` to `to`, in that direction only.
     pub fn block(&self, from: ReplicaId, to: ReplicaId) {
         self.blocked.write().insert((from, to));
@@ -42,7 +47,7 @@ impl Partitions {
     }
 
     /// Waits until archive transfers to this replica are no longer paused.
-    pub(super) async fn transfers_go_on(&self, to: ReplicaId) {
+    pub(super) async fn wait_while_paused(&self, to: ReplicaId) {
         // The sender lives as long as `self`.
         let _ = self.held.subscribe().wait_for(|held| !held.contains(&to)).await;
     }

@@ -1,8 +1,8 @@
 use super::MESSAGE_BYTES_MAX;
-use super::append_stream::AppendStream;
+use super::append_stream::{AppendStream, STALL};
 use super::heartbeat_stream::HeartbeatStream;
 use super::net::{Lane, PeerChannel};
-use super::peers::Peers;
+use super::peers::PeerConnections;
 use crate::blocking::Work;
 use crate::codec::{CodecError, wire};
 use crate::raft_types::{Snapshot, TypeConfig, Vote};
@@ -25,7 +25,6 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// Size of one snapshot chunk, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Delay between attempts to open the append stream to an unreachable peer. It is short so that a recovered peer hears
@@ -37,18 +36,18 @@ type Error = RPCError<TypeConfig>;
 /// The client through which openraft calls one peer.
 #[derive(Debug)]
 pub(crate) struct PeerClient {
-    peers: Peers,
+    peers: PeerConnections,
     target: ReplicaId,
     address: String,
     lane: Lane,
     heartbeats: bool,
     /// The open heartbeat stream, kept between heartbeats.
-    pulse: Option<HeartbeatStream>,
+    heartbeat_stream: Option<HeartbeatStream>,
 }
 
 impl PeerClient {
-    pub(super) fn new(peers: Peers, target: ReplicaId, address: String, lane: Lane) -> Self {
-        Self { peers, target, address, lane, heartbeats: false, pulse: None }
+    pub(super) fn new(peers: PeerConnections, target: ReplicaId, address: String, lane: Lane) -> Self {
+        Self { peers, target, address, lane, heartbeats: false, heartbeat_stream: None }
     }
 
     /// Configures the client for heartbeats, which are sent one at a time without pipelining.
@@ -64,7 +63,6 @@ impl PeerClient {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// Makes one call within a deadline.
     async fn call<T>(
         &self,
         action: RPCTypes,
@@ -87,7 +85,7 @@ impl PeerClient {
 
     fn failed(&self, action: RPCTypes, status: &Status) -> Error {
         let text = format!("{action} to replica {}: {}", self.target, status.message());
-        self.peers.stores().heed(self.target, status);
+        self.peers.stores().stop_if_duplicate(self.target, status);
         match status.code() {
             Code::PermissionDenied | Code::FailedPrecondition | Code::AlreadyExists => {
                 self.peers.refused(self.target, status);
@@ -111,23 +109,23 @@ impl PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
         deadline: Duration,
     ) -> Result<StreamAppendResult<TypeConfig>, Error> {
-        let opened = self.pulse.take();
+        let opened = self.heartbeat_stream.take();
         let client = self.client();
         let stream = AppendStream::new(self.peers.clone(), self.target);
         let beating = async {
             let client = client?;
-            if let Some(mut pulse) = opened
-                && let Ok(answer) = pulse.beat(request.clone()).await
+            if let Some(mut heartbeat_stream) = opened
+                && let Ok(answer) = heartbeat_stream.beat(request.clone()).await
             {
-                return Ok((answer, pulse));
+                return Ok((answer, heartbeat_stream));
             }
-            let mut pulse = HeartbeatStream::open(stream, client).await?;
-            Ok((pulse.beat(request).await?, pulse))
+            let mut heartbeat_stream = HeartbeatStream::open(stream, client).await?;
+            Ok((heartbeat_stream.beat(request).await?, heartbeat_stream))
         };
-        let (answer, pulse) = self.call(RPCTypes::AppendEntries, deadline, beating).await?;
+        let (answer, heartbeat_stream) = self.call(RPCTypes::AppendEntries, deadline, beating).await?;
         let result = wire::appended_from_pb(answer).map_err(|error| self.malformed(&error))?;
         // The peer closes the stream after any unsuccessful response.
-        self.pulse = result.is_ok().then_some(pulse);
+        self.heartbeat_stream = result.is_ok().then_some(heartbeat_stream);
         Ok(result)
     }
 
@@ -202,9 +200,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Box::pin(async move {
             let action = RPCTypes::AppendEntries;
             let stream = AppendStream::new(self.peers.clone(), self.target);
-            let deadline = stream.stall();
             let opened = match self.client() {
-                Ok(client) => self.call(action, deadline, stream.open(client, input)).await,
+                Ok(client) => self.call(action, STALL, stream.open(client, input)).await,
                 Err(status) => Err(self.failed(action, &status)),
             };
             let answers = match opened {
@@ -219,9 +216,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let this: &'s Self = self;
             let answers = answers.map(move |answer| match answer {
                 Ok(answer) => wire::appended_from_pb(answer).map_err(|error| this.malformed(&error)),
-                Err(status) if status.code() == Code::DeadlineExceeded => {
-                    Err(this.timed_out(action, deadline))
-                }
+                Err(status) if status.code() == Code::DeadlineExceeded => Err(this.timed_out(action, STALL)),
                 Err(status) => Err(this.failed(action, &status)),
             });
             Ok(answers.boxed())

@@ -1,4 +1,4 @@
-use super::identity::StoreRegistry;
+use super::identity::StoreIdRegistry;
 use super::net::{Lane, Net, PeerChannel};
 use super::partitions::Partitions;
 use super::peer_client::PeerClient;
@@ -18,8 +18,8 @@ const REASONS_MAX: usize = 8;
 
 /// Connections to the other replicas, opened on first use and kept. Clones share them.
 #[derive(Clone, Debug)]
-pub(crate) struct Peers {
-    inner: Arc<Inner>,
+pub(crate) struct PeerConnections {
+    inner: Arc<PeerConnectionState>,
 }
 
 /// A cached channel, with the parameters that it was created for.
@@ -32,23 +32,22 @@ struct CachedChannel {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct PeerConnectionState {
     id: ReplicaId,
     cluster_id: [u8; 32],
     net: Arc<dyn Net>,
     blocking: Blocking,
     partitions: Partitions,
-    stores: StoreRegistry,
+    stores: StoreIdRegistry,
     channels: Mutex<BTreeMap<(ReplicaId, Lane), CachedChannel>>,
     /// The errors of each peer since its last response. Each is logged only once.
-    troubles: Mutex<BTreeMap<ReplicaId, BTreeSet<String>>>,
+    errors: Mutex<BTreeMap<ReplicaId, BTreeSet<String>>>,
     /// This replica's address (empty while unknown), and whether it comes from the configuration rather than the Raft
     /// log.
     address: Mutex<(String, bool)>,
     places: Mutex<MemberAddresses>,
 }
 
-/// The known addresses of the members.
 #[derive(Debug, Default)]
 struct MemberAddresses {
     /// The addresses in the Raft membership.
@@ -57,16 +56,16 @@ struct MemberAddresses {
     found: BTreeMap<ReplicaId, String>,
 }
 
-impl Peers {
+impl PeerConnections {
     pub(crate) fn new(
         id: ReplicaId,
         cluster_id: [u8; 32],
         net: Arc<dyn Net>,
         blocking: Blocking,
-        (partitions, stores): (Partitions, StoreRegistry),
+        (partitions, stores): (Partitions, StoreIdRegistry),
     ) -> Self {
         Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(PeerConnectionState {
                 id,
                 cluster_id,
                 net,
@@ -74,7 +73,7 @@ impl Peers {
                 partitions,
                 stores,
                 channels: Mutex::default(),
-                troubles: Mutex::default(),
+                errors: Mutex::default(),
                 address: Mutex::default(),
                 places: Mutex::default(),
             }),
@@ -103,7 +102,7 @@ impl Peers {
     }
 
     /// Returns the best known address of a peer, falling back to `address`.
-    fn place_of(&self, target: ReplicaId, address: &str) -> String {
+    fn best_address(&self, target: ReplicaId, address: &str) -> String {
         let places = self.inner.places.lock();
         let known = places.found.get(&target).or_else(|| places.logged.get(&target));
         known.map_or_else(|| address.to_owned(), Clone::clone)
@@ -114,7 +113,6 @@ impl Peers {
         self.inner.net.channel(self.inner.stores.seat_of(target), address, Lane::Main)
     }
 
-    /// Sets the address that this replica advertises.
     pub(crate) fn set_address(&self, address: &str, configured: bool) {
         let mut known = self.inner.address.lock();
         if known.0 != address {
@@ -123,12 +121,10 @@ impl Peers {
         known.1 = configured;
     }
 
-    /// Returns the executor for blocking work.
     pub(crate) fn blocking(&self) -> &Blocking {
         &self.inner.blocking
     }
 
-    /// Builds the header of a message to `target`.
     pub(crate) fn header(&self, target: ReplicaId) -> pb::Header {
         let (source_address, address_configured) = self.inner.address.lock().clone();
         pb::Header {
@@ -138,18 +134,13 @@ impl Peers {
         }
     }
 
-    /// Returns the mapping between replicas and their data directories.
-    pub(crate) fn stores(&self) -> &StoreRegistry {
+    pub(crate) fn stores(&self) -> &StoreIdRegistry {
         &self.inner.stores
     }
 
     /// Fails if a simulated partition blocks messages to the peer.
     pub(crate) fn check_link(&self, target: ReplicaId) -> Result<(), Status> {
-        if self.inner.partitions.pass(self.inner.id, target) {
-            Ok(())
-        } else {
-            Err(Status::unavailable("blocked by a simulated network partition"))
-        }
+        self.inner.partitions.check(self.inner.id, target)
     }
 
     /// Returns the channel to a peer, using `address` unless a better one is known. The channel connects and reconnects
@@ -160,7 +151,7 @@ impl Peers {
         address: &str,
         lane: Lane,
     ) -> Result<PeerChannel, Status> {
-        let address = self.place_of(target, address);
+        let address = self.best_address(target, address);
         let generation = self.inner.net.generation();
         let mut channels = self.inner.channels.lock();
         if let Some(made) = channels.get(&(target, lane))
@@ -177,8 +168,8 @@ impl Peers {
 
     /// Logs that a peer is unreachable, once per distinct error rather than on every attempt.
     pub(crate) fn not_reached(&self, target: ReplicaId, address: &str, status: &Status) {
-        let reason = trouble(status);
-        if self.is_news(target, &reason) {
+        let reason = describe_error(status);
+        if self.is_new_error(target, &reason) {
             tracing::warn!(
                 replica = target,
                 address,
@@ -190,7 +181,7 @@ impl Peers {
 
     /// Logs that a peer rejects this replica's requests, once per distinct error.
     pub(super) fn refused(&self, target: ReplicaId, status: &Status) {
-        if self.is_news(target, status.message()) {
+        if self.is_new_error(target, status.message()) {
             tracing::warn!(
                 replica = target,
                 reason = status.message(),
@@ -199,15 +190,15 @@ impl Peers {
         }
     }
 
-    fn is_news(&self, target: ReplicaId, reason: &str) -> bool {
-        let mut troubles = self.inner.troubles.lock();
-        let told = troubles.entry(target).or_default();
-        told.len() < REASONS_MAX && told.insert(kind_of(reason))
+    fn is_new_error(&self, target: ReplicaId, reason: &str) -> bool {
+        let mut errors = self.inner.errors.lock();
+        let logged = errors.entry(target).or_default();
+        logged.len() < REASONS_MAX && logged.insert(kind_of(reason))
     }
 
     /// Records that the peer responded, and logs its recovery.
     pub(crate) fn reached(&self, target: ReplicaId) {
-        if self.inner.troubles.lock().remove(&target).is_some() {
+        if self.inner.errors.lock().remove(&target).is_some() {
             tracing::info!(replica = target, "a replica is reachable again");
         }
     }
@@ -220,7 +211,7 @@ fn kind_of(reason: &str) -> String {
 }
 
 /// Formats the chain of causes (the last one is the most specific) and appends advice if there is any.
-fn trouble(status: &Status) -> String {
+fn describe_error(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
@@ -255,7 +246,7 @@ fn meaning(reason: &str) -> Option<&'static str> {
 const OTHER_AUTHORITY: &str = "the certificates of the two replicas were not issued by the same CA: raft.tls_ca must be the same on all \
                                replicas, and raft.tls_cert must be issued by that CA";
 
-impl RaftNetworkFactory<TypeConfig> for Peers {
+impl RaftNetworkFactory<TypeConfig> for PeerConnections {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
@@ -308,9 +299,9 @@ mod tests {
                 let kind = stream.get_ref().1.handshake_kind().unwrap();
                 // The session ticket precedes the settings, so the client has read it once it acknowledges them.
                 if stream.write_all(&SETTINGS).await.is_ok() && stream.flush().await.is_ok() {
-                    let mut said = Vec::new();
-                    while !said.windows(CONFIRMED.len()).any(|part| part == CONFIRMED)
-                        && stream.read_buf(&mut said).await.is_ok_and(|read| read > 0)
+                    let mut text = Vec::new();
+                    while !text.windows(CONFIRMED.len()).any(|part| part == CONFIRMED)
+                        && stream.read_buf(&mut text).await.is_ok_and(|read| read > 0)
                     {}
                 }
                 drop(stream);
@@ -340,11 +331,11 @@ mod tests {
             Error::AlertReceived(AlertDescription::UnknownCA),
             Error::AlertReceived(AlertDescription::DecryptError),
         ] {
-            let said = trouble(&Status::from_error(Box::new(error)));
-            assert!(said.contains("raft.tls_ca must be the same"), "{said}");
+            let text = describe_error(&Status::from_error(Box::new(error)));
+            assert!(text.contains("raft.tls_ca must be the same"), "{text}");
         }
-        let said = trouble(&Status::unavailable("connection refused"));
-        assert_eq!(said, "connection refused");
+        let text = describe_error(&Status::unavailable("connection refused"));
+        assert_eq!(text, "connection refused");
     }
 
     #[tokio::test]
@@ -355,10 +346,11 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let mut kinds = serve(listener, &tls);
         let stores =
-            StoreRegistry::new((1, 1), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new())
+            StoreIdRegistry::new((1, 1), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new())
                 .unwrap();
         let net = Arc::new(TlsNet::new(Arc::clone(&tls)));
-        let peers = Peers::new(1, [0; 32], net, Blocking::on_threads(), (Partitions::default(), stores));
+        let peers =
+            PeerConnections::new(1, [0; 32], net, Blocking::on_threads(), (Partitions::default(), stores));
         let next = async |kinds: &mut mpsc::Receiver<HandshakeKind>| {
             let deadline = tokio::time::Instant::now() + PATIENCE;
             loop {

@@ -11,7 +11,6 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// Maximum duration of a TLS handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// This replica's certificate and key, and the CA that it trusts. They can be reloaded while in use.
@@ -27,7 +26,6 @@ pub(crate) struct TlsMaterial {
     named: Mutex<BTreeMap<ReplicaId, Vec<u8>>>,
 }
 
-/// The contents of the PEM files.
 #[derive(PartialEq, Eq)]
 struct PemFiles {
     ca: Vec<u8>,
@@ -42,7 +40,6 @@ impl std::fmt::Debug for TlsMaterial {
     }
 }
 
-/// The reason why the TLS files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
     #[error("cannot read {path}: {source}")]

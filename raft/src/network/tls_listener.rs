@@ -118,10 +118,10 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
 pub fn tls_incoming(
     listener: TcpListener,
     tls: ServerTls,
-    guests: ConnectionLimiter,
+    limiter: ConnectionLimiter,
     handshake: Duration,
 ) -> ReceiverStream<io::Result<TlsStream<InboundConnection>>> {
-    tls_incoming_until(listener, tls, guests, handshake, std::future::pending(), Duration::ZERO)
+    tls_incoming_until(listener, tls, limiter, handshake, std::future::pending(), Duration::ZERO)
 }
 
 /// Accepts connections like [`tls_incoming`] until `stopped` completes, then closes the listener. Clients that have
@@ -131,14 +131,14 @@ pub fn tls_incoming(
 pub fn tls_incoming_until(
     listener: TcpListener,
     tls: ServerTls,
-    guests: ConnectionLimiter,
+    limiter: ConnectionLimiter,
     handshake: Duration,
     stopped: impl Future<Output = ()> + Send + 'static,
     latecomers: Duration,
 ) -> ReceiverStream<io::Result<TlsStream<InboundConnection>>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     tokio::spawn(async move {
-        let pending = accept(listener, tls, guests, handshake, ready, stopped).await;
+        let pending = accept(listener, tls, limiter, handshake, ready, stopped).await;
         tokio::time::sleep(latecomers).await;
         pending.iter().for_each(AbortHandle::abort);
     });
@@ -156,48 +156,48 @@ fn make_room(pending: &mut VecDeque<AbortHandle>) -> bool {
 async fn accept(
     listener: TcpListener,
     tls: ServerTls,
-    guests: ConnectionLimiter,
+    limiter: ConnectionLimiter,
     handshake: Duration,
     ready: mpsc::Sender<io::Result<TlsStream<InboundConnection>>>,
     stopped: impl Future<Output = ()>,
 ) -> VecDeque<AbortHandle> {
     let mut pending: VecDeque<AbortHandle> = VecDeque::new();
-    let let_in = |guest| {
+    let let_in = |inbound| {
         let acceptor = TlsAcceptor::from(tls.current());
-        tokio::spawn(shake_hands(guest, acceptor, handshake, ready.clone())).abort_handle()
+        tokio::spawn(complete_handshake(inbound, acceptor, handshake, ready.clone())).abort_handle()
     };
     tokio::pin!(stopped);
     loop {
-        let guest = tokio::select! {
+        let inbound = tokio::select! {
             () = ready.closed() => return VecDeque::new(),
             () = &mut stopped => break,
-            guest = guests.next(&listener, || make_room(&mut pending)) => guest,
+            inbound = limiter.next(&listener, || make_room(&mut pending)) => inbound,
         };
         if pending.len() >= PENDING_KEPT {
             pending.retain(|task| !task.is_finished());
         }
-        pending.push_back(let_in(guest));
+        pending.push_back(let_in(inbound));
     }
     // Also serve the connections that the operating system has already accepted.
-    while let Some(guest) = guests.next(&listener, || false).now_or_never() {
-        pending.push_back(let_in(guest));
+    while let Some(inbound) = limiter.next(&listener, || false).now_or_never() {
+        pending.push_back(let_in(inbound));
     }
     pending
 }
 
-async fn shake_hands(
-    guest: InboundConnection,
+async fn complete_handshake(
+    inbound: InboundConnection,
     acceptor: TlsAcceptor,
     within: Duration,
     ready: mpsc::Sender<io::Result<TlsStream<InboundConnection>>>,
 ) {
-    let first_word = async {
-        let mut stream = acceptor.accept(guest).await?;
+    let first_bytes = async {
+        let mut stream = acceptor.accept(inbound).await?;
         // In HTTP/2 the client sends first. `fill_buf` leaves the bytes in the buffer for the server.
-        let said = stream.fill_buf().await?.len();
-        Ok::<_, io::Error>((said > 0).then_some(stream))
+        let received = stream.fill_buf().await?.len();
+        Ok::<_, io::Error>((received > 0).then_some(stream))
     };
-    match tokio::time::timeout(within, first_word).await {
+    match tokio::time::timeout(within, first_bytes).await {
         Ok(Ok(None)) => {}
         Ok(Ok(Some(stream))) => {
             // If the receiver is gone, the server has stopped.
@@ -234,8 +234,8 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
-        let guests = ConnectionLimiter::new("test", 2, SOON);
-        let mut incoming = tls_incoming_until(listener, tls, guests, SOON, stopped, SOON);
+        let limiter = ConnectionLimiter::new("test", 2, SOON);
+        let mut incoming = tls_incoming_until(listener, tls, limiter, SOON, stopped, SOON);
 
         let early = TcpStream::connect(address).await.unwrap();
         stop.cancel();

@@ -12,7 +12,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// plus [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// HTTP/2 flow-control window of one stream, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
@@ -29,7 +28,7 @@ impl TlsNet {
 }
 
 impl Net for TlsNet {
-    /// Creates a new connection on every call. The caller requests one per lane, so the lanes never share a connection.
+    /// Creates a new connection on every call, so that snapshots and other traffic never share one.
     fn channel(&self, target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
         let wrong = |error: tonic::transport::Error| {
             Status::unavailable(format!("replica {target} at {address:?}: {error}"))

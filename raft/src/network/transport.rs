@@ -1,5 +1,5 @@
-use super::archive_fetch::ArchiveFetch;
-use super::guard::{Caller, PeerGuard};
+use super::archive_fetch::ArchiveFetcher;
+use super::guard::{CallerCredentials, PeerGuard};
 use super::incoming_snapshot::IncomingSnapshot;
 use super::participation::ParticipationGate;
 use crate::blocking::{Blocking, Work};
@@ -64,9 +64,9 @@ pub(crate) struct RaftService {
     pub(crate) guard: PeerGuard,
     pub(crate) snapshots: SnapshotDirectory,
     pub(crate) blocking: Blocking,
-    pub(crate) archives: ArchiveFetch,
+    pub(crate) archives: ArchiveFetcher,
     pub(crate) heard: Arc<LeaderContact>,
-    pub(crate) clearance: ParticipationGate,
+    pub(crate) participation: ParticipationGate,
     pub(crate) latch: Latch,
 }
 
@@ -128,16 +128,20 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 
 impl RaftService {
     /// Checks the sender and that this replica may accept entries. Returns the sender's id.
-    fn check_append(&self, header: Option<&pb::Header>, caller: &Caller) -> Result<ReplicaId, Status> {
+    fn check_append(
+        &self,
+        header: Option<&pb::Header>,
+        caller: &CallerCredentials,
+    ) -> Result<ReplicaId, Status> {
         let source = self.guard.check(header, caller)?;
-        self.clearance.check_append().inspect_err(|_| self.heard.turned_away(header))?;
+        self.participation.check_append().inspect_err(|_| self.heard.turned_away(header))?;
         Ok(source)
     }
 
     /// Checks the sender and that this replica may vote.
-    fn check_vote(&self, header: Option<&pb::Header>, caller: &Caller) -> Result<(), Status> {
+    fn check_vote(&self, header: Option<&pb::Header>, caller: &CallerCredentials) -> Result<(), Status> {
         self.guard.check(header, caller)?;
-        self.clearance.check_vote().inspect_err(|_| self.heard.turned_away(header))
+        self.participation.check_vote().inspect_err(|_| self.heard.turned_away(header))
     }
 }
 
@@ -175,10 +179,8 @@ impl RaftTransport for RaftService {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        self.check_vote(message.header.as_ref(), &caller)?;
-        let request = wire::vote_request_from_pb(message).map_err(malformed)?;
+        self.check_vote(request.get_ref().header.as_ref(), &self.guard.caller(&request))?;
+        let request = wire::vote_request_from_pb(request.into_inner()).map_err(malformed)?;
         let response = self.raft.vote(request).await.map_err(stopped)?;
         Ok(Response::new(wire::voted_to_pb(&response)))
     }
@@ -187,10 +189,8 @@ impl RaftTransport for RaftService {
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        self.check_vote(message.header.as_ref(), &caller)?;
-        let request = wire::vote_request_from_pb(message).map_err(malformed)?;
+        self.check_vote(request.get_ref().header.as_ref(), &self.guard.caller(&request))?;
+        let request = wire::vote_request_from_pb(request.into_inner()).map_err(malformed)?;
         let response = self.raft.pre_vote(request).await.map_err(stopped)?;
         Ok(Response::new(wire::voted_to_pb(&response)))
     }
@@ -199,10 +199,8 @@ impl RaftTransport for RaftService {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        self.check_vote(message.header.as_ref(), &caller)?;
-        let request = wire::transfer_from_pb(message).map_err(malformed)?;
+        self.check_vote(request.get_ref().header.as_ref(), &self.guard.caller(&request))?;
+        let request = wire::transfer_from_pb(request.into_inner()).map_err(malformed)?;
         let response = self.raft.handle_transfer_leader(request).await.map_err(stopped)?;
         Ok(Response::new(wire::transferred_to_pb(response)))
     }
@@ -251,7 +249,7 @@ impl RaftTransport for RaftService {
 /// closed it.
 fn async_stream(
     transport: RaftService,
-    caller: Caller,
+    caller: CallerCredentials,
     mut messages: Streaming<pb::AppendRequest>,
 ) -> impl Stream<Item = Result<pb::AppendResponse, Status>> + Send + 'static {
     let start = async move {

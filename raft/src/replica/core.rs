@@ -1,7 +1,7 @@
 use super::admission::{AcknowledgedPositions, BootstrapState};
-use super::config::{BootstrapPolicy, SnapshotConfig, Timing};
+use super::config::{ReplicaConfig, SnapshotConfig, Timing};
 use super::failure_detector::FailureDetector;
-use super::leadership::TimeKeeper;
+use super::leadership::LogTimeKeeper;
 use super::members::{AdvertisedAddresses, LeavingReplicas};
 use super::peer_status::KnownPeers;
 use super::read::ReadIndexError;
@@ -10,7 +10,7 @@ use crate::beat::Ticker;
 use crate::consensus::{ProposeError, RaftStatus, StateCell, TakeoverRequests};
 use crate::latch::Latch;
 use crate::log::LogStore;
-use crate::network::{LeaderContact, ParticipationGate, Peers};
+use crate::network::{LeaderContact, ParticipationGate, PeerConnections};
 use crate::raft_types::{Raft, TypeConfig};
 use crate::types::{LogIndex, ReplicaId};
 use openraft::RaftMetrics;
@@ -39,18 +39,17 @@ pub(crate) struct ReplicaCore {
     pub(crate) comes_back: bool,
     /// Set once the data directory is marked to be quarantined at the next start.
     pub(crate) set_aside: OnceLock<()>,
-    /// The unresponsive replicas that a replacement is waiting to take over from, each with the time of the
-    /// replacement's first request. Used only on the leader.
+    /// For each unresponsive replica, the time at which its replacement first requested its member slot. Leader only.
     pub(crate) missed: parking_lot::Mutex<BTreeMap<ReplicaId, Instant>>,
     pub(crate) raft: Raft,
     /// The Raft log, for reading only. openraft writes it.
     pub(crate) log: LogStore,
     pub(crate) cell: Arc<StateCell>,
-    pub(crate) peers: Peers,
+    pub(crate) peers: PeerConnections,
     pub(crate) heard: Arc<LeaderContact>,
-    pub(crate) clearance: ParticipationGate,
+    pub(crate) participation: ParticipationGate,
     pub(crate) latch: Latch,
-    pub(crate) time: TimeKeeper,
+    pub(crate) time: LogTimeKeeper,
     pub(crate) known_peers: KnownPeers,
     pub(crate) confirmed: AcknowledgedPositions,
     pub(crate) status: watch::Sender<RaftStatus>,
@@ -93,20 +92,14 @@ impl Drop for TransferGuard<'_> {
 }
 
 /// The components that [`ReplicaCore`] is built from.
-pub(crate) struct CoreParts {
-    pub(crate) timing: Timing,
-    pub(crate) initial_members: BTreeMap<ReplicaId, String>,
-    pub(crate) founding: BootstrapPolicy,
-    pub(crate) seat: ReplicaId,
-    pub(crate) comes_back: bool,
-    pub(crate) data_dir: PathBuf,
+pub(crate) struct ReplicaComponents {
     pub(crate) raft: Raft,
     pub(crate) log: LogStore,
     pub(crate) cell: Arc<StateCell>,
-    pub(crate) peers: Peers,
-    pub(crate) clearance: ParticipationGate,
+    pub(crate) peers: PeerConnections,
+    pub(crate) participation: ParticipationGate,
     pub(crate) latch: Latch,
-    pub(crate) time: TimeKeeper,
+    pub(crate) time: LogTimeKeeper,
     pub(crate) feature_level_max: u16,
 }
 
@@ -120,19 +113,19 @@ impl std::fmt::Debug for ReplicaCore {
 const PROPOSALS_MAX: usize = 8_192;
 
 impl ReplicaCore {
-    pub(crate) fn new(parts: CoreParts) -> Self {
+    pub(crate) fn new(config: &ReplicaConfig, parts: ReplicaComponents) -> Self {
         let id = parts.peers.id();
         let (status, _) = watch::channel(RaftStatus { id, ..RaftStatus::default() });
         Self {
             id,
-            timing: parts.timing,
+            timing: config.timing,
             beat: Ticker::default(),
-            initial_members: parts.initial_members,
-            founding: BootstrapState::new(parts.founding),
-            seat: parts.seat,
-            data_dir: parts.data_dir,
+            initial_members: config.initial_members.clone(),
+            founding: BootstrapState::new(config.founding.clone()),
+            seat: config.id,
+            data_dir: config.data_dir.clone(),
             comes_back_as: OnceLock::new(),
-            comes_back: parts.comes_back,
+            comes_back: config.comes_back,
             set_aside: OnceLock::new(),
             missed: parking_lot::Mutex::default(),
             raft: parts.raft,
@@ -140,7 +133,7 @@ impl ReplicaCore {
             cell: parts.cell,
             peers: parts.peers,
             heard: Arc::default(),
-            clearance: parts.clearance,
+            participation: parts.participation,
             latch: parts.latch,
             time: parts.time,
             known_peers: KnownPeers::new(id, parts.feature_level_max),
@@ -165,20 +158,18 @@ impl ReplicaCore {
         }
     }
 
-    /// Returns a copy of openraft's current metrics.
     pub(crate) fn metrics(&self) -> RaftMetrics<TypeConfig> {
-        self.look(Clone::clone)
+        self.with_metrics(Clone::clone)
     }
 
     /// Reads openraft's metrics without copying them. Keep the closure short, because it blocks openraft.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&RaftMetrics<TypeConfig>) -> T) -> T {
+    pub(crate) fn with_metrics<T>(&self, with_metrics: impl FnOnce(&RaftMetrics<TypeConfig>) -> T) -> T {
         use openraft::async_runtime::watch::WatchReceiver as _;
-        look(&self.raft.metrics().borrow_watched())
+        with_metrics(&self.raft.metrics().borrow_watched())
     }
 
-    /// Returns the leader that this replica currently knows of.
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
-        self.look(|metrics| metrics.current_leader)
+        self.with_metrics(|metrics| metrics.current_leader)
     }
 
     /// Returns the configured addresses, keyed by the id of the replica that currently holds each member slot.
@@ -190,12 +181,11 @@ impl ReplicaCore {
 
     /// Returns a replica's address from the Raft membership, or else from the configuration.
     pub(crate) fn address_of(&self, id: ReplicaId) -> Option<String> {
-        let member =
-            self.look(|metrics| metrics.membership_config.get_node(&id).map(|node| node.addr.clone()));
+        let member = self
+            .with_metrics(|metrics| metrics.membership_config.get_node(&id).map(|node| node.addr.clone()));
         member.or_else(|| self.configured().remove(&id))
     }
 
-    /// Returns the other voters with their addresses.
     pub(crate) fn other_voters(&self) -> Vec<(ReplicaId, String)> {
         let membership = self.metrics().membership_config;
         let address = |id: &ReplicaId| membership.get_node(id).map(|node| node.addr.clone());

@@ -12,13 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
 
-/// Interval between the leader's comparisons.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
 /// Maximum time that a replica waits to apply the entry whose hash was requested.
 const APPLY_WAIT: Duration = Duration::from_millis(1_000);
-/// Timeout of a hash request.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(2_000);
 
 /// Operator advice for a replica whose state has diverged.
@@ -28,7 +25,7 @@ const ADVICE: &str = "the replica states have diverged: keep this data directory
 
 /// The result of a hash comparison: which replicas have diverged.
 #[derive(Debug, PartialEq, Eq)]
-enum Divergence {
+enum DivergedReplicas {
     /// The leader has diverged: a majority of the voters has this other hash.
     Leader(StateHash),
     /// The replicas whose hash differs from the leader's. Usually empty.
@@ -41,7 +38,7 @@ fn judge(
     (leader, own): (ReplicaId, StateHash),
     answers: &BTreeMap<ReplicaId, StateHash>,
     voters: &BTreeSet<ReplicaId>,
-) -> Divergence {
+) -> DivergedReplicas {
     let mut votes: BTreeMap<StateHash, usize> = BTreeMap::new();
     for (id, hash) in answers.iter().map(|(id, hash)| (*id, *hash)).chain([(leader, own)]) {
         if voters.contains(&id) {
@@ -51,24 +48,15 @@ fn judge(
     }
     let majority = voters.len() / 2 + 1;
     match votes.into_iter().find(|(_, count)| *count >= majority) {
-        Some((hash, _)) if hash != own => Divergence::Leader(hash),
-        _ => {
-            Divergence::Others(answers.iter().filter(|(_, hash)| **hash != own).map(|(id, _)| *id).collect())
-        }
+        Some((hash, _)) if hash != own => DivergedReplicas::Leader(hash),
+        _ => DivergedReplicas::Others(
+            answers.iter().filter(|(_, hash)| **hash != own).map(|(id, _)| *id).collect(),
+        ),
     }
 }
 
 /// Compares the members' states while this replica is the leader.
-pub(crate) async fn compare_states(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    let comparing = Box::pin(compare_forever(&core));
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = comparing => {}
-    }
-}
-
-async fn compare_forever(core: &ReplicaCore) {
+pub(crate) async fn compare_states(core: Arc<ReplicaCore>) {
     let mut shown = BTreeSet::new();
     loop {
         core.beat.next(COMPARE_EVERY).await;
@@ -77,7 +65,7 @@ async fn compare_forever(core: &ReplicaCore) {
             shown.iter().for_each(|id| show_difference(*id, false));
             shown.clear();
         } else if let Some((index, own)) = core.cell.hashes().newest() {
-            compare_once(core, (index, own), &mut shown).await;
+            compare_once(&core, (index, own), &mut shown).await;
         }
     }
 }
@@ -91,17 +79,17 @@ async fn compare_once(
     let membership = core.metrics().membership_config;
     let voters: BTreeSet<ReplicaId> = membership.voter_ids().collect();
     let members = core.other_members();
-    let asked = members.iter().map(|(id, address)| async move {
+    let requests = members.iter().map(|(id, address)| async move {
         Some((*id, hash_of(core, (*id, address), (index, own), false).await?))
     });
-    let answers: BTreeMap<ReplicaId, StateHash> = join_all(asked).await.into_iter().flatten().collect();
+    let answers: BTreeMap<ReplicaId, StateHash> = join_all(requests).await.into_iter().flatten().collect();
     match judge((core.id, own), &answers, &voters) {
-        Divergence::Leader(other) => core.latch.trip(format!(
+        DivergedReplicas::Leader(other) => core.latch.trip(format!(
             "after entry {index} the local state hash is {}, but that of a majority is {}: {ADVICE}",
             hex::encode(own),
             hex::encode(other)
         )),
-        Divergence::Others(differ) => {
+        DivergedReplicas::Others(differ) => {
             for id in answers.keys() {
                 show_difference(*id, differ.contains(id));
                 shown.insert(*id);
@@ -123,8 +111,7 @@ async fn compare_once(
 }
 
 fn show_difference(id: ReplicaId, differs: bool) {
-    let value = if differs { 1.0 } else { 0.0 };
-    metrics::gauge!("mux_state_differs", "peer" => id.to_string()).set(value);
+    metrics::gauge!("mux_state_differs", "peer" => id.to_string()).set(f64::from(differs));
 }
 
 /// Requests a member's hash after an entry. With `judged`, the leader's hash is final and a member that differs must
@@ -155,9 +142,9 @@ impl ReplicaCore {
         }
         if !judged {
             self.applied(index, Instant::now() + APPLY_WAIT).await;
-            return self.cell.hashes().tell(index);
+            return self.cell.hashes().report(index);
         }
-        let own = self.cell.hashes().told(index)?;
+        let own = self.cell.hashes().reported(index)?;
         if let Some(theirs) = theirs.filter(|theirs| *theirs != own) {
             self.latch.trip(format!(
                 "after entry {index} the local state hash is {}, but that of the leader (replica {leader}) is {}: {ADVICE}",
@@ -177,23 +164,27 @@ mod tests {
     const B: StateHash = [0xb; 32];
     const C: StateHash = [0xc; 32];
 
-    fn judged(own: StateHash, answers: &[(ReplicaId, StateHash)], voters: u64) -> Divergence {
+    fn judged(own: StateHash, answers: &[(ReplicaId, StateHash)], voters: u64) -> DivergedReplicas {
         judge((1, own), &answers.iter().copied().collect(), &(1..=voters).collect())
     }
 
     #[test]
     fn a_majority_of_the_voters_is_right_and_else_the_leader() {
-        assert_eq!(judged(A, &[(2, A), (3, A)], 3), Divergence::Others(vec![]));
-        assert_eq!(judged(A, &[(2, A), (3, B)], 3), Divergence::Others(vec![3]));
-        assert_eq!(judged(A, &[(2, B), (3, B)], 3), Divergence::Leader(B));
+        assert_eq!(judged(A, &[(2, A), (3, A)], 3), DivergedReplicas::Others(vec![]));
+        assert_eq!(judged(A, &[(2, A), (3, B)], 3), DivergedReplicas::Others(vec![3]));
+        assert_eq!(judged(A, &[(2, B), (3, B)], 3), DivergedReplicas::Leader(B));
         assert_eq!(
             judged(A, &[(2, B)], 3),
-            Divergence::Others(vec![2]),
+            DivergedReplicas::Others(vec![2]),
             "no majority: the leader's hash wins"
         );
-        assert_eq!(judged(A, &[(2, B), (3, C)], 3), Divergence::Others(vec![2, 3]));
-        assert_eq!(judged(A, &[(2, B), (3, B)], 5), Divergence::Others(vec![2, 3]));
-        assert_eq!(judged(A, &[(4, B), (5, B)], 3), Divergence::Others(vec![4, 5]), "learners do not vote");
-        assert_eq!(judged(A, &[], 3), Divergence::Others(vec![]), "a missing hash is not a divergence");
+        assert_eq!(judged(A, &[(2, B), (3, C)], 3), DivergedReplicas::Others(vec![2, 3]));
+        assert_eq!(judged(A, &[(2, B), (3, B)], 5), DivergedReplicas::Others(vec![2, 3]));
+        assert_eq!(
+            judged(A, &[(4, B), (5, B)], 3),
+            DivergedReplicas::Others(vec![4, 5]),
+            "learners do not vote"
+        );
+        assert_eq!(judged(A, &[], 3), DivergedReplicas::Others(vec![]), "a missing hash is not a divergence");
     }
 }

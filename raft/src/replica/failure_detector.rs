@@ -106,32 +106,25 @@ impl FailureDetector {
     }
 }
 
-/// Keeps a monitoring call open to every other member until `stop` is cancelled.
-pub(crate) async fn stay_with_others(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    let staying = async {
-        let mut with: BTreeMap<ReplicaId, (String, AbortOnDropHandle<()>)> = BTreeMap::new();
-        loop {
-            let members: BTreeMap<_, _> = core.other_members().into_iter().collect();
-            with.retain(|id, (address, _)| members.get(id) == Some(address));
-            for (id, address) in &members {
-                with.entry(*id).or_insert_with(|| {
-                    let staying = stay_with(Arc::clone(&core), *id, address.clone());
-                    (address.clone(), AbortOnDropHandle::new(tokio::spawn(staying)))
-                });
-            }
-            core.detector.keep(&members);
-            core.beat.next(POLL_INTERVAL).await;
+/// Keeps a monitoring call open to every other member.
+pub(crate) async fn monitor_peers(core: Arc<ReplicaCore>) {
+    let mut with: BTreeMap<ReplicaId, (String, AbortOnDropHandle<()>)> = BTreeMap::new();
+    loop {
+        let members: BTreeMap<_, _> = core.other_members().into_iter().collect();
+        with.retain(|id, (address, _)| members.get(id) == Some(address));
+        for (id, address) in &members {
+            with.entry(*id).or_insert_with(|| {
+                let staying = monitor_peer(Arc::clone(&core), *id, address.clone());
+                (address.clone(), AbortOnDropHandle::new(tokio::spawn(staying)))
+            });
         }
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = staying => {}
+        core.detector.keep(&members);
+        core.beat.next(POLL_INTERVAL).await;
     }
 }
 
 /// Keeps a monitoring call open to one member.
-async fn stay_with(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
+async fn monitor_peer(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
     let (least, most) = PAUSES;
     let mut pause = least;
     let mut away_since: Option<Instant> = None;

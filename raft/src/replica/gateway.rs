@@ -7,7 +7,7 @@ use crate::consensus::Committed;
 use crate::network::PeerGuard;
 use crate::trace::{self, TraceContext};
 use crate::trace_step;
-use crate::types::NodePubkey;
+use crate::types::{NodePubkey, ReplicaId};
 use mux_proto::mux::raft::v1 as pb;
 use mux_proto::mux::raft::v1::leader_gateway_server::LeaderGateway;
 use std::sync::Arc;
@@ -18,13 +18,23 @@ use tracing::Instrument as _;
 
 /// The gRPC service for requests between replicas that are not part of Raft.
 #[derive(Clone, Debug)]
-pub(crate) struct GatewayService {
+pub(crate) struct LeaderGatewayService {
     pub(crate) core: Arc<ReplicaCore>,
     pub(crate) guard: PeerGuard,
 }
 
+type HeaderOf<T> = fn(&T) -> Option<&pb::Header>;
+
+impl LeaderGatewayService {
+    /// Authenticates a request, and returns the sender's replica id and the message.
+    fn accept<T>(&self, request: Request<T>, header: HeaderOf<T>) -> Result<(ReplicaId, T), Status> {
+        let source = self.guard.check(header(request.get_ref()), &self.guard.caller(&request))?;
+        Ok((source, request.into_inner()))
+    }
+}
+
 #[tonic::async_trait]
-impl LeaderGateway for GatewayService {
+impl LeaderGateway for LeaderGatewayService {
     type StayStream = LivenessStream;
 
     async fn propose(
@@ -32,16 +42,14 @@ impl LeaderGateway for GatewayService {
         request: Request<pb::ProposeRequest>,
     ) -> Result<Response<pb::ProposeResponse>, Status> {
         use pb::propose_response::{NotLeader, Outcome, Unknown};
-        let caller = self.guard.caller(&request);
         let traced = request.metadata().get(trace::HEADER).and_then(|header| header.to_str().ok());
         let traced = traced.and_then(TraceContext::parse);
-        let message = request.into_inner();
-        let source = self.guard.check(message.header.as_ref(), &caller)?;
+        let (source, message) = self.accept(request, |message| message.header.as_ref())?;
         let (request_id, command) = decode_request(&message.request).ok_or_else(|| {
             Status::invalid_argument("the leader does not know this command; its version may be older")
         })?;
-        let asked = Duration::from_millis(u64::from(message.timeout_ms));
-        let deadline = Instant::now() + asked.min(self.core.timing.propose);
+        let requested = Duration::from_millis(u64::from(message.timeout_ms));
+        let deadline = Instant::now() + requested.min(self.core.timing.propose);
         let span = tracing::debug_span!("forwarded_proposal", replica = source);
         let context = traced.map(|traced| trace::begin(&span, Some(traced)));
         let proposing = trace::scope(context, self.core.propose_here(&command, request_id, deadline));
@@ -73,8 +81,7 @@ impl LeaderGateway for GatewayService {
         request: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         use pb::read_index_response::Outcome;
-        let caller = self.guard.caller(&request);
-        self.guard.check(request.into_inner().header.as_ref(), &caller)?;
+        self.accept(request, |message| message.header.as_ref())?;
         let outcome = match read_rounds::read_index(&self.core).await {
             Ok(index) => Outcome::Index(index),
             Err(failure) => Outcome::Unavailable(failure.reason),
@@ -87,9 +94,7 @@ impl LeaderGateway for GatewayService {
         request: Request<pb::HandOverRequest>,
     ) -> Result<Response<pb::HandOverResponse>, Status> {
         use pb::hand_over_response::Outcome;
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        self.guard.check(message.header.as_ref(), &caller)?;
+        let (_, message) = self.accept(request, |message| message.header.as_ref())?;
         let target = Some(message.target).filter(|target| *target != 0);
         let outcome = match self.core.hand_over_here(target).await {
             Ok(leader) => Outcome::Leader(leader),
@@ -102,9 +107,7 @@ impl LeaderGateway for GatewayService {
         &self,
         request: Request<pb::ChangeMembersRequest>,
     ) -> Result<Response<pb::ChangeMembersResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        self.guard.check(message.header.as_ref(), &caller)?;
+        let (_, message) = self.accept(request, |message| message.header.as_ref())?;
         let change = wire::change_from_pb(message).ok_or_else(|| {
             Status::invalid_argument(
                 "the leader does not know this membership change; its version may be older",
@@ -118,8 +121,7 @@ impl LeaderGateway for GatewayService {
         &self,
         request: Request<pb::ListMembersRequest>,
     ) -> Result<Response<pb::ListMembersResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        self.guard.check(request.into_inner().header.as_ref(), &caller)?;
+        self.accept(request, |message| message.header.as_ref())?;
         let leads = self.core.status.borrow().leads;
         let members = if leads { self.core.member_views() } else { Vec::new() };
         let members = members.into_iter().map(wire::view_to_pb).collect();
@@ -130,15 +132,13 @@ impl LeaderGateway for GatewayService {
         &self,
         request: Request<pb::LeavingRequest>,
     ) -> Result<Response<pb::LeavingResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        let source = self.guard.check(request.into_inner().header.as_ref(), &caller)?;
+        let (source, _) = self.accept(request, |message| message.header.as_ref())?;
         self.core.leaving.heard(source);
         Ok(Response::new(pb::LeavingResponse {}))
     }
 
     async fn clock(&self, request: Request<pb::ClockRequest>) -> Result<Response<pb::ClockResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        self.guard.check(request.into_inner().header.as_ref(), &caller)?;
+        self.accept(request, |message| message.header.as_ref())?;
         Ok(Response::new(pb::ClockResponse { wall_ms: self.core.time.wall_ms() }))
     }
 
@@ -177,9 +177,7 @@ impl LeaderGateway for GatewayService {
         &self,
         request: Request<pb::CompareStatesRequest>,
     ) -> Result<Response<pb::CompareStatesResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        let source = self.guard.check(message.header.as_ref(), &caller)?;
+        let (source, message) = self.accept(request, |message| message.header.as_ref())?;
         let theirs = message.state_hash.as_ref().try_into().ok();
         let own = self.core.compare_here(source, (message.index, theirs), message.judged).await;
         let state_hash = own.map_or_else(Default::default, |own| own.to_vec().into());
@@ -187,9 +185,7 @@ impl LeaderGateway for GatewayService {
     }
 
     async fn stay(&self, request: Request<pb::StayRequest>) -> Result<Response<Self::StayStream>, Status> {
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        self.guard.check(message.header.as_ref(), &caller)?;
+        let (_, message) = self.accept(request, |message| message.header.as_ref())?;
         self.core.addresses.heard(message.header.as_ref());
         self.core.detector.stay().map(Response::new)
     }
@@ -198,9 +194,7 @@ impl LeaderGateway for GatewayService {
         &self,
         request: Request<pb::AwaitStreamRequest>,
     ) -> Result<Response<pb::AwaitStreamResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        let source = self.guard.check(message.header.as_ref(), &caller)?;
+        let (source, message) = self.accept(request, |message| message.header.as_ref())?;
         let node = NodePubkey::try_from(message.front_node.as_ref());
         let node = node.map_err(|error| Status::invalid_argument(error.to_string()))?;
         // Ignore unknown front nodes, whose entries would only use up memory.
@@ -214,9 +208,7 @@ impl LeaderGateway for GatewayService {
         &self,
         request: Request<pb::LostLeaderRequest>,
     ) -> Result<Response<pb::LostLeaderResponse>, Status> {
-        let caller = self.guard.caller(&request);
-        let message = request.into_inner();
-        let source = self.guard.check(message.header.as_ref(), &caller)?;
+        let (source, message) = self.accept(request, |message| message.header.as_ref())?;
         let lost = self.core.lost_leader(source, message.leader, message.term).await;
         let last_log_id =
             lost.flatten().map(|last| pb::LogId { term: last.leader_id.term, index: last.index });

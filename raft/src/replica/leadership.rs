@@ -14,5 +14,4 @@ mod unresponsive;
 
 pub(crate) use failover::replace_dead_leader;
 pub(crate) use periodic::lead;
-pub(crate) use time_keeper::TimeKeeper;
-pub(crate) use unresponsive::silent;
+pub(crate) use time_keeper::LogTimeKeeper;

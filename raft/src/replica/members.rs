@@ -27,13 +27,13 @@ use crate::members::{
 use crate::raft_types::TypeConfig;
 use crate::types::ReplicaId;
 pub(crate) use addresses::{AdvertisedAddresses, follow_addresses};
-pub(crate) use desired::welcome_wanted;
-pub(crate) use leaving::{LeavingReplicas, tell_leader};
+pub(crate) use desired::add_desired_members;
+pub(crate) use leaving::{LeavingReplicas, announce_leaving};
 use mux_proto::mux::raft::v1 as pb;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Instant as _};
 pub(crate) use removal::notice_removal;
-pub(crate) use slots::seat_successors;
+pub(crate) use slots::promote_replacements;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
@@ -150,7 +150,7 @@ impl ReplicaCore {
                 ChangeOutcome::Made(changed)
             }
             Err(outcome) => {
-                tracing::info!(?change, ?outcome, "membership not changed");
+                tracing::info!(?change, ?outcome, "a membership change did not complete");
                 outcome
             }
         }
@@ -199,7 +199,7 @@ impl ReplicaCore {
     }
 
     fn is_member(&self, id: ReplicaId) -> bool {
-        self.look(|metrics| metrics.membership_config.get_node(&id).is_some())
+        self.with_metrics(|metrics| metrics.membership_config.get_node(&id).is_some())
     }
 
     /// Completes a joint configuration that an earlier leader left behind in the middle of a change.
@@ -219,7 +219,7 @@ impl ReplicaCore {
         let deadline = Instant::now() + RECHECK_FOR;
         loop {
             match judge(&self.member_list(), change) {
-                Err(refusal) if worth_a_second_look(refusal.kind) && Instant::now() < deadline => {
+                Err(refusal) if may_be_temporary(refusal.kind) && Instant::now() < deadline => {
                     sleep(PAUSE).await;
                 }
                 judgement => return judgement,
@@ -293,8 +293,8 @@ impl ReplicaCore {
         Ok(None)
     }
 
-    /// Waits until the leader's planner has reassigned the replica's links and the replica has received those entries.
-    /// It receives nothing after its removal.
+    /// Waits until the leader has moved the replica's front node links to other replicas and the replica has received
+    /// those entries. It receives nothing after its removal.
     async fn free_links(&self, id: ReplicaId) {
         let deadline = Instant::now() + LINKS_MOVE_MAX;
         while Instant::now() < deadline {
@@ -390,13 +390,8 @@ impl ReplicaCore {
 
 /// Returns whether a rejection may be temporary, unlike an operator's mistake. A new leader's view is still incomplete,
 /// and openraft may confirm an addition just before its metrics show the new member.
-fn worth_a_second_look(kind: RefusalKind) -> bool {
-    match kind {
-        RefusalKind::NotYet | RefusalKind::Impossible | RefusalKind::NeedsForce | RefusalKind::NotFound => {
-            true
-        }
-        RefusalKind::Invalid | RefusalKind::Exists => false,
-    }
+fn may_be_temporary(kind: RefusalKind) -> bool {
+    !matches!(kind, RefusalKind::Invalid | RefusalKind::Exists)
 }
 
 fn another_change() -> Refusal {
@@ -436,7 +431,7 @@ mod tests {
 
     #[test]
     fn who_was_added_a_moment_ago_may_not_be_seen_yet() {
-        assert!(worth_a_second_look(RefusalKind::NotFound) && !worth_a_second_look(RefusalKind::Exists));
+        assert!(may_be_temporary(RefusalKind::NotFound) && !may_be_temporary(RefusalKind::Exists));
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@
 use super::core::ReplicaCore;
 use crate::consensus::Program;
 use crate::machine::level;
-use crate::network::{Participation, PeerChannel};
+use crate::network::{ParticipationLevel, PeerChannel};
 use crate::types::{NodePubkey, ReplicaId, StoreId};
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
@@ -17,10 +17,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-/// The status that one replica reports.
 pub(super) type PeerStatus = pb::StandingResponse;
 
-/// The statuses of all replicas that responded.
 pub(super) type PeerStatuses = Vec<(ReplicaId, PeerStatus)>;
 
 /// Timeout of a status request when the caller can also query other replicas.
@@ -35,7 +33,7 @@ pub(crate) struct KnownPeers {
     own: (ReplicaId, Program),
     /// The front nodes that this replica can reach.
     own_reached: Mutex<BTreeSet<NodePubkey>>,
-    told: Mutex<BTreeMap<ReplicaId, PeerInfo>>,
+    reported: Mutex<BTreeMap<ReplicaId, PeerInfo>>,
     /// The latest error of each member that rejected a status request. Cleared when the member responds again.
     refusals: Mutex<BTreeMap<ReplicaId, String>>,
 }
@@ -63,22 +61,20 @@ impl KnownPeers {
         Self {
             own: (id, program),
             own_reached: Mutex::default(),
-            told: Mutex::default(),
+            reported: Mutex::default(),
             refusals: Mutex::default(),
         }
     }
 
-    /// Returns the highest feature level that this replica advertises.
     pub(super) fn feature_level_max(&self) -> u16 {
         self.own.1.feature_level_max
     }
 
-    /// Returns a replica's software version, if known.
     pub(super) fn program_of(&self, id: ReplicaId) -> Option<Program> {
         if id == self.own.0 {
             return Some(self.own.1.clone());
         }
-        self.told.lock().get(&id).map(|told| told.program.clone())
+        self.reported.lock().get(&id).map(|reported| reported.program.clone())
     }
 
     /// Records whether this replica can reach a front node.
@@ -96,7 +92,7 @@ impl KnownPeers {
         if id == self.own.0 {
             return Some(self.own_reached.lock().clone());
         }
-        self.told.lock().get(&id)?.reached.clone()
+        self.reported.lock().get(&id)?.reached.clone()
     }
 
     /// Returns whether a replica's last report lacks a front node that this replica can reach. It may have only just
@@ -106,8 +102,8 @@ impl KnownPeers {
         self.reached_by(id).is_some_and(|reached| !reached.is_superset(&own))
     }
 
-    fn note(&self, id: ReplicaId, told: PeerInfo) {
-        self.told.lock().insert(id, told);
+    fn note(&self, id: ReplicaId, reported: PeerInfo) {
+        self.reported.lock().insert(id, reported);
         self.refusals.lock().remove(&id);
     }
 
@@ -147,15 +143,15 @@ pub(super) fn leaders_named(statuses: &PeerStatuses) -> impl Iterator<Item = (Re
 /// Queries the status of all given replicas concurrently, and returns the successful responses.
 pub(super) async fn ask(
     core: &ReplicaCore,
-    whom: impl Iterator<Item = (&ReplicaId, &String)>,
+    peers: impl Iterator<Item = (&ReplicaId, &String)>,
 ) -> PeerStatuses {
-    let asked = whom.map(|(id, address)| async move {
+    let requests = peers.map(|(id, address)| async move {
         let answer = core.peer_status(*id, address).await.inspect_err(|error| {
             tracing::debug!(replica = id, reason = error.message(), "a status request to a member failed");
         });
         Some((*id, answer.ok()?))
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
 impl ReplicaCore {
@@ -164,7 +160,6 @@ impl ReplicaCore {
         self.peer_status_within(ANSWER_TIMEOUT, id, address).await
     }
 
-    /// Queries a replica's status with a custom timeout.
     pub(super) async fn peer_status_within(
         &self,
         limit: Duration,
@@ -199,7 +194,7 @@ impl ReplicaCore {
             .await
             .map_err(|_| Status::unavailable("the request timed out"))?
             .inspect_err(|status| {
-                self.peers.stores().heed(id, status);
+                self.peers.stores().stop_if_duplicate(id, status);
                 self.known_peers.note_refusal(id, status);
             })?
             .into_inner();
@@ -227,7 +222,7 @@ impl ReplicaCore {
         // A new leader may not have applied the slot's history yet. Do not report it as the leader, so that the caller
         // does not join based on incomplete information.
         status.leads &= applied_in == status.term;
-        // These fields describe the caller's predecessor, not the caller.
+        // These fields describe the replica that held the member slot before, not the caller.
         (status.knows_your_log, status.confirmed) = (false, None);
         Ok(status)
     }
@@ -272,7 +267,7 @@ impl ReplicaCore {
             leader_address: leader_address.unwrap_or_default(),
             voters,
             voter_sets,
-            cannot_vote: self.clearance.get() != Participation::Vote,
+            cannot_vote: self.participation.get() != ParticipationLevel::Vote,
             membership: membership.map(|at| pb::LogId { term: at.leader_id.term, index: at.index }),
             pristine: self.log.is_pristine(),
             first_members: founding.first_members,

@@ -25,7 +25,7 @@ use tracing::Instrument as _;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Minimum remaining time for another attempt. With less time, the attempt would only end with an unknown outcome.
 const LAST_TRY: Duration = Duration::from_millis(200);
-/// Poll interval while the log clock is not ready.
+/// Poll interval while a new leader cannot timestamp entries yet.
 const CLOCK_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum size of an encoded command, in bytes. The store splits entries into pieces, but a whole entry must fit in
 /// one batch.
@@ -154,7 +154,7 @@ impl ReplicaCore {
                     reason
                 }
             };
-            tracing::trace!(%reason, leader = ?hint, "proposal not accepted");
+            tracing::trace!(%reason, leader = ?hint, "no leader accepted the proposal");
             if Instant::now() + LAST_TRY >= deadline {
                 return Err(ProposeError::Unavailable(reason));
             }
@@ -176,7 +176,7 @@ impl ReplicaCore {
         }
     }
 
-    /// Stamps and appends a command if this replica is the leader, and waits until the entry is applied.
+    /// Timestamps and appends a command if this replica is the leader, and waits until the entry is applied.
     pub(crate) async fn propose_here(
         &self,
         command: &Command,
@@ -191,7 +191,7 @@ impl ReplicaCore {
             ));
         }
         let time_ms = loop {
-            let (leader, term) = self.look(|metrics| (metrics.current_leader, metrics.current_term));
+            let (leader, term) = self.with_metrics(|metrics| (metrics.current_leader, metrics.current_term));
             if leader != Some(self.id) || self.is_handing_over() {
                 let leader = leader.filter(|leader| *leader != self.id);
                 return ProposalOutcome::NotLeader { leader, reason: "leadership is moving".into() };
@@ -214,7 +214,7 @@ impl ReplicaCore {
         let envelope = Envelope { format: command.level(), time_ms, request_id, command: command.clone() };
         #[cfg(feature = "mutants")]
         let early = {
-            let end = self.look(|metrics| (metrics.current_term, metrics.last_log_index));
+            let end = self.with_metrics(|metrics| (metrics.current_term, metrics.last_log_index));
             self.early_answer.foretell(&self.cell, end, &envelope)
         };
         let command = match LoggedCommand::new(envelope) {
@@ -242,7 +242,6 @@ impl ReplicaCore {
         }
     }
 
-    /// Forwards a command to the leader.
     async fn forward(&self, leader: ReplicaId, request: &Bytes, deadline: Instant) -> ProposalOutcome {
         let nobody = |reason: String| ProposalOutcome::NotLeader { leader: None, reason };
         let mut client = match self.gateway_of(leader) {
@@ -274,7 +273,6 @@ impl ReplicaCore {
         }
     }
 
-    /// Returns a client for a peer's gateway.
     pub(crate) fn gateway_of(&self, peer: ReplicaId) -> Result<LeaderGatewayClient<PeerChannel>, Status> {
         let address = self
             .address_of(peer)
@@ -282,7 +280,6 @@ impl ReplicaCore {
         self.gateway_at(peer, &address)
     }
 
-    /// Returns a client for the gateway of a peer at this address.
     pub(crate) fn gateway_at(
         &self,
         peer: ReplicaId,

@@ -83,7 +83,7 @@ mod tests {
         assert_eq!(fs::read_to_string(place.join("log/db")).unwrap(), "first");
         assert!(place.join("replica-id").exists());
         assert_eq!(names(dir), ["LOCK", "set-aside"].map(str::to_owned).into());
-        assert_eq!(set_aside(dir).unwrap(), None, "once");
+        assert_eq!(set_aside(dir).unwrap(), None, "the data is quarantined only once");
         fill("second");
         set_aside_at_start(dir, 4).unwrap();
         let second = set_aside(dir).unwrap().unwrap();

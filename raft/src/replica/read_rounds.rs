@@ -161,7 +161,7 @@ mod tests {
         let second: Arc<Mutex<Option<BoxFuture<'static, _>>>> = Arc::default();
         let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
-        let look = {
+        let with_metrics = {
             let (second, waker, mut is_there) = (Arc::clone(&second), waker.clone(), false);
             move |cx: &mut Context<'_>| {
                 if std::mem::replace(&mut is_there, true) {
@@ -174,7 +174,7 @@ mod tests {
                 Poll::Pending
             }
         };
-        let mut first = rounds.join(|_| poll_fn(look).boxed()).answer().boxed();
+        let mut first = rounds.join(|_| poll_fn(with_metrics).boxed()).answer().boxed();
         *second.lock() = Some(rounds.join(|_| unreachable!("a request is already pending")).answer().boxed());
         assert!(first.poll_unpin(&mut Context::from_waker(Waker::noop())).is_pending());
         assert_eq!(woken.0.load(Ordering::Relaxed), 0);

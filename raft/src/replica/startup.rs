@@ -1,8 +1,8 @@
 use super::config::{ReplicaConfig, StartError, Wiring};
-use super::core::{CoreParts, ReplicaCore, raft_config};
+use super::core::{ReplicaComponents, ReplicaCore, raft_config};
 use super::directory::DataDirectory;
-use super::gateway::GatewayService;
-use super::leadership::TimeKeeper;
+use super::gateway::LeaderGatewayService;
+use super::leadership::LogTimeKeeper;
 use crate::archive::{Archive, ArchiveOpenError};
 use crate::blocking::{Blocking, Work};
 use crate::clock::OffsetClock;
@@ -12,9 +12,9 @@ use crate::latch::Latch;
 use crate::log::LogStore;
 use crate::machine::State;
 use crate::network::{
-    ArchiveFetch, ArchiveSource, CallerAuth, ConnectionLimiter, HANDSHAKE_TIMEOUT, MESSAGE_BYTES_MAX, Net,
-    Participation, ParticipationGate, PeerGuard, Peers, RaftService, StoreRegistry, TlsMaterial, TlsNet,
-    tls_incoming,
+    ArchiveFetcher, ArchiveTransferService, CallerAuth, ConnectionLimiter, HANDSHAKE_TIMEOUT,
+    MESSAGE_BYTES_MAX, Net, ParticipationGate, ParticipationLevel, PeerConnections, PeerGuard, RaftService,
+    StoreIdRegistry, TlsMaterial, TlsNet, tls_incoming,
 };
 use crate::raft_types::Raft;
 use crate::snapshot::{SnapshotDirectory, SnapshotError, StateMachineAdapter};
@@ -41,15 +41,10 @@ const CONNECTIONS_MAX: usize = 128;
 /// Idle timeout of an inbound connection. A live peer responds to keepalive pings much sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
-/// The components of a replica that has just started.
 pub(super) struct StartedReplica {
     pub(super) core: Arc<ReplicaCore>,
-    pub(super) log: LogStore,
     pub(super) directory: DataDirectory,
     pub(super) snapshots: SnapshotDirectory,
-    pub(super) archive: Arc<dyn Archive>,
-    pub(super) blocking: Blocking,
-    pub(super) clearance: ParticipationGate,
     /// The TLS certificates. `None` with a custom network.
     pub(super) tls: Option<Arc<TlsMaterial>>,
     pub(super) routes: Routes,
@@ -76,22 +71,27 @@ pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<S
     let listener = wiring.net.is_none().then(|| bind(&config, wiring.listener.take())).transpose()?;
     let OpenedStorage { directory, id, log, snapshots, archive, tls } =
         open(&config, &wiring, latch.clone()).await?;
-    go_on_from_snapshot(&config, &blocking, &log, &snapshots).await?;
+    continue_from_snapshot(&config, &blocking, &log, &snapshots).await?;
     let cell = Arc::new(StateCell::new(State::default(), Arc::clone(&archive)));
     let stores = stores(&config, id, &log, (&cell, &latch))?;
     let (net, callers) = net(wiring.net.take(), tls.as_ref())?;
     let partitions = wiring.partitions;
-    let peers =
-        Peers::new(id, config.cluster_id, net, blocking.clone(), (partitions.clone(), stores.clone()));
+    let peers = PeerConnections::new(
+        id,
+        config.cluster_id,
+        net,
+        blocking.clone(),
+        (partitions.clone(), stores.clone()),
+    );
     let machine =
         StateMachineAdapter::new(Arc::clone(&cell), snapshots.clone(), blocking.clone(), latch.clone());
     #[cfg(feature = "mutants")]
     let machine = machine.with_mutants(Arc::clone(&wiring.clock));
-    let clearance = ParticipationGate::new(may(&config, &log));
-    if clearance.get() == Participation::Vote {
+    let participation = ParticipationGate::new(may(&config, &log));
+    if participation.get() == ParticipationLevel::Vote {
         stores.introduce();
     }
-    let settings = settings(&config, clearance.get() == Participation::Vote)?;
+    let settings = settings(&config, participation.get() == ParticipationLevel::Vote)?;
     let raft = Box::pin(Raft::new(id, Arc::new(settings), peers.clone(), log.clone(), machine)).await;
     let raft = match raft {
         Ok(raft) => raft,
@@ -102,41 +102,16 @@ pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<S
         }
     };
     let clock = OffsetClock::new(Arc::clone(&wiring.clock), config.wall_offset_ms);
-    let core = Arc::new(ReplicaCore::new(CoreParts {
-        timing: config.timing,
-        initial_members: config.initial_members.clone(),
-        founding: config.founding.clone(),
-        seat: config.id,
-        comes_back: config.comes_back,
-        data_dir: config.data_dir.clone(),
-        raft,
-        log: log.clone(),
-        cell,
-        peers,
-        clearance: clearance.clone(),
-        latch,
-        time: TimeKeeper::new(Arc::new(clock)),
-        feature_level_max: wiring.feature_level_max,
-    }));
+    let (time, feature_level_max) = (LogTimeKeeper::new(Arc::new(clock)), wiring.feature_level_max);
+    let parts = ReplicaComponents { raft, log, cell, peers, participation, latch, time, feature_level_max };
+    let core = Arc::new(ReplicaCore::new(&config, parts));
     let guard = PeerGuard::new(id, config.cluster_id, callers, partitions, stores);
-    let routes = routes(&core, guard, &snapshots, &clearance);
+    let routes = routes(&core, guard, &snapshots);
     let stop_serving = CancellationToken::new();
     let server = listener.zip(tls.as_ref()).map(|(listener, tls)| {
         serve(listener, tls, routes.clone(), core.latch.clone(), stop_serving.clone())
     });
-    Ok(StartedReplica {
-        core,
-        log,
-        directory,
-        snapshots,
-        archive,
-        blocking,
-        clearance,
-        tls,
-        routes,
-        server,
-        stop_serving,
-    })
+    Ok(StartedReplica { core, directory, snapshots, tls, routes, server, stop_serving })
 }
 
 /// Builds and validates openraft's configuration. `elects` enables elections from the start.
@@ -153,8 +128,8 @@ fn stores(
     id: ReplicaId,
     log: &LogStore,
     (cell, latch): (&Arc<StateCell>, &Latch),
-) -> Result<StoreRegistry, StartError> {
-    let stores = StoreRegistry::new((id, config.id), log.id(), Arc::clone(cell), latch.clone())
+) -> Result<StoreIdRegistry, StartError> {
+    let stores = StoreIdRegistry::new((id, config.id), log.id(), Arc::clone(cell), latch.clone())
         .map_err(|error| StartError::Storage(format!("failed to generate random bytes: {error}")))?;
     if config.comes_back && id == config.id && log.is_pristine() {
         stores.be_nameless();
@@ -163,7 +138,7 @@ fn stores(
 }
 
 /// Reconciles the Raft log with the latest snapshot. openraft assumes that the two are consistent.
-async fn go_on_from_snapshot(
+async fn continue_from_snapshot(
     config: &ReplicaConfig,
     blocking: &Blocking,
     log: &LogStore,
@@ -174,7 +149,7 @@ async fn go_on_from_snapshot(
     let last = move || snapshots.current().ok()??.meta(&cluster_id).ok()?.last_log_id;
     let last = blocking.run(Work::Open, last).await.ok().flatten();
     match last {
-        Some(last) => log.go_on_from(last).await.map_err(|error| StartError::Storage(error.to_string())),
+        Some(last) => log.continue_from(last).await.map_err(|error| StartError::Storage(error.to_string())),
         None => Ok(()),
     }
 }
@@ -196,11 +171,11 @@ fn net(
     }
 }
 
-/// Returns the initial participation level. A replica must verify its identity with its peers first, unless it has an
-/// empty store and no configured peers. It is then assumed to be new.
-fn may(config: &ReplicaConfig, log: &LogStore) -> Participation {
+/// Returns whether the replica may vote from the start. It must verify its identity with its peers first, unless it has
+/// an empty Raft log and no configured peers. It is then assumed to be new.
+fn may(config: &ReplicaConfig, log: &LogStore) -> ParticipationLevel {
     let alone = log.is_pristine() && config.initial_members.is_empty();
-    if alone && log.probation().is_none() { Participation::Vote } else { Participation::Nothing }
+    if alone && log.probation().is_none() { ParticipationLevel::Vote } else { ParticipationLevel::Nothing }
 }
 
 fn check(config: &ReplicaConfig) -> Result<(), StartError> {
@@ -297,33 +272,29 @@ pub(super) async fn close(archive: Arc<dyn Archive>, blocking: &Blocking) {
 }
 
 /// Builds the gRPC services that other replicas call.
-fn routes(
-    core: &Arc<ReplicaCore>,
-    guard: PeerGuard,
-    snapshots: &SnapshotDirectory,
-    clearance: &ParticipationGate,
-) -> Routes {
+fn routes(core: &Arc<ReplicaCore>, guard: PeerGuard, snapshots: &SnapshotDirectory) -> Routes {
     let blocking = core.peers.blocking().clone();
     let transport = RaftService {
         raft: core.raft.clone(),
         guard: guard.clone(),
         snapshots: snapshots.clone(),
         blocking: blocking.clone(),
-        archives: ArchiveFetch::new(
+        archives: ArchiveFetcher::new(
             Arc::clone(&core.cell),
             core.peers.clone(),
             Arc::clone(&core.archive_fetched),
         ),
         heard: Arc::clone(&core.heard),
-        clearance: clearance.clone(),
+        participation: core.participation.clone(),
         latch: core.latch.clone(),
     };
     let transport = RaftTransportServer::new(transport)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let records = ArchiveSource { archive: Arc::clone(core.cell.archive()), guard: guard.clone(), blocking };
+    let records =
+        ArchiveTransferService { archive: Arc::clone(core.cell.archive()), guard: guard.clone(), blocking };
     let records = ArchiveTransferServer::new(records).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let gateway = LeaderGatewayServer::new(GatewayService { core: Arc::clone(core), guard })
+    let gateway = LeaderGatewayServer::new(LeaderGatewayService { core: Arc::clone(core), guard })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     Routes::new(transport).add_service(gateway).add_service(records)
@@ -336,8 +307,8 @@ fn serve(
     latch: Latch,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let guests = ConnectionLimiter::new("raft", CONNECTIONS_MAX, SILENCE_MAX);
-    let incoming = tls_incoming(listener, tls.server(), guests, HANDSHAKE_TIMEOUT);
+    let limiter = ConnectionLimiter::new("raft", CONNECTIONS_MAX, SILENCE_MAX);
+    let incoming = tls_incoming(listener, tls.server(), limiter, HANDSHAKE_TIMEOUT);
     let mut server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
@@ -345,9 +316,8 @@ fn serve(
         .initial_connection_window_size(8 << 20);
     let serving = server.add_routes(routes).serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     tokio::spawn(async move {
-        match Box::pin(serving).await {
-            Ok(()) => {}
-            Err(error) => latch.trip(format!("the Raft listener failed: {error}")),
+        if let Err(error) = Box::pin(serving).await {
+            latch.trip(format!("the Raft listener failed: {error}"));
         }
     })
 }

@@ -1,5 +1,4 @@
 use super::core::ReplicaCore;
-use super::leadership::silent;
 use crate::consensus::{Member, RaftStatus};
 use crate::raft_types::{LogId, StoredMembership, TypeConfig};
 use crate::types::{LogIndex, ReplicaId};
@@ -22,7 +21,7 @@ const REPUBLISH: Duration = Duration::from_secs(1);
 
 /// Keeps the status and the gauges up to date until `stop` is cancelled.
 pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    // Avoid `metrics()`: openraft sends it on every timer tick, even if nothing has changed.
+    // Subscribe to `server_metrics()`, because openraft updates `metrics()` on every timer tick, even without a change.
     let mut changes = core.raft.server_metrics();
     let mut applied = core.cell.watch();
     let mut silent = core.silent.subscribe();
@@ -98,10 +97,11 @@ impl StatusInputs {
             silent: BTreeSet::new(),
             removed: core.removed.get().is_some(),
         };
-        // Read the state outside of `look`: its lock may be held for a while, and `look` blocks openraft.
-        let basis = core.look(of_metrics);
+        // Read the state outside of `with_metrics`: waiting for the state lock there would block openraft.
+        let basis = core.with_metrics(of_metrics);
         let applied = core.cell.read(|state| state.applied().index);
-        Self { applied, leaving: core.leaving.known(core.id), silent: silent(core), ..basis }
+        let silent = core.silent.borrow().clone();
+        Self { applied, leaving: core.leaving.known(core.id), silent, ..basis }
     }
 }
 
@@ -170,6 +170,7 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
     let applied = core.cell.read(|state| state.applied().index);
     let (last_log_index, committed) = ends(metrics, applied);
     let fatal = core.latch.reason();
+    let silent = core.silent.borrow().clone();
     let alive = fatal.is_none() && core.removed.get().is_none();
     RaftStatus {
         id: core.id,
@@ -186,7 +187,7 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
         matched,
         feature_level: core.cell.read(crate::machine::State::feature_level),
         leaving: core.leaving.known(core.id),
-        silent: silent(core),
+        silent,
         refusals: refusals(core, metrics),
         waits: core.founding.waits(),
         removed: core.removed.get().cloned(),
@@ -218,10 +219,9 @@ fn member(core: &ReplicaCore, id: ReplicaId, node: &BasicNode, voter: bool) -> M
 
 #[allow(clippy::cast_precision_loss, reason = "gauges are floats")]
 fn export(status: &RaftStatus, core: &ReplicaCore) {
-    let flag = |on: bool| if on { 1.0 } else { 0.0 };
-    metrics::gauge!("mux_raft_is_leader").set(flag(status.leads));
-    metrics::gauge!("mux_raft_has_leader").set(flag(status.leader.is_some()));
-    metrics::gauge!("mux_raft_has_quorum").set(flag(status.quorum));
+    metrics::gauge!("mux_raft_is_leader").set(f64::from(status.leads));
+    metrics::gauge!("mux_raft_has_leader").set(f64::from(status.leader.is_some()));
+    metrics::gauge!("mux_raft_has_quorum").set(f64::from(status.quorum));
     metrics::gauge!("mux_raft_term").set(status.term as f64);
     metrics::gauge!("mux_raft_commit_index").set(status.committed as f64);
     metrics::gauge!("mux_raft_applied_index").set(status.applied as f64);

@@ -16,60 +16,48 @@ use poll::{FRESH, VersionReports};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 /// Interval between checks whether the members must be polled.
 const STEP: Duration = Duration::from_millis(100);
-/// Delay between attempts to propose a feature level increase.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Poll interval on a leader that is waiting to raise the level, to register a store, or for a member to reach its
-/// front nodes.
+/// Interval at which the leader polls the members while it waits to raise the feature level, to register a data
+/// directory, or for a member to reach its front nodes.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Poll interval in all other cases, where the results only serve to display the members' versions.
+/// Interval at which the members' versions are polled when they are only needed for display.
 const SHOW_EVERY: Duration = Duration::from_secs(10);
 /// Interval between log lines that explain why the feature level cannot be raised.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// Polls the members' versions. On the leader, also raises the cluster's feature level to the highest that all members
 /// support.
-pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    let asking = Box::pin(poll_forever(&core));
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = asking => {}
-    }
-}
-
-async fn poll_forever(core: &ReplicaCore) {
-    let mut asked: Option<Instant> = None;
-    let mut told: Option<Instant> = None;
-    // Set when all members that responded quickly have a registered store, so that the next poll waits longer for the
-    // rest.
+pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>) {
+    let mut polled_at: Option<Instant> = None;
+    let mut logged_at: Option<Instant> = None;
+    // Set when every member that responded has its data directory registered. The next poll then waits longer, for the
+    // slow members.
     let mut patient = false;
     loop {
         core.beat.next(STEP).await;
         let leads = core.leader() == Some(core.id);
         let rises = leads && core.feature_level() < core.known_peers.feature_level_max();
         let enrols = leads && core.lacks_stores();
-        let soon = rises || enrols || (leads && core.somebody_reaches_less());
+        let soon = rises || enrols || (leads && core.any_member_reaches_less());
         let pause = if soon { ASK_EVERY } else { SHOW_EVERY };
-        if asked.is_some_and(|asked| asked.elapsed() < pause) {
+        if polled_at.is_some_and(|polled_at| polled_at.elapsed() < pause) {
             continue;
         }
-        asked = Some(Instant::now());
+        polled_at = Some(Instant::now());
         // On a bad network, contact with a quorum is intermittent. Wait for it before polling, so that the responses
         // stay fresh.
         let may = (rises || enrols) && leads_with_quorum(core.status.subscribe(), core.id).await;
         // Raising the level needs a response from every member, so use the longer timeout.
         let limit = if may && (rises || patient) { ANSWER_MAX } else { ANSWER_TIMEOUT };
         let answers = core.poll_members(limit).await;
-        // Raise the level before registering stores, because version reports go stale, whereas a member's store id
-        // never changes.
-        let raised = may && rises && raise(core, &answers).await;
-        patient = may && enrol(core, &answers).await == 0;
-        if rises && !raised && told.is_none_or(|told| told.elapsed() >= LOG_EVERY) {
-            told = Some(Instant::now());
+        // Raise the feature level first, because version reports go stale, whereas data directory ids never change.
+        let raised = may && rises && raise(&core, &answers).await;
+        patient = may && enrol(&core, &answers).await == 0;
+        if rises && !raised && logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_EVERY) {
+            logged_at = Some(Instant::now());
             let level = core.feature_level();
             tracing::info!(level, why = %core.held_back_by(level), "the feature level cannot be raised yet");
         }
@@ -141,7 +129,7 @@ async fn enrol(core: &ReplicaCore, answers: &VersionReports) -> usize {
         lacking += 1;
         let deadline = Instant::now() + core.timing.propose;
         let attempt = core.propose_here(&Command::EnrolStore { replica, store }, None, deadline).await;
-        tracing::info!(replica, %store, ?attempt, "binding a replica to its data directory");
+        tracing::info!(replica, %store, ?attempt, "registering the id of a replica's data directory in the Raft log");
     }
     lacking
 }
@@ -156,7 +144,7 @@ impl ReplicaCore {
     }
 
     /// Returns whether any member reported that it cannot reach a front node that this replica can reach.
-    fn somebody_reaches_less(&self) -> bool {
+    fn any_member_reaches_less(&self) -> bool {
         self.other_members().iter().any(|(id, _)| self.known_peers.reaches_less(*id))
     }
 

@@ -82,7 +82,7 @@ pub enum Mark {
 pub struct StoreContents {
     /// The store's unique id, generated randomly when the store was created.
     pub store_id: [u8; 16],
-    /// The entries in index order, without gaps after the purged mark.
+    /// The entries in index order, without gaps after the last purged entry.
     pub records: Vec<Record>,
     /// The metadata records that have been written.
     pub marks: Vec<(Mark, Vec<u8>)>,

@@ -111,11 +111,11 @@ impl SledEngine {
         Ok(store_id)
     }
 
-    /// Reads all marks and entries, and reassembles the entries from their pieces.
+    /// Reads all metadata records and entries, and reassembles the entries that were split into several values.
     fn scan(&mut self, store_id: [u8; 16]) -> Result<StoreContents, EngineError> {
         let mut marks = Vec::new();
         for mark in [Mark::Vote, Mark::Committed, Mark::Purged, Mark::Probation] {
-            if let Some(value) = self.tree.get(mark_key(mark)).map_err(broken("reading a mark"))? {
+            if let Some(value) = self.tree.get(mark_key(mark)).map_err(broken("reading a metadata record"))? {
                 marks.push((mark, value.to_vec()));
             }
         }

@@ -58,7 +58,6 @@ pub(super) fn open(path: &Path, new: bool) -> Result<FileBackend, DatabaseError>
     FileBackend::new(file)
 }
 
-/// Opens a redb database on a file.
 pub(super) fn database(file: impl StorageBackend, cache_bytes: usize) -> Result<Database, DatabaseError> {
     Database::builder().set_cache_size(cache_bytes).create_with_backend(DurableSize(file))
 }

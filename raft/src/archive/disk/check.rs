@@ -16,19 +16,14 @@ use std::time::{Duration, Instant};
 const RECORDS: usize = 256;
 
 /// The pause after each batch, as a multiple of the batch's duration. Leaves disk and CPU time for other work.
-const REST: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 
 /// The time between the end of one full check and the start of the next.
 const ROUND_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl SharedArchiveState {
-    /// Returns whether all records that were in the file when it was opened have been checked.
-    pub(super) fn is_checked(&self) -> bool {
-        self.checked.load(Ordering::Acquire)
-    }
-
     /// Repeats the check until the archive is closed. Any damage stops the replica.
-    pub(super) fn check_for_ever(&self) {
+    pub(super) fn check_forever(&self) {
         self.or_fail("the archive's integrity check panicked", || self.check_round_by_round());
     }
 
@@ -58,7 +53,7 @@ impl SharedArchiveState {
             let started = Instant::now();
             let seen = self.with_store(|store| store.read()?.check(from..end, RECORDS))?;
             (next, records) = (seen.next, records.saturating_add(seen.records));
-            if !self.rest(started.elapsed().saturating_mul(REST)) {
+            if !self.rest(started.elapsed().saturating_mul(PAUSE_FACTOR)) {
                 return Ok(None);
             }
         }
@@ -69,7 +64,7 @@ impl SharedArchiveState {
     fn rest(&self, time: Duration) -> bool {
         let until = Instant::now().checked_add(time);
         let mut queue = self.queue.lock();
-        let ends = |queue: &MutexGuard<'_, super::queue::Queue>| queue.closing || queue.failed.is_some();
+        let ends = |queue: &MutexGuard<'_, super::queue::WriteQueue>| queue.closing || queue.failed.is_some();
         while let Some(until) = until.filter(|until| Instant::now() < *until && !ends(&queue)) {
             self.done.wait_until(&mut queue, until);
         }
@@ -77,8 +72,7 @@ impl SharedArchiveState {
     }
 }
 
-/// The result of checking one batch of records.
-pub(super) struct CheckProgress {
+pub(super) struct IntegrityCheckProgress {
     pub(super) records: u64,
     /// The record number at which to continue, if there may be more records.
     pub(super) next: Option<u64>,

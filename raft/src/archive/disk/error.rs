@@ -42,7 +42,6 @@ impl StoreError {
         }
     }
 
-    /// Returns advice for the operator on how to recover.
     pub(super) fn advice(&self, file: &Path) -> String {
         if self.is_damage() { damage::damaged(file) } else { uncertain(file) }
     }

@@ -15,7 +15,7 @@ const PROBES: u64 = 8;
 #[derive(Debug, Default)]
 pub(super) struct KeyFilter {
     channels: HashMap<ChannelKey, u64>,
-    hashes: HashRuns,
+    hashes: PaymentHashFilters,
     /// Whether all hashes that were in the file when it was opened have been loaded.
     complete: bool,
 }
@@ -37,17 +37,18 @@ impl KeyFilter {
     }
 
     /// Adds the hashes that were in the file when it was opened, and enables hash filtering.
-    pub(super) fn complete(&mut self, known: HashRuns) {
+    pub(super) fn complete(&mut self, known: PaymentHashFilters) {
         self.hashes.merge(known);
         self.complete = true;
     }
 
-    /// Drops the Bloom filters of the runs that lie entirely before record `first`.
+    /// Drops the Bloom filters that only cover records before `first`.
     pub(super) fn forget(&mut self, first: u64) {
         self.hashes.runs = self.hashes.runs.split_off(&(first / RUN_RECORDS));
     }
 
-    /// Returns the runs that may contain this hash, newest first, or `None` while the hashes are still being loaded.
+    /// Returns the runs (groups of `RUN_RECORDS` records) that may contain this payment hash, newest first, or `None`
+    /// while the filters are still being loaded.
     pub(super) fn runs_of(&self, digest: &HashDigest) -> Option<Vec<u64>> {
         self.complete.then(|| self.hashes.runs_of(digest))
     }
@@ -57,13 +58,13 @@ impl KeyFilter {
     }
 }
 
-/// One Bloom filter of hash digests per run of records. There are no false negatives.
+/// Bloom filters of payment hashes, one for every `RUN_RECORDS` consecutive records. There are no false negatives.
 #[derive(Debug, Default)]
-pub(super) struct HashRuns {
+pub(super) struct PaymentHashFilters {
     runs: BTreeMap<u64, BloomFilter>,
 }
 
-impl HashRuns {
+impl PaymentHashFilters {
     pub(super) fn insert(&mut self, digest: &HashDigest, record: u64) {
         self.runs.entry(record / RUN_RECORDS).or_insert_with(BloomFilter::new).insert(digest);
     }
@@ -82,7 +83,6 @@ impl HashRuns {
     }
 }
 
-/// The Bloom filter of one run.
 #[derive(Debug)]
 struct BloomFilter(Box<[u64]>);
 
@@ -140,7 +140,7 @@ mod tests {
     fn a_hash_that_is_there_is_never_denied_and_few_others_look_like_one() {
         // New records are added to the last run while the file's existing hashes are still being loaded.
         let (early, late) = (0..RUN_RECORDS + 500, RUN_RECORDS + 500..2 * RUN_RECORDS + 10);
-        let mut known = HashRuns::default();
+        let mut known = PaymentHashFilters::default();
         early.clone().for_each(|number| known.insert(&digest(number), number));
         let mut filter = KeyFilter::default();
         late.clone().for_each(|number| filter.add_hash(&digest(number), number));
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn what_the_file_has_forgotten_takes_no_room() {
         let mut filter = KeyFilter::default();
-        filter.complete(HashRuns::default());
+        filter.complete(PaymentHashFilters::default());
         for run in 0..4 {
             filter.add_hash(&digest(run), run * RUN_RECORDS + 7);
         }

@@ -18,25 +18,24 @@ pub(super) const BATCH_MAX: usize = 8_192;
 /// The records waiting to be written, and the progress of the file. Guarded by one lock, which is never held during a
 /// write.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct WriteQueue {
     /// The records that are not in the file yet. Readers check these first.
     pub(super) waiting: RecordMap,
     order: VecDeque<Arc<NewRecord>>,
     bytes: usize,
-    pub(super) ends: ArchiveBounds,
+    pub(super) bounds: ArchiveBounds,
     pub(super) filter: KeyFilter,
     base_changed: bool,
     /// The number of the first record in the file.
     pub(super) first: u64,
     /// Records before this one are to be deleted.
     forget_before: u64,
-    /// The number of changes so far. `durable` counts those that would survive a power cut.
+    /// The number of appends, skips and deletions so far. `durable` counts those that would survive a power cut.
     changes: u64,
     durable: u64,
     /// The change count that `durable` must reach before the waiting `sync` calls can return.
     sync_to: u64,
     pub(super) closing: bool,
-    /// The error that stopped the archive, if any.
     pub(super) failed: Option<String>,
 }
 
@@ -49,10 +48,9 @@ pub(super) struct WriteBatch {
     pub(super) durable: Option<u64>,
 }
 
-impl Queue {
-    /// Creates an empty queue for a file with these bounds.
-    pub(super) fn new(ends: ArchiveBounds, first: u64, filter: KeyFilter) -> Self {
-        Self { ends, first, filter, ..Self::default() }
+impl WriteQueue {
+    pub(super) fn new(bounds: ArchiveBounds, first: u64, filter: KeyFilter) -> Self {
+        Self { bounds, first, filter, ..Self::default() }
     }
 
     /// Returns the file lookup for a hash, or `None` if the filter rules the hash out.
@@ -79,7 +77,6 @@ impl Queue {
         self.order.len() >= WAITING_MAX || self.bytes >= WAITING_BYTES_MAX
     }
 
-    /// Returns whether a full batch is queued.
     pub(super) fn has_batch(&self) -> bool {
         self.order.len() >= BATCH_MAX
     }
@@ -100,18 +97,18 @@ impl Queue {
     }
 
     pub(super) fn start_at(&mut self, number: u64, hash: [u8; 32]) {
-        if self.ends.end().0 == self.first {
+        if self.bounds.end().0 == self.first {
             self.first = self.first.max(number);
         }
-        if self.ends.start_at(number, hash) {
+        if self.bounds.start_at(number, hash) {
             self.base_changed = true;
             self.count();
         }
     }
 
     pub(super) fn forget(&mut self, tip: &ArchiveTip) {
-        self.ends.forget(tip);
-        // Keep the record just before the tip, because it stores the rolling hash at that point.
+        self.bounds.forget(tip);
+        // Keep the record before `tip.first`, because it stores the rolling hash that the retained records start from.
         self.forget_before = self.forget_before.max(tip.first.saturating_sub(1));
     }
 
@@ -150,11 +147,11 @@ impl Queue {
         self.durable < self.sync_to
     }
 
-    /// Returns the next batch to write. Its records stay readable in the queue until [`Queue::written`] is called.
+    /// Returns the next batch to write. Its records stay readable in the queue until [`WriteQueue::written`] is called.
     pub(super) fn batch(&mut self, durable: bool) -> WriteBatch {
         let records: Vec<_> = self.order.iter().take(BATCH_MAX).cloned().collect();
         let all = records.len() == self.order.len();
-        let base = std::mem::take(&mut self.base_changed).then(|| self.ends.base());
+        let base = std::mem::take(&mut self.base_changed).then(|| self.bounds.base());
         WriteBatch { records, base, durable: (durable && all).then_some(self.changes) }
     }
 
@@ -167,7 +164,6 @@ impl Queue {
         }
     }
 
-    /// Records that this many changes are durable.
     pub(super) fn synced(&mut self, changes: u64) {
         self.durable = changes;
     }

@@ -92,7 +92,6 @@ fn run_key(run: u64, digest: &HashDigest, number: u64) -> HashKey {
     key
 }
 
-/// Extracts the digest and the record number from a hash index key.
 fn digest_in(key: &HashKey) -> (HashDigest, u64) {
     let (_, rest) = key.split_at(8);
     let (digest, number) = rest.split_at(16);
@@ -110,7 +109,6 @@ fn key_of(htlc: &CircuitKey, number: u64) -> HtlcKey {
     htlc_key(channel_of(htlc), htlc.htlc_id, number)
 }
 
-/// Extracts the channel and the HTLC id from an HTLC index key.
 fn htlc_of(key: &HtlcKey) -> (ChannelKey, u64) {
     let (node, rest) = key.split_at(4);
     let (chan_id, rest) = rest.split_at(8);
@@ -140,24 +138,23 @@ pub(super) struct StoreChanges {
 type OpenFile<'call, Backend> = dyn Fn(&Path, bool) -> Result<Backend, redb::DatabaseError> + 'call;
 
 /// The archive's redb database, which hides the tables from the rest of the archive.
-pub(super) struct Store {
+pub(super) struct ArchiveDatabase {
     database: Database,
     path: Arc<Path>,
 }
 
-impl std::fmt::Debug for Store {
+impl std::fmt::Debug for ArchiveDatabase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Store").field("path", &self.path).finish_non_exhaustive()
     }
 }
 
-impl Store {
+impl ArchiveDatabase {
     /// Opens or creates the database. Reads only a few pages, regardless of the file's size.
     pub(super) fn open(dir: &Path, cluster_id: &[u8; 32]) -> Result<Self, StoreError> {
         Self::open_with(dir, cluster_id, &backend::open)
     }
 
-    /// Opens or creates the database, using `file` to open files.
     fn open_with<Backend: StorageBackend>(
         dir: &Path,
         cluster_id: &[u8; 32],
@@ -165,8 +162,8 @@ impl Store {
     ) -> Result<Self, StoreError> {
         if let Some(reason) = recorded_damage(dir)? {
             let note = backend::damage_marker_path(dir);
-            let told = format!("damage was detected earlier and recorded in {}: {reason}", note.display());
-            return Err(StoreError::Damaged(told));
+            let message = format!("damage was detected earlier and recorded in {}: {reason}", note.display());
+            return Err(StoreError::Damaged(message));
         }
         let path = dir.join(FILE);
         if !path.exists() {
@@ -199,7 +196,7 @@ impl Store {
     pub(super) fn write(&self, changes: &StoreChanges) -> Result<(), StoreError> {
         let transaction = self.begin(changes.durable)?;
         {
-            let mut tables = Tables::open(&transaction)?;
+            let mut tables = WriteTables::open(&transaction)?;
             let (mut hashes, mut htlcs) = (Vec::new(), Vec::new());
             for new in &changes.records {
                 let bytes = record::encode(new.number, &new.hash_after, &new.bytes);
@@ -235,13 +232,13 @@ impl Store {
     pub(super) fn delete(&self, before: u64, most: usize) -> Result<Option<u64>, StoreError> {
         let transaction = self.begin(false)?;
         let first = {
-            let mut tables = Tables::open(&transaction)?;
-            let mut doomed = Vec::with_capacity(most);
+            let mut tables = WriteTables::open(&transaction)?;
+            let mut to_delete = Vec::with_capacity(most);
             for entry in tables.records.range(..before)?.take(most) {
                 let (number, value) = entry?;
-                doomed.push(StoredRecord::decode(number.value(), value.value())?);
+                to_delete.push(StoredRecord::decode(number.value(), value.value())?);
             }
-            for stored in &doomed {
+            for stored in &to_delete {
                 tables.delete(stored)?;
             }
             let first = tables.records.first()?;
@@ -285,7 +282,7 @@ fn create<Backend: StorageBackend>(
     let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
     {
-        Tables::open(&transaction)?;
+        WriteTables::open(&transaction)?;
         let mut meta = transaction.open_table(META)?;
         meta.insert(META_FORMAT, [FORMAT].as_slice())?;
         meta.insert(META_CLUSTER, cluster_id.as_slice())?;
@@ -308,8 +305,7 @@ fn tag(order: InvoiceOrder) -> u8 {
     }
 }
 
-/// The tables of a write transaction.
-struct Tables<'txn> {
+struct WriteTables<'txn> {
     records: Table<'txn, u64, &'static [u8]>,
     hashes: Table<'txn, &'static HashKey, ()>,
     htlcs: Table<'txn, &'static HtlcKey, ()>,
@@ -317,7 +313,7 @@ struct Tables<'txn> {
     events: Table<'txn, u64, u64>,
 }
 
-impl<'txn> Tables<'txn> {
+impl<'txn> WriteTables<'txn> {
     fn open(transaction: &'txn WriteTransaction) -> Result<Self, StoreError> {
         Ok(Self {
             records: transaction.open_table(RECORDS)?,
@@ -360,12 +356,12 @@ impl StoreReader {
     pub(super) fn base(&self) -> Result<(u64, [u8; 32]), StoreError> {
         let meta = self.transaction.open_table(META)?;
         let Some(value) = meta.get(META_BASE)? else { return Ok((0, [0; 32])) };
-        let damaged = || StoreError::Damaged("the stored start position is unreadable".into());
+        let damaged =
+            || StoreError::Damaged("the record number at which the archive starts is unreadable".into());
         let (number, hash) = value.value().split_first_chunk::<8>().ok_or_else(damaged)?;
         Ok((u64::from_be_bytes(*number), hash.try_into().map_err(|_| damaged())?))
     }
 
-    /// Returns the number of the first record.
     pub(super) fn first(&self) -> Result<Option<u64>, StoreError> {
         Ok(self.records()?.first()?.map(|(number, _)| number.value()))
     }
@@ -518,7 +514,7 @@ impl StoreReader {
     }
 }
 
-/// Returns all runs that the hash index spans, newest first.
+/// Returns all runs (groups of [`RUN_RECORDS`] records) in the payment hash index, newest first.
 fn all_runs(hashes: &ReadOnlyTable<&'static HashKey, ()>) -> Result<Vec<u64>, StoreError> {
     let run_of = |key: &HashKey| u64::from_be_bytes(leading(key));
     let (Some((first, _)), Some((last, _))) = (hashes.first()?, hashes.last()?) else {

@@ -1,8 +1,8 @@
 use super::backend::record_damage;
 use super::error::{StoreError, uncertain};
-use super::filter::HashRuns;
-use super::queue::Queue;
-use super::store::{Store, StoreChanges};
+use super::filter::PaymentHashFilters;
+use super::queue::WriteQueue;
+use super::store::{ArchiveDatabase, StoreChanges};
 use crate::damage::FilePanicContext;
 use crate::fault;
 use crate::latch::Latch;
@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 /// How long queued records wait so that more can be written in the same batch.
-const GATHER: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The maximum time between syncs of written data. Regular syncs keep shutdowns and snapshots fast.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,19 +26,19 @@ const WRITTEN_MAX: usize = 128;
 const DELETE_MAX: usize = 512;
 
 /// The number of hashes read per transaction while the Bloom filters are loaded.
-const LEARN_MAX: usize = 8_192;
+const FILTER_PAGE_MAX: usize = 8_192;
 
 /// The state shared between the archive's callers and its background threads.
 #[derive(Debug)]
 pub(super) struct SharedArchiveState {
     /// The database, or `None` once it is closed.
-    pub(super) store: RwLock<Option<Store>>,
-    pub(super) queue: Mutex<Queue>,
+    pub(super) store: RwLock<Option<ArchiveDatabase>>,
+    pub(super) queue: Mutex<WriteQueue>,
     /// Wakes the writer thread when there is work.
     pub(super) work: Condvar,
     /// Wakes the callers that are waiting for queue space or for a sync.
     pub(super) done: Condvar,
-    /// Whether the first integrity check has completed: see [`SharedArchiveState::is_checked`].
+    /// Whether all records that were in the file when it was opened have passed the integrity check.
     pub(super) checked: AtomicBool,
     latch: Latch,
     file: Arc<Path>,
@@ -54,7 +54,7 @@ enum WriterTask {
 }
 
 impl SharedArchiveState {
-    pub(super) fn new(store: Store, queue: Queue, latch: Latch) -> Self {
+    pub(super) fn new(store: ArchiveDatabase, queue: WriteQueue, latch: Latch) -> Self {
         Self {
             file: Arc::clone(store.path()),
             store: RwLock::new(Some(store)),
@@ -69,15 +69,15 @@ impl SharedArchiveState {
     /// Runs `work` on the database. Any error stops the replica. Do not call this while holding the queue lock.
     pub(super) fn with_store<T>(
         &self,
-        work: impl FnOnce(&Store) -> Result<T, StoreError>,
+        work: impl FnOnce(&ArchiveDatabase) -> Result<T, StoreError>,
     ) -> Result<T, ArchiveUnreadable> {
-        self.look(work).map_err(|error| self.stop(&error))
+        self.try_with_store(work).map_err(|error| self.stop(&error))
     }
 
     /// Runs `work` on the database. The caller must pass any error to [`SharedArchiveState::stop`].
-    pub(super) fn look<T>(
+    pub(super) fn try_with_store<T>(
         &self,
-        work: impl FnOnce(&Store) -> Result<T, StoreError>,
+        work: impl FnOnce(&ArchiveDatabase) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let store = self.store.read();
         let store = store.as_ref().ok_or(StoreError::Closed)?;
@@ -113,7 +113,7 @@ impl SharedArchiveState {
     }
 
     /// Runs the writer thread. A panic fails the archive, so that callers do not wait forever.
-    pub(super) fn run_to_the_end(&self) {
+    pub(super) fn run_writer(&self) {
         self.or_fail("the archive's writer panicked", || self.run());
     }
 
@@ -128,10 +128,10 @@ impl SharedArchiveState {
 
     /// Loads the file's existing hashes into the Bloom filters, one page at a time. Until this finishes, every hash
     /// lookup reads the file.
-    pub(super) fn learn_hashes(&self) {
-        let (mut known, mut after) = (HashRuns::default(), None);
+    pub(super) fn load_filters(&self) {
+        let (mut known, mut after) = (PaymentHashFilters::default(), None);
         loop {
-            let page = self.with_store(|store| store.read()?.digests(after.as_ref(), LEARN_MAX));
+            let page = self.with_store(|store| store.read()?.digests(after.as_ref(), FILTER_PAGE_MAX));
             // The archive was closed, or the error has already been reported.
             let Ok((digests, last)) = page else { return };
             digests.iter().for_each(|(digest, record)| known.insert(digest, *record));
@@ -172,7 +172,6 @@ impl SharedArchiveState {
         self.done.notify_all();
     }
 
-    /// Waits for the writer thread's next task.
     fn next(&self, last_sync: Instant) -> WriterTask {
         let mut queue = self.queue.lock();
         let mut gathering_since = None;
@@ -183,7 +182,7 @@ impl SharedArchiveState {
             if !queue.is_empty() && gathering_since.is_none() {
                 gathering_since = Some(Instant::now());
             }
-            let gathered = gathering_since.is_some_and(|since: Instant| since.elapsed() >= GATHER);
+            let gathered = gathering_since.is_some_and(|since: Instant| since.elapsed() >= BATCH_DELAY);
             let sync = !queue.is_durable()
                 && (queue.closing || queue.is_sync_wanted() || last_sync.elapsed() >= SYNC_INTERVAL);
             if sync || gathered || queue.has_batch() {
@@ -195,7 +194,7 @@ impl SharedArchiveState {
             if let Some(before) = queue.to_delete() {
                 return WriterTask::Delete { before };
             }
-            let gather = gathering_since.map(|since| since + GATHER);
+            let gather = gathering_since.map(|since| since + BATCH_DELAY);
             let sync = (!queue.is_durable()).then(|| last_sync + SYNC_INTERVAL);
             match gather.into_iter().chain(sync).min() {
                 Some(deadline) => drop(self.work.wait_until(&mut queue, deadline)),
@@ -230,9 +229,9 @@ impl SharedArchiveState {
 
     #[allow(clippy::cast_precision_loss, reason = "gauges are floats")]
     pub(super) fn export(&self) {
-        let bytes = self.store.read().as_ref().and_then(Store::bytes);
+        let bytes = self.store.read().as_ref().and_then(ArchiveDatabase::bytes);
         let queue = self.queue.lock();
-        let records = queue.ends.end().0.saturating_sub(queue.first);
+        let records = queue.bounds.end().0.saturating_sub(queue.first);
         metrics::gauge!("mux_archive_records").set(records as f64);
         if let Some(bytes) = bytes {
             metrics::gauge!("mux_archive_bytes").set(bytes as f64);
@@ -249,8 +248,8 @@ mod tests {
     #[test]
     fn nothing_waits_for_a_disk_that_takes_long_to_take_the_note_of_its_damage() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (store, latch) = (Store::open(dir.path(), &[7; 32]).unwrap(), Latch::new());
-        let shared = SharedArchiveState::new(store, Queue::default(), latch.clone());
+        let (store, latch) = (ArchiveDatabase::open(dir.path(), &[7; 32]).unwrap(), Latch::new());
+        let shared = SharedArchiveState::new(store, WriteQueue::default(), latch.clone());
         // A write to a FIFO blocks until a reader opens it.
         let note = dir.path().join("damaged");
         assert!(Command::new("mkfifo").arg(&note).status().unwrap().success());

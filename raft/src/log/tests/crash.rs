@@ -5,7 +5,7 @@ use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append, content};
 use crate::blocking::Blocking;
 use crate::codec::marks;
 use crate::log::LogStore;
-use crate::log::memory::{LoadError, LogMemory};
+use crate::log::memory::{InMemoryLog, LogLoadError};
 use crate::raft_types::{LogId, log_id, vote};
 use crate::store::{Change, Mark, StoreContents};
 use openraft::RaftLogReader as _;
@@ -87,7 +87,7 @@ impl ExpectedLog {
     }
 }
 
-fn ids(memory: &LogMemory) -> Vec<LogId> {
+fn ids(memory: &InMemoryLog) -> Vec<LogId> {
     memory.range(..).iter().map(|entry| entry.log_id).collect()
 }
 
@@ -112,7 +112,7 @@ proptest! {
         });
         let steps = engine.steps();
         for cut in 0..=steps.len() {
-            let (memory, _) = LogMemory::load(content(&steps[..cut])).unwrap();
+            let (memory, _) = InMemoryLog::load(content(&steps[..cut])).unwrap();
             prop_assert!(memory.committed <= memory.last());
             // Every entry acknowledged before the crash is present, unless it was purged or replaced since.
             let (_, kept, _) = acknowledged.iter().rfind(|(at, _, _)| *at <= cut).unwrap();
@@ -124,7 +124,7 @@ proptest! {
                 prop_assert!(found.contains(id), "{id} lost at {cut} of {steps:?}");
             }
         }
-        let (memory, garbage) = LogMemory::load(content(&steps)).unwrap();
+        let (memory, garbage) = InMemoryLog::load(content(&steps)).unwrap();
         prop_assert_eq!(ids(&memory), model.ids);
         prop_assert_eq!(memory.purged, model.purged);
         prop_assert!(garbage.len() <= 2_000);
@@ -139,17 +139,17 @@ async fn a_crash_never_makes_a_replaced_tail_look_committed() {
     let (mut log, _) = engine.open();
     append(&mut log, 1, 0..1_000).await.await.unwrap().unwrap();
     engine.hold();
-    let under_way = append(&mut log, 1, [1_000]).await;
+    let in_flight = append(&mut log, 1, [1_000]).await;
     log.truncate_after(Some(log_id(1, 3))).await.unwrap();
     let replacing = append(&mut log, 2, 4..8).await;
     log.save_committed(Some(log_id(2, 7))).await.unwrap();
     engine.release();
-    under_way.await.unwrap().unwrap();
+    in_flight.await.unwrap().unwrap();
     replacing.await.unwrap().unwrap();
     log.close().await;
     let steps = engine.steps();
     for cut in 0..=steps.len() {
-        let (memory, _) = LogMemory::load(content(&steps[..cut])).unwrap();
+        let (memory, _) = InMemoryLog::load(content(&steps[..cut])).unwrap();
         let committed = memory.committed.map_or(0, |committed| committed.index);
         let stale = ids(&memory).into_iter().find(|id| id.index > 3 && id.leader_id.term == 1);
         assert!(committed <= 3 || stale.is_none(), "{stale:?} looks committed after a crash at {cut}");
@@ -176,16 +176,16 @@ async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_
         append(&mut log, 3, [reaches + 1]).await.await.unwrap().unwrap();
         log.close().await;
         let steps = engine.steps();
-        let (memory, _) = LogMemory::load(content(&steps[..before])).unwrap();
-        assert_eq!(ids(&memory).len(), 997, "nothing has taken its place");
+        let (memory, _) = InMemoryLog::load(content(&steps[..before])).unwrap();
+        assert_eq!(ids(&memory).len(), 997, "truncated entries stay on disk until they are replaced");
         for cut in before..=steps.len() {
-            let (mut memory, _) = LogMemory::load(content(&steps[..cut])).unwrap();
+            let (mut memory, _) = InMemoryLog::load(content(&steps[..cut])).unwrap();
             // The snapshot was durable before the purge was requested.
-            memory.go_on_from(snapshot);
+            memory.continue_from(snapshot);
             assert!(memory.has(snapshot), "after a crash at {cut}");
             assert!(ids(&memory).iter().all(|id| id.leader_id.term == 3), "after a crash at {cut}");
         }
-        let (memory, _) = LogMemory::load(content(&steps)).unwrap();
+        let (memory, _) = InMemoryLog::load(content(&steps)).unwrap();
         assert_eq!((memory.purged, ids(&memory)), (Some(snapshot), vec![log_id(3, reaches + 1)]));
     }
 }
@@ -198,7 +198,7 @@ async fn what_is_read_at_the_start_is_durable_before_anything_is_said_of_it() {
     let (log, _) = engine.open();
     assert_eq!(engine.syncs(), 1);
     log.close().await;
-    engine.set_mood(FailureMode::FailsToSync);
+    engine.set_failure_mode(FailureMode::FailsToSync);
     assert!(engine.try_open(&Blocking::on_threads()).is_err());
 }
 
@@ -218,58 +218,46 @@ async fn a_log_goes_on_from_a_snapshot_unless_it_has_its_last_entry() {
         let (mut log, _) = engine.open();
         append(&mut log, 1, 0..10).await.await.unwrap().unwrap();
         log.purge(log_id(1, 2)).await.unwrap();
-        log.go_on_from(snapshot).await.unwrap();
+        log.continue_from(snapshot).await.unwrap();
         log.close().await;
-        let (memory, _) = LogMemory::load(content(&engine.steps())).unwrap();
+        let (memory, _) = InMemoryLog::load(content(&engine.steps())).unwrap();
         let expected = if stays { (log_id(1, 2), 7) } else { (snapshot, 0) };
         assert_eq!((memory.purged.unwrap(), ids(&memory).len()), expected, "{snapshot}");
     }
     let (log, _) = FakeEngine::new().open();
-    log.go_on_from(log_id(1, 3)).await.unwrap();
+    log.continue_from(log_id(1, 3)).await.unwrap();
     assert_eq!(log.end(), None, "openraft purges a log without entries by itself");
 }
 
-#[test]
-fn a_mark_that_names_an_entry_that_is_not_here_counts_for_nothing() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let engine = FakeEngine::new();
-    runtime.block_on(async {
-        let (mut log, _) = engine.open();
-        append(&mut log, 1, 0..10).await.await.unwrap().unwrap();
-        log.close().await;
-    });
+#[tokio::test]
+async fn a_mark_that_names_an_entry_that_is_not_here_counts_for_nothing() {
+    let engine = engine_with_ten_entries().await;
     for (mark, counts) in [(log_id(1, 9), true), (log_id(2, 7), false), (log_id(1, 10), false)] {
         let mut loaded = content(&engine.steps());
         loaded.marks = vec![(Mark::Committed, marks::encode_log_id(Some(mark)))];
-        let (memory, _) = LogMemory::load(loaded).unwrap();
+        let (memory, _) = InMemoryLog::load(loaded).unwrap();
         assert_eq!(memory.committed, counts.then_some(mark), "{mark}");
     }
 }
 
-#[test]
-fn a_hole_or_a_damaged_entry_is_noticed_at_the_start() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let engine = FakeEngine::new();
-    runtime.block_on(async {
-        let (mut log, _) = engine.open();
-        append(&mut log, 1, 0..10).await.await.unwrap().unwrap();
-        log.close().await;
-    });
+#[tokio::test]
+async fn a_hole_or_a_damaged_entry_is_noticed_at_the_start() {
+    let engine = engine_with_ten_entries().await;
     let whole = || content(&engine.steps());
-    assert!(LogMemory::load(whole()).is_ok());
+    assert!(InMemoryLog::load(whole()).is_ok());
     let mut hole = whole();
     hole.records.remove(4);
-    assert!(matches!(LogMemory::load(hole), Err(LoadError::Hole { expected: 4, found: 5 })));
+    assert!(matches!(InMemoryLog::load(hole), Err(LogLoadError::Hole { expected: 4, found: 5 })));
     let mut headless = whole();
     headless.records.remove(0);
-    assert!(LogMemory::load(headless).is_err());
+    assert!(InMemoryLog::load(headless).is_err());
     let mut damaged = whole();
     let mut bytes = damaged.records[7].bytes.to_vec();
     bytes[3] ^= 1;
     damaged.records[7].bytes = bytes.into();
-    assert!(matches!(LogMemory::load(damaged), Err(LoadError::Entry(7, _))));
+    assert!(matches!(InMemoryLog::load(damaged), Err(LogLoadError::Entry(7, _))));
     let mark = StoreContents { marks: vec![(Mark::Vote, vec![1; 25])], ..whole() };
-    assert!(matches!(LogMemory::load(mark), Err(LoadError::Mark(Mark::Vote, _))));
+    assert!(matches!(InMemoryLog::load(mark), Err(LogLoadError::Mark(Mark::Vote, _))));
 }
 
 #[tokio::test]
@@ -300,7 +288,15 @@ async fn what_an_interrupted_purge_left_is_deleted_later_and_never_comes_back() 
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     assert_eq!(deletions.iter().sum::<usize>(), 2_400);
-    assert!(deletions.iter().all(|count| *count <= 128), "little by little: {deletions:?}");
+    assert!(deletions.iter().all(|count| *count <= 128), "deletion batches must be small: {deletions:?}");
+}
+
+async fn engine_with_ten_entries() -> FakeEngine {
+    let engine = FakeEngine::new();
+    let (mut log, _) = engine.open();
+    append(&mut log, 1, 0..10).await.await.unwrap().unwrap();
+    log.close().await;
+    engine
 }
 
 fn deleted(step: &EngineCall) -> usize {

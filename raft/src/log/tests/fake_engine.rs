@@ -5,6 +5,7 @@ use crate::raft_types::{Entry, TypeConfig, log_id};
 use crate::store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage as _};
+use openraft::type_config::TypeConfigExt as _;
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +13,6 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// A recorded call to the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum EngineCall {
     Write(Vec<Change>),
@@ -20,8 +20,9 @@ pub(super) enum EngineCall {
 }
 
 /// The behaviour of the engine on subsequent calls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum FailureMode {
+    #[default]
     Works,
     FailsToWrite,
     FailsToSync,
@@ -34,10 +35,10 @@ pub(super) struct FakeEngine {
     shared: Arc<FakeEngineState>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct FakeEngineState {
     steps: Mutex<Vec<EngineCall>>,
-    mood: Mutex<FailureMode>,
+    mode: Mutex<FailureMode>,
     held: Mutex<bool>,
     released: Condvar,
 }
@@ -49,17 +50,12 @@ impl FakeEngine {
 
     /// Creates an engine that has already executed `steps`.
     pub(super) fn with_steps(steps: Vec<EngineCall>) -> Self {
-        let shared = FakeEngineState {
-            steps: Mutex::new(steps),
-            mood: Mutex::new(FailureMode::Works),
-            held: Mutex::new(false),
-            released: Condvar::new(),
-        };
+        let shared = FakeEngineState { steps: Mutex::new(steps), ..FakeEngineState::default() };
         Self { shared: Arc::new(shared) }
     }
 
-    pub(super) fn set_mood(&self, mood: FailureMode) {
-        *self.shared.mood.lock() = mood;
+    pub(super) fn set_failure_mode(&self, mode: FailureMode) {
+        *self.shared.mode.lock() = mode;
     }
 
     /// Blocks all syncs until `release` is called.
@@ -106,7 +102,7 @@ pub(super) fn content(steps: &[EngineCall]) -> StoreContents {
                 Change::Put(record) => drop(records.insert(record.index, record)),
                 Change::Delete { index, bytes } => {
                     if let Some(record) = records.remove(&index) {
-                        assert_eq!(record.bytes.len(), bytes, "deleted with the length it has");
+                        assert_eq!(record.bytes.len(), bytes, "a deletion must state the entry's length");
                     }
                 }
                 Change::Mark(mark, value) => drop(marks.insert(mark, value)),
@@ -128,10 +124,10 @@ impl OpenEngine for FakeEngine {
 
 impl Engine for FakeEngine {
     fn write(&mut self, changes: &[Change]) -> Result<(), EngineError> {
-        let mood = *self.shared.mood.lock();
-        assert!(mood != FailureMode::Panics, "as told");
+        let mode = *self.shared.mode.lock();
+        assert!(mode != FailureMode::Panics, "simulated engine panic");
         self.shared.steps.lock().push(EngineCall::Write(changes.to_vec()));
-        match mood {
+        match mode {
             FailureMode::FailsToWrite => Err(failure("writing")),
             _ => Ok(()),
         }
@@ -142,7 +138,7 @@ impl Engine for FakeEngine {
         while *held {
             self.shared.released.wait(&mut held);
         }
-        match *self.shared.mood.lock() {
+        match *self.shared.mode.lock() {
             FailureMode::FailsToSync => Err(failure("syncing")),
             _ => {
                 self.shared.steps.lock().push(EngineCall::Sync);
@@ -160,10 +156,8 @@ pub(super) fn blank(term: u64, index: u64) -> Entry {
     Entry { log_id: log_id(term, index), payload: EntryPayload::Blank }
 }
 
-/// The pending result of an append.
 pub(super) type PendingAppend = oneshot::Receiver<io::Result<()>>;
 
-/// Appends blank entries.
 pub(super) async fn append(
     log: &mut LogStore,
     term: u64,
@@ -176,19 +170,12 @@ pub(super) async fn append(
 pub(super) async fn append_entries(log: &mut LogStore, entries: Vec<Entry>) -> PendingAppend {
     // openraft's callback needs its own sender type, so a task forwards the result.
     let (sender, receiver) = oneshot::channel();
-    let (signal, signalled) = signal();
+    let (signal, signalled) = TypeConfig::oneshot::<io::Result<()>>();
     log.append(entries, IOFlushed::<TypeConfig>::signal(signal)).await.unwrap();
     tokio::spawn(async move {
-        let result = signalled.await.unwrap_or_else(|_| Err(io::Error::other("never told")));
+        let result =
+            signalled.await.unwrap_or_else(|_| Err(io::Error::other("the append callback was dropped")));
         let _ = sender.send(result);
     });
     receiver
-}
-
-type SignalSender = openraft::type_config::alias::OneshotSenderOf<TypeConfig, io::Result<()>>;
-type SignalReceiver = openraft::type_config::alias::OneshotReceiverOf<TypeConfig, io::Result<()>>;
-
-fn signal() -> (SignalSender, SignalReceiver) {
-    use openraft::type_config::TypeConfigExt as _;
-    TypeConfig::oneshot()
 }

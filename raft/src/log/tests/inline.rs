@@ -30,10 +30,10 @@ async fn what_comes_during_a_sync_shares_the_next_one() {
     let engine = FakeEngine::new();
     let (mut log, _) = engine.open_with(&slow_disk());
     let started = Instant::now();
-    let mut under_way = vec![append(&mut log, 1, [0]).await];
+    let mut in_flight = vec![append(&mut log, 1, [0]).await];
     sleep(SYNC / 2).await;
     for index in 1..100 {
-        under_way.push(append(&mut log, 1, [index]).await);
+        in_flight.push(append(&mut log, 1, [index]).await);
     }
     let (saved, ()) = tokio::join!(
         async {
@@ -43,7 +43,7 @@ async fn what_comes_during_a_sync_shares_the_next_one() {
         sleep(SYNC * 5)
     );
     saved.unwrap();
-    for appending in under_way {
+    for appending in in_flight {
         appending.await.unwrap().unwrap();
     }
     assert_eq!(engine.syncs(), 2, "{:?}", started.elapsed());
@@ -51,17 +51,17 @@ async fn what_comes_during_a_sync_shares_the_next_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_fails_fails_everything_from_then_on() {
-    for mood in [FailureMode::FailsToWrite, FailureMode::FailsToSync, FailureMode::Panics] {
+    for mode in [FailureMode::FailsToWrite, FailureMode::FailsToSync, FailureMode::Panics] {
         let engine = FakeEngine::new();
         let (mut log, latch) = engine.open_with(&slow_disk());
         append(&mut log, 1, [0]).await.await.unwrap().unwrap();
-        engine.set_mood(mood);
-        assert!(append(&mut log, 1, [1]).await.await.unwrap().is_err(), "{mood:?}");
+        engine.set_failure_mode(mode);
+        assert!(append(&mut log, 1, [1]).await.await.unwrap().is_err(), "{mode:?}");
         assert!(latch.reason().is_some());
-        engine.set_mood(FailureMode::Works);
+        engine.set_failure_mode(FailureMode::Works);
         let before = engine.steps();
         assert!(log.save_vote(&vote(2, 1, false)).await.is_err());
-        assert_eq!(engine.steps(), before, "{mood:?}: never called again");
+        assert_eq!(engine.steps(), before, "{mode:?}: never called again");
         log.close().await;
     }
 }

@@ -42,12 +42,12 @@ async fn appends_that_wait_for_a_sync_share_the_next_one() {
     let engine = FakeEngine::new();
     let (mut log, _) = engine.open();
     engine.hold();
-    let mut under_way = Vec::new();
+    let mut in_flight = Vec::new();
     for index in 0..200 {
-        under_way.push(append(&mut log, 1, [index]).await);
+        in_flight.push(append(&mut log, 1, [index]).await);
     }
     engine.release();
-    for appending in under_way {
+    for appending in in_flight {
         timeout(PATIENCE, appending).await.unwrap().unwrap().unwrap();
     }
     assert!(engine.syncs() <= 3, "{} syncs for 200 appends", engine.syncs());
@@ -95,21 +95,21 @@ async fn a_vote_is_durable_when_it_is_saved_and_precedes_what_follows_it() {
 
 #[tokio::test]
 async fn after_any_failure_everything_fails_and_the_engine_is_left_alone() {
-    for mood in [FailureMode::FailsToWrite, FailureMode::FailsToSync, FailureMode::Panics] {
+    for mode in [FailureMode::FailsToWrite, FailureMode::FailsToSync, FailureMode::Panics] {
         let engine = FakeEngine::new();
         let (mut log, latch) = engine.open();
         timeout(PATIENCE, append(&mut log, 1, [0]).await).await.unwrap().unwrap().unwrap();
-        engine.set_mood(mood);
+        engine.set_failure_mode(mode);
         let failed = timeout(PATIENCE, append(&mut log, 1, [1]).await).await.unwrap().unwrap();
-        assert!(failed.is_err(), "{mood:?}");
+        assert!(failed.is_err(), "{mode:?}");
         let reason = timeout(PATIENCE, latch.tripped()).await.unwrap();
         assert!(reason.contains("Raft log in unused") && reason.contains("check the disk"), "{reason}");
-        engine.set_mood(FailureMode::Works);
+        engine.set_failure_mode(FailureMode::Works);
         let before = engine.steps();
         let refused = timeout(PATIENCE, append(&mut log, 1, [2]).await).await.unwrap().unwrap();
-        assert!(refused.is_err(), "{mood:?}: no retry");
+        assert!(refused.is_err(), "{mode:?}: no retry");
         assert!(log.save_vote(&vote(2, 1, false)).await.is_err());
-        assert_eq!(engine.steps(), before, "{mood:?}: never called again");
+        assert_eq!(engine.steps(), before, "{mode:?}: never called again");
         timeout(PATIENCE, log.close()).await.unwrap();
     }
 }

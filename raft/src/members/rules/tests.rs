@@ -85,8 +85,8 @@ fn every_refusal_says_what_to_do() {
             "(1 of 2 voters are reachable, quorum is 2), so the change could not be committed, not even with --force; first bring back, or remove, replica 3",
         ),
     ] {
-        let (seen, said) = refused(list, &change);
-        assert!(seen == kind && said.contains(text), "{change:?}: {seen:?}: {said}");
+        let (seen, message) = refused(list, &change);
+        assert!(seen == kind && message.contains(text), "{change:?}: {seen:?}: {message}");
     }
 }
 
@@ -119,7 +119,11 @@ fn growing_and_shrinking_healthy_clusters_needs_no_force_down_to_three() {
         let warnings = judge(&list(voters, &[]), &remove(2)).unwrap().unwrap();
         assert_eq!(!warnings.is_empty(), warned, "{voters}: {warnings:?}");
     }
-    assert_eq!(judge(&list(3, &[]), &remove(9)), Ok(Some(Vec::new())), "a learner is no loss");
+    assert_eq!(
+        judge(&list(3, &[]), &remove(9)),
+        Ok(Some(Vec::new())),
+        "a learner does not affect the quorum"
+    );
 }
 
 #[test]
@@ -139,7 +143,7 @@ fn a_drain_that_stops_the_cluster_needs_force() {
         "{warnings:?}"
     );
     assert_eq!(drain(&list(5, &[]), 2, false), Ok(Vec::new()));
-    assert_eq!(drain(&list(3, &[3]), 9, false), Ok(Vec::new()), "a learner is no loss");
+    assert_eq!(drain(&list(3, &[3]), 9, false), Ok(Vec::new()), "a learner does not affect the quorum");
     let refused = drain(&list(3, &[3]), 2, false).unwrap_err();
     assert_eq!(refused.kind, RefusalKind::NeedsForce);
     for part in [

@@ -1,10 +1,9 @@
 use super::new_cluster::{BootstrapRules, BootstrapStep};
 use super::reminder::WaitLogBackoff;
 use super::stale_log::refuse_stale_log;
-use crate::log::LogStore;
 use crate::machine::State;
 use crate::mutant::{Mutant, planted};
-use crate::network::{Participation, ParticipationGate};
+use crate::network::ParticipationLevel;
 use crate::replica::core::ReplicaCore;
 use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask, leaders_named};
 use crate::types::{LogIndex, ReplicaId};
@@ -13,7 +12,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Poll interval while this replica is ready to bootstrap and waits for the others to be ready too.
@@ -40,39 +38,24 @@ enum EmptyStoreCheck {
 
 /// Checks that this replica may participate in the cluster, and admits it. If there is no cluster yet, an initial
 /// member bootstraps one with the others, and any other replica waits for a leader.
-pub(crate) async fn bootstrap_or_join(
-    core: Arc<ReplicaCore>,
-    log: LogStore,
-    clearance: ParticipationGate,
-    stop: CancellationToken,
-) {
-    let joining = async {
-        if let Err(error) = try_until_clear(&core, &log, &clearance).await {
-            core.latch.trip(error.to_string());
-        }
-        core.founding.wait_for(None);
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = joining => {}
+pub(crate) async fn bootstrap_or_join(core: Arc<ReplicaCore>) {
+    if let Err(error) = await_admission(&core).await {
+        core.latch.trip(error.to_string());
     }
+    core.founding.wait_for(None);
 }
 
-async fn try_until_clear(
-    core: &ReplicaCore,
-    log: &LogStore,
-    clearance: &ParticipationGate,
-) -> io::Result<()> {
+async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
+    let log = &core.log;
     if let Some(upto) = log.probation() {
         // Check the log even though this replica may not vote yet. The data directory may be an outdated copy from
         // before the replica caught up and acknowledged more entries.
         refuse_stale_log(core, log).await?;
-        return serve_probation(core, log, clearance, upto, log.end().is_some()).await;
+        return serve_probation(core, upto, log.end().is_some()).await;
     }
     if !log.is_pristine() {
         refuse_stale_log(core, log).await?;
-        clear(core, clearance);
+        clear(core);
         return Ok(());
     }
     // A replica that is not an initial member does not take part in the bootstrap. Only a leader can confirm that its
@@ -88,13 +71,13 @@ async fn try_until_clear(
         if core.peers.stores().is_nameless()
             && let Some(waits) = core.ask_for_seat(&statuses).await?
         {
-            tell(core, &mut reminder, &named, waits);
+            report_wait(core, &mut reminder, &named, waits);
             sleep(RETRY_PAUSE).await;
             continue;
         }
         match find(&statuses) {
             EmptyStoreCheck::LostLog if planted(Mutant::WipedReplicaVotes) => {
-                clear(core, clearance);
+                clear(core);
                 return Ok(());
             }
             EmptyStoreCheck::LostLog => {
@@ -112,14 +95,14 @@ async fn try_until_clear(
             }
             EmptyStoreCheck::Joins { upto, added } => {
                 log.set_probation(Some(upto)).await?;
-                return serve_probation(core, log, clearance, upto, added).await;
+                return serve_probation(core, upto, added).await;
             }
             EmptyStoreCheck::NobodyLeads => {}
         }
         let waits = if founds {
-            match take_part_in_founding(core, &statuses, &mut since) {
+            match next_bootstrap_step(core, &statuses, &mut since) {
                 BootstrapStep::Begin => {
-                    clear(core, clearance);
+                    clear(core);
                     core.begin_cluster().await;
                     return Ok(());
                 }
@@ -132,7 +115,7 @@ async fn try_until_clear(
         } else {
             "no leader is reachable: start the cluster that this replica should join".to_owned()
         };
-        tell(core, &mut reminder, &named, waits);
+        report_wait(core, &mut reminder, &named, waits);
         sleep(RETRY_PAUSE).await;
     }
 }
@@ -146,7 +129,7 @@ fn others(core: &ReplicaCore, named: &BTreeMap<ReplicaId, String>) -> BTreeMap<R
 
 /// Decides the next bootstrap step when there is no cluster yet. `since` is when a majority of the initial members
 /// began to respond.
-fn take_part_in_founding(
+fn next_bootstrap_step(
     core: &ReplicaCore,
     statuses: &PeerStatuses,
     since: &mut Option<Instant>,
@@ -164,7 +147,7 @@ fn take_part_in_founding(
 }
 
 /// Publishes the reason for waiting in the status, and logs it periodically.
-fn tell(
+fn report_wait(
     core: &ReplicaCore,
     reminder: &mut WaitLogBackoff,
     named: &BTreeMap<ReplicaId, String>,
@@ -187,16 +170,11 @@ fn tried(core: &ReplicaCore, named: &BTreeMap<ReplicaId, String>) -> String {
     configured.chain(named).collect::<Vec<_>>().join(", ")
 }
 
-async fn serve_probation(
-    core: &ReplicaCore,
-    log: &LogStore,
-    clearance: &ParticipationGate,
-    upto: LogIndex,
-    added: bool,
-) -> io::Result<()> {
+async fn serve_probation(core: &ReplicaCore, upto: LogIndex, added: bool) -> io::Result<()> {
+    let log = &core.log;
     tracing::info!(upto, "joining the cluster: this replica will vote once it has caught up");
     core.peers.stores().introduce();
-    clearance.grant(Participation::Append);
+    core.participation.grant(ParticipationLevel::Append);
     // The leader adds a replacement for an existing member slot automatically, so the operator need not act.
     let waits = (!added && core.seat == core.id).then(|| how_to_add(core));
     if let Some(waits) = &waits {
@@ -220,7 +198,7 @@ async fn serve_probation(
         }
     }
     log.set_probation(None).await?;
-    clear(core, clearance);
+    clear(core);
     tracing::info!(upto, "caught up: this replica can now vote");
     Ok(())
 }
@@ -240,9 +218,9 @@ fn how_to_add(core: &ReplicaCore) -> String {
     )
 }
 
-fn clear(core: &ReplicaCore, clearance: &ParticipationGate) {
+fn clear(core: &ReplicaCore) {
     core.peers.stores().introduce();
-    clearance.grant(Participation::Vote);
+    core.participation.grant(ParticipationLevel::Vote);
     core.raft.runtime_config().elect(true);
 }
 

@@ -86,7 +86,7 @@ pub(crate) struct BootstrapStatus {
 pub(super) struct BootstrapRules<'a> {
     id: ReplicaId,
     first_members: &'a BTreeMap<ReplicaId, String>,
-    word: MarkerState,
+    marker: MarkerState,
     ready: bool,
 }
 
@@ -95,15 +95,15 @@ pub(super) struct BootstrapRules<'a> {
 enum MarkerState {
     /// No marker was ever configured. All initial members must respond.
     None,
-    /// A marker is valid, so a majority is enough. `waited` is set once the remaining members have had time to respond.
+    /// A bootstrap marker is valid, so a majority is enough. `waited` is set once the other members had time to
+    /// respond.
     Given { waited: bool },
     /// The marker has expired and was not renewed.
     Ended,
 }
 
-/// The next bootstrap step.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum BootstrapStep<W = WaitReason> {
+pub(super) enum BootstrapStep<W = BootstrapWaitReason> {
     /// Report to the peers that this replica has found no existing data.
     Ready,
     /// Enable voting and initialize the cluster, unless another replica does so first.
@@ -112,7 +112,7 @@ pub(super) enum BootstrapStep<W = WaitReason> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum WaitReason {
+pub(super) enum BootstrapWaitReason {
     OtherList(ReplicaId),
     HasWritten(ReplicaId),
     Missing(Vec<ReplicaId>),
@@ -129,10 +129,10 @@ impl<'a> BootstrapRules<'a> {
         patience: Duration,
     ) -> Self {
         let now_ms = core.time.wall_ms();
-        let told = statuses.iter().filter_map(|(_, status)| status.founding_order.as_ref());
+        let peer_markers = statuses.iter().filter_map(|(_, status)| status.founding_order.as_ref());
         let valid = core.founding.order(now_ms).is_some()
-            || told.into_iter().any(|order| now_ms < order.valid_until_ms);
-        let word = match &core.founding.configured {
+            || peer_markers.into_iter().any(|order| now_ms < order.valid_until_ms);
+        let marker = match &core.founding.configured {
             _ if valid => {
                 MarkerState::Given { waited: since.is_some_and(|since| since.elapsed() >= patience) }
             }
@@ -140,10 +140,9 @@ impl<'a> BootstrapRules<'a> {
             BootstrapPolicy::Ordered(_) => MarkerState::Ended,
         };
         let ready = core.founding.ready.load(Ordering::Acquire);
-        Self { id: core.id, first_members: &core.initial_members, word, ready }
+        Self { id: core.id, first_members: &core.initial_members, marker, ready }
     }
 
-    /// Returns whether `count` is a majority of the initial members.
     pub(super) fn is_majority(&self, count: usize) -> bool {
         count > self.first_members.len() / 2
     }
@@ -164,10 +163,10 @@ impl<'a> BootstrapRules<'a> {
         // majority, so if all members respond, at least one of them reports it.
         let at_work = who(|status| status.last_log_index > 0);
         if let Some(written) = at_work.or_else(|| written.filter(|_| !self.ready && !all)) {
-            return BootstrapStep::Wait(WaitReason::HasWritten(written));
+            return BootstrapStep::Wait(BootstrapWaitReason::HasWritten(written));
         }
         if let Some((other, _)) = statuses.iter().find(|(_, status)| self.differs(status)) {
-            return BootstrapStep::Wait(WaitReason::OtherList(*other));
+            return BootstrapStep::Wait(BootstrapWaitReason::OtherList(*other));
         }
         if self.ready {
             let consent = |status: &PeerStatus| status.would_found || is_older(status);
@@ -181,18 +180,18 @@ impl<'a> BootstrapRules<'a> {
         if written.is_some() {
             return BootstrapStep::Begin;
         }
-        match self.word {
+        match self.marker {
             MarkerState::None | MarkerState::Given { .. } if all => BootstrapStep::Ready,
             MarkerState::Given { waited: true } if self.is_majority(self.answering(statuses)) => {
                 BootstrapStep::Ready
             }
             MarkerState::Ended if self.is_majority(self.answering(statuses)) => {
-                BootstrapStep::Wait(WaitReason::NoOrder)
+                BootstrapStep::Wait(BootstrapWaitReason::NoOrder)
             }
             MarkerState::None | MarkerState::Given { .. } | MarkerState::Ended => {
                 let answers =
                     |id: &ReplicaId| *id == self.id || statuses.iter().any(|(other, _)| other == id);
-                BootstrapStep::Wait(WaitReason::Missing(
+                BootstrapStep::Wait(BootstrapWaitReason::Missing(
                     self.first_members.keys().copied().filter(|id| !answers(id)).collect(),
                 ))
             }
@@ -206,19 +205,19 @@ impl<'a> BootstrapRules<'a> {
     }
 
     /// Explains to the operator what the bootstrap is waiting for and what to do.
-    pub(super) fn explain(&self, why: &WaitReason) -> String {
+    pub(super) fn explain(&self, why: &BootstrapWaitReason) -> String {
         match why {
-            WaitReason::OtherList(other) => format!(
+            BootstrapWaitReason::OtherList(other) => format!(
                 "replica {other} lists different initial members: write the same cluster.initial_members into every configuration file"
             ),
-            WaitReason::HasWritten(other) => format!(
+            BootstrapWaitReason::HasWritten(other) => format!(
                 "replica {other} has a Raft log, so the cluster is not new, but there is no leader: start the other replicas; if a \
                  majority of the disks is lost, restore a backup (muxd restore)"
             ),
-            WaitReason::Missing(missing) => {
+            BootstrapWaitReason::Missing(missing) => {
                 let missing = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
                 let all = "without a bootstrap marker a new cluster needs all initial members";
-                match self.word {
+                match self.marker {
                     MarkerState::None => format!(
                         "replica {missing} does not answer, and {all}: start that replica; if this cluster is definitely new, \
                          bootstrap it from a majority with `muxcli cluster found`"
@@ -231,7 +230,7 @@ impl<'a> BootstrapRules<'a> {
                     }
                 }
             }
-            WaitReason::NoOrder => Self::WITHOUT_ORDER.to_owned(),
+            BootstrapWaitReason::NoOrder => Self::WITHOUT_ORDER.to_owned(),
         }
     }
 
@@ -251,7 +250,6 @@ fn is_blank(status: &PeerStatus) -> bool {
 }
 
 impl ReplicaCore {
-    /// Returns the bootstrap status to report to peers.
     pub(crate) fn bootstrap_status(&self) -> BootstrapStatus {
         let first = self.initial_members.iter();
         let order = self.founding.order(self.time.wall_ms());
@@ -288,7 +286,7 @@ impl ReplicaCore {
         match self.raft.initialize(nodes).await {
             Ok(()) => tracing::info!(members = ?self.initial_members, order, "bootstrapped the cluster"),
             // Another replica initialized the cluster and has just requested a vote or sent entries.
-            Err(error) => tracing::debug!(%error, "did not bootstrap the cluster"),
+            Err(error) => tracing::debug!(%error, "another replica bootstrapped the cluster first"),
         }
     }
 
@@ -340,7 +338,7 @@ impl ReplicaCore {
     }
 
     fn is_begun(&self) -> bool {
-        self.look(|metrics| metrics.last_log_index.is_some())
+        self.with_metrics(|metrics| metrics.last_log_index.is_some())
     }
 }
 

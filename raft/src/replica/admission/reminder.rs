@@ -15,24 +15,24 @@ pub(super) struct WaitLogBackoff {
     /// The time at which an unchanged reason is logged again.
     again: Instant,
     pause: Duration,
-    told: String,
+    logged: String,
 }
 
 impl WaitLogBackoff {
     pub(super) fn new() -> Self {
         let first = Instant::now() + FIRST;
-        Self { earliest: first, again: first, pause: FIRST, told: String::new() }
+        Self { earliest: first, again: first, pause: FIRST, logged: String::new() }
     }
 
     /// Returns whether `what` should be logged now.
     pub(super) fn is_due(&mut self, what: &str) -> bool {
-        let (now, news) = (Instant::now(), self.told != what);
-        if now < self.earliest || (now < self.again && !news) {
+        let (now, changed) = (Instant::now(), self.logged != what);
+        if now < self.earliest || (now < self.again && !changed) {
             return false;
         }
-        self.pause = if news { FIRST } else { self.pause.saturating_mul(3).min(RARELY) };
+        self.pause = if changed { FIRST } else { self.pause.saturating_mul(3).min(RARELY) };
         (self.earliest, self.again) = (now + FIRST, now + self.pause.saturating_mul(3));
-        what.clone_into(&mut self.told);
+        what.clone_into(&mut self.logged);
         true
     }
 }
@@ -45,16 +45,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_long_wait_is_told_of_soon_and_then_rarely() {
         let mut reminder = WaitLogBackoff::new();
-        let mut told = Vec::new();
+        let mut logged = Vec::new();
         for second in 0..86_400_u32 {
             let what = if second < 43_200 { "one" } else { "other" };
             if reminder.is_due(what) {
-                told.push(second);
+                logged.push(second);
             }
             advance(Duration::from_secs(1)).await;
         }
-        assert_eq!(told.first(), Some(&2));
-        assert!(told.contains(&43_200), "a changed reason is logged immediately");
-        assert!(told.len() < 100, "{told:?}");
+        assert_eq!(logged.first(), Some(&2));
+        assert!(logged.contains(&43_200), "a changed reason is logged immediately");
+        assert!(logged.len() < 100, "{logged:?}");
     }
 }

@@ -283,7 +283,7 @@ mod tests {
         }
         assert!(!enough(&[2, 3, 4], false), "the other voters may still respond");
         assert!(enough(&[2, 3, 4], true), "three of five voters are a majority");
-        assert!(enough(&[2, 3, 4, 5, 6], false), "all");
+        assert!(enough(&[2, 3, 4, 5, 6], false), "all voters have responded");
         assert_eq!(others.keys().copied().collect::<Vec<_>>(), [2, 3, 4, 5, 6]);
         // Newly discovered peers are queried first, no matter how many have already responded.
         let mut others = BTreeMap::from([(2, "host-2".to_owned()), (4, "host-4".to_owned())]);

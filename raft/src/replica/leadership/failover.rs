@@ -10,7 +10,7 @@
 //! lease.
 
 use crate::mutant::{Mutant, planted};
-use crate::network::Participation;
+use crate::network::ParticipationLevel;
 use crate::raft_types::{LogId, StoredMembership, TypeConfig, log_id, vote};
 use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
@@ -23,7 +23,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 /// Time that a replica waits to detect the leader's failure itself before it answers another voter's failover query.
 /// Replicas detect the failure at slightly different times.
@@ -41,24 +40,17 @@ const ANOTHER: Duration = Duration::from_millis(200);
 /// The voters that have lost contact with the leader, with the last log id of each.
 type LeaderLossReports = BTreeMap<ReplicaId, Option<LogId>>;
 
-/// Watches the current leader and starts a failover when it dies, until `stop` is cancelled.
-pub(crate) async fn replace_dead_leader(core: Arc<ReplicaCore>, stop: CancellationToken) {
+/// Watches the current leader and starts a failover when it dies.
+pub(crate) async fn replace_dead_leader(core: Arc<ReplicaCore>) {
     let mut unreached = core.detector.unreached();
-    let replacing = async {
-        loop {
-            let leader = core.leader().filter(|leader| unreached.borrow_and_update().contains(leader));
-            if let Some(leader) = leader {
-                core.replace_leader(leader).await;
-            }
-            if unreached.changed().await.is_err() {
-                return;
-            }
+    loop {
+        let leader = core.leader().filter(|leader| unreached.borrow_and_update().contains(leader));
+        if let Some(leader) = leader {
+            core.replace_leader(leader).await;
         }
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = replacing => {}
+        if unreached.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -74,14 +66,15 @@ impl ReplicaCore {
         let mut unreached = self.detector.unreached();
         timeout(LEARNS, unreached.wait_for(|unreached| unreached.contains(&leader))).await.ok()?.ok()?;
         let asked_by_voter =
-            self.look(|metrics| metrics.membership_config.voter_ids().any(|id| id == source));
+            self.with_metrics(|metrics| metrics.membership_config.voter_ids().any(|id| id == source));
         if asked_by_voter { self.follows(leader, term).await } else { None }
     }
 
     /// Returns this replica's last log id if it may vote and follows `leader` in `term`.
     async fn follows(&self, leader: ReplicaId, term: u64) -> Option<Option<LogId>> {
-        let votes = self.look(|metrics| metrics.membership_config.voter_ids().any(|id| id == self.id));
-        if !votes || self.clearance.get() != Participation::Vote || self.removed.get().is_some() {
+        let votes =
+            self.with_metrics(|metrics| metrics.membership_config.voter_ids().any(|id| id == self.id));
+        if !votes || self.participation.get() != ParticipationLevel::Vote || self.removed.get().is_some() {
             return None;
         }
         let known = self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
@@ -92,7 +85,7 @@ impl ReplicaCore {
     /// Runs the failover for a leader that appears to be dead.
     async fn replace_leader(&self, leader: ReplicaId) {
         let (term, membership) =
-            self.look(|metrics| (metrics.current_term, Arc::clone(&metrics.membership_config)));
+            self.with_metrics(|metrics| (metrics.current_term, Arc::clone(&metrics.membership_config)));
         let Some(last) = self.follows(leader, term).await else { return };
         let mut witnesses = LeaderLossReports::from([(self.id, last)]);
         self.find_witnesses(&mut witnesses, &membership, (leader, term)).await;
@@ -125,7 +118,7 @@ impl ReplicaCore {
         }
         sleep(ANOTHER).await;
         if self.leader().is_none()
-            && self.clearance.get() == Participation::Vote
+            && self.participation.get() == ParticipationLevel::Vote
             && self.removed.get().is_none()
         {
             let called = self.raft.trigger().elect(true).await;

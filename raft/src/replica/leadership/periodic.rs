@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
 
 /// Interval at which the leader checks for work.
 const STEP: Duration = Duration::from_millis(100);
@@ -20,7 +19,6 @@ const BACKLOG_STEP: Duration = Duration::from_millis(20);
 const TICK_EVERY: Duration = Duration::from_secs(1);
 /// Interval at which the replicas' acknowledged positions are recorded in the Raft log.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
-/// Interval between wall clock comparisons.
 const CLOCKS_EVERY: Duration = Duration::from_secs(1);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which a persistently wrong clock is logged again.
@@ -31,7 +29,7 @@ const OUTVOTED_MAX: u32 = 3;
 
 /// Runs the leader's periodic tasks: heartbeats, clock comparison, ticks and recording of replication progress. Runs on
 /// every replica, but is idle on followers.
-pub(crate) async fn lead(core: Arc<ReplicaCore>, stop: CancellationToken) {
+pub(crate) async fn lead(core: Arc<ReplicaCore>) {
     let clocks = Box::pin(compare_clocks(&core));
     let ticks = Box::pin(tick(&core));
     let notes = Box::pin(note_logs(&core));
@@ -39,7 +37,6 @@ pub(crate) async fn lead(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let silence = Box::pin(unresponsive::notice(&core));
     tokio::select! {
         biased;
-        () = stop.cancelled() => {}
         () = heartbeats => {}
         () = clocks => {}
         () = ticks => {}
@@ -50,7 +47,7 @@ pub(crate) async fn lead(core: Arc<ReplicaCore>, stop: CancellationToken) {
 
 /// Returns the current term if this replica is the leader.
 pub(super) fn leads(core: &ReplicaCore) -> Option<u64> {
-    core.look(|metrics| (metrics.current_leader == Some(core.id)).then_some(metrics.current_term))
+    core.with_metrics(|metrics| (metrics.current_leader == Some(core.id)).then_some(metrics.current_term))
 }
 
 /// Sends the leader's heartbeats on the shared tick. openraft would send them on its own timer, which wakes up 50 times
@@ -66,7 +63,7 @@ async fn send_heartbeats(core: &ReplicaCore) {
             may_elect = !is_leader;
             core.raft.runtime_config().tick(may_elect);
         }
-        // The trigger fails only after Raft has stopped, which another task reports.
+        // Triggering a heartbeat fails only after Raft has stopped, which another task reports.
         if is_leader && core.raft.trigger().heartbeat().await.is_err() {
             return std::future::pending().await;
         }
@@ -86,7 +83,7 @@ async fn tick(core: &ReplicaCore) {
         if is_behind || is_due || core.time.idle_for(term, TICK_EVERY) {
             let deadline = Instant::now() + core.timing.propose;
             let attempt = core.propose_here(&Command::Tick, None, deadline).await;
-            tracing::trace!(?attempt, "tick");
+            tracing::trace!(?attempt, "proposed a Tick command to advance log time");
             last = Instant::now();
             is_behind = core.cell.read(State::has_backlog);
         }
@@ -112,7 +109,7 @@ async fn note_logs(core: &ReplicaCore) {
 
 async fn compare_clocks(core: &ReplicaCore) {
     let mut compared: Option<(u64, Instant)> = None;
-    let mut told = LoggedClockSkew::default();
+    let mut logged = LoggedClockSkew::default();
     loop {
         core.beat.next(STEP).await;
         let Some(term) = leads(core) else {
@@ -128,7 +125,7 @@ async fn compare_clocks(core: &ReplicaCore) {
         let due = compared.is_none_or(|(of, when)| of != term || when.elapsed() >= CLOCKS_EVERY);
         if due {
             compared = Some((term, Instant::now()));
-            compare_once(core, term, &mut told).await;
+            compare_once(core, term, &mut logged).await;
         }
     }
 }
@@ -142,18 +139,18 @@ struct LoggedClockSkew {
 
 impl LoggedClockSkew {
     /// Returns whether to log the result, because it has changed or a reminder is due.
-    fn is_news(&mut self, judgement: &ClockComparison) -> bool {
+    fn should_log(&mut self, judgement: &ClockComparison) -> bool {
         let remind = self.at.is_none_or(|at| at.elapsed() >= REMIND_EVERY);
         let differ = judgement.differ.to_vec();
-        let news = differ != self.differ || (!differ.is_empty() && remind);
-        if news {
+        let is_new = differ != self.differ || (!differ.is_empty() && remind);
+        if is_new {
             *self = Self { differ, at: Some(Instant::now()) };
         }
-        news
+        is_new
     }
 }
 
-async fn compare_once(core: &ReplicaCore, term: u64, told: &mut LoggedClockSkew) {
+async fn compare_once(core: &ReplicaCore, term: u64, logged: &mut LoggedClockSkew) {
     let voters = core.other_voters();
     let answers = voters.iter().map(|(id, address)| async move { (*id, clock_of(core, *id, address).await) });
     let walls: BTreeMap<ReplicaId, Option<u64>> = join_all(answers).await.into_iter().collect();
@@ -163,13 +160,16 @@ async fn compare_once(core: &ReplicaCore, term: u64, told: &mut LoggedClockSkew)
         show_difference(*id, judgement.differ.contains(id));
     }
     metrics::gauge!("mux_raft_clock_outvoted").set(f64::from(outvoted));
-    // The first step of a new log only initializes its time, so it needs no warning.
+    // Log time starts at 0 in a new cluster, so its first jump to wall-clock time needs no warning.
     if let Some(stepped_ms) = judgement.stepped_ms.filter(|_| log_time_ms > 0) {
-        tracing::warn!(stepped_ms, "log time stepped forward: a majority of wall clocks agree");
+        tracing::warn!(
+            stepped_ms,
+            "log time jumped forward to match the wall clocks of a majority of the replicas"
+        );
     }
-    let news = told.is_news(&judgement);
+    let is_new = logged.should_log(&judgement);
     match judgement.agreement {
-        Agreement::Majority | Agreement::Unknown if !news => {}
+        Agreement::Majority | Agreement::Unknown if !is_new => {}
         Agreement::Majority | Agreement::Unknown if judgement.differ.is_empty() => {
             tracing::info!("the replicas' wall clocks agree again");
         }
@@ -202,17 +202,16 @@ async fn compare_once(core: &ReplicaCore, term: u64, told: &mut LoggedClockSkew)
 }
 
 fn show_difference(id: ReplicaId, differs: bool) {
-    let value = if differs { 1.0 } else { 0.0 };
-    metrics::gauge!("mux_raft_clock_differs", "peer" => id.to_string()).set(value);
+    metrics::gauge!("mux_raft_clock_differs", "peer" => id.to_string()).set(f64::from(differs));
 }
 
 /// Queries a peer's wall clock and adds half of the round-trip time.
 pub(super) async fn clock_of(core: &ReplicaCore, id: ReplicaId, address: &str) -> Option<u64> {
     let mut client = core.gateway_at(id, address).ok()?;
     let message = pb::ClockRequest { header: Some(core.peers.header(id)) };
-    let asked = Instant::now();
+    let sent_at = Instant::now();
     let answer = timeout(CLOCK_TIMEOUT, client.clock(message)).await.ok()?.ok()?.into_inner();
-    let round_trip = asked.elapsed();
+    let round_trip = sent_at.elapsed();
     let peer = id.to_string();
     metrics::histogram!("mux_raft_peer_round_trip_seconds", "peer" => peer).record(round_trip.as_secs_f64());
     let half = round_trip / 2;

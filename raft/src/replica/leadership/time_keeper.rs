@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Holds the log clock for the term in which this replica is the leader.
-pub(crate) struct TimeKeeper {
+pub(crate) struct LogTimeKeeper {
     clock: Arc<dyn Clock>,
-    term: Mutex<Option<TermClock>>,
+    term: Mutex<Option<LeaderTermClock>>,
 }
 
 #[derive(Debug)]
-struct TermClock {
+struct LeaderTermClock {
     term: u64,
     clock: LogClock,
     stamped_at: Option<Duration>,
     outvoted: u32,
 }
 
-impl TimeKeeper {
+impl LogTimeKeeper {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, term: Mutex::new(None) }
     }
@@ -73,15 +73,15 @@ impl TimeKeeper {
     }
 
     fn of_term(
-        guard: &mut Option<TermClock>,
+        guard: &mut Option<LeaderTermClock>,
         term: u64,
         applied_ms: LogTimeMs,
         now: Duration,
-    ) -> &mut TermClock {
+    ) -> &mut LeaderTermClock {
         if guard.as_ref().is_some_and(|current| current.term != term) {
             *guard = None;
         }
-        guard.get_or_insert_with(|| TermClock {
+        guard.get_or_insert_with(|| LeaderTermClock {
             term,
             clock: LogClock::new(applied_ms, now),
             stamped_at: None,

@@ -9,11 +9,10 @@ use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use futures::future::join_all;
 use openraft::Instant as _;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Interval between the leader's checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without a heartbeat response after which a member is probed.
 const SUSPECT_AFTER: Duration = Duration::from_millis(400);
@@ -22,11 +21,11 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Keeps [`RaftStatus::silent`](crate::consensus::RaftStatus::silent) up to date while this replica is the leader.
 pub(super) async fn notice(core: &ReplicaCore) {
-    let mut asked: BTreeMap<ReplicaId, Instant> = BTreeMap::new();
+    let mut probed_at: BTreeMap<ReplicaId, Instant> = BTreeMap::new();
     loop {
         core.beat.next(POLL_INTERVAL).await;
         let suspects = if leads(core).is_some() { suspects(core) } else { BTreeMap::new() };
-        asked.retain(|id, _| suspects.contains_key(id));
+        probed_at.retain(|id, _| suspects.contains_key(id));
         core.silent.send_if_modified(|silent| {
             let before = silent.len();
             silent.retain(|id| suspects.contains_key(id));
@@ -34,10 +33,10 @@ pub(super) async fn notice(core: &ReplicaCore) {
         });
         let due = suspects
             .iter()
-            .filter(|(id, _)| asked.get(id).is_none_or(|at| at.elapsed() >= ASK_AGAIN))
+            .filter(|(id, _)| probed_at.get(id).is_none_or(|at| at.elapsed() >= ASK_AGAIN))
             .map(|(id, address)| async move { (*id, clock_of(core, *id, address).await.is_some()) });
         for (id, answers) in join_all(due).await {
-            asked.insert(id, Instant::now());
+            probed_at.insert(id, Instant::now());
             core.silent
                 .send_if_modified(|silent| if answers { silent.remove(&id) } else { silent.insert(id) });
         }
@@ -46,7 +45,7 @@ pub(super) async fn notice(core: &ReplicaCore) {
 
 /// Returns the members that have not responded to a heartbeat recently, with their addresses.
 fn suspects(core: &ReplicaCore) -> BTreeMap<ReplicaId, String> {
-    core.look(|metrics| {
+    core.with_metrics(|metrics| {
         let Some(heartbeats) = &metrics.heartbeat else { return BTreeMap::new() };
         let answered = |id: &ReplicaId| {
             heartbeats.get(id).copied().flatten().is_some_and(|answered| answered.elapsed() < SUSPECT_AFTER)
@@ -57,9 +56,4 @@ fn suspects(core: &ReplicaCore) -> BTreeMap<ReplicaId, String> {
             .map(|(id, node)| (*id, node.addr.clone()))
             .collect()
     })
-}
-
-/// Returns the members that responded to neither heartbeats nor a probe.
-pub(crate) fn silent(core: &ReplicaCore) -> BTreeSet<ReplicaId> {
-    core.silent.borrow().clone()
 }

@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before an address that failed is tried again.
@@ -25,58 +24,50 @@ const TRY_AGAIN: Duration = Duration::from_secs(10);
 /// The addresses that members advertise from their own configuration.
 #[derive(Debug, Default)]
 pub(crate) struct AdvertisedAddresses {
-    told: Mutex<BTreeMap<ReplicaId, String>>,
+    advertised: Mutex<BTreeMap<ReplicaId, String>>,
 }
 
 impl AdvertisedAddresses {
     /// Records the address in the header of a member's request.
     pub(crate) fn heard(&self, header: Option<&pb::Header>) {
         let Some(header) = header.filter(|header| header.address_configured) else { return };
-        let mut told = self.told.lock();
-        if told.get(&header.source) != Some(&header.source_address) {
-            told.insert(header.source, header.source_address.clone());
+        let mut advertised = self.advertised.lock();
+        if advertised.get(&header.source) != Some(&header.source_address) {
+            advertised.insert(header.source, header.source_address.clone());
         }
     }
 }
 
 /// Probes alternative addresses of unreachable members. On the leader, also writes changed addresses to the Raft log.
-/// Runs until `stop` is cancelled.
-pub(crate) async fn follow_addresses(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    let following = async {
-        let mut tried: BTreeMap<(ReplicaId, String), Instant> = BTreeMap::new();
-        loop {
-            core.beat.next(POLL_INTERVAL).await;
-            let connected = core.detector.connected().borrow().clone();
-            let away = core.other_members().into_iter().filter(|(id, _)| !connected.contains(id));
-            join_all(away.map(|(id, logged)| core.look_for(id, logged))).await;
-            tried.retain(|_, when| when.elapsed() < TRY_AGAIN);
-            for (id, address) in core.moved() {
-                let key = (id, address);
-                if tried.contains_key(&key) {
-                    continue;
-                }
-                let outcome = core.follow_member(id, &key.1).await;
-                tracing::debug!(replica = id, address = key.1, ?outcome, "a member advertises a new address");
-                tried.insert(key, Instant::now());
+pub(crate) async fn follow_addresses(core: Arc<ReplicaCore>) {
+    let mut tried: BTreeMap<(ReplicaId, String), Instant> = BTreeMap::new();
+    loop {
+        core.beat.next(POLL_INTERVAL).await;
+        let connected = core.detector.connected().borrow().clone();
+        let away = core.other_members().into_iter().filter(|(id, _)| !connected.contains(id));
+        join_all(away.map(|(id, logged)| core.look_for(id, logged))).await;
+        tried.retain(|_, when| when.elapsed() < TRY_AGAIN);
+        for (id, address) in core.moved() {
+            let key = (id, address);
+            if tried.contains_key(&key) {
+                continue;
             }
+            let outcome = core.follow_member(id, &key.1).await;
+            tracing::debug!(replica = id, address = key.1, ?outcome, "a member advertises a new address");
+            tried.insert(key, Instant::now());
         }
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = following => {}
     }
 }
 
 impl ReplicaCore {
     /// Returns the candidate addresses of a member, each with its source.
     pub(crate) fn places(&self, id: ReplicaId, logged: Option<&str>) -> Vec<(String, &'static str)> {
-        let told = self.advertised_address(id);
+        let advertised = self.advertised_address(id);
         let configured = self.configured().remove(&id);
         let all = [
             (logged.map(str::to_owned), "from the Raft log"),
             (configured, "from cluster.initial_members"),
-            (told, "advertised by the replica"),
+            (advertised, "advertised by the replica"),
         ];
         let mut places: Vec<(String, &'static str)> = Vec::new();
         for (address, source) in all.into_iter().filter_map(|(address, source)| Some((address?, source))) {
@@ -94,9 +85,8 @@ impl ReplicaCore {
         places.collect::<Vec<_>>().join(", ")
     }
 
-    /// Returns the address that a replica advertises.
     pub(super) fn advertised_address(&self, id: ReplicaId) -> Option<String> {
-        self.addresses.told.lock().get(&id).cloned()
+        self.addresses.advertised.lock().get(&id).cloned()
     }
 
     async fn look_for(&self, id: ReplicaId, logged: String) {
@@ -122,13 +112,13 @@ impl ReplicaCore {
             return Vec::new();
         }
         let own = self.initial_members.get(&self.seat).map(|address| (self.id, address.clone()));
-        let told: BTreeMap<ReplicaId, String> =
-            self.addresses.told.lock().clone().into_iter().chain(own).collect();
+        let advertised: BTreeMap<ReplicaId, String> =
+            self.addresses.advertised.lock().clone().into_iter().chain(own).collect();
         let membership = self.metrics().membership_config;
         let elsewhere = |(id, address): &(ReplicaId, String)| {
             membership.get_node(id).is_some_and(|node| node.addr != *address)
         };
-        told.into_iter().filter(elsewhere).collect()
+        advertised.into_iter().filter(elsewhere).collect()
     }
 
     /// Writes a member's new address to the Raft log, if the member responds there.

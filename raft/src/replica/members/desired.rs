@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -45,7 +44,7 @@ impl ReplicaCore {
 
     /// Performs the next step (add as a learner, or promote) for each desired member that is not a voter yet. A
     /// rejected change does not block the others. Runs on the leader.
-    async fn welcome_next(&self) -> Result<(), ChangeOutcome> {
+    async fn advance_desired_members(&self) -> Result<(), ChangeOutcome> {
         let awaited: Vec<ReplicaId> = self.cell.read(|state| {
             if state.wanted().is_empty() {
                 // A replica that was assigned a member slot counts as desired, even if its predecessor has since been
@@ -59,7 +58,7 @@ impl ReplicaCore {
         for id in awaited {
             let membership = self.metrics().membership_config;
             let seat = self.cell.read(|state| state.seat_of(id));
-            // The `slots` module handles replicas that take over a predecessor's vote.
+            // Skip a replica that replaces a current member after a disk loss: the `slots` module adds and promotes it.
             let has_former =
                 || membership.nodes().any(|(other, _)| *other != id && self.has_seat(*other, seat));
             if membership.voter_ids().any(|voter| voter == id) || has_former() {
@@ -101,30 +100,23 @@ impl ReplicaCore {
     }
 }
 
-/// Adds and promotes desired members while this replica is the leader, until `stop` is cancelled.
-pub(crate) async fn welcome_wanted(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    let welcoming = async {
-        let mut told = None;
-        loop {
-            core.beat.next(POLL_INTERVAL).await;
-            let leads = core.status.borrow().leads;
-            if leads && let Err(outcome) = core.welcome_next().await {
-                tracing::debug!(?outcome, "a desired member is not a voter yet");
-                // No client receives this rejection, so log it.
-                if let ChangeOutcome::Failed(MemberError::Refused(refusal)) = outcome
-                    && refusal != another_change()
-                    && told.as_ref() != Some(&refusal)
-                {
-                    tracing::warn!("a desired member cannot join: {refusal}");
-                    told = Some(refusal);
-                }
-                sleep(PAUSE).await;
+/// Adds and promotes desired members while this replica is the leader.
+pub(crate) async fn add_desired_members(core: Arc<ReplicaCore>) {
+    let mut logged = None;
+    loop {
+        core.beat.next(POLL_INTERVAL).await;
+        let leads = core.status.borrow().leads;
+        if leads && let Err(outcome) = core.advance_desired_members().await {
+            tracing::debug!(?outcome, "a desired member is not a voter yet");
+            // No client receives this rejection, so log it.
+            if let ChangeOutcome::Failed(MemberError::Refused(refusal)) = outcome
+                && refusal != another_change()
+                && logged.as_ref() != Some(&refusal)
+            {
+                tracing::warn!("a desired member cannot join: {refusal}");
+                logged = Some(refusal);
             }
+            sleep(PAUSE).await;
         }
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = welcoming => {}
     }
 }

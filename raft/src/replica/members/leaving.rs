@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 /// Interval at which the shutdown notice is repeated, so that a new leader receives it too.
 const REPEAT: Duration = Duration::from_millis(250);
@@ -17,16 +16,10 @@ const FORGET: Duration = Duration::from_secs(3);
 
 /// The replicas that are about to shut down. This is not stored in the Raft log, because only the current leader needs
 /// it and it must expire automatically when the replica restarts.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LeavingReplicas {
     here: watch::Sender<bool>,
     others: Mutex<BTreeMap<ReplicaId, Instant>>,
-}
-
-impl Default for LeavingReplicas {
-    fn default() -> Self {
-        Self { here: watch::Sender::new(false), others: Mutex::default() }
-    }
 }
 
 impl LeavingReplicas {
@@ -48,27 +41,20 @@ impl LeavingReplicas {
     }
 }
 
-/// Waits until this replica starts leaving, then notifies the leader repeatedly until `stop` is cancelled.
-pub(crate) async fn tell_leader(core: Arc<ReplicaCore>, stop: CancellationToken) {
+/// Waits until this replica starts leaving, then notifies the leader repeatedly.
+pub(crate) async fn announce_leaving(core: Arc<ReplicaCore>) {
     let mut leaves = core.leaving.here.subscribe();
-    let telling = async {
-        if leaves.wait_for(|leaves| *leaves).await.is_err() {
-            return;
+    if leaves.wait_for(|leaves| *leaves).await.is_err() {
+        return;
+    }
+    loop {
+        let leader = core.leader().filter(|leader| *leader != core.id);
+        if let Some(Ok(mut client)) = leader.map(|leader| core.gateway_of(leader)) {
+            let message = pb::LeavingRequest { header: leader.map(|leader| core.peers.header(leader)) };
+            // An older leader does not implement this call. This replica then reassigns its links itself.
+            let answer = timeout(ANSWER_TIMEOUT, client.leaving(message)).await;
+            tracing::trace!(?answer, "notified the leader that this replica is shutting down");
         }
-        loop {
-            let leader = core.leader().filter(|leader| *leader != core.id);
-            if let Some(Ok(mut client)) = leader.map(|leader| core.gateway_of(leader)) {
-                let message = pb::LeavingRequest { header: leader.map(|leader| core.peers.header(leader)) };
-                // An older leader does not implement this call. This replica then reassigns its links itself.
-                let answer = timeout(ANSWER_TIMEOUT, client.leaving(message)).await;
-                tracing::trace!(?answer, "notified the leader that this replica is shutting down");
-            }
-            sleep(REPEAT).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = telling => {}
+        sleep(REPEAT).await;
     }
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without a leader after which this replica checks with its peers whether it is still a member.
@@ -20,39 +19,32 @@ const SILENCE: Duration = Duration::from_secs(2);
 ///
 /// An initial member that was never contacted also queries its peers. A peer may reply that its id is registered to
 /// another data directory, which stops the replica.
-pub(crate) async fn notice_removal(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    let noticing = async {
-        let mut heard = Instant::now();
-        let is_founder = core.initial_members.contains_key(&core.seat);
-        loop {
-            core.beat.next(POLL_INTERVAL).await;
-            let was_member = core.look(|metrics| metrics.membership_config.get_node(&core.id).is_some());
-            if core.status.borrow().quorum || !(was_member || is_founder) {
-                heard = Instant::now();
-            } else if heard.elapsed() >= SILENCE {
-                match ask_about_removal(&core).await {
-                    RemovalStatus::Replaced => return core.begin_with_nothing().await,
-                    // A replica that never was a member cannot have been removed.
-                    RemovalStatus::Removed if was_member => break,
-                    RemovalStatus::Removed | RemovalStatus::Nothing => heard = Instant::now(),
-                }
+pub(crate) async fn notice_removal(core: Arc<ReplicaCore>) {
+    let mut heard = Instant::now();
+    let is_founder = core.initial_members.contains_key(&core.seat);
+    loop {
+        core.beat.next(POLL_INTERVAL).await;
+        let was_member = core.with_metrics(|metrics| metrics.membership_config.get_node(&core.id).is_some());
+        if core.status.borrow().quorum || !(was_member || is_founder) {
+            heard = Instant::now();
+        } else if heard.elapsed() >= SILENCE {
+            match ask_about_removal(&core).await {
+                RemovalStatus::Replaced => return core.restart_empty().await,
+                // A replica that never was a member cannot have been removed.
+                RemovalStatus::Removed if was_member => break,
+                RemovalStatus::Removed | RemovalStatus::Nothing => heard = Instant::now(),
             }
         }
-        let reason = format!(
-            "replica {} was removed from the cluster: it no longer participates; its data directory is obsolete, \
-             and its id must never be used again",
-            core.id
-        );
-        tracing::error!("{reason}");
-        core.raft.runtime_config().elect(false);
-        // Cannot fail: this is the only place that sets the value.
-        let _ = core.removed.set(reason);
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = noticing => {}
     }
+    let reason = format!(
+        "replica {} was removed from the cluster: it no longer participates; its data directory is obsolete, \
+         and its id must never be used again",
+        core.id
+    );
+    tracing::error!("{reason}");
+    core.raft.runtime_config().elect(false);
+    // Cannot fail: this is the only place that sets the value.
+    let _ = core.removed.set(reason);
 }
 
 /// The peers' response to a removal check by a replica without a leader.
@@ -66,13 +58,10 @@ enum RemovalStatus {
 
 impl ReplicaCore {
     /// Marks the data directory for quarantine at the next start and stops the replica. Nothing is deleted.
-    async fn begin_with_nothing(&self) {
+    async fn restart_empty(&self) {
         let (dir, id) = (self.data_dir.clone(), self.id);
         let noted = self.peers.blocking().run(Work::Open, move || set_aside_at_start(&dir, id)).await;
-        let reason = match noted
-            .map_err(|error| error.to_string())
-            .and_then(|noted| noted.map_err(|e| e.to_string()))
-        {
+        let reason = match noted.map_err(std::io::Error::other).flatten() {
             Ok(()) => {
                 // Cannot fail: this is the only place that sets the value.
                 let _ = self.set_aside.set(());
@@ -97,31 +86,31 @@ async fn ask_about_removal(core: &ReplicaCore) -> RemovalStatus {
     // From feature level 2, removals are recorded in the Raft log. A new replica whose addition was lost is then not
     // mistaken for a removed one.
     let announced = core.cell.read(State::feature_level) >= level::ARCHIVE;
-    let here = LocalProgress { term: metrics.current_term, last_log_index: last, announced };
-    if core.comes_back && statuses.iter().any(|(_, status)| here.is_told_of_successor(status)) {
+    let here = LocalLogProgress { term: metrics.current_term, last_log_index: last, announced };
+    if core.comes_back && statuses.iter().any(|(_, status)| here.confirms_replacement(status)) {
         return RemovalStatus::Replaced;
     }
-    let removed = statuses.iter().any(|(_, status)| here.is_told_of_removal(status));
+    let removed = statuses.iter().any(|(_, status)| here.confirms_removal(status));
     if removed { RemovalStatus::Removed } else { RemovalStatus::Nothing }
 }
 
 /// This replica's term and log position, against which the peers' responses are checked.
 #[derive(Clone, Copy)]
-struct LocalProgress {
+struct LocalLogProgress {
     term: u64,
     last_log_index: LogIndex,
     /// Whether the feature level records removals permanently in the Raft log.
     announced: bool,
 }
 
-impl LocalProgress {
+impl LocalLogProgress {
     /// Returns whether the status shows that this replica must be replaced. Only the leader is trusted, because
     /// quarantined data is never read again.
-    fn is_told_of_successor(&self, status: &PeerStatus) -> bool {
-        status.leads && status.seat_open && self.is_told_of_removal(status)
+    fn confirms_replacement(&self, status: &PeerStatus) -> bool {
+        status.leads && status.seat_open && self.confirms_removal(status)
     }
 
-    fn is_told_of_removal(&self, status: &PeerStatus) -> bool {
+    fn confirms_removal(&self, status: &PeerStatus) -> bool {
         let gone = if self.announced { status.retired } else { status.not_a_member };
         gone && status.term >= self.term && status.last_log_index >= self.last_log_index
     }
@@ -137,25 +126,25 @@ mod tests {
 
     #[test]
     fn a_newcomer_whose_addition_got_lost_was_not_removed() {
-        let here = LocalProgress { term: 3, last_log_index: 10, announced: true };
+        let here = LocalLogProgress { term: 3, last_log_index: 10, announced: true };
         // The leader that was adding the replica lost leadership. The replica is not a member, but was never removed
         // either.
         let lost = PeerStatus { not_a_member: true, ..status(4, 12) };
-        assert!(!here.is_told_of_removal(&lost));
+        assert!(!here.confirms_removal(&lost));
         let retired = PeerStatus { not_a_member: true, retired: true, ..status(4, 12) };
-        assert!(here.is_told_of_removal(&retired));
-        let before_announcements = LocalProgress { announced: false, ..here };
+        assert!(here.confirms_removal(&retired));
+        let before_announcements = LocalLogProgress { announced: false, ..here };
         assert!(
-            before_announcements.is_told_of_removal(&lost),
+            before_announcements.confirms_removal(&lost),
             "below feature level 2, not being a member counts as removed"
         );
     }
 
     #[test]
     fn a_data_directory_is_of_no_use_only_by_the_word_of_a_leader_in_office() {
-        let here = LocalProgress { term: 3, last_log_index: 10, announced: true };
+        let here = LocalLogProgress { term: 3, last_log_index: 10, announced: true };
         let leader = PeerStatus { leads: true, retired: true, seat_open: true, ..status(4, 12) };
-        assert!(here.is_told_of_successor(&leader));
+        assert!(here.confirms_replacement(&leader));
         for other in [
             PeerStatus { leads: false, ..leader.clone() },
             PeerStatus { seat_open: false, ..leader.clone() },
@@ -163,18 +152,18 @@ mod tests {
             PeerStatus { term: 2, ..leader.clone() },
             PeerStatus { last_log_index: 9, ..leader },
         ] {
-            assert!(!here.is_told_of_successor(&other), "{other:?}");
+            assert!(!here.confirms_replacement(&other), "{other:?}");
         }
     }
 
     #[test]
     fn one_that_is_behind_cannot_say_who_was_removed() {
-        let here = LocalProgress { term: 3, last_log_index: 10, announced: true };
+        let here = LocalLogProgress { term: 3, last_log_index: 10, announced: true };
         for (term, last, believed) in
             [(3, 10, true), (5, 11, true), (2, 99, false), (3, 9, false), (7, 9, false)]
         {
             let retired = PeerStatus { retired: true, ..status(term, last) };
-            assert_eq!(here.is_told_of_removal(&retired), believed, "term {term}, entry {last}");
+            assert_eq!(here.confirms_removal(&retired), believed, "term {term}, entry {last}");
         }
     }
 }

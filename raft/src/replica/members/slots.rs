@@ -20,7 +20,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 /// Time without a response after which the previous holder of a member slot is considered dead.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -67,7 +66,7 @@ impl ReplicaCore {
     async fn restart_as(&self, id: ReplicaId) -> io::Error {
         let dir = self.data_dir.clone();
         let given = self.peers.blocking().run(crate::blocking::Work::Open, move || give_id(&dir, id)).await;
-        match given.map_err(|error| io::Error::other(error.to_string())).and_then(|given| given) {
+        match given.map_err(io::Error::other).flatten() {
             Ok(()) => {
                 // Cannot fail: this is the only place that sets the value.
                 let _ = self.comes_back_as.set(id);
@@ -81,8 +80,8 @@ impl ReplicaCore {
         }
     }
 
-    /// Assigns the member slot of a dead replica to the replica with this store, and returns its new id. Runs on the
-    /// leader.
+    /// Assigns the member slot of a dead replica to its replacement, whose data directory has the id `store`. Returns
+    /// the new replica id. Runs on the leader.
     pub(crate) async fn take_seat_here(&self, seat: ReplicaId, store: StoreId) -> Result<ReplicaId, String> {
         let holder = self.cell.read(|state| state.holder_of(seat));
         let former = self.cell.read(|state| state.store_of(holder));
@@ -96,7 +95,8 @@ impl ReplicaCore {
         if !leads_with_quorum(self.status.subscribe(), self.id).await || !self.knows_the_log() {
             return Err("the leader has no quorum or was only just elected: retrying".into());
         }
-        // Start the timer before taking the lock, so that it keeps running during other membership changes.
+        // Record when the replacement first asked before taking the lock, so that its wait for `SILENCE` also runs
+        // during other membership changes.
         let missed = *self.missed.lock().entry(holder).or_insert_with(Instant::now);
         let Ok(_one) = self.changing.try_lock() else {
             return Err("another membership change is in progress".into());
@@ -110,7 +110,7 @@ impl ReplicaCore {
         // added.
         if gone.is_none() && !successors.contains_key(&holder) {
             if self.cell.read(|state| state.wanted().contains_key(&seat)) {
-                // The slot has no voter that the new replica could displace.
+                // The slot is for a desired member and has no current member, so it can be assigned immediately.
                 return self.give_seat((seat, former), store).await;
             }
             return Err(format!(
@@ -224,25 +224,19 @@ impl ReplicaCore {
     }
 }
 
-/// Promotes rejoining replicas while this replica is the leader, until `stop` is cancelled.
-pub(crate) async fn seat_successors(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    let seating = async {
-        loop {
-            core.beat.next(POLL_INTERVAL).await;
-            if core.leader() != Some(core.id) {
-                core.missed.lock().clear();
-            }
-            // Keep the timers in `missed` running even if the leader has only intermittent contact with a quorum.
-            let leads = core.status.borrow().leads;
-            if leads && let Err(outcome) = core.seat_next().await {
-                tracing::debug!(?outcome, "a rejoining replica is not a voter yet");
-                sleep(PAUSE).await;
-            }
+/// Promotes rejoining replicas while this replica is the leader.
+pub(crate) async fn promote_replacements(core: Arc<ReplicaCore>) {
+    loop {
+        core.beat.next(POLL_INTERVAL).await;
+        if core.leader() != Some(core.id) {
+            core.missed.lock().clear();
         }
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = seating => {}
+        // Losing contact with a quorum does not clear `missed`, so that a replacement replica does not have to start
+        // its wait again.
+        let leads = core.status.borrow().leads;
+        if leads && let Err(outcome) = core.seat_next().await {
+            tracing::debug!(?outcome, "a rejoining replica is not a voter yet");
+            sleep(PAUSE).await;
+        }
     }
 }

@@ -18,18 +18,18 @@ pub(super) type VersionReport = (Program, Option<StoreId>);
 
 /// The result of the most recently sent query that has completed, for each member.
 #[derive(Debug, Default)]
-struct MemberPoll(BTreeMap<ReplicaId, PollResult>);
+struct VersionPoll(BTreeMap<ReplicaId, VersionPollResult>);
 
 #[derive(Debug)]
-struct PollResult {
+struct VersionPollResult {
     question: u32,
     at: Instant,
     /// The response. `None` if the member was unreachable or rejected the request.
     answer: Option<VersionReport>,
 }
 
-impl MemberPoll {
-    fn hear(&mut self, id: ReplicaId, heard: PollResult) {
+impl VersionPoll {
+    fn hear(&mut self, id: ReplicaId, heard: VersionPollResult) {
         // On a bad network, responses can arrive out of order.
         if self.0.get(&id).is_none_or(|last| last.question <= heard.question) {
             self.0.insert(id, heard);
@@ -49,7 +49,7 @@ impl MemberPoll {
     }
 }
 
-impl PollResult {
+impl VersionPollResult {
     fn is_fresh(&self, now: Instant) -> bool {
         now.duration_since(self.at) <= FRESH
     }
@@ -60,7 +60,7 @@ impl ReplicaCore {
     /// transit time: while one member is slow, the others are queried again.
     pub(super) async fn poll_members(&self, limit: Duration) -> VersionReports {
         let members = self.other_members();
-        let (mut poll, mut questions) = (MemberPoll::default(), FuturesUnordered::new());
+        let (mut poll, mut questions) = (VersionPoll::default(), FuturesUnordered::new());
         let mut next = Instant::now();
         let (end, mut question) = (next + limit, 0_u32);
         while !poll.is_complete(&members, Instant::now()) {
@@ -70,14 +70,14 @@ impl ReplicaCore {
                 () = sleep_until(end) => break,
                 () = sleep_until(next) => {
                     questions.extend(members.iter().map(|(id, address)| async move {
-                        let asked = Instant::now();
+                        let sent_at = Instant::now();
                         let status = self.peer_status_within(limit, *id, address).await.ok();
                         // Discard a late response: if this process was stalled, the response may be arbitrarily old.
-                        let in_time = status.filter(|_| asked.elapsed() <= limit);
+                        let in_time = status.filter(|_| sent_at.elapsed() <= limit);
                         let answer = in_time.map(|status| {
                             (program(&status), StoreId::try_from(status.store.as_ref()).ok())
                         });
-                        (*id, PollResult { question, at: Instant::now(), answer })
+                        (*id, VersionPollResult { question, at: Instant::now(), answer })
                     }));
                     question += 1;
                     next += ASK_AGAIN;
@@ -92,9 +92,9 @@ impl ReplicaCore {
 mod tests {
     use super::*;
 
-    fn heard(question: u32, at: Instant, level: Option<u16>) -> PollResult {
+    fn heard(question: u32, at: Instant, level: Option<u16>) -> VersionPollResult {
         let answer = level.map(|level| (Program { version: String::new(), feature_level_max: level }, None));
-        PollResult { question, at, answer }
+        VersionPollResult { question, at, answer }
     }
 
     #[test]
@@ -102,10 +102,10 @@ mod tests {
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         let members = [(2, String::new()), (3, String::new())];
-        let levels = |poll: MemberPoll, now| -> Vec<(ReplicaId, u16)> {
+        let levels = |poll: VersionPoll, now| -> Vec<(ReplicaId, u16)> {
             poll.fresh(now).into_iter().map(|(id, answer)| (id, answer.0.feature_level_max)).collect()
         };
-        let mut poll = MemberPoll::default();
+        let mut poll = VersionPoll::default();
         assert!(poll.is_complete(&[], start), "a poll of no members is complete");
         poll.hear(2, heard(0, start, Some(3)));
         assert!(!poll.is_complete(&members, start));
@@ -117,7 +117,7 @@ mod tests {
         assert!(poll.is_complete(&members, after(1_200)));
         assert_eq!(levels(poll, after(1_200)), [(2, 1), (3, 3)], "the response to the later query wins");
 
-        let mut gone = MemberPoll::default();
+        let mut gone = VersionPoll::default();
         gone.hear(2, heard(0, start, Some(3)));
         gone.hear(2, heard(1, after(500), None));
         gone.hear(3, heard(0, after(600), Some(3)));

@@ -17,7 +17,6 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 const FILE_NAME: &str = "synced";
-/// The file's temporary name during creation.
 const UNFINISHED: &str = "synced.new";
 const SLOTS: u64 = 2;
 /// Size of a slot in bytes, which is at least the size of a disk sector.
@@ -52,7 +51,6 @@ impl Watermark {
         Ok(watermark)
     }
 
-    /// Opens the watermark. Returns `None` if the file does not exist.
     pub(super) fn open(dir: &Path) -> Result<Option<Self>, EngineError> {
         let file = match File::options().read(true).write(true).open(dir.join(FILE_NAME)) {
             Ok(file) => file,

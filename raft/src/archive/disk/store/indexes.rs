@@ -1,6 +1,6 @@
 //! Verifies that each record can be found through all its indexes.
 
-use super::super::check::{CheckProgress, lost};
+use super::super::check::{IntegrityCheckProgress, lost};
 use super::{
     EVENTS, HASHES, HTLCS, HashKey, HtlcKey, NUMBERS, StoreError, StoreReader, StoredRecord, digest_of,
     hash_key, key_of, tag,
@@ -15,11 +15,11 @@ impl StoreReader {
         &self,
         wanted: Range<u64>,
         most: usize,
-    ) -> Result<CheckProgress, StoreError> {
-        let nothing = CheckProgress { records: 0, next: None };
+    ) -> Result<IntegrityCheckProgress, StoreError> {
+        let nothing = IntegrityCheckProgress { records: 0, next: None };
         // Records before `base` may be missing, because the archive resumed there after a gap.
         let ((base, _), Some(first)) = (self.base()?, self.first()?) else { return Ok(nothing) };
-        let (records, indexes) = (self.records()?, Indexes::open(&self.transaction)?);
+        let (records, indexes) = (self.records()?, IndexTables::open(&self.transaction)?);
         let mut seen = nothing;
         let mut expected = wanted.start.max(first);
         if expected >= wanted.end {
@@ -48,15 +48,14 @@ impl StoreReader {
     }
 }
 
-/// The index tables of a read transaction.
-struct Indexes {
+struct IndexTables {
     hashes: ReadOnlyTable<&'static HashKey, ()>,
     htlcs: ReadOnlyTable<&'static HtlcKey, ()>,
     numbers: ReadOnlyTable<(u8, u64), u64>,
     events: ReadOnlyTable<u64, u64>,
 }
 
-impl Indexes {
+impl IndexTables {
     fn open(transaction: &ReadTransaction) -> Result<Self, StoreError> {
         Ok(Self {
             hashes: transaction.open_table(HASHES)?,

@@ -7,7 +7,6 @@ use tempfile::TempDir;
 
 const CLUSTER_ID: [u8; 32] = [7; 32];
 
-/// Counters of the operations on the files that a store opened.
 #[derive(Debug, Default)]
 struct FileCounters {
     grown: AtomicUsize,
@@ -61,7 +60,7 @@ impl StorageBackend for CountingBackend {
 fn whatever_makes_a_file_of_the_archive_grow_its_size_is_durable_before_anything_is_written() {
     let (dir, seen) = (TempDir::new().unwrap(), Arc::new(FileCounters::default()));
     let open = || {
-        Store::open_with(dir.path(), &CLUSTER_ID, &|path, new| {
+        ArchiveDatabase::open_with(dir.path(), &CLUSTER_ID, &|path, new| {
             let file = backend::open(path, new)?;
             Ok(CountingBackend { file, has_grown: AtomicBool::new(false), seen: Arc::clone(&seen) })
         })
@@ -69,7 +68,7 @@ fn whatever_makes_a_file_of_the_archive_grow_its_size_is_durable_before_anything
     };
     drop(open());
     let made = seen.grown.load(Ordering::Relaxed);
-    assert!(made > 0, "a new one grows");
+    assert!(made > 0, "creating the file must grow it");
     let store = open();
     for number in 0..60 {
         let record = ArchiveRecord::Events(Vec::new());
@@ -78,6 +77,6 @@ fn whatever_makes_a_file_of_the_archive_grow_its_size_is_durable_before_anything
         store.write(&StoreChanges { records: vec![Arc::new(new)], base: None, durable }).unwrap();
     }
     drop(store);
-    assert!(seen.grown.load(Ordering::Relaxed) > made + 1, "one that is written to grows");
+    assert!(seen.grown.load(Ordering::Relaxed) > made + 1, "writing records must grow the file");
     assert_eq!(seen.too_early.load(Ordering::Relaxed), 0);
 }

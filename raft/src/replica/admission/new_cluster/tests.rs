@@ -20,10 +20,10 @@ fn wrote(last_log_index: u64) -> PeerStatus {
     PeerStatus { pristine: false, initialized: true, last_log_index, ..blank() }
 }
 
-fn judge(word: MarkerState, ready: bool, others: &[PeerStatus]) -> BootstrapStep {
+fn judge(marker: MarkerState, ready: bool, others: &[PeerStatus]) -> BootstrapStep {
     let first_members = &members();
     let statuses: PeerStatuses = (2..).zip(others.iter().cloned()).collect();
-    BootstrapRules { id: 1, first_members, word, ready }.judge(&statuses)
+    BootstrapRules { id: 1, first_members, marker, ready }.judge(&statuses)
 }
 
 const NOW: MarkerState = MarkerState::Given { waited: true };
@@ -31,8 +31,8 @@ const SOON: MarkerState = MarkerState::Given { waited: false };
 
 #[test]
 fn empty_disks_found_a_cluster_by_an_order_or_when_all_are_there() {
-    let missing = |ids: &[ReplicaId]| BootstrapStep::Wait(WaitReason::Missing(ids.to_vec()));
-    for (word, others, expected) in [
+    let missing = |ids: &[ReplicaId]| BootstrapStep::Wait(BootstrapWaitReason::Missing(ids.to_vec()));
+    for (marker, others, expected) in [
         (MarkerState::None, vec![], missing(&[2, 3])),
         (MarkerState::None, vec![blank()], missing(&[3])),
         (MarkerState::None, vec![blank(), blank()], BootstrapStep::Ready),
@@ -42,26 +42,26 @@ fn empty_disks_found_a_cluster_by_an_order_or_when_all_are_there() {
         (SOON, vec![blank()], missing(&[3])),
         (SOON, vec![blank(), blank()], BootstrapStep::Ready),
         // Without a valid marker, all members may simply have lost their disks.
-        (MarkerState::Ended, vec![blank()], BootstrapStep::Wait(WaitReason::NoOrder)),
-        (MarkerState::Ended, vec![blank(), blank()], BootstrapStep::Wait(WaitReason::NoOrder)),
+        (MarkerState::Ended, vec![blank()], BootstrapStep::Wait(BootstrapWaitReason::NoOrder)),
+        (MarkerState::Ended, vec![blank(), blank()], BootstrapStep::Wait(BootstrapWaitReason::NoOrder)),
         (MarkerState::Ended, vec![], missing(&[2, 3])),
     ] {
-        assert_eq!(judge(word, false, &others), expected, "{word:?} {others:?}");
+        assert_eq!(judge(marker, false, &others), expected, "{marker:?} {others:?}");
     }
 }
 
 #[test]
 fn nobody_founds_a_second_cluster_beside_one_that_has_written() {
-    for word in [MarkerState::None, NOW, MarkerState::Ended] {
+    for marker in [MarkerState::None, NOW, MarkerState::Ended] {
         for (others, who) in [(vec![wrote(9)], 2), (vec![blank(), wrote(9)], 3), (vec![wrote(0)], 2)] {
             assert_eq!(
-                judge(word, false, &others),
-                BootstrapStep::Wait(WaitReason::HasWritten(who)),
-                "{word:?} {others:?}"
+                judge(marker, false, &others),
+                BootstrapStep::Wait(BootstrapWaitReason::HasWritten(who)),
+                "{marker:?} {others:?}"
             );
         }
         // All members respond, and none has more than the entry that initializes the cluster.
-        assert_eq!(judge(word, false, &[wrote(0), blank()]), BootstrapStep::Begin);
+        assert_eq!(judge(marker, false, &[wrote(0), blank()]), BootstrapStep::Begin);
     }
 }
 
@@ -69,18 +69,18 @@ fn nobody_founds_a_second_cluster_beside_one_that_has_written() {
 fn who_has_seen_that_nobody_has_written_begins_when_a_majority_has() {
     assert_eq!(judge(NOW, true, &[blank(), blank()]), BootstrapStep::Ready);
     assert_eq!(judge(NOW, true, &[ready()]), BootstrapStep::Begin);
-    assert_eq!(judge(NOW, true, &[wrote(0)]), BootstrapStep::Begin, "with its consent");
+    assert_eq!(judge(NOW, true, &[wrote(0)]), BootstrapStep::Begin, "a peer has already begun");
     assert_eq!(
         judge(MarkerState::Ended, true, &[ready()]),
         BootstrapStep::Begin,
-        "the order ended in this moment"
+        "the bootstrap marker expired after this replica was ready"
     );
     assert_eq!(judge(NOW, true, &[]), BootstrapStep::Ready);
     let late = judge(NOW, true, &[ready(), wrote(9)]);
     assert_eq!(
         late,
-        BootstrapStep::Wait(WaitReason::HasWritten(3)),
-        "it was there before, and comes in the last moment"
+        BootstrapStep::Wait(BootstrapWaitReason::HasWritten(3)),
+        "a peer with existing data stops the bootstrap even if it responds late"
     );
 }
 
@@ -92,7 +92,7 @@ fn only_replicas_with_the_same_list_found_a_cluster() {
     for ready in [false, true] {
         assert_eq!(
             judge(NOW, ready, std::slice::from_ref(&other)),
-            BootstrapStep::Wait(WaitReason::OtherList(2))
+            BootstrapStep::Wait(BootstrapWaitReason::OtherList(2))
         );
     }
 }
@@ -106,7 +106,7 @@ fn older_versions_count_by_what_they_say() {
     let founded = PeerStatus { initialized: true, ..older.clone() };
     assert_eq!(
         judge(MarkerState::None, false, std::slice::from_ref(&founded)),
-        BootstrapStep::Wait(WaitReason::HasWritten(2))
+        BootstrapStep::Wait(BootstrapWaitReason::HasWritten(2))
     );
     assert_eq!(judge(MarkerState::None, false, &[founded, older]), BootstrapStep::Begin);
 }
@@ -114,13 +114,13 @@ fn older_versions_count_by_what_they_say() {
 #[test]
 fn every_wait_says_what_to_do() {
     let first_members = &members();
-    for word in [MarkerState::None, NOW, SOON, MarkerState::Ended] {
-        let rules = BootstrapRules { id: 1, first_members, word, ready: false };
+    for marker in [MarkerState::None, NOW, SOON, MarkerState::Ended] {
+        let rules = BootstrapRules { id: 1, first_members, marker, ready: false };
         for why in [
-            WaitReason::OtherList(2),
-            WaitReason::HasWritten(2),
-            WaitReason::Missing(vec![2, 3]),
-            WaitReason::NoOrder,
+            BootstrapWaitReason::OtherList(2),
+            BootstrapWaitReason::HasWritten(2),
+            BootstrapWaitReason::Missing(vec![2, 3]),
+            BootstrapWaitReason::NoOrder,
         ] {
             let text = rules.explain(&why);
             assert!(["start", "write", "bootstrap it"].iter().any(|verb| text.contains(verb)), "{text}");
