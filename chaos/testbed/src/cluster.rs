@@ -32,7 +32,7 @@ pub use operator::CommandOutput;
 pub use options::ClusterOptions;
 pub use process::{Executable, Process, ProcessError, die_with_parent};
 pub use quiesce::{InvoiceReads, read_all};
-pub use reads::Merchant;
+pub use reads::InvoiceCreator;
 pub use relay::{RelayState, TcpRelay};
 pub use replica::{Replica, StartOptions};
 pub use site::{Host, Loopback, Placement, Site};
@@ -52,7 +52,6 @@ use std::{
     time::Duration,
 };
 
-/// Timeout for a new cluster to become ready for payments.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Why a cluster could not be started or used.
@@ -60,7 +59,7 @@ const START_DEADLINE: Duration = Duration::from_secs(60);
 pub enum ClusterError {
     /// An operating system call failed, such as allocating a port or creating a directory.
     #[error("{0}")]
-    Machine(#[from] std::io::Error),
+    Io(#[from] std::io::Error),
     /// A child process could not be started or stopped.
     #[error(transparent)]
     Process(#[from] ProcessError),
@@ -99,7 +98,7 @@ pub struct Cluster {
     /// [`ClusterOptions::proxied`].
     pub ways: Vec<Vec<TcpRelay>>,
     options: ClusterOptions,
-    /// Declared last, so that the directory is removed after the processes are killed.
+    /// This field is declared last, so that the directory is removed after the processes are killed.
     dir: ClusterDir,
 }
 
@@ -113,9 +112,9 @@ impl Cluster {
         dir.keep = true;
         let mut lnds = Vec::new();
         for number in 1..=options.lnds {
-            lnds.push(Lnd::start(&options, dir.path(), number).await?);
+            lnds.push(Lnd::start(&options, &dir.path, number).await?);
         }
-        let (plan, placed) = plan(&options, dir.path(), &lnds).await?;
+        let (plan, placed) = plan(&options, &dir.path, &lnds).await?;
         let files = write_cluster(&plan)?;
         let mut ways = Vec::new();
         if options.proxied {
@@ -127,7 +126,7 @@ impl Cluster {
         for ((plan, files), (spot, reached)) in plan.replicas.into_iter().zip(files.replicas).zip(placed) {
             let start_as = options.start_as.clone();
             let placed = ReplicaSetup { plan, files, reached, spot, site: Arc::clone(&options.site) };
-            replicas.push(Replica::start(&options.executable, start_as, placed, dir.path())?);
+            replicas.push(Replica::start(&options.executable, start_as, placed, &dir.path)?);
         }
         let mut cluster = Self {
             replicas,
@@ -152,7 +151,7 @@ impl Cluster {
     /// Returns the directory with the cluster's data and logs.
     #[must_use]
     pub fn dir(&self) -> &Path {
-        self.dir.path()
+        &self.dir.path
     }
 
     /// Returns the options that the cluster was started with.
@@ -188,7 +187,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] if it does not become ready.
     pub async fn restart_lnd(&mut self, at: usize) -> Result<(), ClusterError> {
-        let dir = self.dir.path().to_owned();
+        let dir = self.dir.path.clone();
         self.lnds[at].restart(&self.options, &dir).await
     }
 
@@ -295,10 +294,6 @@ impl ClusterDir {
             None => tempfile::Builder::new().prefix("mux-").tempdir()?.keep(),
         };
         Ok(Self { path, keep })
-    }
-
-    fn path(&self) -> &Path {
-        &self.path
     }
 }
 

@@ -13,7 +13,7 @@ mod scenario;
 mod shop;
 
 pub use args::{Arguments, Command, DemoOptions, PayOptions, ShopOptions};
-pub use failover::{Kill, failover_ms, percentile};
+pub use failover::{ReplicaKill, failover_ms, percentile};
 pub use load::{JobMix, Load, LoadJob};
 
 use crate::{
@@ -31,7 +31,6 @@ use tokio::signal::unix::{SignalKind, signal};
 const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
 
-/// Timeout for a new cluster to reach the newest feature level.
 const NEWEST_DEADLINE: Duration = Duration::from_secs(30);
 
 /// An error that aborts the demo.
@@ -42,13 +41,13 @@ pub enum DemoError {
     Cluster(#[from] ClusterError),
     /// An operating system call failed.
     #[error(transparent)]
-    Machine(#[from] std::io::Error),
+    Io(#[from] std::io::Error),
     /// A payment could not be planned.
     #[error(transparent)]
     Plan(#[from] crate::payer::plan::PlanError),
     /// A step of the demo failed; the text describes which.
     #[error("{0}")]
-    Missing(String),
+    StepFailed(String),
 }
 
 /// The result of a demo run.
@@ -57,7 +56,7 @@ pub struct DemoResult {
     /// Payment counts by outcome.
     pub totals: Totals,
     /// The replicas that were killed with SIGKILL.
-    pub kills: Vec<Kill>,
+    pub kills: Vec<ReplicaKill>,
     /// Milliseconds from each kill to the next settle or fail at each affected front node, sorted.
     pub failover_ms: Vec<u64>,
     /// Number of HTLCs that an LND node failed because no interceptor was connected.
@@ -84,14 +83,8 @@ pub fn main(arguments: Arguments) -> ExitCode {
 }
 
 fn with_runtime(work: LocalBoxFuture<'_, Result<ExitCode, DemoError>>) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("demo: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
-    runtime.block_on(work).unwrap_or_else(|error| {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    runtime.map_err(DemoError::from).and_then(|runtime| runtime.block_on(work)).unwrap_or_else(|error| {
         eprintln!("demo: {error}");
         ExitCode::FAILURE
     })
@@ -145,13 +138,11 @@ async fn run_and_report(options: &DemoOptions) -> Result<(Cluster, ExitCode), De
     let endpoints = if options.keep {
         cluster.wait_newest_level(NEWEST_DEADLINE).await.map_err(ClusterError::from)?;
         examples::commands(&progress, &cluster);
+        progress.say("The cluster keeps running until you press Ctrl-C or send SIGTERM.");
         Some(report::endpoints(&cluster))
     } else {
         None
     };
-    if options.keep {
-        progress.say("The cluster keeps running until you press Ctrl-C or send SIGTERM.");
-    }
     if options.json {
         progress.print(&report::json(&outcome, endpoints).to_string());
     }

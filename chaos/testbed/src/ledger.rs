@@ -255,7 +255,7 @@ impl Ledger {
         payment.ends.push(end);
     }
 
-    /// Returns whether a valid payment to the virtual node with this hash is expected to settle.
+    /// Returns whether the ledger has a payment to the virtual node that has this hash and is expected to settle.
     #[must_use]
     pub fn expects_settle(&self, hash: &[u8]) -> bool {
         let honest = |payment: &PaymentRecord| {

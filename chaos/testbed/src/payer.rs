@@ -148,7 +148,7 @@ impl Default for RetryPolicy {
 pub struct Payer {
     peers: Arc<Vec<Arc<dyn FrontPeer>>>,
     ledger: Arc<Ledger>,
-    patience: RetryPolicy,
+    retry_policy: RetryPolicy,
     /// The wallets of a payer with mission control; `None` for a payer without it.
     wallets: Option<wallet::WalletPool>,
     rng: Arc<parking_lot::Mutex<StdRng>>,
@@ -160,13 +160,13 @@ impl Payer {
     pub fn new(
         peers: Vec<Arc<dyn FrontPeer>>,
         ledger: Arc<Ledger>,
-        patience: RetryPolicy,
+        retry_policy: RetryPolicy,
         seed: u64,
     ) -> Self {
         Self {
             peers: Arc::new(peers),
             ledger,
-            patience,
+            retry_policy,
             wallets: None,
             rng: Arc::new(parking_lot::Mutex::new(StdRng::seed_from_u64(seed))),
         }
@@ -174,8 +174,8 @@ impl Payer {
 
     /// Returns a copy of this payer with a different retry policy.
     #[must_use]
-    pub fn with_patience(&self, patience: RetryPolicy) -> Self {
-        Self { patience, ..self.clone() }
+    pub fn with_patience(&self, retry_policy: RetryPolicy) -> Self {
+        Self { retry_policy, ..self.clone() }
     }
 
     /// Enables mission control: creates `payers` wallets with no payment history, and each payment uses one of them.

@@ -2,30 +2,22 @@
 
 use std::{
     io::Write as _,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 /// Prints progress lines, prefixed with the elapsed time. Cheap to clone.
 #[derive(Clone)]
 pub struct ProgressLog {
-    began: Arc<Instant>,
-    quiet: bool,
+    began: Instant,
 }
 
 impl ProgressLog {
     /// Prints the title and starts the clock.
     #[must_use]
     pub fn begin(title: &str) -> Self {
-        let progress = Self { began: Arc::new(Instant::now()), quiet: false };
+        let progress = Self { began: Instant::now() };
         progress.print(title);
         progress
-    }
-
-    /// Creates an instance that prints nothing, for tests.
-    #[must_use]
-    pub fn quiet() -> Self {
-        Self { began: Arc::new(Instant::now()), quiet: true }
     }
 
     /// Returns the time since this instance was created.
@@ -41,10 +33,8 @@ impl ProgressLog {
 
     /// Prints text without a timestamp, such as a table or a list.
     pub fn print(&self, text: &str) {
-        if !self.quiet {
-            let mut out = std::io::stdout().lock();
-            // A closed stdout is no reason to abort the run.
-            let _ = writeln!(out, "{text}").and_then(|()| out.flush());
-        }
+        let mut out = std::io::stdout().lock();
+        // A closed stdout is no reason to abort the run.
+        let _ = writeln!(out, "{text}").and_then(|()| out.flush());
     }
 }

@@ -81,10 +81,10 @@ pub struct Receiver {
 }
 
 struct ReceiverState {
-    whims: FaultPolicy,
+    fault_policy: FaultPolicy,
     /// The signing key for each URL path.
     keys: Mutex<BTreeMap<String, Vec<u8>>>,
-    book: Mutex<DeliveryState>,
+    deliveries: Mutex<DeliveryState>,
 }
 
 #[derive(Default)]
@@ -93,15 +93,14 @@ struct DeliveryState {
     by_id: BTreeMap<String, MessageHistory>,
 }
 
-/// The delivery history of one message.
 #[derive(Default)]
 struct MessageHistory {
-    came: u32,
+    attempts: u32,
     taken: Option<InvoiceChange>,
 }
 
 #[derive(Deserialize)]
-struct Message {
+struct WebhookBody {
     data: InvoiceChange,
 }
 
@@ -110,9 +109,9 @@ impl Receiver {
     ///
     /// # Errors
     /// The port cannot be bound.
-    pub async fn start(ip: IpAddr, whims: FaultPolicy) -> std::io::Result<Self> {
+    pub async fn start(ip: IpAddr, fault_policy: FaultPolicy) -> std::io::Result<Self> {
         let listener = TcpListener::bind((ip, 0)).await?;
-        let mut receiver = Self::at(listener.local_addr()?, whims);
+        let mut receiver = Self::at(listener.local_addr()?, fault_policy);
         let router = receiver.router();
         let serving = tokio::spawn(async move {
             // `serve` never returns.
@@ -124,8 +123,9 @@ impl Receiver {
 
     /// Creates a receiver without a listener. The caller must serve [`Receiver::router`] at this address.
     #[must_use]
-    pub fn at(address: SocketAddr, whims: FaultPolicy) -> Self {
-        let shared = Arc::new(ReceiverState { whims, keys: Mutex::default(), book: Mutex::default() });
+    pub fn at(address: SocketAddr, fault_policy: FaultPolicy) -> Self {
+        let shared =
+            Arc::new(ReceiverState { fault_policy, keys: Mutex::default(), deliveries: Mutex::default() });
         Self { address, shared, serving: None }
     }
 
@@ -157,7 +157,7 @@ impl Receiver {
     /// Returns the deliveries received so far.
     #[must_use]
     pub fn notes(&self) -> DeliveryLog {
-        self.shared.book.lock().notes.clone()
+        self.shared.deliveries.lock().notes.clone()
     }
 }
 
@@ -174,17 +174,17 @@ async fn take(
     let (id, change) = match read(&key, &headers, &body) {
         Ok(read) => read,
         Err(why) => {
-            shared.book.lock().notes.wrong.push(why);
+            shared.deliveries.lock().notes.wrong.push(why);
             return StatusCode::BAD_REQUEST;
         }
     };
-    let whim = shared.book.lock().receive(&id, change.sequence, &shared.whims);
-    match whim {
+    let fault = shared.deliveries.lock().receive(&id, change.sequence, &shared.fault_policy);
+    match fault {
         DeliveryFault::None => {}
         DeliveryFault::Busy => return StatusCode::SERVICE_UNAVAILABLE,
         DeliveryFault::Slow(pause) => tokio::time::sleep(pause).await,
     }
-    shared.book.lock().enter(id, change);
+    shared.deliveries.lock().enter(id, change);
     StatusCode::NO_CONTENT
 }
 
@@ -201,28 +201,26 @@ fn read(key: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<(String, Invoice
     mac.update(body);
     let expected = format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()));
     if !header("webhook-signature")?.split(' ').any(|given| given == expected) {
-        return Err(format!("{id} has a wrong signature"));
+        return Err(format!("webhook message {id} has a wrong signature"));
     }
-    let message: Message =
-        serde_json::from_slice(body).map_err(|error| format!("{id} cannot be read: {error}"))?;
+    let message: WebhookBody = serde_json::from_slice(body)
+        .map_err(|error| format!("the body of webhook message {id} cannot be read: {error}"))?;
     Ok((id.to_owned(), message.data))
 }
 
 impl DeliveryState {
-    /// Counts a delivery attempt and chooses its fault.
-    fn receive(&mut self, id: &str, sequence: u64, whims: &FaultPolicy) -> DeliveryFault {
+    fn receive(&mut self, id: &str, sequence: u64, fault_policy: &FaultPolicy) -> DeliveryFault {
         let known = self.by_id.entry(id.to_owned()).or_default();
-        let whim = whims(sequence, known.came);
-        known.came += 1;
-        match whim {
+        let fault = fault_policy(sequence, known.attempts);
+        known.attempts += 1;
+        match fault {
             DeliveryFault::None => {}
             DeliveryFault::Busy => self.notes.turned_away += 1,
             DeliveryFault::Slow(_) => self.notes.kept_waiting += 1,
         }
-        whim
+        fault
     }
 
-    /// Records an accepted delivery.
     fn enter(&mut self, id: String, change: InvoiceChange) {
         let known = self.by_id.entry(id).or_default();
         match &known.taken {
@@ -276,12 +274,12 @@ mod tests {
             amount_msat: None,
             set_id: None,
         };
-        let mut book = DeliveryState::default();
-        book.enter("evt_7".into(), change("OPEN"));
-        book.enter("evt_7".into(), change("OPEN"));
-        assert_eq!((book.notes.told.len(), book.notes.repeated), (1, 1));
-        assert!(book.notes.wrong.is_empty());
-        book.enter("evt_7".into(), change("SETTLED"));
-        assert_eq!((book.notes.told.len(), book.notes.wrong.len()), (1, 1));
+        let mut deliveries = DeliveryState::default();
+        deliveries.enter("evt_7".into(), change("OPEN"));
+        deliveries.enter("evt_7".into(), change("OPEN"));
+        assert_eq!((deliveries.notes.told.len(), deliveries.notes.repeated), (1, 1));
+        assert!(deliveries.notes.wrong.is_empty());
+        deliveries.enter("evt_7".into(), change("SETTLED"));
+        assert_eq!((deliveries.notes.told.len(), deliveries.notes.wrong.len()), (1, 1));
     }
 }

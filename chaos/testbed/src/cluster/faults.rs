@@ -22,14 +22,14 @@ pub struct RandomFaultInjector {
     /// The faulty replica's index, its recovery time, and whether it is paused rather than killed.
     victim: Option<(usize, Instant, bool)>,
     /// The replica and LND whose connection is cut or stalled, and its recovery time.
-    way: Option<(usize, usize, Instant)>,
+    relay_fault: Option<(usize, usize, Instant)>,
 }
 
 impl RandomFaultInjector {
     /// Creates an injector with no active faults.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { rng: StdRng::seed_from_u64(seed), counts: FaultCounts::new(), victim: None, way: None }
+        Self { rng: StdRng::seed_from_u64(seed), counts: FaultCounts::new(), victim: None, relay_fault: None }
     }
 
     /// Injects faults for `duration`, then repairs all of them.
@@ -45,16 +45,16 @@ impl RandomFaultInjector {
         while Instant::now() < end {
             let pause = self.rng.random_range(100..900);
             tokio::time::sleep(Duration::from_millis(pause)).await;
-            self.mend_replica(cluster, false)?;
-            self.mend_way(cluster, false);
+            self.repair_replica(cluster, false)?;
+            self.repair_relay(cluster, false);
             if self.victim.is_none() && self.rng.random_bool(0.6) {
                 self.break_replica(cluster).await?;
             } else {
                 self.break_lnd(cluster).await?;
             }
         }
-        self.mend_replica(cluster, true)?;
-        self.mend_way(cluster, true);
+        self.repair_replica(cluster, true)?;
+        self.repair_relay(cluster, true);
         Ok(self.counts)
     }
 
@@ -82,7 +82,7 @@ impl RandomFaultInjector {
         Ok(())
     }
 
-    fn mend_replica(&mut self, cluster: &mut Cluster, at_once: bool) -> Result<(), ClusterError> {
+    fn repair_replica(&mut self, cluster: &mut Cluster, at_once: bool) -> Result<(), ClusterError> {
         let Some((at, until, paused)) = self.victim else { return Ok(()) };
         if !at_once && Instant::now() < until {
             return Ok(());
@@ -97,29 +97,29 @@ impl RandomFaultInjector {
     }
 
     /// Cuts or stalls one connection between a replica and an LND. Does nothing in a cluster without TCP relays.
-    fn break_way(&mut self, cluster: &Cluster) {
-        if self.way.is_some() || cluster.ways.is_empty() {
+    fn break_relay(&mut self, cluster: &Cluster) {
+        if self.relay_fault.is_some() || cluster.ways.is_empty() {
             return;
         }
         let replica = self.rng.random_range(0..cluster.ways.len());
         let lnd = self.rng.random_range(0..cluster.ways[replica].len());
-        let (way, what) = if self.rng.random_bool(0.5) {
+        let (relay_fault, what) = if self.rng.random_bool(0.5) {
             (RelayState::Cut, "connection cut")
         } else {
             (RelayState::Stalled, "connection stalled")
         };
-        cluster.ways[replica][lnd].set(way);
+        cluster.ways[replica][lnd].set(relay_fault);
         self.count(what);
         let down = Duration::from_millis(self.rng.random_range(200..6_000));
-        self.way = Some((replica, lnd, Instant::now() + down));
+        self.relay_fault = Some((replica, lnd, Instant::now() + down));
     }
 
-    fn mend_way(&mut self, cluster: &Cluster, at_once: bool) {
-        if let Some((replica, lnd, until)) = self.way
+    fn repair_relay(&mut self, cluster: &Cluster, at_once: bool) {
+        if let Some((replica, lnd, until)) = self.relay_fault
             && (at_once || Instant::now() >= until)
         {
             cluster.ways[replica][lnd].set(RelayState::Open);
-            self.way = None;
+            self.relay_fault = None;
         }
     }
 
@@ -128,7 +128,7 @@ impl RandomFaultInjector {
         let mut control = cluster.lnds[at].control();
         match self.rng.random_range(0..12) {
             10 | 11 => {
-                self.break_way(cluster);
+                self.break_relay(cluster);
                 Ok(())
             }
             0 | 1 => {
@@ -139,7 +139,7 @@ impl RandomFaultInjector {
                 let graceful = self.rng.random_bool(0.5);
                 let request =
                     RestartRequest { phases: vec![down, starting], graceful, peers_stay_offline: false };
-                done(control.restart(request).await)
+                ignore_precondition(control.restart(request).await)
             }
             2 => {
                 self.count("lnd process killed");
@@ -150,20 +150,20 @@ impl RandomFaultInjector {
                 let hold_slot_ms = self.rng.random_range(0..500);
                 let request =
                     CutStreamsRequest { mode: Mode::Reset.into(), hold_slot_ms, all_connections: true };
-                done(control.cut_streams(request).await)
+                ignore_precondition(control.cut_streams(request).await)
             }
             5 | 6 => {
                 self.count("peer flapped");
                 let channels = cluster.lnds[at].state().await?.channels;
                 let chan_id = channels[self.rng.random_range(0..channels.len())].chan_id;
-                done(control.peer_flap(ChannelRef { chan_id }).await)
+                ignore_precondition(control.peer_flap(ChannelRef { chan_id }).await)
             }
             7 => {
                 self.count("resolutions delayed");
                 let limit = [Stage::Mailbox, Stage::Sent, Stage::Signed][self.rng.random_range(0..3)];
                 let release_after_ms = self.rng.random_range(50..1_500);
                 let request = SetStageLimitRequest { chan_id: 0, limit: limit.into(), release_after_ms };
-                done(control.set_stage_limit(request).await)
+                ignore_precondition(control.set_stage_limit(request).await)
             }
             _ => {
                 self.count("block mined");
@@ -180,14 +180,14 @@ impl RandomFaultInjector {
             height = height.max(chain.tip_height);
         }
         for lnd in &cluster.lnds {
-            done(lnd.control().set_height(SetHeightRequest { height: height + 1 }).await)?;
+            ignore_precondition(lnd.control().set_height(SetHeightRequest { height: height + 1 }).await)?;
         }
         Ok(())
     }
 }
 
 /// Ignores a fault that the node rejects in its current state, for example because it is down.
-fn done<T>(result: Result<tonic::Response<T>, Status>) -> Result<(), ClusterError> {
+fn ignore_precondition<T>(result: Result<tonic::Response<T>, Status>) -> Result<(), ClusterError> {
     match result {
         Ok(_) => Ok(()),
         Err(status) if status.code() == Code::FailedPrecondition => Ok(()),

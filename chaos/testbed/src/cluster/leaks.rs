@@ -6,7 +6,7 @@
 
 use super::{Cluster, ClusterError};
 use crate::{
-    ledger::{check::Violation, leaks::Secrets},
+    ledger::{check::Violation, leaks::SecretScanner},
     payer::{PeerError, invoice::PayableInvoice},
 };
 use mux_proto::lndsim::v1::{SubscribeOutcomesRequest, outcome};
@@ -21,7 +21,6 @@ use tokio::{
 /// Timeout for fetching one HTTP page or one LND's list of outcomes.
 const FETCH_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The HTTP paths to search.
 const PAGES: [&str; 2] = ["/metrics", "/readyz?verbose"];
 
 /// The result of a search for leaked secrets.
@@ -45,7 +44,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] if a file, a page or an LND's outcomes cannot be read.
     pub async fn look_for_leaks(&mut self) -> Result<LeakReport, ClusterError> {
-        let mut secrets = Secrets::default();
+        let mut secrets = SecretScanner::default();
         let preimages = self.add_preimages(&mut secrets).await?;
         let keys = self.add_files(&mut secrets)?;
         self.add_invoices(&mut secrets, &keys).await?;
@@ -69,7 +68,7 @@ impl Cluster {
         Ok(report)
     }
 
-    async fn add_preimages(&self, secrets: &mut Secrets) -> Result<usize, ClusterError> {
+    async fn add_preimages(&self, secrets: &mut SecretScanner) -> Result<usize, ClusterError> {
         let mut learned = 0;
         for lnd in &self.lnds {
             let last = lnd.state().await?.last_outcome_seq;
@@ -103,7 +102,11 @@ impl Cluster {
     }
 
     /// Adds the payment request, payment secret and derived preimage of every stored invoice.
-    async fn add_invoices(&mut self, secrets: &mut Secrets, keys: &ClusterKeys) -> Result<(), ClusterError> {
+    async fn add_invoices(
+        &mut self,
+        secrets: &mut SecretScanner,
+        keys: &ClusterKeys,
+    ) -> Result<(), ClusterError> {
         let Some(replica) = self.replicas.iter_mut().find_map(|one| one.is_up().then_some(&*one)) else {
             return Ok(());
         };
@@ -120,7 +123,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn add_files(&self, secrets: &mut Secrets) -> Result<ClusterKeys, std::io::Error> {
+    fn add_files(&self, secrets: &mut SecretScanner) -> Result<ClusterKeys, std::io::Error> {
         let seed = std::fs::read_to_string(self.replicas[0].dir.join("seed"))?;
         let mut bytes = [0; 32];
         hex::decode_to_slice(seed.trim(), &mut bytes).map_err(std::io::Error::other)?;
@@ -152,7 +155,7 @@ impl Cluster {
 }
 
 /// Adds each Base64 line of a private key's PEM file as a secret.
-fn add_key(secrets: &mut Secrets, name: &str, path: &Path) -> Result<(), std::io::Error> {
+fn add_key(secrets: &mut SecretScanner, name: &str, path: &Path) -> Result<(), std::io::Error> {
     let text = std::fs::read_to_string(path)?;
     for line in text.lines().filter(|line| !line.starts_with("-----")) {
         secrets.add(name, line.as_bytes());

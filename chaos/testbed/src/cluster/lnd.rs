@@ -18,7 +18,6 @@ use std::{
 };
 use tonic::Status;
 
-/// Timeout for a simulated LND to start serving.
 const START_DEADLINE: Duration = Duration::from_secs(20);
 
 /// A running simulated LND.
@@ -126,7 +125,6 @@ fn unavailable(status: Status) -> PeerError {
     PeerError::Unavailable(status.to_string())
 }
 
-/// Returns the alias for a node number: alice, bob, and so on.
 fn alias(number: u32) -> String {
     const NAMES: [&str; 5] = ["alice", "bob", "carol", "dave", "erin"];
     let name = usize::try_from(number - 1).ok().and_then(|at| NAMES.get(at));
@@ -166,7 +164,7 @@ async fn launch(
     let mut process = Process::start_in(&spot.enter, &name, &options.executable, &arguments, &logs)?;
     let pid = process.pid();
     options.site.started(host, pid);
-    let ready = until(&format!("{alias} serves"), START_DEADLINE, || {
+    let ready = until(&format!("the simulated LND {alias} is serving"), START_DEADLINE, || {
         let ready = std::fs::read(&ready_file)
             .ok()
             .and_then(|bytes| serde_json::from_slice::<ReadyInfo>(&bytes).ok())

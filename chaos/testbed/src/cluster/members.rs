@@ -5,7 +5,6 @@ use muxd::init::ReplicaFiles;
 use std::{ffi::OsStr, path::Path, sync::Arc, time::Duration};
 use tokio::net::TcpStream;
 
-/// Timeout for a new replica to start listening.
 const LISTEN_MAX: Duration = Duration::from_secs(20);
 
 impl Cluster {
@@ -35,15 +34,15 @@ impl Cluster {
         let place = [OsStr::new("add-replica"), OsStr::new("--dir"), dir.as_os_str()];
         let own = own.as_flattened().iter().map(OsStr::new);
         let arguments: Vec<_> = place.into_iter().chain(own).chain(further.iter().copied()).collect();
-        let said = self.muxd(&arguments).await?;
-        if !said.done() {
-            return Err(ClusterError::Refused(format!("muxd add-replica failed: {said:?}")));
+        let output = self.muxd(&arguments).await?;
+        if !output.done() {
+            return Err(ClusterError::Refused(format!("muxd add-replica failed: {output:?}")));
         }
         let dir = dir.join(format!("replica-{id}"));
         let files =
             ReplicaFiles { id: plan.id, config: dir.join("muxd.toml"), data_dir: dir.join("data"), dir };
-        let founders = 1..=u64::from(self.options.replicas);
-        if founders.into_iter().any(|id| self.replicas.iter().all(|replica| replica.id != id)) {
+        let initial_members = 1..=u64::from(self.options.replicas);
+        if initial_members.into_iter().any(|id| self.replicas.iter().all(|replica| replica.id != id)) {
             self.name_members(&files.config)?;
         }
         let (listener, address) = (plan.raft_listen, plan.raft_address.clone());

@@ -156,7 +156,7 @@ impl ProxyProcess {
     /// Starts the second `--standby peer` process once `self.process` holds LND's interceptor slot, so that the second
     /// one is always the standby.
     async fn start_peer(&mut self, within: Duration) -> Result<(), ClusterError> {
-        let active = until("a peer holds the slot", within, || async {
+        let active = until("a `--standby peer` proxy holds LND's interceptor slot", within, || async {
             let page = String::from_utf8(fetch(self.metrics, "/metrics").await.ok()?).ok()?;
             page.contains("\nmux_proxy_seat_held 1\n").then_some(())
         });

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// Maximum number of concurrent reads per replica.
 const READS: usize = 16;
 
-/// Timeout for one read from a replica. Exceeding it counts as a violation.
+/// How long to retry reading an invoice from a replica before the ledger check reports it as unreadable.
 const READ_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Timeout for observing all replicas at the same applied index.
@@ -34,9 +34,9 @@ impl Cluster {
         payments: &[PaymentRecord],
         within: Duration,
     ) -> Result<ClusterView, ClusterError> {
-        // Ignore timeouts here. The collected records will show the problem.
+        // Ignore timeouts: the ledger check later reports any payment that is still unresolved.
         let _ = self.wait_ready(within).await;
-        let _ = self.wait_rest(within).await;
+        let _ = self.wait_idle(within).await;
         let hashes: BTreeSet<_> = payments
             .iter()
             .filter(|payment| !payment.order.foreign)
@@ -64,7 +64,7 @@ impl Cluster {
         Ok(ClusterView { replicas, lnds })
     }
 
-    async fn wait_rest(&self, within: Duration) -> Result<(), super::WaitError> {
+    async fn wait_idle(&self, within: Duration) -> Result<(), super::WaitError> {
         let client = &self.replicas[0].client;
         until("no HTLC or invoice is in flight", within, || async move {
             for lnd in &self.lnds {
@@ -87,8 +87,8 @@ impl Cluster {
         let mut seen = vec![BTreeMap::new(); self.replicas.len()];
         let deadline = Instant::now() + HASH_DEADLINE;
         while Instant::now() < deadline && common(&seen).is_none() {
-            let asked = self.replicas.iter().map(|replica| replica.client.status());
-            for (seen, status) in seen.iter_mut().zip(futures::future::join_all(asked).await) {
+            let requests = self.replicas.iter().map(|replica| replica.client.status());
+            for (seen, status) in seen.iter_mut().zip(futures::future::join_all(requests).await) {
                 if let Ok(status) = status {
                     seen.insert(status.applied_index, status.state_hash.to_vec());
                 }
@@ -115,13 +115,9 @@ pub async fn read_all(client: &ReplicaClient, hashes: &BTreeSet<PaymentHash>) ->
     let (mut invoices, mut unread) = InvoiceReads::default();
     while let Some((hash, read)) = reads.next().await {
         match read {
-            Ok(Some(invoice)) => {
-                invoices.insert(hash, invoice);
-            }
+            Ok(Some(invoice)) => drop(invoices.insert(hash, invoice)),
             Ok(None) => {}
-            Err(reason) => {
-                unread.insert(hash, reason);
-            }
+            Err(reason) => drop(unread.insert(hash, reason)),
         }
     }
     (invoices, unread)

@@ -13,7 +13,6 @@ use tonic::Code;
 /// Total timeout for creating an invoice, across all replicas.
 const ADD_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Delay before trying the next replica.
 const TRY_NEXT: Duration = Duration::from_millis(50);
 
 impl Cluster {
@@ -31,22 +30,17 @@ impl Cluster {
         let fronts = self.lnds.len().saturating_sub(self.options().spare_lnds as usize);
         let missing = Mutex::new(String::new());
         let ready = until("the cluster is ready", within, || {
-            let asked = up.iter().map(|(name, client)| async move { (name, client.status().await) });
-            let asked = futures::future::join_all(asked);
+            let requests = up.iter().map(|(name, client)| async move { (name, client.status().await) });
+            let requests = futures::future::join_all(requests);
             let missing = &missing;
             async move {
-                let answers = asked.await;
+                let answers = requests.await;
                 let found = answers
                     .iter()
-                    .find_map(|(name, status)| Some(format!("{name}: {}", lack(status, fronts)?)));
-                let found = found.or_else(|| disagreement(&answers));
-                match found {
-                    None => Some(()),
-                    Some(found) => {
-                        *missing.lock() = found;
-                        None
-                    }
-                }
+                    .find_map(|(name, status)| Some(format!("{name}: {}", unmet_condition(status, fronts)?)));
+                let Some(found) = found.or_else(|| disagreement(&answers)) else { return Some(()) };
+                *missing.lock() = found;
+                None
             }
         })
         .await;
@@ -61,9 +55,9 @@ impl Cluster {
     pub async fn wait_newest_level(&mut self, within: Duration) -> Result<(), WaitError> {
         let clients: Vec<_> = self.replicas.iter().map(|replica| replica.client.clone()).collect();
         until("the cluster is at the newest feature level", within, || async {
-            let asked = futures::future::join_all(clients.iter().map(ReplicaClient::status)).await;
+            let requests = futures::future::join_all(clients.iter().map(ReplicaClient::status)).await;
             let mut levels =
-                asked.iter().map(|status| status.as_ref().map_or(0, |status| status.feature_level));
+                requests.iter().map(|status| status.as_ref().map_or(0, |status| status.feature_level));
             levels.all(|level| level >= u32::from(COMMAND_FORMAT)).then_some(())
         })
         .await
@@ -91,22 +85,22 @@ impl Cluster {
 
     /// Returns the status of every replica that responds.
     pub async fn statuses(&mut self) -> Vec<GetStatusResponse> {
-        let asked = self
+        let requests = self
             .replicas
             .iter_mut()
             .filter_map(|replica| replica.is_up().then(|| replica.client.clone()))
             .map(|client| async move { client.status().await.ok() });
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Returns a client that creates invoices on any replica that responds. It does not track which replicas are up.
     #[must_use]
-    pub fn merchant(&self) -> Merchant {
-        Merchant { replicas: self.replicas.iter().map(|replica| replica.client.clone()).collect() }
+    pub fn merchant(&self) -> InvoiceCreator {
+        InvoiceCreator { replicas: self.replicas.iter().map(|replica| replica.client.clone()).collect() }
     }
 }
 
-fn lack(status: &Result<GetStatusResponse, CallError>, fronts: usize) -> Option<String> {
+fn unmet_condition(status: &Result<GetStatusResponse, CallError>, fronts: usize) -> Option<String> {
     let status = match status {
         Ok(status) => status,
         Err(error) => return Some(error.to_string()),
@@ -127,18 +121,18 @@ fn disagreement(answers: &[(&String, Result<GetStatusResponse, CallError>)]) -> 
     let mut leaders: Vec<_> =
         answers.iter().filter_map(|(_, status)| Some(status.as_ref().ok()?.leader)).collect();
     leaders.dedup();
-    (leaders.len() > 1).then(|| format!("leaders {leaders:?}"))
+    (leaders.len() > 1).then(|| format!("the replicas disagree on the leader: {leaders:?}"))
 }
 
 /// Creates invoices as an application would: tries a random replica, fails over to the next, and uses an idempotency
 /// key so that a retry does not create a second invoice.
 #[derive(Clone)]
-pub struct Merchant {
+pub struct InvoiceCreator {
     replicas: Vec<super::ReplicaClient>,
 }
 
-impl Merchant {
-    /// Creates a merchant. `replicas` must not be empty.
+impl InvoiceCreator {
+    /// Creates a client that uses these replicas. `replicas` must not be empty.
     #[must_use]
     pub fn new(replicas: Vec<super::ReplicaClient>) -> Self {
         Self { replicas }

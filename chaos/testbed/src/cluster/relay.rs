@@ -11,7 +11,6 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-/// Size of the relay buffer, in bytes.
 const CHUNK: usize = 16 * 1024;
 
 /// The state of a relay.
@@ -90,13 +89,9 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut state: watch:
         if state.wait_for(|state| *state == RelayState::Open).await.is_err() {
             return;
         }
-        match read {
-            Ok(length) if length > 0 => {
-                if to.write_all(&chunk[..length]).await.is_err() {
-                    return;
-                }
-            }
-            _ => return,
+        let Ok(length @ 1..) = read else { return };
+        if to.write_all(&chunk[..length]).await.is_err() {
+            return;
         }
     }
 }

@@ -56,7 +56,6 @@ pub struct Replica {
     site: Arc<dyn Site>,
 }
 
-/// The files, addresses and placement of a replica that is about to start.
 pub(super) struct ReplicaSetup {
     pub(super) plan: ReplicaPlan,
     pub(super) files: ReplicaFiles,

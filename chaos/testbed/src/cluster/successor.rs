@@ -20,8 +20,8 @@ impl SuccessorProcess {
     /// Finds the process whose pid is in the last log line that contains `text`. Returns `None` if that pid is
     /// `before`.
     pub(super) fn named_in(log: &Path, text: &str, before: u32, config: &Path) -> Option<Self> {
-        let said = std::fs::read_to_string(log).ok()?;
-        let line = said.lines().rfind(|line| line.contains(text))?;
+        let output = std::fs::read_to_string(log).ok()?;
+        let line = output.lines().rfind(|line| line.contains(text))?;
         let after = line.rsplit_once("pid")?.1;
         let digits = after.trim_start_matches(|letter: char| !letter.is_ascii_digit());
         let end = digits.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(digits.len());

@@ -1,16 +1,10 @@
 //! Example commands and `demo pay`, for a cluster that `demo --keep` left running.
 
-use super::{DemoError, PayOptions};
-use crate::{
-    cluster::{Cluster, ClusterError},
-    ledger::{Ledger, PaymentOutcome},
-    payer::{FrontPeer, LndPeer, Payer, PaymentPlan, RetryPolicy},
-    progress::ProgressLog,
-};
+use super::{DemoError, PayOptions, shop::connect_payer};
+use crate::{cluster::Cluster, ledger::PaymentOutcome, payer::PaymentPlan, progress::ProgressLog};
 use muxd::macaroon::Standard;
-use std::{process::ExitCode, sync::Arc};
+use std::process::ExitCode;
 
-/// Prints example commands that are ready to copy and paste.
 pub(super) fn commands(progress: &ProgressLog, cluster: &Cluster) {
     let Some(replica) = cluster.replicas.first() else { return };
     let all: Vec<_> = cluster.replicas.iter().map(|replica| replica.grpc.to_string()).collect();
@@ -34,19 +28,12 @@ pub(super) fn commands(progress: &ProgressLog, cluster: &Cluster) {
     progress.print(&format!("  export LNCLI_MACAROONPATH={}", macaroon.display()));
 }
 
-/// Runs `demo pay`.
 pub(super) async fn pay(options: PayOptions) -> Result<ExitCode, DemoError> {
-    let mut peers: Vec<Arc<dyn FrontPeer>> = Vec::new();
-    for address in &options.lnd {
-        let peer = LndPeer::connect(&address.to_string()).await.map_err(ClusterError::from)?;
-        peers.push(Arc::new(peer));
-    }
-    let ledger = Arc::new(Ledger::default());
-    let payer = Payer::new(peers, ledger.clone(), RetryPolicy::default(), rand::random());
+    let payer = connect_payer(&options.lnd).await?;
     let mut plan = PaymentPlan::new("by hand", options.invoice, options.parts);
     plan.amount_msat = options.amount_msat;
     let id = payer.pay(&plan).await?;
-    let record = ledger.payment(id);
+    let record = payer.ledger().payment(id);
     println!("{}", serde_json::to_string_pretty(&record).map_err(std::io::Error::from)?);
     let settled = record.ends.first() == Some(&PaymentOutcome::Settled);
     Ok(if settled { ExitCode::SUCCESS } else { ExitCode::FAILURE })

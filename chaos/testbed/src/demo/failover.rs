@@ -5,7 +5,7 @@ use mux_raft::types::NodePubkey;
 
 /// A record of one replica that was killed with SIGKILL.
 #[derive(Clone, Debug)]
-pub struct Kill {
+pub struct ReplicaKill {
     /// The replica's name.
     pub replica: String,
     /// A human-readable description of the replica's roles.
@@ -21,7 +21,7 @@ pub struct Kill {
 /// Counts only HTLCs for the virtual node that the killed replica cannot have resolved: those locked in after the kill,
 /// or replayed to its successor. Forwarded HTLCs do not count, because they need no decision.
 #[must_use]
-pub fn failover_ms(kill: &Kill, lnd: &LndView) -> Option<u64> {
+pub fn failover_ms(kill: &ReplicaKill, lnd: &LndView) -> Option<u64> {
     lnd.htlcs
         .iter()
         .filter(|htlc| htlc.added_unix_ms >= kill.unix_ms || htlc.offers > 1)
@@ -55,8 +55,12 @@ mod tests {
 
     #[test]
     fn only_answers_that_the_dead_replica_cannot_have_given_count() {
-        let kill =
-            Kill { replica: "replica-1".into(), role: "leader".into(), unix_ms: 100, concerned: Vec::new() };
+        let kill = ReplicaKill {
+            replica: "replica-1".into(),
+            role: "leader".into(),
+            unix_ms: 100,
+            concerned: Vec::new(),
+        };
         let late_answer_of_the_dead = htlc(90, 1, "SETTLE", 101);
         let forward = htlc(105, 1, "RESUME", 106);
         let replayed = htlc(90, 2, "SETTLE", 180);

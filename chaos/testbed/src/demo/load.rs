@@ -3,7 +3,7 @@
 
 use super::DemoError;
 use crate::{
-    cluster::{Cluster, ClusterError, Merchant, ReplicaClient, until},
+    cluster::{Cluster, ClusterError, InvoiceCreator, ReplicaClient, until},
     ledger::{Expectation, Ledger, PaymentOutcome},
     payer::{FrontPeer, Payer, PaymentDefect, PaymentPlan, RetryPolicy},
 };
@@ -22,16 +22,15 @@ const FORWARD_CHANNEL_SAT: i64 = 100_000_000;
 /// The shortest possible invoice expiry, in seconds.
 const SHORT_EXPIRY_SECS: u64 = 1;
 
-/// Maximum number of attempts to create a short-lived invoice.
 const SHORT_LIVED_TRIES: u32 = 20;
 
 /// Timeout for log time to pass the expiry of a short-lived invoice.
 const LOG_TIME_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Retry interval of a payer that waits for one front node. This is the resolution of the failover measurement.
+/// Retry interval for a payment through a single front node. It limits the precision of the measured failover time.
 const INSIST_EVERY: Duration = Duration::from_millis(20);
 
-/// One payment of the load.
+/// The kind of one payment that the load generator sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadJob {
     /// A valid payment.
@@ -49,7 +48,7 @@ pub enum LoadJob {
     Forward,
 }
 
-/// Maps sequence numbers to jobs so that the kinds of payments are spread evenly over the run.
+/// Chooses the kind of each payment from its sequence number, so that all kinds are spread evenly over the run.
 #[derive(Clone, Copy, Debug)]
 pub struct JobMix {
     /// Whether to leave out invalid payments.
@@ -69,7 +68,7 @@ impl JobMix {
         PaymentDefect::TooSoon,
     ];
 
-    /// Returns the job with this sequence number.
+    /// Returns the kind of payment to send for this sequence number.
     #[must_use]
     pub fn job(self, number: usize) -> LoadJob {
         let pay = |stored, open_amount, parts| LoadJob::Pay { stored, open_amount, parts };
@@ -87,11 +86,11 @@ impl JobMix {
     }
 }
 
-/// Runs jobs against a cluster. Cheap to clone.
+/// Generates load by creating invoices on a cluster and paying them. Cheap to clone.
 #[derive(Clone)]
 pub struct Load {
     payer: Payer,
-    merchant: Merchant,
+    merchant: InvoiceCreator,
     /// Clients of all replicas. Any of them can cancel an invoice.
     replicas: Vec<ReplicaClient>,
     /// For each LND, the outgoing channel for forwarded HTLCs.
@@ -107,7 +106,7 @@ impl Load {
     pub async fn new(
         cluster: &Cluster,
         ledger: Arc<Ledger>,
-        patience: RetryPolicy,
+        retry_policy: RetryPolicy,
         seed: u64,
     ) -> Result<Self, DemoError> {
         let mut forward_channels = Vec::new();
@@ -118,12 +117,13 @@ impl Load {
                 ..OpenChannelRequest::default()
             };
             let opened = lnd.control().open_channel(request).await;
-            let opened = opened.map_err(|status| DemoError::Missing(format!("{}: {status}", lnd.alias)))?;
+            let opened =
+                opened.map_err(|status| DemoError::StepFailed(format!("{}: {status}", lnd.alias)))?;
             forward_channels.push(opened.into_inner().chan_id);
         }
         let peers = cluster.lnds.iter().map(|lnd| lnd.peer.clone() as Arc<dyn FrontPeer>).collect();
         Ok(Self {
-            payer: Payer::new(peers, ledger, patience, seed),
+            payer: Payer::new(peers, ledger, retry_policy, seed),
             merchant: cluster.merchant(),
             replicas: cluster.replicas.iter().map(|replica| replica.client.clone()).collect(),
             forward_channels,
@@ -143,7 +143,7 @@ impl Load {
         &self.payer
     }
 
-    /// Runs one job to completion.
+    /// Sends one payment of the given kind and waits for its outcome.
     ///
     /// # Errors
     /// [`DemoError`] if no invoice could be created. A failed payment is not an error.
@@ -251,7 +251,7 @@ impl Load {
 
     async fn cancel(&self, invoice: &AddInvoiceResponse) -> Result<(), DemoError> {
         let hash = PaymentHash::try_from(invoice.hash.as_ref())
-            .map_err(|error| DemoError::Missing(format!("invalid payment hash in an invoice: {error}")))?;
+            .map_err(|error| DemoError::StepFailed(format!("invalid payment hash in an invoice: {error}")))?;
         let mut last = None;
         // A replica may be down, or the cluster may briefly have no leader.
         for at in 0..self.replicas.len() * 20 {
@@ -261,7 +261,7 @@ impl Load {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        Err(DemoError::Missing(format!("could not cancel an invoice: {last:?}")))
+        Err(DemoError::StepFailed(format!("could not cancel an invoice: {last:?}")))
     }
 
     /// Creates an invoice that expires soon. Retries if it expires before it is committed, as can happen during an
@@ -282,8 +282,8 @@ impl Load {
     /// after a period without quorum.
     async fn wait_log_time(&self, time_ms: u64) -> Result<(), DemoError> {
         let passed = until("log time passes an invoice's expiry", LOG_TIME_DEADLINE, || async {
-            let asked = self.replicas.iter().map(ReplicaClient::status);
-            let answers = futures::future::join_all(asked).await;
+            let requests = self.replicas.iter().map(ReplicaClient::status);
+            let answers = futures::future::join_all(requests).await;
             let newest = answers.into_iter().flatten().map(|status| status.log_time_ms).max();
             newest.is_some_and(|log_time_ms| log_time_ms > time_ms).then_some(())
         });

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 /// Maximum number of violations in the summary. The JSON output has all of them.
 const SHOWN_MAX: usize = 20;
 
-/// Prints the summary.
 pub(super) fn summary(progress: &ProgressLog, outcome: &DemoResult, cluster: &Cluster, files_stay: bool) {
     let totals = &outcome.totals;
     let mut table = Table::new();

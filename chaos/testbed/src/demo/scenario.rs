@@ -2,7 +2,7 @@
 
 use super::{
     DemoError, DemoOptions, DemoResult,
-    failover::{Kill, failover_ms},
+    failover::{ReplicaKill, failover_ms},
     load::{JobMix, Load, LoadJob},
 };
 use crate::{
@@ -15,7 +15,6 @@ use mux_raft::types::NodePubkey;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::JoinSet};
 
-/// Maximum number of concurrent payments.
 const CONCURRENT: usize = 8;
 
 /// Delay between starting two payments, so that the load outlasts a failover.
@@ -24,13 +23,10 @@ const SPACING: Duration = Duration::from_millis(25);
 /// Amount of the payments that wait at a front node during a failover.
 const WAITING_MSAT: u64 = 100_000;
 
-/// Timeout for the cluster to become ready after a replica restarts.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Timeout for the cluster to become idle at the end of the run.
 const REST_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Runs all steps of the demo.
 pub(super) async fn run(
     cluster: &mut Cluster,
     options: &DemoOptions,
@@ -39,13 +35,13 @@ pub(super) async fn run(
     print_roles(cluster, progress).await;
     let ledger = Arc::new(Ledger::default());
     let load = Load::new(cluster, ledger.clone(), RetryPolicy::default(), options.seed).await?;
-    let mut scenario = Scenario { cluster, load, ledger, progress, next: 0, kills: Vec::new() };
+    let mut scenario = DemoScenario { cluster, load, ledger, progress, next: 0, kills: Vec::new() };
     if options.payments > 0 {
         let third = options.payments / 3;
         progress.say("Paying stored and stateless invoices in one to four parts through both nodes. Some payments are deliberately invalid.");
         scenario.pay_without_faults(third).await?;
-        scenario.without(KillTarget::Leader, third).await?;
-        scenario.without(KillTarget::LinkOwner, options.payments - 2 * third).await?;
+        scenario.pay_during_kill(KillTarget::Leader, third).await?;
+        scenario.pay_during_kill(KillTarget::LinkOwner, options.payments - 2 * third).await?;
     }
     scenario.check_ledger().await
 }
@@ -76,17 +72,16 @@ enum KillTarget {
     LinkOwner,
 }
 
-struct Scenario<'a> {
+struct DemoScenario<'a> {
     cluster: &'a mut Cluster,
     load: Load,
     ledger: Arc<Ledger>,
     progress: &'a ProgressLog,
-    /// Sequence number of the next payment.
     next: usize,
-    kills: Vec<Kill>,
+    kills: Vec<ReplicaKill>,
 }
 
-impl Scenario<'_> {
+impl DemoScenario<'_> {
     async fn pay_without_faults(&mut self, payments: usize) -> Result<(), DemoError> {
         let mut running = JoinSet::new();
         self.begin(payments, &mut running).await;
@@ -96,9 +91,11 @@ impl Scenario<'_> {
     }
 
     /// Sends a batch of payments, kills a replica after the first quarter, and restarts it at the end.
-    async fn without(&mut self, victim: KillTarget, payments: usize) -> Result<(), DemoError> {
+    async fn pay_during_kill(&mut self, victim: KillTarget, payments: usize) -> Result<(), DemoError> {
         let Some((at, kill)) = self.choose(victim).await else {
-            return Err(DemoError::Missing(format!("cannot kill a replica: none has the role {victim:?}")));
+            return Err(DemoError::StepFailed(format!(
+                "cannot kill a replica: none has the role {victim:?}"
+            )));
         };
         let mut running = JoinSet::new();
         // One payment will wait at each affected front node. Create the invoices before the kill.
@@ -118,7 +115,7 @@ impl Scenario<'_> {
         // Measure failover only at front nodes where a payment is waiting. At other nodes the result would be the next
         // payment's arrival time, not the recovery time.
         let concerned = invoices.iter().map(|(front, _)| *front).collect();
-        let kill = Kill { unix_ms: unix_ms(), concerned, ..kill };
+        let kill = ReplicaKill { unix_ms: unix_ms(), concerned, ..kill };
         self.cluster.replicas[at].process.kill().await.map_err(crate::cluster::ClusterError::from)?;
         for (front, invoice) in invoices {
             let load = self.load.clone();
@@ -166,7 +163,7 @@ impl Scenario<'_> {
         }
     }
 
-    async fn choose(&mut self, victim: KillTarget) -> Option<(usize, Kill)> {
+    async fn choose(&mut self, victim: KillTarget) -> Option<(usize, ReplicaKill)> {
         let leader = self.cluster.leader().await?;
         let nodes: Vec<(String, NodePubkey)> =
             self.cluster.lnds.iter().map(|lnd| (lnd.alias.clone(), lnd.node)).collect();
@@ -191,7 +188,7 @@ impl Scenario<'_> {
         roles.extend(owned[at].iter().map(|(alias, _)| format!("handles {alias}'s HTLCs")));
         // Losing the leader blocks payments at every front node. Losing a link owner blocks only its own nodes.
         let concerned = if at == leader { &nodes } else { &owned[at] };
-        let kill = Kill {
+        let kill = ReplicaKill {
             replica: self.cluster.replicas[at].name.clone(),
             role: roles.join(", "),
             unix_ms: 0,
@@ -220,17 +217,17 @@ impl Scenario<'_> {
         self.progress.say(text + ".");
     }
 
-    async fn print_failover(&self, kill: &Kill) -> Result<(), DemoError> {
-        let mut told = Vec::new();
+    async fn print_failover(&self, kill: &ReplicaKill) -> Result<(), DemoError> {
+        let mut delays = Vec::new();
         for lnd in &self.cluster.lnds {
             if kill.concerned.contains(&lnd.node)
                 && let Some(ms) = failover_ms(kill, &lnd.books().await?)
             {
-                told.push(format!("after {ms} ms through {}", lnd.alias));
+                delays.push(format!("after {ms} ms through {}", lnd.alias));
             }
         }
-        if !told.is_empty() {
-            self.progress.say(format!("Payments resumed without {}: {}.", kill.replica, told.join(", ")));
+        if !delays.is_empty() {
+            self.progress.say(format!("Payments resumed without {}: {}.", kill.replica, delays.join(", ")));
         }
         Ok(())
     }
@@ -266,7 +263,7 @@ impl Scenario<'_> {
 /// Waits for all payments. Returns the first error that prevented a payment from being sent.
 async fn finish(running: &mut JoinSet<Result<(), DemoError>>) -> Result<(), DemoError> {
     while let Some(ended) = running.join_next().await {
-        ended.map_err(|error| DemoError::Missing(format!("a payment task failed: {error}")))??;
+        ended.map_err(|error| DemoError::StepFailed(format!("a payment task failed: {error}")))??;
     }
     Ok(())
 }

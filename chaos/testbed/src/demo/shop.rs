@@ -2,13 +2,13 @@
 
 use super::{DemoError, ShopOptions};
 use crate::{
-    cluster::{ClusterError, Merchant, ReplicaClient},
+    cluster::{ClusterError, InvoiceCreator, ReplicaClient},
     ledger::{Ledger, PaymentOutcome, PaymentRecord},
     payer::{FrontPeer, LndPeer, Payer, PaymentPlan, RetryPolicy},
 };
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use serde_json::json;
-use std::{collections::BTreeMap, process::ExitCode, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, process::ExitCode, sync::Arc, time::Duration};
 use tokio::{
     signal::unix::{SignalKind, signal},
     task::JoinSet,
@@ -23,12 +23,12 @@ const PAYERS: usize = 100;
 /// A payment that takes longer than this many milliseconds is reported as slow.
 const SLOW_MS: u64 = 1_000;
 
-/// The result of one order: an error if no payment could be attempted.
+/// The result of creating and paying one invoice. It is an error if no payment could be attempted.
 type OrderResult = Result<(), DemoError>;
 
 pub(super) async fn run(options: ShopOptions) -> Result<ExitCode, DemoError> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let (merchant, payer) = (merchant(&options)?, payer(&options).await?);
+    let (merchant, payer) = (merchant(&options)?, connect_payer(&options.lnd).await?.remembering(PAYERS));
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / options.rate);
     // Catch up on payments that a busy machine delayed.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -48,24 +48,23 @@ pub(super) async fn run(options: ShopOptions) -> Result<ExitCode, DemoError> {
     Ok(report(payer.ledger(), seconds, &no_invoice))
 }
 
-fn merchant(options: &ShopOptions) -> Result<Merchant, DemoError> {
+fn merchant(options: &ShopOptions) -> Result<InvoiceCreator, DemoError> {
     let clients = options.replica.iter().map(|address| ReplicaClient::new(*address, &options.files));
     let clients: Result<Vec<_>, _> = clients.collect();
-    Ok(Merchant::new(clients.map_err(ClusterError::from)?))
+    Ok(InvoiceCreator::new(clients.map_err(ClusterError::from)?))
 }
 
-async fn payer(options: &ShopOptions) -> Result<Payer, DemoError> {
+/// Creates a payer that pays through the simulated LND nodes with these control addresses.
+pub(super) async fn connect_payer(lnds: &[SocketAddr]) -> Result<Payer, DemoError> {
     let mut peers: Vec<Arc<dyn FrontPeer>> = Vec::new();
-    for address in &options.lnd {
+    for address in lnds {
         let peer = LndPeer::connect(&address.to_string()).await.map_err(ClusterError::from)?;
         peers.push(Arc::new(peer));
     }
-    let payer = Payer::new(peers, Arc::new(Ledger::default()), RetryPolicy::default(), rand::random());
-    Ok(payer.remembering(PAYERS))
+    Ok(Payer::new(peers, Arc::default(), RetryPolicy::default(), rand::random()))
 }
 
-/// Creates an invoice and pays it.
-async fn order(merchant: Merchant, payer: Payer) -> OrderResult {
+async fn order(merchant: InvoiceCreator, payer: Payer) -> OrderResult {
     let request = AddInvoiceRequest {
         amount_msat: AMOUNT_MSAT,
         what: Some(What::Description("shop".into())),
@@ -87,7 +86,7 @@ fn count(no_invoice: &mut BTreeMap<String, u64>, ended: Result<OrderResult, toki
     *no_invoice.entry(wrong).or_default() += 1;
 }
 
-/// Prints the results as one JSON object. The exit code is 0 only if every order was paid.
+/// Prints the results as one JSON object. The exit code is 0 only if every invoice was created and paid.
 fn report(ledger: &Ledger, seconds: f64, no_invoice: &BTreeMap<String, u64>) -> ExitCode {
     let payments = ledger.snapshot();
     let unpaid: Vec<_> =
@@ -95,7 +94,7 @@ fn report(ledger: &Ledger, seconds: f64, no_invoice: &BTreeMap<String, u64>) -> 
     let took_ms = |payment: &&PaymentRecord| payment.ended_unix_ms.saturating_sub(payment.started_unix_ms);
     let slow: Vec<_> = payments.iter().filter(|payment| took_ms(payment) > SLOW_MS).collect();
     let (paid, all) = (payments.len() - unpaid.len(), payments.len());
-    let told = json!({
+    let summary = json!({
         "seconds": seconds,
         "payments": all,
         "paid": paid,
@@ -105,6 +104,6 @@ fn report(ledger: &Ledger, seconds: f64, no_invoice: &BTreeMap<String, u64>) -> 
         "unpaid": unpaid,
         "slow": slow,
     });
-    println!("{told}");
+    println!("{summary}");
     if unpaid.is_empty() && no_invoice.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -19,11 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum delay in milliseconds until the cluster learns that LND resolved an HTLC. A link polls LND after 2 s of
 /// silence and waits 5 s for the response. The cluster also trusts a link owner's last contact for 3 s (`muxd::link`,
 /// `SESSION_FRESH_MS`).
-const NEWS_LATE_MAX_MS: u64 = 10_000;
+const RESOLUTION_DELAY_MAX_MS: u64 = 10_000;
 
 /// Maximum delay in milliseconds between a decision and its SETTLE reaching LND. Covers a link move and the longest
 /// fault that the `nemesis` fault injector causes (12 s).
-const ANSWER_LATE_MAX_MS: u64 = 20_000;
+const SETTLE_DELAY_MAX_MS: u64 = 20_000;
 
 /// Maximum difference in milliseconds between log time and the LND nodes' clock. A leader's clock may be skewed by 5 s.
 const CLOCKS_DIFFER_MAX_MS: u64 = 5_000;
@@ -57,8 +57,8 @@ pub fn check(payments: &[PaymentRecord], view: &ClusterView) -> Vec<Violation> {
         }
     }
     let mut cx = CheckContext { payments, view, by_hash, violations: Vec::new() };
-    payments::one_end_each(&mut cx);
-    payments::ends_are_as_they_must_be(&mut cx);
+    payments::one_outcome_each(&mut cx);
+    payments::outcomes_are_as_expected(&mut cx);
     payments::honest_payments_are_taken(&mut cx);
     payments::one_paid_payment_per_hash(&mut cx);
     payments::preimage_means_decided(&mut cx);
@@ -70,7 +70,7 @@ pub fn check(payments: &[PaymentRecord], view: &ClusterView) -> Vec<Violation> {
     lnd_records::no_complaints(&mut cx);
     replicas::state_hashes_agree(&mut cx);
     replicas::acknowledged_invoices_are_there(&mut cx);
-    replicas::replicas_tell_the_same(&mut cx);
+    replicas::invoices_agree(&mut cx);
     cx.violations
 }
 
@@ -98,7 +98,7 @@ impl<'a> CheckContext<'a> {
     fn is_lost(&self, hash: &PaymentHash, htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
         is_lost_by_lnd(htlc)
             || is_forgotten(htlc)
-            || is_lost_under_way(htlc, decided)
+            || is_lost_in_flight(htlc, decided)
             || (is_lost_before_decision(htlc, decided) && self.is_hold(hash))
     }
 
@@ -116,7 +116,6 @@ impl<'a> CheckContext<'a> {
 /// The label of payments to hold invoices.
 pub const HOLD_LABEL: &str = "held";
 
-/// Formats an HTLC's identity for a violation report.
 fn name(lnd: &LndView, htlc: &HtlcEntry) -> String {
     format!("{} chan {} htlc {}", lnd.alias, htlc.chan_id, htlc.htlc_id)
 }
@@ -156,9 +155,9 @@ fn is_forgotten(htlc: &HtlcEntry) -> bool {
 /// This excuses only the loss of dust. LND replays a larger HTLC on chain, where the cluster must settle it. Off chain,
 /// LND fails an HTLC only when it is so close to expiry that the cluster would no longer decide to settle it.
 ///
-/// The close and the decision must also be near in time: within `NEWS_LATE_MAX_MS` if the close came first, and
-/// `ANSWER_LATE_MAX_MS` otherwise.
-fn is_lost_under_way(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
+/// The close and the decision must also be near in time: within `RESOLUTION_DELAY_MAX_MS` if the close came first, and
+/// `SETTLE_DELAY_MAX_MS` otherwise.
+fn is_lost_in_flight(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
     let end = htlc.r#final.filter(|end| htlc.lost_as_dust && !end.settled);
     // LND either rejects a late SETTLE, or accepts it for an already resolved HTLC that it still holds.
     let too_late = |answer: &ClientAnswer| {
@@ -172,7 +171,7 @@ fn is_lost_under_way(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
     end.is_some()
         && htlc.answers.iter().all(too_late)
         && decided.decided_at_ms > 0
-        && waited_ms <= ANSWER_LATE_MAX_MS + CLOCKS_DIFFER_MAX_MS
+        && waited_ms <= SETTLE_DELAY_MAX_MS + CLOCKS_DIFFER_MAX_MS
         && !is_decided_too_late(htlc, decided)
 }
 
@@ -181,6 +180,6 @@ fn is_lost_under_way(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
 fn is_decided_too_late(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
     htlc.r#final.is_some_and(|end| {
         let late_ms = decided.proposed_ms.saturating_sub(end.unix_ms);
-        !end.settled && late_ms > NEWS_LATE_MAX_MS + CLOCKS_DIFFER_MAX_MS
+        !end.settled && late_ms > RESOLUTION_DELAY_MAX_MS + CLOCKS_DIFFER_MAX_MS
     })
 }

@@ -17,10 +17,9 @@ const SECRET_LEN_MIN: usize = 16;
 /// Length in bytes of the prefix under which an encoded secret is indexed.
 const HEAD_LEN: usize = 8;
 
-/// Number of bits of the prefix hash that indexes `sieve`.
+/// Number of bits in the hash of a secret's prefix. The hash is an index into `SecretScanner::sieve`.
 const MARK_BITS: u32 = 16;
 
-/// One encoding of one secret.
 struct EncodedSecret {
     secret: usize,
     form: &'static str,
@@ -28,27 +27,27 @@ struct EncodedSecret {
 }
 
 /// A set of secrets to search for; see the [module](self). Deliberately not printable.
-pub struct Secrets {
+pub struct SecretScanner {
     names: Vec<String>,
-    /// For each hash value, whether any prefix has it. This filter skips most positions of a text.
+    /// For each hash value, whether the prefix of any secret hashes to it. This lets the search skip most of a text.
     sieve: Vec<bool>,
     by_head: HashMap<[u8; HEAD_LEN], Vec<EncodedSecret>>,
 }
 
-impl Default for Secrets {
+impl Default for SecretScanner {
     fn default() -> Self {
         Self { names: Vec::new(), sieve: vec![false; 1 << MARK_BITS], by_head: HashMap::new() }
     }
 }
 
-/// Hashes the first four bytes. The multiplier spreads them over the high bits.
+/// Hashes the first four bytes of a prefix to an index into the filter table, by multiplicative hashing.
 fn mark(head: &[u8; HEAD_LEN]) -> usize {
     let [a, b, c, d, ..] = *head;
     let spread = u32::from_le_bytes([a, b, c, d]).wrapping_mul(0x9e37_79b1);
     usize::try_from(spread >> (u32::BITS - MARK_BITS)).unwrap_or(0)
 }
 
-impl Secrets {
+impl SecretScanner {
     /// Adds a secret under a name that is safe to print. Ignores secrets so short that they would match by chance.
     pub fn add(&mut self, name: impl Into<String>, secret: &[u8]) {
         if secret.len() < SECRET_LEN_MIN {
@@ -69,10 +68,10 @@ impl Secrets {
         }
     }
 
-    fn insert(&mut self, spelling: EncodedSecret) {
-        if let Some(head) = spelling.text.first_chunk() {
+    fn insert(&mut self, encoded: EncodedSecret) {
+        if let Some(head) = encoded.text.first_chunk() {
             self.sieve[mark(head)] = true;
-            self.by_head.entry(*head).or_default().push(spelling);
+            self.by_head.entry(*head).or_default().push(encoded);
         }
     }
 
@@ -98,10 +97,10 @@ impl Secrets {
             if !self.sieve[mark(head)] {
                 continue;
             }
-            for spelling in self.by_head.get(head).map_or(&[][..], Vec::as_slice) {
-                if text[at..].starts_with(&spelling.text) && seen.insert((spelling.secret, spelling.form)) {
-                    let name = &self.names[spelling.secret];
-                    let evidence = format!("{name} as {} in {place}, byte {at}", spelling.form);
+            for encoded in self.by_head.get(head).map_or(&[][..], Vec::as_slice) {
+                if text[at..].starts_with(&encoded.text) && seen.insert((encoded.secret, encoded.form)) {
+                    let name = &self.names[encoded.secret];
+                    let evidence = format!("{name} as {} in {place}, byte {at}", encoded.form);
                     found.push(Violation { rule: "secret_leaked", evidence });
                 }
             }
@@ -115,8 +114,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn secrets(secret: &[u8]) -> Secrets {
-        let mut secrets = Secrets::default();
+    fn secrets(secret: &[u8]) -> SecretScanner {
+        let mut secrets = SecretScanner::default();
         secrets.add("a preimage", secret);
         secrets
     }
@@ -162,7 +161,7 @@ mod tests {
     fn secrets_with_the_same_beginning_are_told_apart() {
         let (first, mut second) = ([7; 32], [7; 32]);
         second[31] = 8;
-        let mut secrets = Secrets::default();
+        let mut secrets = SecretScanner::default();
         secrets.add("first", &first);
         secrets.add("second", &second);
         let found = secrets.found_in("the log", hex::encode(second).as_bytes());

@@ -27,7 +27,7 @@ pub struct ReplicaView {
 }
 
 /// An invoice as reported by a replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InvoiceView {
     /// The invoice's state.
     pub state: mux::InvoiceState,

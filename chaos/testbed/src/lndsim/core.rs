@@ -43,22 +43,23 @@ pub use channel::Channel;
 pub use failure::{Code, Failure};
 pub use htlc::{FinalResolution, HtlcKey, Outcome, Resolution};
 pub use input::{Command, Input, StreamId};
-pub use output::{Output, Rejected, Reply, StepResult, StreamError, StreamErrorCode};
+pub use output::{Output, Rejected, Reply, StepResult, StreamError};
 pub use package::{Package, PackageRef};
 pub use record::Record;
 pub use settings::Settings;
 pub use views::NoResolution;
 
-use channel::Status;
+use channel::ChannelStatus;
 use htlc::Htlc;
-use memory::{Timer, VolatileState};
+use memory::{TimerEvent, VolatileState};
 use mux_proto::lndsim::v1::Power;
 use mux_raft::types::{PaymentHash, Preimage};
 use rand::{SeedableRng as _, rngs::StdRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The state that survives a crash of the node.
-struct Database {
+#[derive(Default)]
+struct PersistentState {
     settings: Settings,
     chain: Chain,
     channels: BTreeMap<u64, Channel>,
@@ -89,7 +90,7 @@ struct PendingWrites {
 
 /// Event counters since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counters {
+struct InterceptorCounters {
     accepted: u64,
     refused: u64,
     killed: u64,
@@ -98,10 +99,10 @@ struct Counters {
 
 /// The simulated node.
 pub struct Core {
-    db: Database,
+    db: PersistentState,
     mem: VolatileState,
     dirty: PendingWrites,
-    counters: Counters,
+    counters: InterceptorCounters,
     last_kill: String,
     rng: StdRng,
     now_ms: u64,
@@ -115,24 +116,12 @@ impl Core {
     #[must_use]
     pub fn start(settings: Settings, height: u32, records: Vec<Record>, seed: u64) -> Self {
         let chain = Chain::new(&settings.network, height);
-        let db = Database {
-            settings,
-            chain,
-            channels: BTreeMap::new(),
-            htlcs: BTreeMap::new(),
-            live: BTreeSet::new(),
-            forwards: BTreeSet::new(),
-            packages: BTreeMap::new(),
-            witness: BTreeMap::new(),
-            invoices: BTreeSet::new(),
-            outcomes: Vec::new(),
-            complaints: Vec::new(),
-        };
+        let db = PersistentState { settings, chain, ..PersistentState::default() };
         let mut core = Self {
             db,
             mem: VolatileState::new(Power::Down),
             dirty: PendingWrites::default(),
-            counters: Counters::default(),
+            counters: InterceptorCounters::default(),
             last_kill: String::new(),
             rng: StdRng::seed_from_u64(seed),
             now_ms: 0,
@@ -231,11 +220,11 @@ impl Core {
             && entry.key().0 <= self.now_ms
         {
             match entry.remove() {
-                Timer::Release(key) => self.release(key),
-                Timer::SlotExpires(stream) => self.break_slot(stream),
-                Timer::NextPhase => self.next_phase(),
-                Timer::CatchUp => self.catch_up(),
-                Timer::HealthCheck => self.check_health(),
+                TimerEvent::Release(key) => self.release(key),
+                TimerEvent::SlotExpires(stream) => self.break_slot(stream),
+                TimerEvent::NextPhase => self.next_phase(),
+                TimerEvent::CatchUp => self.catch_up(),
+                TimerEvent::HealthCheck => self.check_health(),
             }
             self.run_loop();
         }
@@ -265,14 +254,14 @@ impl Core {
         outputs
     }
 
-    /// Returns the HTLC and marks it for persisting.
+    /// Returns the HTLC, and marks it as changed so that this step writes it to the journal.
     fn htlc_mut(&mut self, key: HtlcKey) -> Option<&mut Htlc> {
         let htlc = self.db.htlcs.get_mut(&key)?;
         self.dirty.htlcs.insert(key);
         Some(htlc)
     }
 
-    /// Returns the channel and marks it for persisting.
+    /// Returns the channel, and marks it as changed so that this step writes it to the journal.
     fn channel_mut(&mut self, chan_id: u64) -> Option<&mut Channel> {
         let channel = self.db.channels.get_mut(&chan_id)?;
         self.dirty.channels.insert(chan_id);
@@ -287,7 +276,7 @@ impl Core {
     }
 
     /// Returns the channels that a control request selects. A `chan_id` of 0 selects all.
-    fn channels_meant(&self, chan_id: u64) -> Result<Vec<u64>, Rejected> {
+    fn selected_channels(&self, chan_id: u64) -> Result<Vec<u64>, Rejected> {
         if chan_id == 0 {
             return Ok(self.db.channels.keys().copied().collect());
         }
@@ -334,6 +323,6 @@ impl Core {
     }
 
     fn is_open(&self, chan_id: u64) -> bool {
-        self.db.channels.get(&chan_id).is_some_and(|channel| channel.status == Status::Open)
+        self.db.channels.get(&chan_id).is_some_and(|channel| channel.status == ChannelStatus::Open)
     }
 }

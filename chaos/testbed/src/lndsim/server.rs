@@ -2,7 +2,7 @@
 //!
 //! [`InProcessNode`] is a node without sockets or files, for single-threaded simulations. It exposes LND's services and the
 //! control API as routes. [`Server::start`] serves a node on two ports: LND's services with TLS, and the control API in
-//! plaintext. Every input goes through `node::Node::apply`, which writes the journal before any effect is visible. As
+//! plaintext. Every input goes through `NodeRuntime::apply`, which writes the journal before any effect is visible. As
 //! in LND, a stream's response headers are sent only with its first message (see `lazy_headers`).
 
 mod chain_kit;
@@ -40,5 +40,5 @@ type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
 
 /// Implements each of a node's gRPC services.
 struct NodeService {
-    node: std::sync::Arc<node::Node>,
+    node: std::sync::Arc<node::NodeRuntime>,
 }

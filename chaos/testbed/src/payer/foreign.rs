@@ -11,10 +11,8 @@ use mux_raft::types::{PaymentHash, Preimage};
 use rand::RngCore as _;
 use tokio::time::Instant;
 
-/// Length of an onion packet in bytes.
 const ONION_LEN: usize = 1366;
 
-/// See [`Payer::pay_foreign`].
 pub(super) async fn pay(payer: &Payer, peer: usize, outgoing_chan_id: u64, amount_msat: u64) -> PaymentId {
     let mut preimage = [0; 32];
     let mut onion = vec![0; ONION_LEN];
@@ -34,7 +32,7 @@ pub(super) async fn pay(payer: &Payer, peer: usize, outgoing_chan_id: u64, amoun
     });
     let htlc = ForeignHtlc { hash, preimage, onion, outgoing_chan_id, amount_msat };
     let sent = retry(payer, id, peer, &htlc);
-    let end = match tokio::time::timeout(payer.patience.give_up_after, sent).await {
+    let end = match tokio::time::timeout(payer.retry_policy.give_up_after, sent).await {
         Err(_) => PaymentOutcome::Undecided,
         Ok(Err(error)) => PaymentOutcome::NotSent(error.to_string()),
         Ok(Ok(PartOutcome::Settled { .. })) => PaymentOutcome::Settled,
@@ -59,10 +57,10 @@ async fn retry(
             Err(PeerError::Unavailable(_)) => true,
             Ok(PartOutcome::Settled { .. }) | Err(PeerError::Refused(_)) => false,
         };
-        if !again || started.elapsed() > payer.patience.retry_for {
+        if !again || started.elapsed() > payer.retry_policy.retry_for {
             return sent;
         }
-        tokio::time::sleep(payer.patience.backoff).await;
+        tokio::time::sleep(payer.retry_policy.backoff).await;
     }
 }
 

@@ -45,7 +45,7 @@ pub struct PayableInvoice {
     pub hash: PaymentHash,
     /// The payment secret to put in the onion.
     pub secret: PaymentSecret,
-    /// The signer: the virtual node.
+    /// The node that signed the invoice, which is the virtual node.
     pub payee: NodePubkey,
     /// The amount, or `None` if the payer chooses it.
     pub amount_msat: Option<u64>,

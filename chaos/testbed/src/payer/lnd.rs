@@ -20,7 +20,6 @@ use tower::ServiceExt as _;
 /// Timeout for control calls. They are local and return immediately, so this only guards against a hang.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Delay before resubscribing to outcomes.
 const FOLLOW_AGAIN: Duration = Duration::from_millis(50);
 
 /// Maximum gRPC message size in bytes. Ledgers of long runs exceed tonic's default of 4 MiB.
@@ -48,7 +47,7 @@ impl LndPeer {
     /// # Errors
     /// [`PeerError`] if the node returns no valid public key.
     pub async fn over(controls: PeerChannel) -> Result<Self, PeerError> {
-        Ok(Self::asked(control_client(controls)).await?.following())
+        Ok(Self::identify(control_client(controls)).await?.following())
     }
 
     /// Connects without subscribing to outcomes, for load tests. Waiting for an HTLC's outcome then never completes.
@@ -56,10 +55,10 @@ impl LndPeer {
     /// # Errors
     /// [`PeerError`] if the node is unreachable or returns no valid public key.
     pub async fn silent(control_address: &str) -> Result<Self, PeerError> {
-        Self::asked(connect_control(control_address).await?).await
+        Self::identify(connect_control(control_address).await?).await
     }
 
-    async fn asked(control: ControlClient<PeerChannel>) -> Result<Self, PeerError> {
+    async fn identify(control: ControlClient<PeerChannel>) -> Result<Self, PeerError> {
         let state = control
             .clone()
             .get_state(GetStateRequest {})

@@ -33,6 +33,6 @@ async fn forwards_pass_and_the_virtual_node_is_nobody_without_an_interceptor() {
     let record = ledger.payment(refused);
     let [PaymentOutcome::Failed(failure)] = record.ends.as_slice() else { panic!("{record:?}") };
     assert_eq!((failure.source, failure.code), (FailureSource::FrontNode, UNKNOWN_NEXT_PEER));
-    assert_eq!(record.parts.len(), 1, "permanent: not tried again");
+    assert_eq!(record.parts.len(), 1, "a permanent failure should not be retried");
     lnd.stop().await;
 }

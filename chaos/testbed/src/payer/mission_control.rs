@@ -11,7 +11,7 @@ use mux_raft::types::NodePubkey;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// `DefaultPenaltyHalfLife` (missioncontrol.go).
+/// Time in which a failure's penalty halves (LND's `DefaultPenaltyHalfLife`, missioncontrol.go).
 const PENALTY_HALF_LIFE: Duration = Duration::from_secs(3_600);
 
 /// `prevSuccessProbability` (missioncontrol.go): the probability for a pair that last succeeded, and for the payer's
@@ -25,13 +25,13 @@ const UNTRIED: f64 = 0.6;
 /// other pairs.
 const APRIORI_WEIGHT: f64 = 0.5;
 
-/// `DefaultMinRouteProbability` (pathfind.go).
+/// Routes with a lower success probability are not tried (LND's `DefaultMinRouteProbability`, pathfind.go).
 const CHANCE_MIN: f64 = 0.01;
 
-/// `DefaultMinFailureRelaxInterval` (missioncontrol.go).
+/// For this long after a failure, failures of larger amounts are ignored (LND's `DefaultMinFailureRelaxInterval`).
 const RELAX_AFTER: Duration = Duration::from_secs(60);
 
-/// `minSecondChanceInterval` (missioncontrol.go).
+/// Minimum time between two penalty-free retries of a node pair (LND's `minSecondChanceInterval`).
 const SECOND_CHANCE_AFTER: Duration = Duration::from_secs(60);
 
 /// `DefaultAttemptCost` and `DefaultAttemptCostPPM` (pathfind.go): the virtual cost of a failed attempt.
@@ -65,17 +65,15 @@ pub enum RetryDecision {
     GiveUp,
 }
 
-/// A node in the payer's graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Vertex {
-    /// The payer's own node.
+enum GraphNode {
     Payer,
     Node(NodePubkey),
 }
 
-type Pair = (Vertex, Vertex);
+type NodePair = (GraphNode, GraphNode);
 
-/// `TimedPairResult` (missioncontrol.go).
+/// The last payment results between two nodes, like LND's `TimedPairResult` (missioncontrol.go).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PairResult {
     failed: Option<Duration>,
@@ -88,8 +86,8 @@ struct PairResult {
 /// One payer's history of payment results; see the [module](self).
 #[derive(Clone, Debug, Default)]
 pub struct MissionControl {
-    pairs: BTreeMap<Pair, PairResult>,
-    second_chances: BTreeMap<Pair, Duration>,
+    pairs: BTreeMap<NodePair, PairResult>,
+    second_chances: BTreeMap<NodePair, Duration>,
 }
 
 impl MissionControl {
@@ -97,9 +95,9 @@ impl MissionControl {
     /// pathfind.go).
     #[must_use]
     pub fn cost(&self, now: Duration, route: &CandidateRoute) -> Option<f64> {
-        let front = Vertex::Node(route.front);
+        let front = GraphNode::Node(route.front);
         let last =
-            self.pair_chance(now, (front, Vertex::Node(route.payee)), route.amount_msat, APRIORI_WEIGHT);
+            self.pair_chance(now, (front, GraphNode::Node(route.payee)), route.amount_msat, APRIORI_WEIGHT);
         let chance = last * self.local_chance(now, front);
         let (amount, fee) = (msat(route.amount_msat), msat(route.fee_msat));
         let weight = fee + amount * f64::from(route.cltv_delta) * RISK_BILLIONTHS / 1e9;
@@ -112,8 +110,7 @@ impl MissionControl {
     pub fn learn(&mut self, now: Duration, route: &CandidateRoute, end: &PartOutcome) -> RetryDecision {
         match end {
             PartOutcome::Settled { .. } => {
-                self.own_channel_worked(route);
-                self.last_hop_worked(route);
+                self.route_worked(route);
                 RetryDecision::TryOn
             }
             PartOutcome::Failed(PartFailure { source, code, .. }) => match source {
@@ -139,13 +136,11 @@ impl MissionControl {
     fn payee_failed(&mut self, now: Duration, route: &CandidateRoute, code: u16) -> RetryDecision {
         match code {
             bolt4::MPP_TIMEOUT => {
-                self.own_channel_worked(route);
-                self.last_hop_worked(route);
+                self.route_worked(route);
                 RetryDecision::TryOn
             }
             bolt4::INCORRECT_DETAILS | bolt4::INCORRECT_PAYMENT_AMOUNT => {
-                self.own_channel_worked(route);
-                self.last_hop_worked(route);
+                self.route_worked(route);
                 RetryDecision::GiveUp
             }
             bolt4::FINAL_EXPIRY_TOO_SOON => RetryDecision::GiveUp,
@@ -155,7 +150,7 @@ impl MissionControl {
                 RetryDecision::TryOn
             }
             _ => {
-                self.node_failed(now, Vertex::Node(route.payee));
+                self.node_failed(now, GraphNode::Node(route.payee));
                 self.pair_failed(now, last_hop(route));
                 self.own_channel_worked(route);
                 RetryDecision::GiveUp
@@ -191,7 +186,7 @@ impl MissionControl {
             | bolt4::INVALID_ONION_KEY => self.pair_failed(now, last_hop(route)),
             // Any other failure penalizes the front node itself, because it is the payer's direct peer.
             _ => {
-                self.node_failed(now, Vertex::Node(route.front));
+                self.node_failed(now, GraphNode::Node(route.front));
                 self.pair_failed(now, own_channel(route));
                 self.pair_failed(now, last_hop(route));
             }
@@ -202,12 +197,13 @@ impl MissionControl {
         self.worked(own_channel(route), route.amount_msat.saturating_add(route.fee_msat));
     }
 
-    fn last_hop_worked(&mut self, route: &CandidateRoute) {
+    fn route_worked(&mut self, route: &CandidateRoute) {
+        self.own_channel_worked(route);
         self.worked(last_hop(route), route.amount_msat);
     }
 
     /// Records a success for a node pair, like LND's `setLastPairResult` (missioncontrol_state.go).
-    fn worked(&mut self, pair: Pair, amount_msat: u64) {
+    fn worked(&mut self, pair: NodePair, amount_msat: u64) {
         let known = self.pairs.entry(pair).or_default();
         known.success_msat = known.success_msat.max(amount_msat);
         if known.failed.is_some() && amount_msat >= known.fail_msat {
@@ -216,7 +212,7 @@ impl MissionControl {
     }
 
     /// Records a failure for a node pair, like LND's `setLastPairResult`. An amount of 0 means that any amount fails.
-    fn failed(&mut self, now: Duration, pair: Pair, amount_msat: u64) {
+    fn failed(&mut self, now: Duration, pair: NodePair, amount_msat: u64) {
         let known = self.pairs.entry(pair).or_default();
         let soon = known.failed.is_some_and(|failed| now.saturating_sub(failed) < RELAX_AFTER);
         if soon && amount_msat > known.fail_msat {
@@ -230,13 +226,13 @@ impl MissionControl {
     }
 
     /// Penalizes a node pair in both directions and for any amount, like LND's `failPair`.
-    fn pair_failed(&mut self, now: Duration, (from, to): Pair) {
+    fn pair_failed(&mut self, now: Duration, (from, to): NodePair) {
         self.failed(now, (from, to), 0);
         self.failed(now, (to, from), 0);
     }
 
     /// Penalizes all pairs of a node, like LND's `setAllFail` (missioncontrol_state.go).
-    fn node_failed(&mut self, now: Duration, node: Vertex) {
+    fn node_failed(&mut self, now: Duration, node: GraphNode) {
         for ((from, to), known) in &mut self.pairs {
             if *from == node || *to == node {
                 *known = PairResult { failed: Some(now), ..PairResult::default() };
@@ -246,7 +242,7 @@ impl MissionControl {
 
     /// Returns whether to retry without a penalty, because the payer may have used an outdated channel policy
     /// (`requestSecondChance`, missioncontrol_state.go).
-    fn gets_second_chance(&mut self, now: Duration, pair: Pair) -> bool {
+    fn gets_second_chance(&mut self, now: Duration, pair: NodePair) -> bool {
         let last = self.second_chances.get(&pair);
         let granted = last.is_none_or(|last| now.saturating_sub(*last) > SECOND_CHANCE_AFTER);
         if granted {
@@ -257,13 +253,13 @@ impl MissionControl {
 
     /// Returns the success probability of the payer's own channel to a front node (`LocalPairProbability`,
     /// probability_apriori.go).
-    fn local_chance(&self, now: Duration, front: Vertex) -> f64 {
-        recovered(self.pairs.get(&(Vertex::Payer, front)), now, u64::MAX, PROVEN)
+    fn local_chance(&self, now: Duration, front: GraphNode) -> f64 {
+        recovered(self.pairs.get(&(GraphNode::Payer, front)), now, u64::MAX, PROVEN)
     }
 
     /// Returns the success probability of a node pair (`PairProbability`, probability_apriori.go). LND does not know a
     /// hint's capacity, and assumes one so large that it has no effect (`fakeHopHintCapacity`, pathfind.go).
-    fn pair_chance(&self, now: Duration, (from, to): Pair, amount_msat: u64, apriori_weight: f64) -> f64 {
+    fn pair_chance(&self, now: Duration, (from, to): NodePair, amount_msat: u64, apriori_weight: f64) -> f64 {
         let apriori_factor = 1.0 / (1.0 - apriori_weight) - 1.0;
         let (mut sum, mut weights) = (UNTRIED * apriori_factor, apriori_factor);
         for known in self.pairs.iter().filter(|((other, _), _)| *other == from).map(|(_, known)| known) {
@@ -302,12 +298,12 @@ fn msat(amount: u64) -> f64 {
     amount as f64
 }
 
-fn own_channel(route: &CandidateRoute) -> Pair {
-    (Vertex::Payer, Vertex::Node(route.front))
+fn own_channel(route: &CandidateRoute) -> NodePair {
+    (GraphNode::Payer, GraphNode::Node(route.front))
 }
 
-fn last_hop(route: &CandidateRoute) -> Pair {
-    (Vertex::Node(route.front), Vertex::Node(route.payee))
+fn last_hop(route: &CandidateRoute) -> NodePair {
+    (GraphNode::Node(route.front), GraphNode::Node(route.payee))
 }
 
 #[cfg(test)]

@@ -129,12 +129,12 @@ pub fn build(hop: &Hop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
 ///
 /// # Errors
 /// [`OnionError`] if the route or the amounts cannot be encoded in an onion.
-pub fn build_last_hop(hop: &Hop, terms: &PartTerms) -> Result<LastHop, OnionError> {
+pub fn build_last_hop(hop: &Hop, terms: &PartTerms) -> Result<LastHopOnion, OnionError> {
     let payee = PublicKey::from_slice(&hop.payee.0)?;
     let session_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
     let hops = vec![route_hop(payee, hop.scid, terms.amount_msat, terms.final_cltv)];
     let (packet, amount_msat, expiry) = ldk_onion(hops, &session_key, terms)?;
-    Ok(LastHop { packet: packet.encode(), amount_msat, expiry })
+    Ok(LastHopOnion { packet: packet.encode(), amount_msat, expiry })
 }
 
 /// Returns the onion for a route, with the amount and expiry of the first HTLC.
@@ -159,7 +159,7 @@ fn ldk_onion(
 }
 
 /// The result of [`build_last_hop`].
-pub struct LastHop {
+pub struct LastHopOnion {
     /// The packet for the virtual node, 1366 bytes.
     pub packet: Vec<u8>,
     /// The amount in the onion's payload.
@@ -218,17 +218,21 @@ pub fn obfuscate_failure(packet: &[u8], secret: &[u8; 32]) -> Vec<u8> {
     bytes
 }
 
-struct Layer {
+struct PeeledLayer {
     payload: Vec<u8>,
     next_packet: Vec<u8>,
     #[cfg(test)]
     is_final: bool,
 }
 
-fn take_layer_off(packet: &OnionPacket, secret: &[u8; 32], hash: &PaymentHash) -> Result<Layer, OnionError> {
+fn take_layer_off(
+    packet: &OnionPacket,
+    secret: &[u8; 32],
+    hash: &PaymentHash,
+) -> Result<PeeledLayer, OnionError> {
     let bytes = packet.encode();
     if bytes.len() != PACKET_LEN {
-        return Err(OnionError::Layer("wrong length"));
+        return Err(OnionError::Layer("the packet is not 1366 bytes long"));
     }
     if mac(&sub_key(b"mu", secret), &[&packet.hop_data, &hash.0]) != packet.hmac {
         return Err(OnionError::Layer("MAC does not verify"));
@@ -250,7 +254,7 @@ fn take_layer_off(packet: &OnionPacket, secret: &[u8; 32], hash: &PaymentHash) -
     next_packet.extend_from_slice(&next.serialize());
     next_packet.extend_from_slice(&data[end + HMAC_LEN..end + HMAC_LEN + HOP_DATA_LEN]);
     next_packet.extend_from_slice(next_hmac);
-    Ok(Layer {
+    Ok(PeeledLayer {
         payload: data[prefix..end].to_vec(),
         next_packet,
         #[cfg(test)]
@@ -305,7 +309,11 @@ impl ForwardPayload {
             }
             payload = &payload[start + len..];
         }
-        if order.scid == 0 { Err(OnionError::Layer("no next channel")) } else { Ok(order) }
+        if order.scid == 0 {
+            Err(OnionError::Layer("the payload has no outgoing short channel ID"))
+        } else {
+            Ok(order)
+        }
     }
 }
 

@@ -24,18 +24,12 @@ impl OutcomeRegistry {
         let key = HtlcKey { chan_id: outcome.chan_id, htlc_id: outcome.htlc_id };
         let Some(ended) = read(outcome) else { return };
         let mut slots = self.slots.lock();
-        match slots.remove(&key) {
-            Some(OutcomeEntry::Awaited(waiting)) => {
-                // The payer may have timed out and dropped the receiver.
-                let _ = waiting.send(ended.clone());
-                slots.insert(key, OutcomeEntry::Ended(ended));
-            }
-            Some(first @ OutcomeEntry::Ended(_)) => {
-                slots.insert(key, first);
-            }
-            None => {
-                slots.insert(key, OutcomeEntry::Ended(ended));
-            }
+        if !matches!(slots.get(&key), Some(OutcomeEntry::Ended(_)))
+            && let Some(OutcomeEntry::Awaited(waiting)) =
+                slots.insert(key, OutcomeEntry::Ended(ended.clone()))
+        {
+            // The payer may have timed out and dropped the receiver.
+            let _ = waiting.send(ended);
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
 /// The state shared by all attempts of a payment.
 pub(super) struct PaymentContext {
     pub(super) route: PaymentParams,
-    /// The paying wallet, if the payer uses mission control.
+    /// The simulated wallet that sends this payment, if the payer uses mission control.
     pub(super) wallet: Option<Wallet>,
     /// Set once no more attempts may be sent.
     pub(super) closed: AtomicBool,
@@ -25,16 +25,13 @@ pub(super) struct PaymentContext {
 pub(super) struct PaymentPiece {
     pub(super) amount_msat: u64,
     pub(super) attempt: u32,
-    /// Index of the hint to use.
     pub(super) hint: usize,
-    /// The delay before sending.
     pub(super) wait: Duration,
-    /// The errors of the front nodes that did not accept this piece since it was last sent, by route hint index.
+    /// The error from each front node that refused to add this HTLC since it was last in flight, by route hint index.
     pub(super) closed: BTreeMap<usize, String>,
 }
 
-/// The outcome of one attempt.
-pub(super) enum Attempt {
+pub(super) enum AttemptOutcome {
     Ended(PartOutcome),
     NotTaken(PeerError),
     /// The payer has no usable route left.
@@ -43,27 +40,27 @@ pub(super) enum Attempt {
     Withdrawn,
 }
 
-/// Chooses a route for one piece, sends it, and waits for the outcome.
+/// Chooses a route for one part of a payment, sends its HTLC, and waits for the outcome.
 pub(super) async fn send(
     run: &PaymentContext,
     payer: &Payer,
     id: PaymentId,
     piece: &mut PaymentPiece,
-) -> Attempt {
+) -> AttemptOutcome {
     tokio::time::sleep(piece.wait).await;
     if piece.attempt > 1 && run.closed.load(Ordering::Acquire) {
-        return Attempt::Withdrawn;
+        return AttemptOutcome::Withdrawn;
     }
     let route = &run.route;
     if let Some(wallet) = &run.wallet {
         match wallet.choose(route, piece) {
             Some(hint) => piece.hint = hint,
-            None => return Attempt::NoRoute(wallet.excluded_routes(route, piece)),
+            None => return AttemptOutcome::NoRoute(wallet.excluded_routes(route, piece)),
         }
     }
     match try_send(payer, id, route, piece).await {
-        Ok(end) => Attempt::Ended(end),
-        Err(error) => Attempt::NotTaken(error),
+        Ok(end) => AttemptOutcome::Ended(end),
+        Err(error) => AttemptOutcome::NotTaken(error),
     }
 }
 

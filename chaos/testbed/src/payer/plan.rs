@@ -148,13 +148,13 @@ impl PaymentPlan {
 
     pub(super) fn prepare(&self, payer: &Payer) -> Result<(PaymentSpec, PaymentParams), PlanError> {
         let invoice = PayableInvoice::parse(&self.payment_request)?;
-        let asked = self.amount_msat.or(invoice.amount_msat).ok_or(PlanError::NoAmount)?;
+        let amount_msat = self.amount_msat.or(invoice.amount_msat).ok_or(PlanError::NoAmount)?;
         let mut route = PaymentParams {
             hash: invoice.hash,
             secret: invoice.secret.clone(),
             payee: invoice.payee,
             final_cltv: invoice.min_final_cltv.saturating_add(FINAL_CLTV_RESERVE),
-            total_msat: asked,
+            total_msat: amount_msat,
             amounts: Vec::new(),
             hints: invoice.hints.into_iter().filter(|hint| self.reaches(payer, hint)).collect(),
             underfunded: false,
@@ -168,8 +168,8 @@ impl PaymentPlan {
         match self.deviation {
             PaymentDefect::WrongSecret => route.secret = PaymentSecret(rng.random()),
             PaymentDefect::UnknownHash => route.hash = PaymentHash(rng.random()),
-            PaymentDefect::TooLittle => route.total_msat = asked / 2,
-            PaymentDefect::TooMuch => route.total_msat = asked.saturating_mul(2).saturating_add(1),
+            PaymentDefect::TooLittle => route.total_msat = amount_msat / 2,
+            PaymentDefect::TooMuch => route.total_msat = amount_msat.saturating_mul(2).saturating_add(1),
             PaymentDefect::TooSoon => route.final_cltv = 1,
             PaymentDefect::Underfunded => route.underfunded = true,
             PaymentDefect::None

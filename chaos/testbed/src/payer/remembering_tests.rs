@@ -15,12 +15,12 @@ async fn pay(payer: &Payer, amount_msat: u64, fronts: &[u8]) -> crate::ledger::P
 }
 
 fn refused_by(record: &crate::ledger::PaymentRecord) -> Vec<NodePubkey> {
-    let [PaymentOutcome::NoRoute(ways)] = record.ends.as_slice() else { panic!("{record:?}") };
+    let [PaymentOutcome::NoRoute(routes)] = record.ends.as_slice() else { panic!("{record:?}") };
     let refused = |why: &ExclusionReason| {
         matches!(why, ExclusionReason::Remembered { source: FailureSource::FrontNode, code, .. }
             if *code == TEMPORARY_CHANNEL_FAILURE)
     };
-    ways.iter().filter(|way| refused(&way.why)).map(|way| way.front).collect()
+    routes.iter().filter(|candidate| refused(&candidate.why)).map(|candidate| candidate.front).collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -29,9 +29,13 @@ async fn a_front_node_that_refused_is_left_out_for_minutes_by_all_payments() {
     let payer = payer(&peers).remembering(1);
     let mut paid = 0;
     while peers[0].taken.lock().is_empty() {
-        assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentOutcome::Settled], "over the other one");
+        assert_eq!(
+            pay(&payer, 10_000, &[1, 2]).await.ends,
+            [PaymentOutcome::Settled],
+            "node 2 should succeed"
+        );
         paid += 1;
-        assert!(paid < 50, "it begins with any of them");
+        assert!(paid < 50, "the payer never tried the first front node");
     }
     for _ in 0..20 {
         assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentOutcome::Settled]);
@@ -50,7 +54,7 @@ async fn without_a_way_a_payment_fails_at_once_and_somebody_else_pays_the_next_o
     assert_eq!(began.elapsed(), Duration::ZERO);
     assert_eq!(refused_by(&record), [peers[0].node(), peers[1].node()]);
     assert_eq!(record.parts.len(), 2);
-    assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentOutcome::Settled], "it remembers nothing");
+    assert_eq!(pay(&payer, 10_000, &[1, 2]).await.ends, [PaymentOutcome::Settled], "the wallet is replaced");
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,8 +71,11 @@ async fn a_node_that_is_down_is_asked_once_and_not_remembered() {
     let peers = [ScriptedPeer::new(1, vec![down()])];
     let payer = payer(&peers).remembering(1);
     let record = pay(&payer, 10_000, &[1]).await;
-    let [PaymentOutcome::NoRoute(ways)] = record.ends.as_slice() else { panic!("{record:?}") };
-    assert!(matches!(&ways[0].why, ExclusionReason::Unavailable(why) if why.contains("down")), "{ways:?}");
+    let [PaymentOutcome::NoRoute(routes)] = record.ends.as_slice() else { panic!("{record:?}") };
+    assert!(
+        matches!(&routes[0].why, ExclusionReason::Unavailable(why) if why.contains("down")),
+        "{routes:?}"
+    );
     assert_eq!(pay(&payer, 10_000, &[1]).await.ends, [PaymentOutcome::Settled]);
 }
 

@@ -4,7 +4,7 @@ use super::{
     Payer,
     failure::{self, Action},
     mission_control::RetryDecision,
-    part::{self, Attempt, PaymentContext, PaymentPiece},
+    part::{self, AttemptOutcome, PaymentContext, PaymentPiece},
     plan::PaymentParams,
 };
 use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PaymentId, PaymentOutcome};
@@ -23,7 +23,6 @@ use tokio::time::Instant;
 /// `DefaultShardMinAmt` (payment_session.go): a payer that finds no route halves the amount, down to this minimum.
 const SHARD_MIN_MSAT: u64 = 10_000_000;
 
-/// The state of a payment in flight.
 pub(super) struct PaymentRun<'a> {
     payer: &'a Payer,
     id: PaymentId,
@@ -59,11 +58,12 @@ impl<'a> PaymentRun<'a> {
     pub(super) async fn finish(mut self) -> PaymentOutcome {
         let shared = self.shared.clone();
         let (payer, id) = (self.payer, self.id);
-        let mut in_flight: FuturesUnordered<BoxFuture<'_, (PaymentPiece, Attempt)>> = FuturesUnordered::new();
+        let mut in_flight: FuturesUnordered<BoxFuture<'_, (PaymentPiece, AttemptOutcome)>> =
+            FuturesUnordered::new();
         for piece in self.first_pieces() {
             in_flight.push(attempt(&shared, payer, id, piece));
         }
-        let deadline = self.started + payer.patience.give_up_after;
+        let deadline = self.started + payer.retry_policy.give_up_after;
         loop {
             match tokio::time::timeout_at(deadline, in_flight.next()).await {
                 Err(_) => return PaymentOutcome::Undecided,
@@ -79,14 +79,11 @@ impl<'a> PaymentRun<'a> {
 
     /// Assigns the initial parts to the hints round-robin, starting at a random one.
     fn first_pieces(&self) -> Vec<PaymentPiece> {
-        let first = self.payer.rng.lock().random_range(0..self.shared.route.hints.len());
-        let hints = self.shared.route.hints.len();
-        let between = self.shared.route.between_parts;
-        self.shared
-            .route
-            .amounts
-            .iter()
-            .enumerate()
+        let route = &self.shared.route;
+        let (hints, between) = (route.hints.len(), route.between_parts);
+        let first = self.payer.rng.lock().random_range(0..hints);
+        let amounts = route.amounts.iter().enumerate();
+        amounts
             .map(|(at, amount)| PaymentPiece {
                 amount_msat: *amount,
                 attempt: 1,
@@ -99,23 +96,23 @@ impl<'a> PaymentRun<'a> {
 
     /// Handles an attempt's outcome and returns the pieces to send next: none, a retry, or two halves if no route is
     /// left.
-    fn react(&mut self, piece: PaymentPiece, ended: Attempt) -> Vec<PaymentPiece> {
+    fn react(&mut self, piece: PaymentPiece, ended: AttemptOutcome) -> Vec<PaymentPiece> {
         let (action, closed) = match ended {
-            Attempt::Ended(PartOutcome::Settled { preimage_valid }) => {
+            AttemptOutcome::Ended(PartOutcome::Settled { preimage_valid }) => {
                 self.remember(&piece, &PartOutcome::Settled { preimage_valid });
                 self.settled_msat += piece.amount_msat;
                 self.invalid_preimage |= !preimage_valid;
                 self.close();
                 return Vec::new();
             }
-            Attempt::Ended(PartOutcome::Failed(failure)) => {
+            AttemptOutcome::Ended(PartOutcome::Failed(failure)) => {
                 let next = self.remember(&piece, &PartOutcome::Failed(failure.clone()));
                 let action = next.unwrap_or_else(|| failure::action(&failure));
                 self.last_failure = Some(failure);
                 (action, BTreeMap::new())
             }
-            Attempt::Withdrawn => return Vec::new(),
-            Attempt::NotTaken(error) => {
+            AttemptOutcome::Withdrawn => return Vec::new(),
+            AttemptOutcome::NotTaken(error) => {
                 self.last_error = error.to_string();
                 let mut closed = piece.closed.clone();
                 closed.insert(piece.hint, error.to_string());
@@ -124,12 +121,12 @@ impl<'a> PaymentRun<'a> {
                     super::PeerError::Refused(_) => (Action::GiveUp, closed),
                 }
             }
-            Attempt::NoRoute(ways) => return self.halve(&piece, ways),
+            AttemptOutcome::NoRoute(routes) => return self.halve(&piece, routes),
         };
-        let patience = &self.payer.patience;
+        let retry_policy = &self.payer.retry_policy;
         if action == Action::GiveUp
-            || piece.attempt >= patience.attempts_per_part
-            || self.started.elapsed() > patience.retry_for
+            || piece.attempt >= retry_policy.attempts_per_part
+            || self.started.elapsed() > retry_policy.retry_for
         {
             self.close();
         }
@@ -154,8 +151,8 @@ impl<'a> PaymentRun<'a> {
         if self.shared.wallet.is_some() {
             return Duration::ZERO;
         }
-        let patience = &self.payer.patience;
-        patience.backoff.saturating_mul(1 << (attempts - 1).min(10)).min(patience.backoff_max)
+        let retry_policy = &self.payer.retry_policy;
+        retry_policy.backoff.saturating_mul(1 << (attempts - 1).min(10)).min(retry_policy.backoff_max)
     }
 
     /// Records the outcome in the wallet and returns the next action, or `None` for a payer without mission control.
@@ -167,13 +164,13 @@ impl<'a> PaymentRun<'a> {
 
     /// Splits a piece that has no route into two halves (`RequestRoute`, payment_session.go), or fails the payment if
     /// it cannot be split.
-    fn halve(&mut self, piece: &PaymentPiece, ways: Vec<ExcludedRoute>) -> Vec<PaymentPiece> {
+    fn halve(&mut self, piece: &PaymentPiece, routes: Vec<ExcludedRoute>) -> Vec<PaymentPiece> {
         let half = piece.amount_msat / 2;
         if half >= SHARD_MIN_MSAT && self.shared.route.multi_part {
             let part = |amount_msat| PaymentPiece { amount_msat, wait: Duration::ZERO, ..piece.clone() };
             return vec![part(half), part(piece.amount_msat - half)];
         }
-        self.excluded_routes.get_or_insert(ways);
+        self.excluded_routes.get_or_insert(routes);
         self.close();
         Vec::new()
     }
@@ -189,11 +186,11 @@ impl<'a> PaymentRun<'a> {
         if self.settled_msat > 0 {
             return PaymentOutcome::Partial;
         }
-        if let Some(ways) = self.excluded_routes {
+        if let Some(routes) = self.excluded_routes {
             if let (Some(wallets), Some(wallet)) = (&self.payer.wallets, &self.shared.wallet) {
                 wallets.replace(wallet);
             }
-            return PaymentOutcome::NoRoute(ways);
+            return PaymentOutcome::NoRoute(routes);
         }
         match self.last_failure {
             Some(failure) => PaymentOutcome::Failed(failure),
@@ -207,7 +204,7 @@ fn attempt<'a>(
     payer: &'a Payer,
     id: PaymentId,
     mut piece: PaymentPiece,
-) -> BoxFuture<'a, (PaymentPiece, Attempt)> {
+) -> BoxFuture<'a, (PaymentPiece, AttemptOutcome)> {
     Box::pin(async move {
         let ended = part::send(shared, payer, id, &mut piece).await;
         (piece, ended)

@@ -50,7 +50,7 @@ impl FrontPeer for ScriptedPeer {
             Some(Ok(outcome)) => outcome,
             Some(Err(error)) => panic!("{error}"),
             None => {
-                // Let other pending outcomes arrive first.
+                // Delay the settle, so that the scripted failures of the payment's other parts arrive first.
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 HtlcOutcome::Settled(PREIMAGE.to_vec().into())
             }
@@ -103,13 +103,13 @@ fn signed(amount_msat: Option<u64>, fronts: &[NodePubkey]) -> String {
 
 pub(super) fn payer(peers: &[Arc<ScriptedPeer>]) -> Payer {
     let peers = peers.iter().map(|peer| peer.clone() as Arc<dyn FrontPeer>).collect();
-    let patience = RetryPolicy {
+    let retry_policy = RetryPolicy {
         backoff: Duration::from_millis(1),
         give_up_after: Duration::from_secs(5),
         attempts_per_part: 4,
         ..RetryPolicy::default()
     };
-    Payer::new(peers, Arc::new(Ledger::default()), patience, 1)
+    Payer::new(peers, Arc::new(Ledger::default()), retry_policy, 1)
 }
 
 pub(super) fn temporary() -> Result<HtlcOutcome, PeerError> {
@@ -129,7 +129,7 @@ async fn parts_go_over_every_front_node_and_add_up() {
         assert_eq!(taken.len(), 1);
         assert_eq!(taken[0].incoming_amount_msat, taken[0].outgoing_amount_msat + 10, "the hint's fee");
         assert_eq!(taken[0].outgoing_expiry, 800_083, "the invoice's delta and three blocks");
-        assert_eq!(taken[0].incoming_expiry, 800_163, "and the hint's delta");
+        assert_eq!(taken[0].incoming_expiry, 800_163, "plus the route hint's CLTV delta");
     }
 }
 
@@ -176,11 +176,11 @@ async fn wrong_preimage_is_not_a_settled_payment() {
 async fn nothing_more_is_sent_once_a_part_is_settled() {
     let peers = [ScriptedPeer::new(1, vec![]), ScriptedPeer::new(2, (0..9).map(|_| temporary()).collect())];
     let mut payer = payer(&peers);
-    payer.patience.backoff = Duration::from_millis(300);
+    payer.retry_policy.backoff = Duration::from_millis(300);
     let id = payer.pay(&PaymentPlan::new("torn", invoice(Some(10_000), &[1, 2]), 2)).await.unwrap();
     let record = payer.ledger().payment(id);
     assert_eq!(record.ends, [PaymentOutcome::Partial], "{record:?}");
-    assert_eq!(record.parts.len(), 2, "an attempt that waits is withdrawn: {record:?}");
+    assert_eq!(record.parts.len(), 2, "the pending retry should be canceled: {record:?}");
 }
 
 #[tokio::test]

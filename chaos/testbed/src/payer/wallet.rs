@@ -23,13 +23,11 @@ impl WalletPool {
         Self(Arc::new(Mutex::new((0..count.max(1)).map(|_| Wallet::default()).collect())))
     }
 
-    /// Returns the wallet at `number` modulo the pool size.
     pub(super) fn member(&self, number: usize) -> Wallet {
         let wallets = self.0.lock();
         wallets[number % wallets.len()].clone()
     }
 
-    /// Replaces this wallet with a fresh one.
     pub(super) fn replace(&self, gone: &Wallet) {
         let mut wallets = self.0.lock();
         if let Some(place) = wallets.iter_mut().find(|wallet| Arc::ptr_eq(&wallet.0, &gone.0)) {
@@ -57,13 +55,14 @@ impl Default for PaymentHistory {
 
 impl PaymentHistory {
     fn cost(&self, route: &PaymentParams, piece: &PaymentPiece, hint: usize) -> Option<f64> {
-        let way = way(route, piece.amount_msat, hint).filter(|_| !piece.closed.contains_key(&hint))?;
-        self.control.cost(self.began.elapsed(), &way)
+        let candidate =
+            candidate(route, piece.amount_msat, hint).filter(|_| !piece.closed.contains_key(&hint))?;
+        self.control.cost(self.began.elapsed(), &candidate)
     }
 }
 
 impl Wallet {
-    /// Chooses the route hint for a piece. The first attempt uses the planned hint, as if no other channel had enough
+    /// Chooses the route hint for a part. The first attempt uses the planned hint, as if no other channel had enough
     /// liquidity. Retries use the route with the lowest probability-weighted cost.
     pub(super) fn choose(&self, route: &PaymentParams, piece: &PaymentPiece) -> Option<usize> {
         let memory = self.0.lock();
@@ -72,11 +71,10 @@ impl Wallet {
             return Some(piece.hint);
         }
         let hints = (0..route.hints.len()).map(|step| (piece.hint + step) % route.hints.len());
-        let ways = hints.filter_map(|hint| Some((hint, cost(hint)?)));
-        ways.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(hint, _)| hint)
+        let routes = hints.filter_map(|hint| Some((hint, cost(hint)?)));
+        routes.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(hint, _)| hint)
     }
 
-    /// Records the outcome of a piece.
     pub(super) fn learn(
         &self,
         route: &PaymentParams,
@@ -84,29 +82,30 @@ impl Wallet {
         end: &PartOutcome,
         unix_ms: u64,
     ) -> RetryDecision {
-        let Some(way) = way(route, piece.amount_msat, piece.hint) else { return RetryDecision::GiveUp };
+        let Some(candidate) = candidate(route, piece.amount_msat, piece.hint) else {
+            return RetryDecision::GiveUp;
+        };
         let mut memory = self.0.lock();
         if let PartOutcome::Failed(failure) = end {
             let (source, code) = (failure.source, failure.code);
-            memory.failures.insert(way.front, ExclusionReason::Remembered { source, code, unix_ms });
+            memory.failures.insert(candidate.front, ExclusionReason::Remembered { source, code, unix_ms });
         }
         let now = memory.began.elapsed();
-        memory.control.learn(now, &way, end)
+        memory.control.learn(now, &candidate, end)
     }
 
-    /// Returns the reason why each route is excluded for a piece.
     pub(super) fn excluded_routes(&self, route: &PaymentParams, piece: &PaymentPiece) -> Vec<ExcludedRoute> {
         let memory = self.0.lock();
         let why = |hint: usize, front| {
             let now = piece.closed.get(&hint).cloned().map(ExclusionReason::Unavailable);
             now.or_else(|| memory.failures.get(&front).cloned()).unwrap_or(ExclusionReason::Unknown)
         };
-        let ways = route.hints.iter().enumerate();
-        ways.map(|(at, hint)| ExcludedRoute { front: hint.front, why: why(at, hint.front) }).collect()
+        let routes = route.hints.iter().enumerate();
+        routes.map(|(at, hint)| ExcludedRoute { front: hint.front, why: why(at, hint.front) }).collect()
     }
 }
 
-fn way(route: &PaymentParams, amount_msat: u64, hint: usize) -> Option<CandidateRoute> {
+fn candidate(route: &PaymentParams, amount_msat: u64, hint: usize) -> Option<CandidateRoute> {
     let hint = &route.hints[hint];
     Some(CandidateRoute {
         front: hint.front,

@@ -71,14 +71,14 @@ async fn cut_with_htlc(config: Config, cut: ctl::CutStreamsRequest) -> (RunningN
 async fn a_cut_with_a_held_slot_refuses_the_client_until_the_node_notices() {
     let cut = |hold_slot_ms| ctl::CutStreamsRequest { hold_slot_ms, ..Default::default() };
     let (node, mut stream) = cut_with_htlc(Config::new("alice"), cut(HOUR_MS)).await;
-    stream.next().await.expect_err("cut");
+    stream.next().await.expect_err("the stream should be reset");
     let refused = intercept(&connect(&node).await).next().await.unwrap_err();
     assert_eq!(refused.message(), "interceptor already exists");
     assert_eq!(node.state().held_htlcs, 1, "the HTLC was sent to the dead stream and is held");
 
     let (node, _stream) = cut_with_htlc(Config::new("alice"), cut(2_000)).await;
     wait(&node, |state| !state.interceptor_connected).await;
-    intercept(&connect(&node).await).next().await.expect("offered to the next client");
+    intercept(&connect(&node).await).next().await.expect("the HTLC should be replayed to the next client");
 }
 
 #[tokio::test]
@@ -161,7 +161,7 @@ async fn a_client_that_does_not_drain_its_stream_stops_the_whole_node() {
     let first = stream.next().await.unwrap();
     let (mut offers, deadline) = (0, Instant::now() + SOON);
     while offers != node.state().offers_sent || !node.state().blocked_on_send {
-        assert!(Instant::now() < deadline, "never blocked: {offers} sent");
+        assert!(Instant::now() < deadline, "the node never blocked on the client after {offers} HTLCs");
         offers = node.state().offers_sent;
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
@@ -225,6 +225,6 @@ async fn a_node_killed_and_started_again_in_its_directory_keeps_its_ports_and_it
     assert_eq!(node.grpc_addr(), grpc);
     let mut stream = intercept(&connect(&node).await);
     let again = stream.next().await.unwrap();
-    assert_eq!(again.incoming_circuit_key.unwrap().htlc_id, 1, "the other one is final");
+    assert_eq!(again.incoming_circuit_key.unwrap().htlc_id, 1, "only the unsettled HTLC is replayed");
     assert!(node.ledger().htlcs[0].node_paid);
 }

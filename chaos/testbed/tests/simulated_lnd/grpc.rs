@@ -91,7 +91,7 @@ async fn a_second_client_is_refused_at_once_with_lnds_own_text() {
     let refused = intercept(&second).next().await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::Unknown, "interceptor already exists"));
     control(&node).await.add_htlc(htlc(1, 800)).await.unwrap();
-    holder.next().await.expect("the first is not disturbed");
+    holder.next().await.expect("the first client should still receive HTLCs");
 }
 
 #[tokio::test]
@@ -182,8 +182,8 @@ async fn start_up_states_refuse_everything_but_get_state() {
     let set = |power: ctl::Power| Command::SetWalletState(ctl::SetWalletStateRequest { power: power.into() });
     for (power, number, text) in texts {
         node.command(set(power)).unwrap();
-        let told = state.get_state(lnrpc::GetStateRequest {}).await.unwrap().into_inner().state;
-        assert_eq!(told, number, "no macaroon needed");
+        let reported = state.get_state(lnrpc::GetStateRequest {}).await.unwrap().into_inner().state;
+        assert_eq!(reported, number, "no macaroon needed");
         let refused = lightning.get_info(lnrpc::GetInfoRequest {}).await.unwrap_err();
         assert_eq!((refused.code(), refused.message()), (Code::Unknown, text));
         let refused = intercept(&channel).next().await.unwrap_err();

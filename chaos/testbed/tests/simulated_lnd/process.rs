@@ -9,9 +9,9 @@ use std::{
 use mux_proto::lndsim::v1::{self as ctl, control_client::ControlClient};
 use mux_testbed::lndsim::ReadyInfo;
 
-struct Process(Child, ReadyInfo);
+struct LndsimProcess(Child, ReadyInfo);
 
-impl Process {
+impl LndsimProcess {
     fn start(dir: &Path) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_lndsim"))
             .args(["--alias", "alice", "--height", "900", "--channels", "2", "--dir"])
@@ -34,7 +34,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for LndsimProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -44,7 +44,7 @@ impl Drop for Process {
 #[tokio::test]
 async fn a_killed_process_comes_back_as_the_same_node_with_its_database() {
     let dir = tempfile::tempdir().unwrap();
-    let mut process = Process::start(dir.path());
+    let mut process = LndsimProcess::start(dir.path());
     let mut control = ControlClient::connect(format!("http://{}", process.1.control)).await.unwrap();
     control.mine_blocks(ctl::MineBlocksRequest { blocks: 5 }).await.unwrap();
     let request = ctl::AddHtlcRequest {
@@ -62,7 +62,7 @@ async fn a_killed_process_comes_back_as_the_same_node_with_its_database() {
         (std::fs::read(&process.1.tls_cert).unwrap(), std::fs::read(&process.1.macaroon).unwrap());
     process.kill();
 
-    let again = Process::start(dir.path());
+    let again = LndsimProcess::start(dir.path());
     assert_eq!(again.1.identity_pubkey, pubkey);
     assert_eq!(std::fs::read(&again.1.tls_cert).unwrap(), cert);
     assert_eq!(std::fs::read(&again.1.macaroon).unwrap(), macaroon);
@@ -73,5 +73,5 @@ async fn a_killed_process_comes_back_as_the_same_node_with_its_database() {
     assert_eq!(after, before);
     let ledger = control.stream_ledger(ctl::StreamLedgerRequest { skip: 0 }).await.unwrap();
     assert_eq!(ledger.into_inner().message().await.unwrap().unwrap(), before.htlcs[0]);
-    assert_eq!(after.htlcs[0].stage(), ctl::Stage::Final, "failed, as no client was there");
+    assert_eq!(after.htlcs[0].stage(), ctl::Stage::Final, "the HTLC should fail without an interceptor");
 }

@@ -98,19 +98,19 @@ async fn to(proxy: &Proxy, node: &RunningNode, listener: usize) -> Authenticated
     connect_via(proxy.addresses()[listener], node).await
 }
 
-struct Client {
+struct InterceptorClient {
     answers: mpsc::Sender<ForwardHtlcInterceptResponse>,
     offers: Streaming<ForwardHtlcInterceptRequest>,
 }
 
-impl Client {
+impl InterceptorClient {
     /// Opens an interceptor stream, retrying until the proxy holds LND's interceptor slot.
     async fn sit(channel: &AuthenticatedChannel) -> Result<Self, Status> {
         loop {
             let (answers, queued) = mpsc::channel(64);
             let mut router = RouterClient::new(channel.clone());
             let call = timeout(SOON, router.htlc_interceptor(ReceiverStream::new(queued)));
-            match call.await.expect("an answer") {
+            match call.await.expect("the proxy did not respond in time") {
                 Ok(offers) => return Ok(Self { answers, offers: offers.into_inner() }),
                 Err(status) if status.code() == Code::Unavailable => sleep(Duration::from_millis(5)).await,
                 Err(status) => return Err(status),
@@ -119,7 +119,7 @@ impl Client {
     }
 
     async fn next(&mut self) -> Result<ForwardHtlcInterceptRequest, Status> {
-        let offer = timeout(SOON, self.offers.message()).await.expect("nothing from the proxy")?;
+        let offer = timeout(SOON, self.offers.message()).await.expect("the proxy sent nothing in time")?;
         offer.ok_or_else(|| Status::ok("end of stream"))
     }
 
@@ -143,31 +143,32 @@ fn answer_to(
 }
 
 /// A replica's stream to the proxy. Several replicas can be attached at the same time.
-struct Replica {
-    words: mpsc::Sender<SitRequest>,
-    told: Streaming<SitResponse>,
+struct ReplicaStream {
+    requests: mpsc::Sender<SitRequest>,
+    responses: Streaming<SitResponse>,
 }
 
-impl Replica {
+impl ReplicaStream {
     async fn sit(channel: AuthenticatedChannel) -> Self {
-        let (words, queued) = mpsc::channel(64);
+        let (requests, queued) = mpsc::channel(64);
         let call = SeatServiceClient::new(channel).sit(ReceiverStream::new(queued)).await;
-        Self { words, told: call.unwrap().into_inner() }
+        Self { requests, responses: call.unwrap().into_inner() }
     }
 
     async fn say(&self, word: sit_request::Word) {
-        self.words.send(SitRequest { word: Some(word) }).await.unwrap();
+        self.requests.send(SitRequest { word: Some(word) }).await.unwrap();
     }
 
     async fn hear(&mut self) -> Result<sit_response::Word, Status> {
-        let told = timeout(SOON, self.told.message()).await.expect("nothing from the proxy")?;
-        Ok(told.expect("the stream stays open").word.expect("a non-empty message"))
+        let responses =
+            timeout(SOON, self.responses.message()).await.expect("the proxy sent nothing in time")?;
+        Ok(responses.expect("the stream stays open").word.expect("a non-empty message"))
     }
 
     async fn offer(&mut self) -> ForwardHtlcInterceptRequest {
         match self.hear().await.unwrap() {
             sit_response::Word::Offer(offer) => offer,
-            sit_response::Word::IsServed(served) => panic!("served: {served}"),
+            sit_response::Word::IsServed(served) => panic!("expected an HTLC, got IsServed({served})"),
         }
     }
 
@@ -206,10 +207,10 @@ async fn everything_but_the_seat_is_lnds_own() {
         WithMacaroon(None),
     ));
     assert_eq!((refused.code(), refused.message()), (Code::Unknown, same.await.unwrap_err().message()));
-    let refused = Client::sit(&with(None)).await.err().unwrap();
+    let refused = InterceptorClient::sit(&with(None)).await.err().unwrap();
     assert_eq!(refused.message(), "expected 1 macaroon, got 0");
     let strange = macaroon(&node).replace('a', "b");
-    let refused = Client::sit(&with(Some(&strange))).await.err().unwrap();
+    let refused = InterceptorClient::sit(&with(Some(&strange))).await.err().unwrap();
     assert_eq!(refused.message(), "verification failed: signature mismatch after caveat verification");
     let bound = macaroon(&node) + &hex::encode("ipaddr 127.0.0.1");
     let refused = info(with(Some(&bound))).await.unwrap_err();
@@ -224,9 +225,9 @@ async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
     let mut control = control(&node).await;
     let (cluster, opener) = (to(&proxy, &node, 0).await, to(&proxy, &node, 1).await);
     let firewall = to(&proxy, &node, 2).await;
-    let mut opener = Client::sit(&opener).await.unwrap();
-    let mut firewall = Client::sit(&firewall).await.unwrap();
-    let mut first = Replica::sit(cluster).await;
+    let mut opener = InterceptorClient::sit(&opener).await.unwrap();
+    let mut firewall = InterceptorClient::sit(&firewall).await.unwrap();
+    let mut first = ReplicaStream::sit(cluster).await;
     assert_eq!(
         first.hear().await.unwrap(),
         sit_response::Word::IsServed(true),
@@ -242,10 +243,10 @@ async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
 
     control.add_htlc(ours(2, 800)).await.unwrap();
     let offer = first.offer().await;
-    let mut second = Replica::sit(to(&proxy, &node, 0).await).await;
+    let mut second = ReplicaStream::sit(to(&proxy, &node, 0).await).await;
     second.say(sit_request::Word::Claim(9)).await;
     assert_eq!(second.hear().await.unwrap(), sit_response::Word::IsServed(true));
-    assert_eq!(second.offer().await, offer, "at once");
+    assert_eq!(second.offer().await, offer, "the HTLC should be replayed to the new replica");
     assert_eq!(first.hear().await.unwrap(), sit_response::Word::IsServed(false));
     second.settle(&offer, 2).await;
     wait(&node, |state| state.last_outcome_seq == 2).await;
@@ -292,7 +293,7 @@ async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
         ctl::SetFlagsRequest { store_final_htlc_resolutions: Some(false), ..ctl::SetFlagsRequest::default() };
     control.set_flags(flags).await.unwrap();
     let proxy = start(&node).await;
-    let mut opener = Client::sit(&to(&proxy, &node, 1).await).await.unwrap();
+    let mut opener = InterceptorClient::sit(&to(&proxy, &node, 1).await).await.unwrap();
     control.add_htlc(htlc(1, 800)).await.unwrap();
     let offer = opener.next().await.unwrap();
     opener.answer(&offer, ResolveHoldForwardAction::Settle, 1).await;
@@ -304,7 +305,7 @@ async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
     assert!(refused.message().contains("--store-final-htlc-resolutions"), "{refused}");
     let refused = dialer(&node, &proxy, &VerifiedNodes::default()).attach().await.err();
     assert!(matches!(refused, Some(LndError::Refused(Refusal::ResolutionsNotStored))), "{refused:?}");
-    let said = loop {
+    let ready_page = loop {
         let page = fetch(proxy.http(), "/readyz").await.unwrap();
         let page = String::from_utf8(page).unwrap();
         assert!(page.starts_with("HTTP/1.1 200"), "{page}");
@@ -313,7 +314,7 @@ async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
         }
         sleep(Duration::from_millis(5)).await;
     };
-    assert!(said.contains("--store-final-htlc-resolutions"), "{said}");
+    assert!(ready_page.contains("--store-final-htlc-resolutions"), "{ready_page}");
     assert_eq!(node.state().streams_accepted, 1, "the proxy kept its stream");
     proxy.stop().await;
 }

@@ -15,7 +15,7 @@ const REFUSED_AT_ONCE_MS: u64 = 2_000;
 const FINAL_BLOCKS_MIN: u32 = 77;
 
 /// Checks that every payment, and each of its parts, has exactly one outcome.
-pub(super) fn one_end_each(cx: &mut CheckContext<'_>) {
+pub(super) fn one_outcome_each(cx: &mut CheckContext<'_>) {
     for (id, payment) in cx.payments.iter().enumerate() {
         match payment.ends.as_slice() {
             [PaymentOutcome::Undecided] | [] => {
@@ -41,7 +41,7 @@ pub(super) fn one_end_each(cx: &mut CheckContext<'_>) {
 
 /// Checks that invalid payments fail with the expected code, and that no payment is partial unless LND lost a part of a
 /// decided set.
-pub(super) fn ends_are_as_they_must_be(cx: &mut CheckContext<'_>) {
+pub(super) fn outcomes_are_as_expected(cx: &mut CheckContext<'_>) {
     for (id, payment) in cx.payments.iter().enumerate() {
         let what = format!("payment {id} ({}), hash {}", payment.order.label, payment.order.hash);
         let Some(end) = payment.ends.first() else { continue };

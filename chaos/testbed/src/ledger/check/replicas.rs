@@ -57,7 +57,7 @@ pub(super) fn preimages_are_shown_when_decided(cx: &mut CheckContext<'_>) {
 }
 
 /// Checks that all replicas return the same data for every invoice.
-pub(super) fn replicas_tell_the_same(cx: &mut CheckContext<'_>) {
+pub(super) fn invoices_agree(cx: &mut CheckContext<'_>) {
     let Some((first, others)) = cx.view.replicas.split_first() else { return };
     for other in others {
         for (hash, invoice) in &first.invoices {

@@ -119,6 +119,16 @@ fn assert_breaks(rule: &str, breakage: impl FnOnce(&mut PaymentRecord, &mut Clus
     assert!(rules(&found).contains(&rule), "expected {rule}, found {found:?}");
 }
 
+fn fail_second_part(payment: &mut PaymentRecord) {
+    payment.parts[1].end = Some(PartOutcome::Failed(failure(FailureSource::Upstream, 0x4008)));
+    payment.ends = vec![PaymentOutcome::Partial];
+}
+
+fn mark_partial(invoice: &mut InvoiceView) {
+    invoice.state = InvoiceState::Partial;
+    invoice.received_msat = 100;
+}
+
 fn each_replica(view: &mut ClusterView, change: impl Fn(&mut InvoiceView)) {
     for replica in &mut view.replicas {
         change(replica.invoices.get_mut(&HASH).unwrap());
@@ -148,7 +158,10 @@ fn bad_payment_must_fail_in_the_right_voice() {
     let (mut payments, view) = balanced();
     payments[0].order.expect = Expectation::FailWith(0x400f);
     payments[0].ends = vec![PaymentOutcome::Failed(failure(FailureSource::VirtualNode, 23))];
-    assert!(!rules(&check(&payments, &view)).contains(&"wrong_failure"), "given back for another reason");
+    assert!(
+        !rules(&check(&payments, &view)).contains(&"wrong_failure"),
+        "mpp_timeout is an acceptable failure for an invalid payment"
+    );
     assert_breaks("unreadable_failure", |payment, _| {
         payment.ends = vec![PaymentOutcome::Failed(failure(FailureSource::Unreadable, 0))];
     });
@@ -175,18 +188,7 @@ fn refuse(payment: &mut PaymentRecord, view: &mut ClusterView, height: u32) {
             ..HtlcEntry::default()
         };
     }
-    each_replica(view, |invoice| {
-        *invoice = InvoiceView {
-            state: InvoiceState::Open,
-            paid_msat: 0,
-            received_msat: 0,
-            decided_at_ms: 0,
-            seen_decided_ms: 0,
-            proposed_ms: 0,
-            shows_preimage: false,
-            htlcs: Vec::new(),
-        };
-    });
+    each_replica(view, |invoice| *invoice = InvoiceView { state: InvoiceState::Open, ..Default::default() });
 }
 
 #[test]
@@ -215,22 +217,15 @@ fn a_preimage_must_be_the_hashs() {
 
 #[test]
 fn partial_payment_is_reported_unless_lnd_lost_the_part() {
-    let lose = |payment: &mut PaymentRecord| {
-        payment.parts[1].end = Some(PartOutcome::Failed(failure(FailureSource::Upstream, 0x4008)));
-        payment.ends = vec![PaymentOutcome::Partial];
-    };
     assert_breaks("partial_payment", |payment, view| {
-        lose(payment);
+        fail_second_part(payment);
         view.lnds[1].htlcs[0].node_paid = false;
         view.lnds[1].htlcs[0].answers = vec![answer("FAIL")];
     });
     let (mut payments, mut view) = balanced();
-    lose(&mut payments[0]);
+    fail_second_part(&mut payments[0]);
     lose_as_dust(&mut view);
-    each_replica(&mut view, |invoice| {
-        invoice.state = InvoiceState::Partial;
-        invoice.received_msat = 100;
-    });
+    each_replica(&mut view, mark_partial);
     assert_eq!(check(&payments, &view), []);
     each_replica(&mut view, |invoice| invoice.state = InvoiceState::Settled);
     assert!(rules(&check(&payments, &view)).contains(&"lost_part_hidden"));
@@ -251,13 +246,9 @@ fn lose_as_dust(view: &mut ClusterView) {
 fn only_dust_is_lost_after_its_settle_and_only_if_that_came_in_time() {
     let rejects = |rule: &str, change: fn(&mut ClusterView)| {
         assert_breaks(rule, |payment, view| {
-            payment.parts[1].end = Some(PartOutcome::Failed(failure(FailureSource::Upstream, 0x4008)));
-            payment.ends = vec![PaymentOutcome::Partial];
+            fail_second_part(payment);
             lose_as_dust(view);
-            each_replica(view, |invoice| {
-                invoice.state = InvoiceState::Partial;
-                invoice.received_msat = 100;
-            });
+            each_replica(view, mark_partial);
             change(view);
         });
     };
@@ -281,9 +272,8 @@ fn only_dust_is_lost_after_its_settle_and_only_if_that_came_in_time() {
 
 /// Simulates that the second part's channel closed as the set was decided: no SETTLE arrived in time, and LND lost it
 /// as dust.
-fn lose_under_way(payment: &mut PaymentRecord, view: &mut ClusterView) {
-    payment.parts[1].end = Some(PartOutcome::Failed(failure(FailureSource::Upstream, 0x4008)));
-    payment.ends = vec![PaymentOutcome::Partial];
+fn lose_in_flight(payment: &mut PaymentRecord, view: &mut ClusterView) {
+    fail_second_part(payment);
     let htlc = &mut view.lnds[1].htlcs[0];
     htlc.answers.clear();
     htlc.preimage_revealed = false;
@@ -291,10 +281,7 @@ fn lose_under_way(payment: &mut PaymentRecord, view: &mut ClusterView) {
     htlc.lost_as_dust = true;
     htlc.closing_unix_ms = DECIDED_MS - 105;
     htlc.r#final = Some(FinalResolution { unix_ms: DECIDED_MS - 105, ..FinalResolution::default() });
-    each_replica(view, |invoice| {
-        invoice.state = InvoiceState::Partial;
-        invoice.received_msat = 100;
-    });
+    each_replica(view, mark_partial);
 }
 
 fn end_of_lost(view: &mut ClusterView) -> &mut FinalResolution {
@@ -304,7 +291,7 @@ fn end_of_lost(view: &mut ClusterView) -> &mut FinalResolution {
 #[test]
 fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
     let (mut payments, mut view) = balanced();
-    lose_under_way(&mut payments[0], &mut view);
+    lose_in_flight(&mut payments[0], &mut view);
     assert_eq!(check(&payments, &view), []);
 
     // If the lost part is the only one, the payer never learns the preimage.
@@ -320,7 +307,7 @@ fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 8_000;
     // The closing transaction may take a long time to confirm.
     end_of_lost(&mut view).unix_ms = DECIDED_MS + 80_000;
-    assert_eq!(check(&payments, &view), [], "decided first, and kept from LND by a fault");
+    assert_eq!(check(&payments, &view), [], "a fault may delay the SETTLE until the channel closes");
 
     // Log time stalled, so the decision's timestamp is long before LND received the HTLC.
     view.lnds[1].htlcs[0].added_unix_ms = DECIDED_MS + 31_000;
@@ -328,7 +315,7 @@ fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
     assert_eq!(check(&payments, &view), []);
     view.lnds[1].htlcs[0].added_unix_ms = 0;
 
-    // Log time stalled, and an observer recorded the real decision time.
+    // Log time stalled, but the simulation recorded the real time of the decision in `seen_decided_ms`.
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 40_000;
     each_replica(&mut view, |invoice| invoice.seen_decided_ms = DECIDED_MS + 38_000);
     assert_eq!(check(&payments, &view), []);
@@ -337,7 +324,7 @@ fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
 #[test]
 fn decided_dust_that_lnd_forgot_to_offer_is_lost_however_late_its_channel_is_closed() {
     let (mut payments, mut view) = balanced();
-    lose_under_way(&mut payments[0], &mut view);
+    lose_in_flight(&mut payments[0], &mut view);
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 90_000;
     end_of_lost(&mut view).unix_ms = DECIDED_MS + 90_000;
     assert_ne!(check(&payments, &view), []);
@@ -349,7 +336,7 @@ fn decided_dust_that_lnd_forgot_to_offer_is_lost_however_late_its_channel_is_clo
 fn a_decided_htlc_without_an_answer_is_excused_for_nothing_else() {
     let rejects = |rule: &str, change: fn(&mut ClusterView)| {
         assert_breaks(rule, |payment, view| {
-            lose_under_way(payment, view);
+            lose_in_flight(payment, view);
             change(view);
         });
     };
@@ -377,7 +364,7 @@ fn a_decided_htlc_without_an_answer_is_excused_for_nothing_else() {
 #[test]
 fn a_leaders_wrong_clock_makes_no_decision_late() {
     let (mut payments, mut view) = balanced();
-    lose_under_way(&mut payments[0], &mut view);
+    lose_in_flight(&mut payments[0], &mut view);
     end_of_lost(&mut view).unix_ms = DECIDED_MS + 100;
     each_replica(&mut view, |invoice| invoice.decided_at_ms = DECIDED_MS + 60_000);
     assert_eq!(check(&payments, &view), []);
@@ -388,7 +375,7 @@ fn a_leaders_wrong_clock_makes_no_decision_late() {
 #[test]
 fn a_decision_that_waited_for_a_majority_is_judged_by_when_it_was_proposed() {
     let (mut payments, mut view) = balanced();
-    lose_under_way(&mut payments[0], &mut view);
+    lose_in_flight(&mut payments[0], &mut view);
     each_replica(&mut view, |invoice| invoice.seen_decided_ms = DECIDED_MS + 60_000);
     assert_eq!(check(&payments, &view), []);
     each_replica(&mut view, |invoice| invoice.proposed_ms = DECIDED_MS + 60_000);
@@ -399,7 +386,7 @@ fn a_decision_that_waited_for_a_majority_is_judged_by_when_it_was_proposed() {
 #[test]
 fn a_late_settle_does_not_excuse_a_decision_on_a_dead_htlc() {
     assert_breaks("decided_when_gone", |payment, view| {
-        lose_under_way(payment, view);
+        lose_in_flight(payment, view);
         view.lnds[1].htlcs[0].answers = vec![answer("SETTLE")];
         end_of_lost(view).unix_ms = DECIDED_MS - 16_000;
     });
@@ -455,7 +442,7 @@ fn answers_must_not_contradict() {
     assert_breaks("paid_on_twice", |_, view| view.lnds[0].htlcs[0].paid_on = 2);
     let (payments, mut view) = balanced();
     view.lnds[0].htlcs[0].answers.push(ClientAnswer { ghost: true, ..answer("FAIL") });
-    assert_eq!(check(&payments, &view), [], "what had ended is buried");
+    assert_eq!(check(&payments, &view), [], "a response to an already resolved HTLC should be ignored");
 }
 
 #[test]

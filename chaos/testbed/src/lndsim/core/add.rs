@@ -4,7 +4,7 @@ use super::{
     Core, Rejected, Reply,
     channel::Channel,
     failure::Code,
-    htlc::{Htlc, HtlcKey, HtlcTerms, Stage},
+    htlc::{Htlc, HtlcKey, HtlcStage, HtlcTerms},
     memory::LoopInput,
     package::PackageRef,
     record::Record,
@@ -14,7 +14,6 @@ use mux_raft::types::{PaymentHash, Preimage};
 
 /// Length of an onion in bytes (BOLT 4).
 const ONION_BYTES: usize = 1366;
-/// Length of a compressed public key in bytes.
 const PUBKEY_BYTES: usize = 33;
 /// The value of `outgoing_requested_chan_id` when the onion names the next node instead of a channel.
 const NO_CHANNEL: u64 = u64::MAX;
@@ -87,7 +86,7 @@ impl Core {
         if self.mem.power != ctl::Power::ServerActive {
             return Err(Rejected::Precondition("the node is not running".to_owned()));
         }
-        let wanted = self.channels_meant(chan_id)?;
+        let wanted = self.selected_channels(chan_id)?;
         let mut channels: Vec<&Channel> = wanted.iter().filter_map(|id| self.db.channels.get(id)).collect();
         channels.retain(|channel| channel.is_active());
         if channels.is_empty() {
@@ -106,7 +105,7 @@ impl Core {
     pub(super) fn fail_htlc(&mut self, request: &ctl::FailHtlcRequest) -> Result<Reply, Rejected> {
         let key = HtlcKey { chan_id: request.chan_id, htlc_id: request.htlc_id };
         let htlc = self.db.htlcs.get(&key).ok_or_else(|| Rejected::NotFound(format!("no HTLC {key}")))?;
-        if htlc.progress.stage != Stage::Locked || self.mem.mailbox.contains_key(&key) {
+        if htlc.progress.stage != HtlcStage::Locked || self.mem.mailbox.contains_key(&key) {
             return Err(Rejected::Precondition("the HTLC already has a resolution".to_owned()));
         }
         let place = self.mem.held.get(&key).map_or(htlc.terms.place, |held| held.place);

@@ -20,7 +20,7 @@ const MIN_CUSTOM_RECORD: u64 = 65_536;
 
 /// The action that an interceptor response requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum InterceptorAction {
     Settle(Preimage),
     Fail(Failure),
     Resume(AmountOverrides),
@@ -33,31 +33,31 @@ pub(super) struct AmountOverrides {
     pub(super) outgoing_msat: u64,
 }
 
-/// Returns the action's name, for the ledger.
 pub(super) fn action_name(response: &ForwardHtlcInterceptResponse) -> String {
     ResolveHoldForwardAction::try_from(response.action)
         .map_or_else(|_| format!("{}", response.action), |action| action.as_str_name().to_owned())
 }
 
-/// Returns the key of the HTLC that a response refers to.
 pub(super) fn key(response: &ForwardHtlcInterceptResponse) -> Option<HtlcKey> {
     let key = response.incoming_circuit_key.as_ref()?;
     Some(HtlcKey { chan_id: key.chan_id, htlc_id: key.htlc_id })
 }
 
 /// Parses a response, or returns the error that LND would return.
-pub(super) fn parse(response: &ForwardHtlcInterceptResponse) -> Result<(HtlcKey, Action), StreamError> {
+pub(super) fn parse(
+    response: &ForwardHtlcInterceptResponse,
+) -> Result<(HtlcKey, InterceptorAction), StreamError> {
     let key = key(response)
         .ok_or_else(|| StreamError::invalid("CircuitKey missing from ForwardHtlcInterceptResponse"))?;
     let action = match ResolveHoldForwardAction::try_from(response.action) {
-        Ok(ResolveHoldForwardAction::Settle) => Action::Settle(preimage(&response.preimage)?),
-        Ok(ResolveHoldForwardAction::Fail) => Action::Fail(failure(response)?),
-        Ok(ResolveHoldForwardAction::Resume) => Action::Resume(AmountOverrides::default()),
+        Ok(ResolveHoldForwardAction::Settle) => InterceptorAction::Settle(preimage(&response.preimage)?),
+        Ok(ResolveHoldForwardAction::Fail) => InterceptorAction::Fail(failure(response)?),
+        Ok(ResolveHoldForwardAction::Resume) => InterceptorAction::Resume(AmountOverrides::default()),
         Ok(ResolveHoldForwardAction::ResumeModified) => {
             if response.out_wire_custom_records.keys().any(|kind| *kind < MIN_CUSTOM_RECORD) {
                 return Err(StreamError::invalid("failed to validate custom records"));
             }
-            Action::Resume(AmountOverrides {
+            InterceptorAction::Resume(AmountOverrides {
                 incoming_msat: response.in_amount_msat,
                 outgoing_msat: response.out_amount_msat,
             })

@@ -4,7 +4,7 @@
 //! Links, the interceptor and the event streams do not need the backend. No blocks are announced during a stall; they
 //! all arrive when the backend resumes.
 
-use super::{Core, Rejected, Reply, memory::Timer};
+use super::{Core, Rejected, Reply, memory::TimerEvent};
 use mux_proto::lndsim::v1::{self as ctl, Power};
 
 /// Milliseconds until LND shuts down because its backend is stalled. The health check runs within a minute and makes
@@ -29,9 +29,9 @@ impl Core {
     /// Returns whether this kind of query completes without blocking. `GetChanInfo`, `ClosedChannels` and
     /// `LookupHtlcResolution` are not covered, because they never block.
     #[must_use]
-    pub fn answers(&self, question: BlockingQuery) -> bool {
+    pub fn answers(&self, query: BlockingQuery) -> bool {
         let stopped = self.db.chain.backend_stopped;
-        match question {
+        match query {
             BlockingQuery::BestBlock | BlockingQuery::BlocksSince => !stopped,
             BlockingQuery::Blocks => !stopped || !self.mem.notifier_waits,
             BlockingQuery::Channels => !self.db.settings.lists_wait,
@@ -52,7 +52,7 @@ impl Core {
         self.mem.notifier_waits = request.stop && request.amid_block;
         if request.stop {
             self.mem.backend_stopped_ms = self.now_ms;
-            self.mem.schedule(self.now_ms.saturating_add(HEALTH_CHECK_TIMEOUT_MS), Timer::HealthCheck);
+            self.mem.schedule(self.now_ms.saturating_add(HEALTH_CHECK_TIMEOUT_MS), TimerEvent::HealthCheck);
         } else {
             self.follow_chain();
         }

@@ -2,8 +2,8 @@
 
 use super::{
     Core, Rejected, Reply,
-    channel::Status,
-    memory::{LoopInput, Timer},
+    channel::ChannelStatus,
+    memory::{LoopInput, TimerEvent},
     output::Output,
 };
 use mux_proto::lndsim::v1::{self as ctl, Power};
@@ -59,14 +59,11 @@ impl Core {
     fn disconnect_to(&mut self, height: u32) {
         self.db.chain.disconnect_to(height);
         self.dirty.chain = true;
-        let gone = |status: Status, spent: u32| matches!(status, Status::Closing(_)) && spent > height;
-        let ids: Vec<u64> = self.db.channels.values().map(|channel| channel.chan_id).collect();
-        for chan_id in ids {
-            if self.db.channels.get(&chan_id).is_some_and(|c| gone(c.status, c.spent_height))
-                && let Some(channel) = self.channel_mut(chan_id)
-            {
-                channel.spent_height = 0;
-            }
+        let gone =
+            |status: ChannelStatus, spent: u32| matches!(status, ChannelStatus::Closing(_)) && spent > height;
+        for channel in self.db.channels.values_mut().filter(|c| gone(c.status, c.spent_height)) {
+            channel.spent_height = 0;
+            self.dirty.channels.insert(channel.chan_id);
         }
     }
 
@@ -104,7 +101,7 @@ impl Core {
         self.see_blocks(if pace == 0 { u32::MAX } else { blocks });
         self.mem.catching_up = pace > 0 && self.db.chain.height() > before;
         if self.mem.catching_up {
-            self.mem.schedule(self.now_ms.saturating_add(u64::from(pause_ms)), Timer::CatchUp);
+            self.mem.schedule(self.now_ms.saturating_add(u64::from(pause_ms)), TimerEvent::CatchUp);
         }
     }
 
@@ -114,7 +111,7 @@ impl Core {
             self.dirty.chain = true;
             self.chain_block(height);
             self.announce(height);
-            // Run the event loop once per block, as LND's notifier does.
+            // Run the switch's event loop after each block, because LND notifies it of one block at a time.
             self.run_loop();
         }
     }

@@ -13,7 +13,7 @@ const STALE_MS: u64 = 2 * 60 * 60 * 1_000;
 ///
 /// A block's hash is derived from the network, the height and the reorganizations below it, so simulated nodes on one
 /// network agree on hashes without communicating.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     network: String,
     tip: u32,
@@ -21,7 +21,7 @@ pub struct Chain {
     forks: Vec<u32>,
     forks_total: u64,
     seen: u32,
-    /// Whether the node has stopped following the tip.
+    /// Whether a test has frozen the node's view of the chain, so that it sees no new blocks.
     pub frozen: bool,
     /// Number of blocks by which the node lags behind the tip.
     pub lag_blocks: u32,
@@ -42,20 +42,7 @@ impl Chain {
     /// Creates a chain that the node has seen up to the tip.
     #[must_use]
     pub fn new(network: &str, height: u32) -> Self {
-        Self {
-            network: network.to_owned(),
-            tip: height,
-            forks: Vec::new(),
-            forks_total: 0,
-            seen: height,
-            frozen: false,
-            lag_blocks: 0,
-            synced: true,
-            found_unix_ms: 0,
-            backend_stopped: false,
-            blocks_per_second: 0,
-            claims_stuck: false,
-        }
+        Self { network: network.to_owned(), tip: height, seen: height, synced: true, ..Self::default() }
     }
 
     /// Returns `synced_to_chain` for `GetInfo`: false while the node is catching up or the newest block is stale.

@@ -17,7 +17,7 @@ pub struct Channel {
     /// The funding outpoint: the txid in display byte order, and the output index.
     pub funding: ([u8; 32], u32),
     /// Whether the channel is open, closing or closed.
-    pub status: Status,
+    pub status: ChannelStatus,
     /// Whether the peer is connected and the channel reestablished.
     pub online: bool,
     /// Whether the peer stays offline instead of reconnecting automatically.
@@ -47,10 +47,10 @@ pub struct Channel {
     /// The last stage that HTLC resolutions on this channel may reach. Tests set it to pause a settle or fail before it
     /// is final.
     pub limit: StageLimit,
-    /// How long a resolution waits at the limit; 0 means until the limit is lifted.
+    /// How long a settle or fail stays paused at the stage in `limit`; 0 means until a test changes `limit`.
     pub limit_release_ms: u64,
     /// What the peer does with HTLCs forwarded to it.
-    pub downstream: Downstream,
+    pub downstream: DownstreamBehavior,
     /// The time at which a commitment was broadcast; 0 if none was.
     pub closing_unix_ms: u64,
     /// The height of the block that contains the closing transaction; 0 if unconfirmed.
@@ -68,13 +68,13 @@ pub enum StageLimit {
     Signed,
     /// The peer revokes, but does not sign.
     Revoked,
-    /// No limit.
+    /// Settles and fails are not paused.
     Final,
 }
 
 /// How the peer on an outgoing channel handles forwarded HTLCs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Downstream {
+pub enum DownstreamBehavior {
     /// Settles the HTLC if it has the preimage, and fails it otherwise.
     Settle,
     /// Fails the HTLC.
@@ -96,7 +96,7 @@ pub enum Commitment {
 
 /// A channel's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Status {
+pub enum ChannelStatus {
     /// Open, and usable while the peer is online.
     Open,
     /// The closing transaction has too few confirmations for LND to act on it.
@@ -104,12 +104,12 @@ pub enum Status {
     /// LND has acted on the commitment that confirmed at this height. HTLC outputs may remain.
     ForceClosed(Commitment, u32),
     /// Closed, with all outputs resolved.
-    Resolved(Closure, u32),
+    Resolved(CloseType, u32),
 }
 
 /// How a channel was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Closure {
+pub enum CloseType {
     /// Closed cooperatively.
     Cooperative,
     /// Force-closed with the node's commitment.
@@ -118,7 +118,7 @@ pub enum Closure {
     RemoteForce,
 }
 
-impl From<Commitment> for Closure {
+impl From<Commitment> for CloseType {
     fn from(commitment: Commitment) -> Self {
         match commitment {
             Commitment::Local => Self::LocalForce,
@@ -139,7 +139,7 @@ impl Channel {
             chan_id: request.chan_id,
             remote_pubkey,
             funding,
-            status: Status::Open,
+            status: ChannelStatus::Open,
             online: true,
             stays_away: false,
             borked: false,
@@ -154,7 +154,7 @@ impl Channel {
             csv_delay: or_32(request.csv_delay, DEFAULT_CSV),
             limit: StageLimit::Final,
             limit_release_ms: 0,
-            downstream: Downstream::Settle,
+            downstream: DownstreamBehavior::Settle,
             closing_unix_ms: 0,
             spent_height: 0,
         }
@@ -163,13 +163,13 @@ impl Channel {
     /// Returns whether the channel is open and the peer is online.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        self.status == Status::Open && self.online
+        self.status == ChannelStatus::Open && self.online
     }
 
     /// Returns whether the channel is in the graph, which it is until its funding output is spent (graph/builder.go).
     #[must_use]
     pub fn in_graph(&self) -> bool {
-        self.spent_height == 0 && matches!(self.status, Status::Open | Status::Closing(_))
+        self.spent_height == 0 && matches!(self.status, ChannelStatus::Open | ChannelStatus::Closing(_))
     }
 
     /// Returns the peer's channel reserve: 1% of the capacity.

@@ -2,7 +2,7 @@
 
 use super::{
     Core, Rejected, Reply,
-    channel::{Channel, Commitment, Downstream, StageLimit, Status},
+    channel::{Channel, ChannelStatus, Commitment, DownstreamBehavior, StageLimit},
     htlc::HtlcKey,
     input::Command,
     output::Output,
@@ -104,7 +104,7 @@ impl Core {
     }
 
     fn peers(&mut self, request: &ctl::ChannelRef, leave: bool, back: bool) -> Result<(), Rejected> {
-        for chan_id in self.channels_meant(request.chan_id)? {
+        for chan_id in self.selected_channels(request.chan_id)? {
             if let Some(channel) = self.channel_mut(chan_id) {
                 channel.stays_away = !back;
             }
@@ -128,7 +128,7 @@ impl Core {
         if request.chan_id == 0 {
             return Err(Rejected::Invalid("chan_id is required".to_owned()));
         }
-        self.channels_meant(request.chan_id)?;
+        self.selected_channels(request.chan_id)?;
         if !self.is_open(request.chan_id) {
             return Err(Rejected::Precondition("the channel is not open".to_owned()));
         }
@@ -152,7 +152,7 @@ impl Core {
                 ));
             }
         };
-        for chan_id in self.channels_meant(request.chan_id)? {
+        for chan_id in self.selected_channels(request.chan_id)? {
             if let Some(channel) = self.channel_mut(chan_id) {
                 channel.limit = limit;
                 channel.limit_release_ms = request.release_after_ms;
@@ -164,11 +164,11 @@ impl Core {
 
     fn set_downstream(&mut self, request: &ctl::SetDownstreamRequest) -> Result<(), Rejected> {
         let behaviour = match request.behaviour() {
-            Behaviour::Unspecified | Behaviour::Settle => Downstream::Settle,
-            Behaviour::Fail => Downstream::Fail,
-            Behaviour::Hold => Downstream::Hold,
+            Behaviour::Unspecified | Behaviour::Settle => DownstreamBehavior::Settle,
+            Behaviour::Fail => DownstreamBehavior::Fail,
+            Behaviour::Hold => DownstreamBehavior::Hold,
         };
-        for chan_id in self.channels_meant(request.chan_id)? {
+        for chan_id in self.selected_channels(request.chan_id)? {
             if let Some(channel) = self.channel_mut(chan_id) {
                 channel.downstream = behaviour;
             }
@@ -216,19 +216,18 @@ impl Core {
             // From now on, sends to the dead client are dropped and do not block.
             self.mem.sending = false;
             let at = self.now_ms.saturating_add(request.hold_slot_ms);
-            self.mem.schedule(at, super::memory::Timer::SlotExpires(stream));
+            self.mem.schedule(at, super::memory::TimerEvent::SlotExpires(stream));
         }
         self.outputs.push(Output::ResetConnections { of: which, gracefully: false });
     }
 
-    /// Converts a channel's status for the control API.
     pub(super) fn channel_status(channel: &Channel) -> ctl::channel_entry::Status {
         use ctl::channel_entry::Status as Shown;
         match channel.status {
-            Status::Open => Shown::Open,
-            Status::Closing(_) => Shown::Closing,
-            Status::ForceClosed(..) => Shown::ForceClosed,
-            Status::Resolved(..) => Shown::Resolved,
+            ChannelStatus::Open => Shown::Open,
+            ChannelStatus::Closing(_) => Shown::Closing,
+            ChannelStatus::ForceClosed(..) => Shown::ForceClosed,
+            ChannelStatus::Resolved(..) => Shown::Resolved,
         }
     }
 }

@@ -70,7 +70,6 @@ pub(super) enum LinkFailure {
 }
 
 impl LinkFailure {
-    /// Returns the failure code for the payer.
     #[must_use]
     pub(super) fn code(self) -> Code {
         match self {

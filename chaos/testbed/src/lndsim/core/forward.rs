@@ -4,7 +4,7 @@
 use super::{
     Core,
     answer::AmountOverrides,
-    channel::Downstream,
+    channel::DownstreamBehavior,
     failure::{Code, Failure, LinkFailure},
     htlc::{HtlcKey, OutgoingHtlc, Resolution},
     memory::ResolutionPacket,
@@ -78,11 +78,12 @@ impl Core {
         let waiting = htlc.progress.forwards.iter().rposition(|forward| forward.result.is_none());
         let Some(forwarded) = waiting.and_then(|at| htlc.progress.forwards.get(at)) else { return false };
         let (chan_id, amount_msat) = (forwarded.chan_id, forwarded.amount_msat);
-        let behaviour = self.db.channels.get(&chan_id).map_or(Downstream::Hold, |channel| channel.downstream);
+        let behaviour =
+            self.db.channels.get(&chan_id).map_or(DownstreamBehavior::Hold, |channel| channel.downstream);
         let result = match (behaviour, &htlc.terms.downstream_preimage) {
-            (Downstream::Hold, _) => return false,
-            (Downstream::Settle, Some(preimage)) => Resolution::Settle(preimage.clone()),
-            (Downstream::Settle | Downstream::Fail, _) => {
+            (DownstreamBehavior::Hold, _) => return false,
+            (DownstreamBehavior::Settle, Some(preimage)) => Resolution::Settle(preimage.clone()),
+            (DownstreamBehavior::Settle | DownstreamBehavior::Fail, _) => {
                 Resolution::Fail(Failure::Downstream(Code::TemporaryChannelFailure))
             }
         };
@@ -120,7 +121,6 @@ impl Core {
         }
     }
 
-    /// Updates the index of open forwards for this HTLC.
     pub(super) fn index_forward(&mut self, key: HtlcKey) {
         let open = |forward: &OutgoingHtlc| forward.circuit || forward.result.is_none();
         if self.db.htlcs.get(&key).is_some_and(|htlc| htlc.progress.forwards.iter().any(open)) {

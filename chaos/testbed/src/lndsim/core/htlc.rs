@@ -74,9 +74,9 @@ impl HtlcTerms {
 /// The settlement or failure of an HTLC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resolution {
-    /// update_fulfill_htlc.
+    /// The node settles the HTLC with `update_fulfill_htlc`.
     Settle(Preimage),
-    /// update_fail_htlc.
+    /// The node fails the HTLC with `update_fail_htlc`.
     Fail(Failure),
 }
 
@@ -89,9 +89,10 @@ impl Resolution {
 }
 
 /// The persistent state of an HTLC. The mailbox is not a stage, because it is lost when the process exits.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HtlcStage {
     /// In both commitments, with no resolution sent.
+    #[default]
     Locked,
     /// The resolution is sent but not signed.
     Sent(Resolution),
@@ -100,14 +101,14 @@ pub enum Stage {
     /// The peer revoked its commitment with the HTLC. The node's own commitment still contains it.
     Revoked(Resolution),
     /// A commitment that contains the HTLC has confirmed.
-    OnChain(OnChain),
+    OnChain(OnChainHtlc),
     /// Resolved, with a final event and a resolution record.
     Final(FinalResolution),
     /// Resolved without a final HTLC event or a resolution record. Holds `true` if the node received the money.
     Vanished(bool),
 }
 
-impl Stage {
+impl HtlcStage {
     /// Returns whether the HTLC is still in the node's own commitment of an open channel.
     #[must_use]
     pub fn in_local_commitment(&self) -> bool {
@@ -123,7 +124,7 @@ impl Stage {
 
 /// An HTLC output of a confirmed commitment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OnChain {
+pub struct OnChainHtlc {
     /// Whether the output is on the node's own commitment, where sweeping takes two stages.
     pub own_commitment: bool,
     /// The preimage that the node claims the output with.
@@ -185,18 +186,18 @@ pub struct AnswerEntry {
     pub error: String,
     /// Whether LND had delivered the HTLC from its on-chain resolver instead of from the link.
     pub on_chain: bool,
-    /// Whether the HTLC was already resolved, so that the response had no effect.
+    /// Whether the HTLC was already resolved when the response arrived, so that the response had no effect.
     pub ghost: bool,
     /// Whether this is a FAIL without a failure message, for which LND builds the failure itself.
     pub in_nodes_name: bool,
 }
 
 /// The mutable state and history of an HTLC.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HtlcProgress {
     /// The current stage.
-    pub stage: Stage,
-    /// Whether the payer's side has the preimage.
+    pub stage: HtlcStage,
+    /// Whether the node has revealed the preimage to the upstream peer.
     pub preimage_revealed: bool,
     /// The outgoing HTLCs. More than one means that LND forwarded the HTLC again after it was resolved.
     pub forwards: Vec<OutgoingHtlc>,
@@ -211,7 +212,7 @@ pub struct HtlcProgress {
     /// Set if LND failed the HTLC because no interceptor was connected: how long the interceptor slot had been empty,
     /// in milliseconds.
     pub unheld_ms: Option<u64>,
-    /// Whether the channel closed while the HTLC was pending and LND had failed to replay it.
+    /// Whether the channel closed while the HTLC was pending and LND had not replayed it to the interceptor.
     pub forgotten: bool,
     /// The HTLC's output, if a confirmed commitment has one.
     #[serde(default)]
@@ -230,32 +231,17 @@ impl HtlcProgress {
     }
 }
 
-/// An HTLC.
+/// An incoming HTLC of the simulated node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Htlc {
-    /// The immutable parameters.
     pub(super) terms: HtlcTerms,
-    /// The mutable state.
     pub(super) progress: HtlcProgress,
 }
 
 impl Htlc {
-    /// Creates an HTLC that has just been locked in.
     #[must_use]
     pub(super) fn new(terms: HtlcTerms) -> Self {
-        let progress = HtlcProgress {
-            stage: Stage::Locked,
-            preimage_revealed: false,
-            forwards: Vec::new(),
-            offers: 0,
-            ghost_offers: 0,
-            answers: Vec::new(),
-            outcome_seq: None,
-            unheld_ms: None,
-            forgotten: false,
-            output: None,
-        };
-        Self { terms, progress }
+        Self { terms, progress: HtlcProgress::default() }
     }
 
     /// Returns the height at which LND automatically fails the HTLC while it is off chain.
@@ -264,7 +250,6 @@ impl Htlc {
         self.terms.incoming_expiry.saturating_sub(rules.reject_delta)
     }
 
-    /// Builds the request that delivers the HTLC to the interceptor.
     #[must_use]
     pub(super) fn offer(
         &self,
@@ -298,7 +283,7 @@ impl Htlc {
 /// An HTLC outcome as reported to the payer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// The sequence number: from 1, without gaps.
+    /// The outcome's sequence number. Numbers start at 1 and have no gaps.
     pub seq: u64,
     /// The HTLC's circuit key.
     pub key: HtlcKey,

@@ -16,9 +16,9 @@ pub enum Input {
     StreamAnswer(StreamId, Box<routerrpc::ForwardHtlcInterceptResponse>),
     /// The stream closed: it was half-closed or cancelled, or its connection was lost.
     StreamClosed(StreamId),
-    /// `Lightning.CloseChannel`.
+    /// A client called `Lightning.CloseChannel`.
     CloseChannel(lnrpc::CloseChannelRequest),
-    /// `Lightning.AddInvoice` with the preimage of this hash.
+    /// A client called `Lightning.AddInvoice` with the preimage of this hash.
     AddInvoice(PaymentHash),
     /// A client subscribed to block notifications from a given starting block.
     BlocksAsked,
@@ -50,9 +50,9 @@ pub enum Command {
     PeerBorks(ctl::ChannelRef),
     /// Broadcasts a commitment.
     ForceClose(ctl::ForceCloseRequest),
-    /// Sets the last stage that HTLC resolutions may reach.
+    /// Pauses a channel's settles and fails at a given stage, before they become final.
     SetStageLimit(ctl::SetStageLimitRequest),
-    /// Makes the peer stop or resume signing: a shorthand for the most common stage limit.
+    /// Makes the peer stop or resume signing commitments. While it is stopped, no settle or fail becomes final.
     StopSigning(ctl::StopSigningRequest),
     /// Sets how the downstream peer handles forwarded HTLCs.
     SetDownstream(ctl::SetDownstreamRequest),

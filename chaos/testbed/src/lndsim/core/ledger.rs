@@ -3,13 +3,13 @@
 use super::{
     Core,
     channel::StageLimit,
-    htlc::{Htlc, HtlcKey, Outcome, OutgoingHtlc, Resolution, Stage},
+    htlc::{Htlc, HtlcKey, HtlcStage, Outcome, OutgoingHtlc, Resolution},
     memory::LoopInput,
 };
 use mux_proto::lndsim::v1 as ctl;
 
 impl Core {
-    /// `Control.GetState`.
+    /// Returns the response to `Control.GetState`.
     #[must_use]
     pub fn state(&self) -> ctl::GetStateResponse {
         let settings = &self.db.settings;
@@ -41,7 +41,7 @@ impl Core {
         }
     }
 
-    /// `Control.GetLedger`.
+    /// Returns the response to `Control.GetLedger`.
     #[must_use]
     pub fn ledger(&self) -> ctl::GetLedgerResponse {
         let keys = self.htlc_keys();
@@ -59,7 +59,7 @@ impl Core {
         htlcs.into_iter().map(|htlc| htlc.terms.key).collect()
     }
 
-    /// `Control.GetHtlc`.
+    /// Returns the response to `Control.GetHtlc`.
     #[must_use]
     pub fn htlc(&self, key: HtlcKey) -> Option<ctl::HtlcEntry> {
         self.db.htlcs.get(&key).map(|htlc| self.entry(htlc))
@@ -125,7 +125,7 @@ impl Core {
         let (terms, progress) = (&htlc.terms, &htlc.progress);
         let paid = |out: &&OutgoingHtlc| out.result.as_ref().is_some_and(Resolution::settles);
         let fin = match &progress.stage {
-            Stage::Final(fin) => Some(ctl::FinalResolution {
+            HtlcStage::Final(fin) => Some(ctl::FinalResolution {
                 settled: fin.settled,
                 offchain: fin.offchain,
                 recorded: fin.recorded,
@@ -160,11 +160,11 @@ impl Core {
             outcome: seq.and_then(|seq| self.db.outcomes.get(seq)).map(ctl::Outcome::from),
             forwarded_chan_id: progress.forwards.last().map_or(0, |out| out.chan_id),
             node_paid: match &progress.stage {
-                Stage::Final(fin) => fin.settled && !progress.is_outbid(),
-                Stage::Vanished(paid) => *paid,
+                HtlcStage::Final(fin) => fin.settled && !progress.is_outbid(),
+                HtlcStage::Vanished(paid) => *paid,
                 _ => false,
             },
-            lost_as_dust: matches!(&progress.stage, Stage::Final(fin) if !fin.settled && !fin.offchain)
+            lost_as_dust: matches!(&progress.stage, HtlcStage::Final(fin) if !fin.settled && !fin.offchain)
                 && self.is_dust(htlc),
             dust: self.is_dust(htlc),
             closing_unix_ms: self
@@ -176,7 +176,7 @@ impl Core {
                 .unwrap_or(u32::MAX),
             ghost_offers: progress.ghost_offers,
             never_offered_again: self.is_forgotten(htlc)
-                || (progress.forgotten && matches!(&progress.stage, Stage::Final(_))),
+                || (progress.forgotten && matches!(&progress.stage, HtlcStage::Final(_))),
             unheld_ms: progress.unheld_ms,
             outbid: progress.is_outbid(),
         }
@@ -186,7 +186,7 @@ impl Core {
     pub(super) fn is_forgotten(&self, htlc: &Htlc) -> bool {
         let key = htlc.terms.key;
         let queued = |input: &LoopInput| matches!(input, LoopInput::Intercept { key: at, .. } if *at == key);
-        htlc.progress.stage == Stage::Locked
+        htlc.progress.stage == HtlcStage::Locked
             && self.is_active(key.chan_id)
             && htlc.progress.circuit().is_none()
             && !self.mem.held.contains_key(&key)
@@ -196,14 +196,14 @@ impl Core {
 
     fn stage(&self, htlc: &Htlc) -> ctl::Stage {
         match &htlc.progress.stage {
-            Stage::Locked if self.mem.mailbox.contains_key(&htlc.terms.key) => ctl::Stage::Mailbox,
-            Stage::Locked => ctl::Stage::Locked,
-            Stage::Sent(_) => ctl::Stage::Sent,
-            Stage::Signed(_) => ctl::Stage::Signed,
-            Stage::Revoked(_) => ctl::Stage::Revoked,
-            Stage::OnChain(_) => ctl::Stage::OnChain,
-            Stage::Final(_) => ctl::Stage::Final,
-            Stage::Vanished(_) => ctl::Stage::Vanished,
+            HtlcStage::Locked if self.mem.mailbox.contains_key(&htlc.terms.key) => ctl::Stage::Mailbox,
+            HtlcStage::Locked => ctl::Stage::Locked,
+            HtlcStage::Sent(_) => ctl::Stage::Sent,
+            HtlcStage::Signed(_) => ctl::Stage::Signed,
+            HtlcStage::Revoked(_) => ctl::Stage::Revoked,
+            HtlcStage::OnChain(_) => ctl::Stage::OnChain,
+            HtlcStage::Final(_) => ctl::Stage::Final,
+            HtlcStage::Vanished(_) => ctl::Stage::Vanished,
         }
     }
 }

@@ -7,9 +7,9 @@
 
 use super::{
     Core,
-    channel::{StageLimit, Status},
-    htlc::{FinalResolution, HtlcKey, Outcome, Resolution, Stage},
-    memory::{ResolutionPacket, Timer},
+    channel::{ChannelStatus, StageLimit},
+    htlc::{FinalResolution, HtlcKey, HtlcStage, Outcome, Resolution},
+    memory::{ResolutionPacket, TimerEvent},
     output::{Output, StreamError},
     record::Record,
 };
@@ -34,7 +34,7 @@ impl Core {
         Ok(())
     }
 
-    /// Drops a response to an HTLC that already has a resolution. If the channel no longer has the HTLC, LND
+    /// Drops an interceptor response to an HTLC that has a resolution. If the channel no longer has the HTLC, LND
     /// acknowledges the forwarding package entry that the response refers to, even if that entry belongs to another
     /// HTLC (`cleanupSpuriousResponse`).
     fn drop_spurious(&mut self, key: HtlcKey) {
@@ -49,19 +49,19 @@ impl Core {
     pub(super) fn advance(&mut self, key: HtlcKey) {
         while self.is_active(key.chan_id) {
             let Some(htlc) = self.db.htlcs.get(&key) else { return };
-            if !matches!(htlc.progress.stage, Stage::Locked | Stage::Sent(_)) {
+            if !matches!(htlc.progress.stage, HtlcStage::Locked | HtlcStage::Sent(_)) {
                 self.drop_spurious(key);
             }
             let Some(htlc) = self.db.htlcs.get(&key) else { return };
             let (here, resolution) = match &htlc.progress.stage {
-                Stage::Locked => {
+                HtlcStage::Locked => {
                     let packet = self.mem.mailbox.get(&key);
                     (StageLimit::Mailbox, packet.map(|packet| packet.resolution.clone()))
                 }
-                Stage::Sent(resolution) => (StageLimit::Sent, Some(resolution.clone())),
-                Stage::Signed(resolution) => (StageLimit::Signed, Some(resolution.clone())),
-                Stage::Revoked(resolution) => (StageLimit::Revoked, Some(resolution.clone())),
-                Stage::OnChain(_) | Stage::Final(_) | Stage::Vanished(_) => return,
+                HtlcStage::Sent(resolution) => (StageLimit::Sent, Some(resolution.clone())),
+                HtlcStage::Signed(resolution) => (StageLimit::Signed, Some(resolution.clone())),
+                HtlcStage::Revoked(resolution) => (StageLimit::Revoked, Some(resolution.clone())),
+                HtlcStage::OnChain(_) | HtlcStage::Final(_) | HtlcStage::Vanished(_) => return,
             };
             let Some(resolution) = resolution else { return };
             if !self.passes_limit(key, here) {
@@ -78,12 +78,12 @@ impl Core {
         }
         if channel.limit_release_ms > 0 && self.mem.waiting.insert(key) {
             let at = self.now_ms.saturating_add(channel.limit_release_ms);
-            self.mem.schedule(at, Timer::Release(key));
+            self.mem.schedule(at, TimerEvent::Release(key));
         }
         false
     }
 
-    /// Lets a resolution pass the stage limit after its delay has expired.
+    /// Resumes a settle or fail that a test paused with `SetStageLimit`, once its delay has expired.
     pub(super) fn release(&mut self, key: HtlcKey) {
         if self.mem.waiting.remove(&key) {
             self.mem.released.insert(key);
@@ -95,16 +95,16 @@ impl Core {
         let next = match here {
             StageLimit::Mailbox => {
                 self.announce_sent(key, &resolution);
-                Stage::Sent(resolution)
+                HtlcStage::Sent(resolution)
             }
             StageLimit::Sent => {
                 if let Some(packet) = self.mem.mailbox.remove(&key) {
                     self.acknowledge(key.chan_id, packet.place);
                 }
                 self.delete_circuit(key);
-                Stage::Signed(resolution)
+                HtlcStage::Signed(resolution)
             }
-            StageLimit::Signed => Stage::Revoked(resolution),
+            StageLimit::Signed => HtlcStage::Revoked(resolution),
             StageLimit::Revoked | StageLimit::Final => return self.finish_off_chain(key, &resolution),
         };
         if let Some(htlc) = self.htlc_mut(key) {
@@ -135,16 +135,15 @@ impl Core {
         Some(failure.event(self.db.htlcs.get(&key)?.terms.info()))
     }
 
-    /// Emits an HTLC event.
     pub(super) fn htlc_event(&mut self, key: HtlcKey, event: htlc_event::Event) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         let forwarded = htlc.progress.circuit();
         let own = htlc.terms.own_preimage.is_some();
-        let asked_for = if own { 0 } else { htlc.terms.requested_chan_id };
+        let requested_chan_id = if own { 0 } else { htlc.terms.requested_chan_id };
         let kind = if own { htlc_event::EventType::Receive } else { htlc_event::EventType::Forward };
         let event = routerrpc::HtlcEvent {
             incoming_channel_id: key.chan_id,
-            outgoing_channel_id: forwarded.map_or(asked_for, |out| out.chan_id),
+            outgoing_channel_id: forwarded.map_or(requested_chan_id, |out| out.chan_id),
             incoming_htlc_id: key.htlc_id,
             outgoing_htlc_id: forwarded.map_or(0, |out| out.htlc_id),
             timestamp_ns: self.now_ms.saturating_mul(1_000_000),
@@ -154,7 +153,6 @@ impl Core {
         self.outputs.push(Output::HtlcEvent(event));
     }
 
-    /// Reveals the preimage to the payer's side.
     pub(super) fn reveal(&mut self, key: HtlcKey, preimage: &Preimage) {
         if let Some(htlc) = self.htlc_mut(key) {
             htlc.progress.preimage_revealed = true;
@@ -188,7 +186,7 @@ impl Core {
         let recorded = self.db.settings.store_final_htlc_resolutions;
         let fin = FinalResolution { settled, offchain, recorded, unix_ms: self.now_ms };
         let Some(htlc) = self.htlc_mut(key) else { return };
-        htlc.progress.stage = Stage::Final(fin);
+        htlc.progress.stage = HtlcStage::Final(fin);
         let paid = settled && !htlc.progress.is_outbid();
         self.close_htlc(key, paid);
         if self.db.settings.final_events_dropped {
@@ -226,7 +224,7 @@ impl Core {
     /// Handles a peer disconnect. Resolutions that were sent but not signed return to the mailbox.
     pub(super) fn peer_offline(&mut self, chan_id: u64) {
         let Some(channel) = self.channel_mut(chan_id) else { return };
-        if !std::mem::replace(&mut channel.online, false) || channel.status != Status::Open {
+        if !std::mem::replace(&mut channel.online, false) || channel.status != ChannelStatus::Open {
             return;
         }
         let point = channel.point_message();
@@ -237,10 +235,10 @@ impl Core {
     /// Rolls back the channel's HTLC removals that were sent but not signed.
     pub(super) fn unsend(&mut self, chan_id: u64) {
         for key in self.live_of(chan_id) {
-            if matches!(self.db.htlcs[&key].progress.stage, Stage::Sent(_))
+            if matches!(self.db.htlcs[&key].progress.stage, HtlcStage::Sent(_))
                 && let Some(htlc) = self.htlc_mut(key)
             {
-                htlc.progress.stage = Stage::Locked;
+                htlc.progress.stage = HtlcStage::Locked;
             }
         }
     }
@@ -248,7 +246,10 @@ impl Core {
     /// Handles a reestablished channel: replays unacknowledged HTLCs in order, and resumes pending resolutions.
     pub(super) fn peer_online(&mut self, chan_id: u64) {
         let Some(channel) = self.channel_mut(chan_id) else { return };
-        if channel.status != Status::Open || channel.borked || std::mem::replace(&mut channel.online, true) {
+        if channel.status != ChannelStatus::Open
+            || channel.borked
+            || std::mem::replace(&mut channel.online, true)
+        {
             return;
         }
         let point = channel.point_message();

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The interceptor slot's occupant. LND allows only one interceptor client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InterceptorSlot {
-    /// The client's stream.
     pub(super) stream: StreamId,
     /// Whether `SetInterceptor` has run in the event loop.
     pub(super) registered: bool,
@@ -56,10 +55,10 @@ pub(super) enum LoopInput {
     Answer(StreamId, Box<routerrpc::ForwardHtlcInterceptResponse>),
 }
 
-/// A scheduled event.
+/// An event that the simulated node schedules for a later time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Timer {
-    /// A resolution's delay at its channel's stage limit expires.
+pub(super) enum TimerEvent {
+    /// A settle or fail that a test paused with `SetStageLimit` may continue.
     Release(HtlcKey),
     /// The node detects a dead client connection and frees the interceptor slot.
     SlotExpires(StreamId),
@@ -72,11 +71,12 @@ pub(super) enum Timer {
 }
 
 /// The volatile state, which is lost when the process exits.
+#[derive(Default)]
 pub(super) struct VolatileState {
     pub(super) power: Power,
     /// Whether the node is waiting in RPC_ACTIVE for the chain to sync.
     pub(super) starting: bool,
-    /// Whether a [`Timer::CatchUp`] is scheduled.
+    /// Whether a [`TimerEvent::CatchUp`] is scheduled.
     pub(super) catching_up: bool,
     /// Whether new block subscriptions block until the chain backend resumes.
     pub(super) notifier_waits: bool,
@@ -100,43 +100,20 @@ pub(super) struct VolatileState {
     /// The block height as the event loop knows it.
     pub(super) loop_height: u32,
     pub(super) mailbox: BTreeMap<HtlcKey, ResolutionPacket>,
-    /// Resolutions that wait at a stage limit until a timer releases them.
+    /// HTLCs whose settle or fail a test paused with `SetStageLimit`, until a timer releases them.
     pub(super) waiting: BTreeSet<HtlcKey>,
-    /// Resolutions that may pass their channel's stage limit.
+    /// HTLCs whose settle or fail was paused with `SetStageLimit` and has been released by its timer.
     pub(super) released: BTreeSet<HtlcKey>,
-    pub(super) timers: BTreeMap<(u64, u64), Timer>,
+    pub(super) timers: BTreeMap<(u64, u64), TimerEvent>,
     pub(super) timers_total: u64,
 }
 
 impl VolatileState {
-    /// Creates the state of a newly started process.
     pub(super) fn new(power: Power) -> Self {
-        Self {
-            power,
-            starting: false,
-            catching_up: false,
-            notifier_waits: false,
-            backend_stopped_ms: 0,
-            plan: VecDeque::new(),
-            slot: None,
-            unheld_since_ms: 0,
-            unheld_ms: VecDeque::new(),
-            held: BTreeMap::new(),
-            batches: BTreeMap::new(),
-            queue: VecDeque::new(),
-            to_send: VecDeque::new(),
-            sending: false,
-            loop_height: 0,
-            mailbox: BTreeMap::new(),
-            waiting: BTreeSet::new(),
-            released: BTreeSet::new(),
-            timers: BTreeMap::new(),
-            timers_total: 0,
-        }
+        Self { power, ..Self::default() }
     }
 
-    /// Schedules a timer.
-    pub(super) fn schedule(&mut self, at_ms: u64, timer: Timer) {
+    pub(super) fn schedule(&mut self, at_ms: u64, timer: TimerEvent) {
         self.timers_total = self.timers_total.saturating_add(1);
         self.timers.insert((at_ms, self.timers_total), timer);
     }

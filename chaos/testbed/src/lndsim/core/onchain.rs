@@ -7,9 +7,9 @@
 
 use super::{
     Core, Rejected, Reply,
-    channel::{Channel, Closure, Commitment, Status},
+    channel::{Channel, ChannelStatus, CloseType, Commitment},
     failure::{Code, Failure},
-    htlc::{Htlc, HtlcKey, HtlcOutput, OnChain, Resolution, Stage},
+    htlc::{Htlc, HtlcKey, HtlcOutput, HtlcStage, OnChainHtlc, Resolution},
     memory::LoopInput,
 };
 use mux_proto::lndsim::lnrpc::{self, channel_event_update as event};
@@ -21,17 +21,18 @@ impl Core {
         let point = request.channel_point.as_ref();
         let point =
             point.ok_or_else(|| Rejected::Invalid("must specify channel point in close channel".into()))?;
-        let known = |channel: &&Channel| matches!(channel.status, Status::Open | Status::Closing(_));
+        let known =
+            |channel: &&Channel| matches!(channel.status, ChannelStatus::Open | ChannelStatus::Closing(_));
         let channel = self.db.channels.values().filter(known).find(|channel| channel.is_point(point));
         let channel = channel.ok_or_else(|| Rejected::NotFound("channel not found".to_owned()))?;
         let (chan_id, status) = (channel.chan_id, channel.status);
         let refused = |text: String| Err(Rejected::Precondition(text));
         match (request.force, status) {
-            (true, Status::Open) => self.broadcast(chan_id, Commitment::Local),
-            (true, Status::Closing(Commitment::Local)) => {
+            (true, ChannelStatus::Open) => self.broadcast(chan_id, Commitment::Local),
+            (true, ChannelStatus::Closing(Commitment::Local)) => {
                 return refused("channel is already in the process of being force closed".to_owned());
             }
-            // The peer's commitment was broadcast first.
+            // The peer has already broadcast its commitment, so the node does not broadcast its own.
             (true, _) => {}
             (false, _) if !self.is_active(chan_id) => {
                 return refused(
@@ -41,7 +42,7 @@ impl Core {
                 );
             }
             (false, _) => match self.live_of(chan_id).len() {
-                0 => self.resolve_channel(chan_id, Closure::Cooperative),
+                0 => self.resolve_channel(chan_id, CloseType::Cooperative),
                 active => {
                     return refused(format!(
                         "cannot coop close channel with active htlcs (number of active htlcs: {active}), \
@@ -74,7 +75,7 @@ impl Core {
         self.unsend(chan_id);
         let closing_unix_ms = self.now_ms;
         if let Some(channel) = self.channel_mut(chan_id) {
-            channel.status = Status::Closing(commitment);
+            channel.status = ChannelStatus::Closing(commitment);
             channel.online = false;
             channel.closing_unix_ms = closing_unix_ms;
         }
@@ -96,11 +97,11 @@ impl Core {
     /// Moves the channel's HTLCs on chain, once the commitment has as many confirmations as LND requires.
     pub(super) fn confirm(&mut self, chan_id: u64, height: u32) {
         let Some(channel) = self.channel_mut(chan_id) else { return };
-        let Status::Closing(commitment) = channel.status else { return };
+        let ChannelStatus::Closing(commitment) = channel.status else { return };
         if channel.spent_height == 0 {
             channel.spent_height = height;
         }
-        channel.status = Status::ForceClosed(commitment, channel.spent_height);
+        channel.status = ChannelStatus::ForceClosed(commitment, channel.spent_height);
         if let Some(summary) = self.close_summary(chan_id) {
             self.channel_event(event::UpdateType::ClosedChannel, event::Channel::ClosedChannel(summary));
         }
@@ -114,12 +115,12 @@ impl Core {
         let dust = self.db.htlcs.get(&key).is_some_and(|htlc| self.is_dust(htlc));
         let Some(htlc) = self.htlc_mut(key) else { return };
         let gone = match &htlc.progress.stage {
-            Stage::Signed(resolution) => (commitment == Commitment::RemoteLatest).then_some(resolution),
-            Stage::Revoked(resolution) => (commitment != Commitment::Local).then_some(resolution),
+            HtlcStage::Signed(resolution) => (commitment == Commitment::RemoteLatest).then_some(resolution),
+            HtlcStage::Revoked(resolution) => (commitment != Commitment::Local).then_some(resolution),
             _ => None,
         };
         if let Some(resolution) = gone.cloned() {
-            htlc.progress.stage = Stage::Vanished(resolution.settles());
+            htlc.progress.stage = HtlcStage::Vanished(resolution.settles());
             self.close_htlc(key, resolution.settles());
             if !resolution.settles() {
                 self.outcome(key, resolution);
@@ -130,7 +131,8 @@ impl Core {
         // The peer can time the HTLC out without waiting for LND's confirmations.
         let taken_back = height > htlc.terms.incoming_expiry;
         let own_commitment = commitment == Commitment::Local;
-        htlc.progress.stage = Stage::OnChain(OnChain { own_commitment, claim: None, claimed_height: None });
+        htlc.progress.stage =
+            HtlcStage::OnChain(OnChainHtlc { own_commitment, claim: None, claimed_height: None });
         htlc.progress.output = (!dust).then_some(HtlcOutput::Unspent);
         if dust || taken_back {
             self.lose(key);
@@ -169,14 +171,14 @@ impl Core {
     pub(super) fn claim(&mut self, key: HtlcKey) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         let preimage = self.db.witness.get(&htlc.terms.payment_hash).cloned();
-        if let Some(Stage::OnChain(output)) = self.htlc_mut(key).map(|htlc| &mut htlc.progress.stage) {
+        if let Some(HtlcStage::OnChain(output)) = self.htlc_mut(key).map(|htlc| &mut htlc.progress.stage) {
             output.claim = output.claim.take().or(preimage);
         }
     }
 
     /// Applies a new block to closing channels and pending HTLCs, including any force-close that it triggers.
     pub(super) fn chain_block(&mut self, height: u32) {
-        let closing = |status: Status| matches!(status, Status::Closing(_));
+        let closing = |status: ChannelStatus| matches!(status, ChannelStatus::Closing(_));
         let ids: Vec<u64> =
             self.db.channels.values().filter(|c| closing(c.status)).map(|c| c.chan_id).collect();
         ids.into_iter().for_each(|chan_id| self.count_confirmation(chan_id, height));
@@ -185,14 +187,14 @@ impl Core {
             let Some(htlc) = self.db.htlcs.get(&key) else { continue };
             let expiry = htlc.terms.incoming_expiry;
             match htlc.progress.stage.clone() {
-                Stage::OnChain(output) => self.on_chain_block(key, &output, height),
-                Stage::Final(_) | Stage::Vanished(_) => {}
+                HtlcStage::OnChain(output) => self.on_chain_block(key, &output, height),
+                HtlcStage::Final(_) | HtlcStage::Vanished(_) => {}
                 stage => self.off_chain_block(key, &stage, expiry, height),
             }
         }
     }
 
-    fn on_chain_block(&mut self, key: HtlcKey, output: &OnChain, height: u32) {
+    fn on_chain_block(&mut self, key: HtlcKey, output: &OnChainHtlc, height: u32) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         let expiry = htlc.terms.incoming_expiry;
         let csv_delay = self.db.channels.get(&key.chan_id).map_or(0, |channel| channel.csv_delay);
@@ -213,7 +215,8 @@ impl Core {
         if output.claimed_height.is_none() {
             self.spend_output(key, HtlcOutput::Claimed(height, preimage.clone()));
             self.reveal(key, preimage);
-            if let Some(Stage::OnChain(output)) = self.htlc_mut(key).map(|htlc| &mut htlc.progress.stage) {
+            if let Some(HtlcStage::OnChain(output)) = self.htlc_mut(key).map(|htlc| &mut htlc.progress.stage)
+            {
                 output.claimed_height = Some(height);
             }
         }
@@ -228,7 +231,7 @@ impl Core {
     /// Force-closes the channel if an HTLC requires it. The node closes it for an HTLC near expiry whose preimage is in
     /// its witness cache or an invoice, but never because of an interceptor's SETTLE. The peer closes it at expiry, if
     /// the peer's commitment still contains the HTLC.
-    fn off_chain_block(&mut self, key: HtlcKey, stage: &Stage, expiry: u32, height: u32) {
+    fn off_chain_block(&mut self, key: HtlcKey, stage: &HtlcStage, expiry: u32, height: u32) {
         if !self.is_open(key.chan_id) {
             return;
         }
@@ -236,13 +239,15 @@ impl Core {
         let known = self.db.witness.contains_key(&hash) || self.db.invoices.contains(&hash);
         if known && height.saturating_add(self.rules().broadcast_delta) >= expiry {
             self.broadcast(key.chan_id, Commitment::Local);
-        } else if height >= expiry && !matches!(stage, Stage::Revoked(_)) {
+        } else if height >= expiry && !matches!(stage, HtlcStage::Revoked(_)) {
             self.broadcast(key.chan_id, Commitment::RemotePrevious);
         }
     }
 
     fn after_htlc(&mut self, chan_id: u64) {
-        if let Some(Status::ForceClosed(commitment, _)) = self.db.channels.get(&chan_id).map(|c| c.status) {
+        if let Some(ChannelStatus::ForceClosed(commitment, _)) =
+            self.db.channels.get(&chan_id).map(|c| c.status)
+        {
             self.resolve_if_empty(chan_id, commitment);
         }
     }
@@ -253,15 +258,15 @@ impl Core {
         }
     }
 
-    fn resolve_channel(&mut self, chan_id: u64, closure: Closure) {
+    fn resolve_channel(&mut self, chan_id: u64, closure: CloseType) {
         let height = self.db.chain.height();
         let Some(channel) = self.channel_mut(chan_id) else { return };
-        let closed_at = if let Status::ForceClosed(_, at) = channel.status { at } else { height };
-        channel.status = Status::Resolved(closure, closed_at);
+        let closed_at = if let ChannelStatus::ForceClosed(_, at) = channel.status { at } else { height };
+        channel.status = ChannelStatus::Resolved(closure, closed_at);
         channel.online = false;
         let point = channel.point_message();
         self.drop_packages(chan_id);
-        if closure == Closure::Cooperative
+        if closure == CloseType::Cooperative
             && let Some(summary) = self.close_summary(chan_id)
         {
             self.channel_event(event::UpdateType::ClosedChannel, event::Channel::ClosedChannel(summary));
@@ -275,7 +280,7 @@ impl Core {
     /// Replays every unclaimed on-chain HTLC after the node starts.
     pub(super) fn resume_on_chain(&mut self) {
         for key in self.db.live.iter().copied().collect::<Vec<_>>() {
-            if matches!(self.db.htlcs[&key].progress.stage, Stage::OnChain(_)) {
+            if matches!(self.db.htlcs[&key].progress.stage, HtlcStage::OnChain(_)) {
                 self.mem.queue.push_back(LoopInput::InterceptOnChain(key));
             }
         }

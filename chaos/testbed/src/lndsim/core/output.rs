@@ -44,36 +44,27 @@ pub enum Output {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamError {
     /// The gRPC status code.
-    pub code: StreamErrorCode,
+    pub code: tonic::Code,
     /// LND's error text.
     pub text: String,
-}
-
-/// The gRPC status codes with which LND closes an interceptor stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StreamErrorCode {
-    /// A plain Go error.
-    Unknown,
-    /// The RPC layer rejected the response.
-    InvalidArgument,
 }
 
 impl StreamError {
     /// Creates a plain Go error, which has the code Unknown.
     pub fn unknown(text: impl Into<String>) -> Self {
-        Self { code: StreamErrorCode::Unknown, text: text.into() }
+        Self { code: tonic::Code::Unknown, text: text.into() }
     }
 
     /// Creates an InvalidArgument error, as the RPC layer returns it.
     pub fn invalid(text: impl Into<String>) -> Self {
-        Self { code: StreamErrorCode::InvalidArgument, text: text.into() }
+        Self { code: tonic::Code::InvalidArgument, text: text.into() }
     }
 }
 
-/// The reply to a successful input.
+/// The simulated node's reply to a command or request that it accepted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// Success, with no data.
+    /// The command succeeded and returns no data.
     Done,
     /// The HTLC that was added.
     Added(HtlcKey),

@@ -9,7 +9,7 @@
 
 use super::{
     Core,
-    htlc::{HtlcKey, Resolution, Stage},
+    htlc::{HtlcKey, HtlcStage, Resolution},
     memory::LoopInput,
 };
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,6 @@ impl Core {
         self.append(key, forwarded, batch.package)
     }
 
-    /// Appends an HTLC to the given forwarding package.
     pub(super) fn append(&mut self, key: HtlcKey, forwarded: bool, package: u64) -> PackageRef {
         let entry = self.db.packages.entry((key.chan_id, package)).or_default();
         let position = u16::try_from(entry.adds.len()).unwrap_or(u16::MAX);
@@ -118,7 +117,6 @@ impl Core {
         gone.adds.into_iter().for_each(|htlc_id| self.trim(HtlcKey { chan_id, htlc_id }));
     }
 
-    /// Deletes the forwarding packages of a closed channel.
     pub(super) fn drop_packages(&mut self, chan_id: u64) {
         self.mem.batches.remove(&chan_id);
         let numbers: Vec<u64> = self
@@ -148,7 +146,7 @@ impl Core {
             }
             match htlc.terms.own_preimage.clone() {
                 // LND replays a payment to the node's own invoice regardless of the package's `FwdFilter`.
-                Some(preimage) if htlc.progress.stage == Stage::Locked => {
+                Some(preimage) if htlc.progress.stage == HtlcStage::Locked => {
                     self.pay_itself(key, place, preimage);
                 }
                 Some(_) => {}

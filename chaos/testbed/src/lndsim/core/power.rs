@@ -2,7 +2,7 @@
 
 use super::{
     Core, Rejected, Reply,
-    memory::{Timer, VolatileState},
+    memory::{TimerEvent, VolatileState},
     output::{Output, StreamError},
 };
 use mux_proto::lndsim::{
@@ -42,12 +42,8 @@ impl Core {
         }
         self.crash(request.graceful);
         if request.peers_stay_offline {
-            let ids: Vec<u64> = self.db.channels.keys().copied().collect();
-            for chan_id in ids {
-                if let Some(channel) = self.channel_mut(chan_id) {
-                    channel.stays_away = true;
-                }
-            }
+            self.db.channels.values_mut().for_each(|channel| channel.stays_away = true);
+            self.dirty.channels.extend(self.db.channels.keys());
         }
         let phases = request.phases.iter().map(|phase| (phase.power(), phase.duration_ms));
         self.mem.plan = phases.chain([(Power::ServerActive, 0)]).collect();
@@ -59,7 +55,7 @@ impl Core {
         if let Some((power, duration_ms)) = self.mem.plan.pop_front() {
             self.enter(power);
             if !self.mem.plan.is_empty() {
-                self.mem.schedule(self.now_ms.saturating_add(duration_ms), Timer::NextPhase);
+                self.mem.schedule(self.now_ms.saturating_add(duration_ms), TimerEvent::NextPhase);
             }
         }
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// streams) is lost when the process exits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// Flags and identity.
+    /// The node's flags and identity.
     Settings(Settings),
     /// The chain state.
     Chain(Chain),

@@ -2,7 +2,7 @@ use super::version::VersionRules;
 use serde::{Deserialize, Serialize};
 
 /// The node's identity, flags and injected faults.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The alias that `GetInfo` reports.
     pub alias: String,
@@ -12,9 +12,9 @@ pub struct Settings {
     pub network: String,
     /// The version in LND's format, such as `0.21.2-beta commit=v0.21.2-beta`.
     pub version: String,
-    /// `--requireinterceptor`.
+    /// Whether LND's `--requireinterceptor` flag is set.
     pub require_interceptor: bool,
-    /// `--store-final-htlc-resolutions`.
+    /// Whether LND's `--store-final-htlc-resolutions` flag is set.
     pub store_final_htlc_resolutions: bool,
     /// Replay held HTLCs by key instead of in random order.
     pub ordered_replay: bool,
@@ -32,7 +32,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the behavior of this LND version.
     pub(super) fn rules(&self) -> VersionRules {
         VersionRules::of(&self.version)
     }
@@ -47,12 +46,10 @@ impl Settings {
             version: "0.21.2-beta commit=v0.21.2-beta".to_owned(),
             require_interceptor: true,
             store_final_htlc_resolutions: true,
-            ordered_replay: false,
+
             miscounts: true,
             commitment_ms: 50,
-            reads_frozen: false,
-            lists_wait: false,
-            final_events_dropped: false,
+            ..Self::default()
         }
     }
 }

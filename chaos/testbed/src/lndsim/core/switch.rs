@@ -6,10 +6,10 @@
 
 use super::{
     Core, Rejected,
-    answer::{self, Action, AmountOverrides},
+    answer::{self, AmountOverrides, InterceptorAction},
     channel::Channel,
     failure::{Code, Failure},
-    htlc::{AnswerEntry, HtlcKey, Resolution, Stage},
+    htlc::{AnswerEntry, HtlcKey, HtlcStage, Resolution},
     input::StreamId,
     memory::{HeldHtlc, InterceptorSlot, LoopInput, ResolutionPacket},
     output::{Output, StreamError},
@@ -175,7 +175,7 @@ impl Core {
     /// check.
     fn intercept_on_chain(&mut self, key: HtlcKey) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
-        let Stage::OnChain(output) = &htlc.progress.stage else { return };
+        let HtlcStage::OnChain(output) = &htlc.progress.stage else { return };
         if output.claim.is_some() || self.is_held_on_chain(key) {
             return;
         }
@@ -199,7 +199,7 @@ impl Core {
         for (key, HeldHtlc { on_chain, place }) in due {
             let failure = Failure::FrontNode(Code::TemporaryChannelFailure);
             if !on_chain && self.needs_update(key, &failure).is_err() {
-                // Retry at the next block.
+                // LND cannot build the failure message without a `channel_update`. It retries at the next block.
                 continue;
             }
             self.mem.held.remove(&key);
@@ -218,7 +218,7 @@ impl Core {
         let over = |key| self.db.htlcs.get(&key).is_some_and(|htlc| htlc.progress.stage.is_over());
         let ghost = answer::key(response).is_some_and(over);
         let result = answer::parse(response).and_then(|(key, action)| {
-            self.watch_verdict(key, &action);
+            self.check_contradiction(key, &action);
             self.resolve(key, action)
         });
         let action = answer::action_name(response);
@@ -244,14 +244,14 @@ impl Core {
         }
     }
 
-    fn resolve(&mut self, key: HtlcKey, action: Action) -> Result<(), StreamError> {
+    fn resolve(&mut self, key: HtlcKey, action: InterceptorAction) -> Result<(), StreamError> {
         let HeldHtlc { on_chain, place } = *self
             .mem
             .held
             .get(&key)
             .ok_or_else(|| StreamError::unknown(format!("forward does not exist: {key}")))?;
         match action {
-            Action::Settle(preimage) => {
+            InterceptorAction::Settle(preimage) => {
                 let hash = self.db.htlcs.get(&key).map(|htlc| htlc.terms.payment_hash);
                 if hash != Some(preimage.payment_hash()) {
                     return Err(StreamError::unknown("preimage does not match hash"));
@@ -262,17 +262,17 @@ impl Core {
                     self.mailbox_add(key, ResolutionPacket::new(Resolution::Settle(preimage), place))?;
                 }
             }
-            Action::Fail(_) if on_chain => {
+            InterceptorAction::Fail(_) if on_chain => {
                 return Err(StreamError::unknown("cannot fail held htlc in the on-chain flow"));
             }
-            Action::Fail(failure) => {
+            InterceptorAction::Fail(failure) => {
                 self.needs_update(key, &failure)?;
                 self.mailbox_add(key, ResolutionPacket::new(Resolution::Fail(failure), place))?;
             }
-            Action::Resume(_) if on_chain => {
+            InterceptorAction::Resume(_) if on_chain => {
                 return Err(StreamError::unknown("cannot resume held htlc in the on-chain flow"));
             }
-            Action::Resume(amounts) => self.forward(key, place, amounts),
+            InterceptorAction::Resume(amounts) => self.forward(key, place, amounts),
         }
         self.mem.held.remove(&key);
         self.trim(key);
@@ -302,7 +302,7 @@ impl Core {
 
     /// Records a complaint if the client contradicts a response that may have taken effect. A FAIL or RESUME that was
     /// lost in a crash had no effect, so the client may decide again. Responses to resolved HTLCs are ignored.
-    fn watch_verdict(&mut self, key: HtlcKey, action: &Action) {
+    fn check_contradiction(&mut self, key: HtlcKey, action: &InterceptorAction) {
         let Some(htlc) = self.db.htlcs.get(&key).filter(|htlc| !htlc.progress.stage.is_over()) else {
             return;
         };
@@ -311,9 +311,9 @@ impl Core {
         let taken = |entry: &&AnswerEntry| entry.error.is_empty();
         let before = htlc.progress.answers.iter().rev().find(taken).map_or("", |entry| entry.action.as_str());
         let (now, taken_back) = match action {
-            Action::Settle(_) => ("SETTLE", on_chain && before == "FAIL" || forwarded),
-            Action::Fail(_) => ("FAIL", before == "SETTLE" || forwarded),
-            Action::Resume(_) => ("RESUME", before == "SETTLE"),
+            InterceptorAction::Settle(_) => ("SETTLE", on_chain && before == "FAIL" || forwarded),
+            InterceptorAction::Fail(_) => ("FAIL", before == "SETTLE" || forwarded),
+            InterceptorAction::Resume(_) => ("RESUME", before == "SETTLE"),
         };
         if taken_back {
             let text = format!("{key}: answered {before}, then {now}");

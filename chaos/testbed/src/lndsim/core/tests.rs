@@ -213,7 +213,6 @@ impl Fixture {
         self.command(Command::StopSigning(ctl::StopSigningRequest { chan_id: CHAN, stop }));
     }
 
-    /// Calls LND's `CloseChannel`.
     fn close_channel(&mut self, force: bool) -> Result<Reply, Rejected> {
         let channel_point = Some(self.core.db.channels[&CHAN].point_message());
         self.apply(Input::CloseChannel(lnrpc::CloseChannelRequest { channel_point, force }))
@@ -237,7 +236,6 @@ impl Fixture {
         self.command(Command::ForceClose(request));
     }
 
-    /// Kills and restarts the node.
     fn kill(&mut self) {
         let settings = Settings::new("a", &"02".repeat(33), "regtest");
         self.core = Core::start(settings, HEIGHT, self.records.clone(), 2);
@@ -260,7 +258,6 @@ impl Fixture {
         self.entry(key).stage()
     }
 
-    /// Returns the outcome that was reported to the payer.
     fn outcome(&self, key: HtlcKey) -> Option<Resolution> {
         self.core.db.outcomes.iter().find(|outcome| outcome.key == key).map(|outcome| outcome.result.clone())
     }
@@ -303,7 +300,6 @@ impl Fixture {
         channels.into_iter().filter(|channel| channel.chan_id == CHAN).flat_map(|c| c.pending_htlcs).collect()
     }
 
-    /// Returns the error text that last closed the stream.
     fn stream_error(&self) -> &str {
         self.closed.last().map_or("", |(_, error)| error.text.as_str())
     }

@@ -21,13 +21,13 @@ use bitcoin::{
 const PRUNE_DEPTH: u32 = 5_000;
 
 impl Core {
-    /// `ChainKit.GetBlockHash`.
+    /// Returns the response to `ChainKit.GetBlockHash`.
     #[must_use]
     pub fn block_hash(&self, height: u32) -> Option<[u8; 32]> {
         (height <= self.db.chain.height()).then(|| self.db.chain.hash(height))
     }
 
-    /// `ChainKit.GetBlock`.
+    /// Returns the response to `ChainKit.GetBlock`.
     #[must_use]
     pub fn raw_block(&self, hash: &[u8; 32]) -> Option<Vec<u8>> {
         let chain = &self.db.chain;

@@ -2,8 +2,8 @@
 
 use super::{
     Core,
-    channel::{Channel, Closure, Commitment, Status},
-    htlc::{Htlc, HtlcKey, Stage},
+    channel::{Channel, ChannelStatus, CloseType, Commitment},
+    htlc::{Htlc, HtlcKey, HtlcStage},
 };
 use mux_proto::lndsim::lnrpc;
 
@@ -19,24 +19,22 @@ pub enum NoResolution {
 }
 
 impl Core {
-    /// `GetInfo`.
+    /// Returns the response to `GetInfo`.
     #[must_use]
     pub fn get_info(&self) -> lnrpc::GetInfoResponse {
         let (settings, chain) = (&self.db.settings, &self.db.chain);
         let synced = chain.is_synced(self.now_ms);
-        let open = self.db.channels.values().filter(|channel| channel.status == Status::Open);
+        let open = self.db.channels.values().filter(|channel| channel.status == ChannelStatus::Open);
         let active = open.clone().filter(|channel| self.is_active(channel.chan_id)).count();
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         lnrpc::GetInfoResponse {
             identity_pubkey: settings.identity_pubkey.clone(),
             alias: settings.alias.clone(),
-            num_pending_channels: 0,
             num_active_channels: count(active),
             num_peers: count(active),
             block_height: chain.height(),
             block_hash: display_hash(chain.hash(chain.height())),
             synced_to_chain: synced,
-            uris: Vec::new(),
             best_header_timestamp: i64::try_from(chain.found_unix_ms / 1000).unwrap_or(i64::MAX),
             version: settings.version.clone(),
             num_inactive_channels: count(open.count().saturating_sub(active)),
@@ -45,9 +43,9 @@ impl Core {
             require_htlc_interceptor: settings.require_interceptor,
             store_final_htlc_resolutions: settings.store_final_htlc_resolutions,
             wallet_synced: synced,
-            commit_hash: String::new(),
             color: "#3399ff".to_owned(),
             testnet: settings.network != "mainnet",
+            ..Default::default()
         }
     }
 
@@ -57,9 +55,9 @@ impl Core {
         let peer = hex::encode(&request.peer);
         let unknown = |commitment| commitment != Commitment::Local;
         let open = |status| match status {
-            Status::Open => true,
-            Status::Closing(commitment) => unknown(commitment),
-            Status::ForceClosed(..) | Status::Resolved(..) => false,
+            ChannelStatus::Open => true,
+            ChannelStatus::Closing(commitment) => unknown(commitment),
+            ChannelStatus::ForceClosed(..) | ChannelStatus::Resolved(..) => false,
         };
         let channels = self.db.channels.values().filter(|channel| open(channel.status) && !channel.borked);
         let channels = channels
@@ -81,7 +79,6 @@ impl Core {
         Some(lnrpc::ChannelEventUpdate { r#type: kind, channel })
     }
 
-    /// Returns a channel in LND's RPC format.
     pub(super) fn lnrpc_channel(&self, chan_id: u64) -> Option<lnrpc::Channel> {
         let channel = self.db.channels.get(&chan_id)?;
         let mut pending: Vec<lnrpc::Htlc> = self
@@ -112,21 +109,15 @@ impl Core {
             remote_balance: sat(channel.remote_msat / 1000),
             unsettled_balance: unsettled,
             pending_htlcs: pending,
-            commit_fee: 0,
             num_updates: channel.commit_height,
-            private: false,
-            initiator: false,
             chan_status_flags: "ChanStatusDefault".to_owned(),
             local_constraints: Some(limits(channel)),
             remote_constraints: Some(limits(channel)),
-            alias_scids: Vec::new(),
-            zero_conf: false,
-            zero_conf_confirmed_scid: 0,
-            peer_scid_alias: 0,
+            ..Default::default()
         })
     }
 
-    /// `GetChanInfo`; `None` is NotFound.
+    /// Returns the response to `GetChanInfo`, or `None` if the channel is not in the graph.
     #[must_use]
     pub fn get_chan_info(&self, request: &lnrpc::ChanInfoRequest) -> Option<lnrpc::ChannelEdge> {
         let wanted = |channel: &&Channel| {
@@ -164,7 +155,7 @@ impl Core {
         })
     }
 
-    /// `LookupHtlcResolution`.
+    /// Returns the response to `LookupHtlcResolution`.
     ///
     /// # Errors
     /// `--store-final-htlc-resolutions` is off, or the HTLC has no record.
@@ -177,14 +168,14 @@ impl Core {
         }
         let key = HtlcKey { chan_id: request.chan_id, htlc_id: request.htlc_index };
         match self.db.htlcs.get(&key).map(|htlc| &htlc.progress.stage) {
-            Some(Stage::Final(fin)) if fin.recorded => {
+            Some(HtlcStage::Final(fin)) if fin.recorded => {
                 Ok(lnrpc::LookupHtlcResolutionResponse { settled: fin.settled, offchain: fin.offchain })
             }
             _ => Err(NoResolution::Unknown),
         }
     }
 
-    /// `PendingChannels`.
+    /// Returns the response to `PendingChannels`.
     #[must_use]
     pub fn pending_channels(&self) -> lnrpc::PendingChannelsResponse {
         use lnrpc::pending_channels_response::{ForceClosedChannel, PendingChannel, WaitingCloseChannel};
@@ -200,7 +191,7 @@ impl Core {
             });
             let limbo_balance = sat(channel.local_msat / 1000);
             match channel.status {
-                Status::Closing(Commitment::Local) => {
+                ChannelStatus::Closing(Commitment::Local) => {
                     let spent = channel.spent_height;
                     let wanted = self.rules().close_confirmations(channel.capacity_sat);
                     let had = if spent == 0 { 0 } else { height.saturating_sub(spent).saturating_add(1) };
@@ -212,7 +203,7 @@ impl Core {
                         close_height: spent,
                     });
                 }
-                Status::ForceClosed(_, at) => {
+                ChannelStatus::ForceClosed(_, at) => {
                     let maturity_height = at.saturating_add(channel.csv_delay);
                     let left = i64::from(maturity_height).saturating_sub(i64::from(height));
                     response.pending_force_closing_channels.push(ForceClosedChannel {
@@ -224,7 +215,7 @@ impl Core {
                         recovered_balance: 0,
                     });
                 }
-                Status::Open | Status::Closing(_) | Status::Resolved(..) => {}
+                ChannelStatus::Open | ChannelStatus::Closing(_) | ChannelStatus::Resolved(..) => {}
             }
         }
         response
@@ -234,18 +225,16 @@ impl Core {
     #[must_use]
     pub fn closed_channels(&self, request: lnrpc::ClosedChannelsRequest) -> lnrpc::ClosedChannelsResponse {
         let all = !(request.cooperative || request.local_force || request.remote_force);
-        let wanted = |closure: Closure| {
+        let wanted = |closure: CloseType| {
             all || match closure {
-                Closure::Cooperative => request.cooperative,
-                Closure::LocalForce => request.local_force,
-                Closure::RemoteForce => request.remote_force,
+                CloseType::Cooperative => request.cooperative,
+                CloseType::LocalForce => request.local_force,
+                CloseType::RemoteForce => request.remote_force,
             }
         };
-        let closed = self
-            .db
-            .channels
-            .values()
-            .filter(|channel| matches!(channel.status, Status::Resolved(closure, _) if wanted(closure)));
+        let closed = self.db.channels.values().filter(
+            |channel| matches!(channel.status, ChannelStatus::Resolved(closure, _) if wanted(closure)),
+        );
         let channels = closed.filter_map(|channel| self.close_summary(channel.chan_id)).collect();
         lnrpc::ClosedChannelsResponse { channels }
     }
@@ -254,27 +243,26 @@ impl Core {
         use lnrpc::channel_close_summary::ClosureType;
         let channel = self.db.channels.get(&chan_id)?;
         let (closure, close_height) = match channel.status {
-            Status::Open => return None,
-            Status::Closing(commitment) => (commitment.into(), 0),
-            Status::ForceClosed(commitment, at) => (commitment.into(), at),
-            Status::Resolved(closure, at) => (closure, at),
+            ChannelStatus::Open => return None,
+            ChannelStatus::Closing(commitment) => (commitment.into(), 0),
+            ChannelStatus::ForceClosed(commitment, at) => (commitment.into(), at),
+            ChannelStatus::Resolved(closure, at) => (closure, at),
         };
         let close_type = match closure {
-            Closure::Cooperative => ClosureType::CooperativeClose,
-            Closure::LocalForce => ClosureType::LocalForceClose,
-            Closure::RemoteForce => ClosureType::RemoteForceClose,
+            CloseType::Cooperative => ClosureType::CooperativeClose,
+            CloseType::LocalForce => ClosureType::LocalForceClose,
+            CloseType::RemoteForce => ClosureType::RemoteForceClose,
         };
         Some(lnrpc::ChannelCloseSummary {
             channel_point: channel.point(),
             chan_id,
-            chain_hash: String::new(),
             closing_tx_hash: display_hash(self.closing_txid(chan_id)),
             remote_pubkey: channel.remote_pubkey.clone(),
             capacity: sat(channel.capacity_sat),
             close_height,
             settled_balance: sat(channel.local_msat / 1000),
-            time_locked_balance: 0,
             close_type: close_type.into(),
+            ..Default::default()
         })
     }
 
@@ -282,7 +270,7 @@ impl Core {
     #[must_use]
     pub fn is_close_confirmed(&self, chan_id: u64) -> bool {
         let channel = self.db.channels.get(&chan_id);
-        channel.is_some_and(|c| c.spent_height > 0 || matches!(c.status, Status::Resolved(..)))
+        channel.is_some_and(|c| c.spent_height > 0 || matches!(c.status, ChannelStatus::Resolved(..)))
     }
 }
 
@@ -296,7 +284,7 @@ fn incoming_htlc(htlc: &Htlc) -> lnrpc::Htlc {
         htlc_index: htlc.terms.key.htlc_id,
         forwarding_channel: forwarded.map_or(0, |out| out.chan_id),
         forwarding_htlc_index: forwarded.map_or(0, |out| out.htlc_id),
-        locked_in: !matches!(htlc.progress.stage, Stage::Revoked(_)),
+        locked_in: !matches!(htlc.progress.stage, HtlcStage::Revoked(_)),
     }
 }
 

@@ -9,13 +9,13 @@ use tonic::{Request, Status};
 use super::{
     super::core::{BlockingQuery, Input},
     NodeService, RpcResult, guard,
-    lazy_headers::{Messages, lazy},
+    lazy_headers::{ResponseStream, lazy},
 };
 
-/// `chainrpc.ChainNotifier`.
+/// Implements the `chainrpc.ChainNotifier` gRPC service.
 #[tonic::async_trait]
 impl ChainNotifier for NodeService {
-    type RegisterBlockEpochNtfnStream = Messages<BlockEpoch>;
+    type RegisterBlockEpochNtfnStream = ResponseStream<BlockEpoch>;
 
     async fn register_block_epoch_ntfn(
         &self,
@@ -32,13 +32,14 @@ impl ChainNotifier for NodeService {
         if knows {
             drop(self.node.apply(Input::BlocksAsked));
         }
-        let question = if knows { BlockingQuery::BlocksSince } else { BlockingQuery::Blocks };
-        self.node.can_answer(question).await;
+        let query = if knows { BlockingQuery::BlocksSince } else { BlockingQuery::Blocks };
+        self.node.can_answer(query).await;
         let (blocks, backlog) = self.node.watch_blocks(|core| {
             if knows { core.epochs_above(known.height) } else { vec![core.tip_epoch()] }
         });
-        let blocks = BroadcastStream::new(blocks)
-            .map(|epoch| epoch.map_err(|_| Status::unknown("subscriber too slow")));
+        let blocks = BroadcastStream::new(blocks).map(|epoch| {
+            epoch.map_err(|_| Status::unknown("events were dropped because the subscriber read too slowly"))
+        });
         lazy(Box::pin(stream::iter(backlog.into_iter().map(Ok)).chain(blocks))).await
     }
 }

@@ -26,28 +26,19 @@ use tonic::transport::server::Connected;
 pub struct ConnId(pub u64);
 
 /// A handle for resetting or stalling a connection.
+#[derive(Default)]
 pub(super) struct ConnHandle {
-    cut: CancellationToken,
+    /// Cancelled when the connection is reset.
+    pub(super) cut: CancellationToken,
     stalled: AtomicBool,
 }
 
 impl ConnHandle {
-    fn new() -> Arc<Self> {
-        Arc::new(Self { cut: CancellationToken::new(), stalled: AtomicBool::new(false) })
-    }
-
-    /// Returns the token that is cancelled when the connection is reset.
-    pub(super) fn cut(&self) -> &CancellationToken {
-        &self.cut
-    }
-
-    /// Returns whether the connection is stalled.
     pub(super) fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
     }
 }
 
-/// All connections of a node.
 #[derive(Clone, Default)]
 pub(super) struct Connections {
     open: Arc<Mutex<BTreeMap<ConnId, Weak<ConnHandle>>>>,
@@ -55,10 +46,9 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// Registers a new TLS connection.
     pub(super) fn add(&self, io: TlsStream<TcpStream>) -> FaultyTlsStream {
         let id = ConnId(self.total.fetch_add(1, Ordering::Relaxed));
-        let handle = ConnHandle::new();
+        let handle = Arc::new(ConnHandle::default());
         self.open.lock().insert(id, Arc::downgrade(&handle));
         let cut = Box::pin(handle.cut.clone().cancelled_owned());
         FaultyTlsStream { io, id, handle, cut, connections: self.clone() }
@@ -71,7 +61,7 @@ impl Connections {
         open.retain(|_, handle| handle.strong_count() > 0);
         let known = open.get(&id).and_then(Weak::upgrade).filter(|handle| !handle.cut.is_cancelled());
         known.unwrap_or_else(|| {
-            let handle = ConnHandle::new();
+            let handle = Arc::new(ConnHandle::default());
             open.insert(id, Arc::downgrade(&handle));
             handle
         })
@@ -84,7 +74,6 @@ impl Connections {
         (id, self.join(id))
     }
 
-    /// Resets one connection, or all.
     pub(super) fn reset(&self, which: Option<ConnId>) {
         self.each(which, |handle| handle.cut.cancel());
     }
@@ -96,7 +85,6 @@ impl Connections {
         move || tokens.iter().for_each(CancellationToken::cancel)
     }
 
-    /// Stalls one connection, or all.
     pub(super) fn stall(&self, which: Option<ConnId>) {
         self.each(which, |handle| handle.stalled.store(true, Ordering::Relaxed));
     }

@@ -8,9 +8,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{
     super::core::{Command, Core, HtlcKey, Input, Rejected, Reply},
     NodeService, RpcResult,
-    lazy_headers::Messages,
+    lazy_headers::ResponseStream,
     load,
-    node::Node,
+    node::NodeRuntime,
 };
 
 /// Maximum number of outcomes buffered for one subscriber.
@@ -39,17 +39,19 @@ impl NodeService {
     fn chain(&self, command: Command) -> RpcResult<ctl::ChainView> {
         match self.run(command)? {
             Reply::Chain(view) => Ok(Response::new(view)),
-            _ => Err(Status::internal("unexpected reply")),
+            _ => Err(Status::internal(
+                "the simulated node returned a reply of the wrong type for this command",
+            )),
         }
     }
 }
 
-/// `lndsim.v1.Control`.
+/// Implements the `lndsim.v1.Control` gRPC service.
 #[tonic::async_trait]
 impl Control for NodeService {
-    type StreamLedgerStream = Messages<ctl::HtlcEntry>;
-    type SubscribeOutcomesStream = Messages<ctl::Outcome>;
-    type OfferBatchesStream = Messages<ctl::VerdictBatch>;
+    type StreamLedgerStream = ResponseStream<ctl::HtlcEntry>;
+    type SubscribeOutcomesStream = ResponseStream<ctl::Outcome>;
+    type OfferBatchesStream = ResponseStream<ctl::VerdictBatch>;
 
     async fn get_state(&self, _request: Request<ctl::GetStateRequest>) -> RpcResult<ctl::GetStateResponse> {
         Ok(Response::new(self.node.read(|core| core.state())))
@@ -78,7 +80,9 @@ impl Control for NodeService {
             Reply::Added(key) => {
                 Ok(Response::new(ctl::AddHtlcResponse { chan_id: key.chan_id, htlc_id: key.htlc_id }))
             }
-            _ => Err(Status::internal("unexpected reply")),
+            _ => Err(Status::internal(
+                "the simulated node returned a reply of the wrong type for this command",
+            )),
         }
     }
 
@@ -89,7 +93,9 @@ impl Control for NodeService {
                     |key: HtlcKey| ctl::AddHtlcResponse { chan_id: key.chan_id, htlc_id: key.htlc_id };
                 Ok(Response::new(ctl::AddHtlcsResponse { htlcs: keys.into_iter().map(added).collect() }))
             }
-            _ => Err(Status::internal("unexpected reply")),
+            _ => Err(Status::internal(
+                "the simulated node returned a reply of the wrong type for this command",
+            )),
         }
     }
 
@@ -129,7 +135,9 @@ impl Control for NodeService {
             Reply::Opened(chan_id, channel_point) => {
                 Ok(Response::new(ctl::OpenChannelResponse { chan_id, channel_point }))
             }
-            _ => Err(Status::internal("unexpected reply")),
+            _ => Err(Status::internal(
+                "the simulated node returned a reply of the wrong type for this command",
+            )),
         }
     }
 
@@ -217,7 +225,11 @@ impl Control for NodeService {
 }
 
 /// Sends every outcome once, in order, until the subscriber disconnects.
-async fn follow_outcomes(node: Arc<Node>, from: u64, sender: mpsc::Sender<Result<ctl::Outcome, Status>>) {
+async fn follow_outcomes(
+    node: Arc<NodeRuntime>,
+    from: u64,
+    sender: mpsc::Sender<Result<ctl::Outcome, Status>>,
+) {
     let mut changed = node.changed.subscribe();
     let mut next = from;
     loop {

@@ -17,14 +17,14 @@ use tower::Service;
 
 use super::{
     conn::{ConnHandle, ConnId},
-    node::Node,
+    node::NodeRuntime,
 };
 
 /// A service whose calls are assigned to simulated connections.
 #[derive(Clone)]
 pub(super) struct ConnectionFaultService<S> {
     pub(super) inner: S,
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<NodeRuntime>,
 }
 
 impl<S, In, Out> Service<http::Request<In>> for ConnectionFaultService<S>
@@ -56,7 +56,7 @@ where
             handle
         });
         if handle.is_stalled() {
-            // The call never reaches the service.
+            // On a stalled connection the call never reaches the service. It fails when the connection is reset.
             return Box::pin(async move { reset_of(&handle).await });
         }
         let answer =
@@ -82,7 +82,7 @@ fn reset() -> Status {
 
 /// Waits until the connection is reset, and returns the error response.
 async fn reset_of(handle: &ConnHandle) -> Result<http::Response<Body>, Infallible> {
-    handle.cut().cancelled().await;
+    handle.cut.cancelled().await;
     Ok(reset().into_http())
 }
 
@@ -95,7 +95,7 @@ struct FaultyBody {
 
 impl FaultyBody {
     fn new(inner: Body, handle: &Arc<ConnHandle>) -> Self {
-        let cut = Box::pin(handle.cut().clone().cancelled_owned());
+        let cut = Box::pin(handle.cut.clone().cancelled_owned());
         Self { inner, handle: Arc::clone(handle), cut }
     }
 }
@@ -118,6 +118,6 @@ impl http_body::Body for FaultyBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        !self.handle.is_stalled() && !self.handle.cut().is_cancelled() && self.inner.is_end_stream()
+        !self.handle.is_stalled() && !self.handle.cut.is_cancelled() && self.inner.is_end_stream()
     }
 }

@@ -1,12 +1,12 @@
 use mux_proto::lndsim::v1::Power;
 use tonic::{Request, Status};
 
-use super::node::Node;
+use super::node::NodeRuntime;
 
 /// Runs LND's checks for every call outside the State service: first the startup state (rpcperms/interceptor.go), then
 /// the macaroon.
 #[allow(clippy::result_large_err)] // tonic's own error type
-pub(super) fn check<T>(node: &Node, request: &Request<T>, uri: &str) -> Result<(), Status> {
+pub(super) fn check<T>(node: &NodeRuntime, request: &Request<T>, uri: &str) -> Result<(), Status> {
     match node.read(|core| core.power()) {
         Power::Unspecified | Power::Down => return Err(Status::unavailable("transport is closing")),
         Power::WaitingToStart => return Err(Status::unknown("waiting to start, RPC services not available")),

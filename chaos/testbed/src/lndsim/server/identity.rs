@@ -7,7 +7,6 @@ use super::running::StartError;
 
 const KEY_FILE: &str = "node.key";
 
-/// Returns the public key of a new node, in hex.
 pub(super) fn new_pubkey(alias: &str, seed: u64) -> Result<String, StartError> {
     pubkey(&new_secret(alias, seed))
 }

@@ -18,14 +18,14 @@ use super::{
     identity,
     journal::{Journal, JournalLocation, MemoryJournal},
     macaroon::Macaroons,
-    node::{EVENTS_FEW, EVENTS_MAX, Node},
+    node::{EVENTS_FEW, EVENTS_MAX, NodeRuntime},
     running::StartError,
-    tls::Tls,
+    tls::TlsIdentity,
 };
 
 /// An in-process node without sockets. Dropping it kills it like [`Self::kill`]; the journal survives.
 pub struct InProcessNode {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<NodeRuntime>,
     identity_pubkey: String,
     _timers: AbortOnDropHandle<()>,
 }
@@ -50,7 +50,7 @@ impl InProcessNode {
     pub(super) fn in_dir(
         config: &Config,
         dir: &Path,
-        tls: Arc<Tls>,
+        tls: Arc<TlsIdentity>,
         unix_us: u64,
     ) -> Result<Self, StartError> {
         let pubkey = identity::load_or_create(dir, &config.alias, config.seed)?;
@@ -62,7 +62,7 @@ impl InProcessNode {
     fn open(
         config: &Config,
         identity_pubkey: String,
-        (macaroons, tls): (Macaroons, Option<Arc<Tls>>),
+        (mut macaroons, tls): (Macaroons, Option<Arc<TlsIdentity>>),
         place: JournalLocation,
         unix_us: u64,
     ) -> Result<Self, StartError> {
@@ -75,8 +75,8 @@ impl InProcessNode {
         let journal = if config.ephemeral { Journal::None } else { place.create(core.dump())? };
         let on_ports = tls.is_some();
         let events_max = if on_ports { EVENTS_MAX } else { EVENTS_FEW };
-        let macaroons = macaroons.turned_off(config.no_macaroons);
-        let node = Node::new(core, journal, macaroons, tls, unix_us, events_max);
+        macaroons.are_off = config.no_macaroons;
+        let node = NodeRuntime::new(core, journal, macaroons, tls, unix_us, events_max);
         let node =
             if on_ports { node } else { node.with_keepalive(config.ping_interval + config.ping_timeout) };
         let node = Arc::new(node);
@@ -138,7 +138,7 @@ impl InProcessNode {
     /// Returns the admin macaroon.
     #[must_use]
     pub fn macaroon(&self) -> &[u8] {
-        self.node.macaroons.admin()
+        &self.node.macaroons.admin
     }
 
     /// Executes a control command directly, without gRPC.
@@ -155,7 +155,7 @@ impl InProcessNode {
     /// See [`StartError`].
     pub fn identity(config: &Config) -> Result<(String, Vec<u8>), StartError> {
         let pubkey = identity::new_pubkey(&config.alias, config.seed)?;
-        Ok((pubkey, Macaroons::of_seed(config.seed).admin().to_vec()))
+        Ok((pubkey, Macaroons::of_seed(config.seed).admin))
     }
 
     /// Returns the outcomes after the first `known` ones.
@@ -170,13 +170,13 @@ impl InProcessNode {
         self.node.read(|core| core.htlc(HtlcKey { chan_id, htlc_id }))
     }
 
-    /// `GetState`, without gRPC.
+    /// Returns the node's state, like the control API's `GetState` but without gRPC.
     #[must_use]
     pub fn state(&self) -> ctl::GetStateResponse {
         self.node.read(Core::state)
     }
 
-    /// `GetLedger`, without gRPC.
+    /// Returns the history of every HTLC, like the control API's `GetLedger` but without gRPC.
     #[must_use]
     pub fn ledger(&self) -> ctl::GetLedgerResponse {
         self.node.read(Core::ledger)

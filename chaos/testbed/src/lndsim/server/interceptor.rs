@@ -9,7 +9,7 @@ use tonic::{Status, Streaming};
 
 use super::{
     super::core::{Input, StreamId},
-    node::{Node, StreamMessage, StreamTaskHandle},
+    node::{NodeRuntime, StreamMessage, StreamTaskHandle},
 };
 
 /// Timeout for queueing a stream's final error behind messages that the client has not read.
@@ -17,7 +17,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves the stream until it closes, then frees the interceptor slot.
 pub(super) async fn run(
-    node: Arc<Node>,
+    node: Arc<NodeRuntime>,
     port: StreamTaskHandle,
     inbound: Streaming<ForwardHtlcInterceptResponse>,
     body: mpsc::Sender<Result<ForwardHtlcInterceptRequest, Status>>,
@@ -43,7 +43,7 @@ pub(super) async fn run(
 
 /// Reads responses, waiting for the event loop after each. Returns `true` if the client half-closed the stream.
 async fn read(
-    node: &Node,
+    node: &NodeRuntime,
     id: StreamId,
     mut inbound: Streaming<ForwardHtlcInterceptResponse>,
     taken: &Notify,
@@ -71,7 +71,7 @@ async fn read(
 }
 
 async fn write(
-    node: &Node,
+    node: &NodeRuntime,
     id: StreamId,
     mut outbound: mpsc::Receiver<StreamMessage>,
     body: &mpsc::Sender<Result<ForwardHtlcInterceptRequest, Status>>,

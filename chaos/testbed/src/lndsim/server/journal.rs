@@ -22,14 +22,12 @@ const LEN_BYTES: usize = 4;
 #[derive(Clone, Default)]
 pub struct MemoryJournal(Arc<Mutex<Vec<Record>>>);
 
-/// Where a node keeps its journal.
 pub(super) enum JournalLocation {
     Dir(PathBuf),
     Memory(MemoryJournal),
 }
 
 impl JournalLocation {
-    /// Reads all records.
     pub(super) fn read(&self) -> Result<Vec<Record>, StartError> {
         match self {
             Self::Dir(dir) => read(dir),
@@ -73,7 +71,6 @@ fn create(dir: &Path, records: &[Record]) -> Result<File, StartError> {
     OpenOptions::new().append(true).open(&path).map_err(StartError::Disk)
 }
 
-/// An open journal.
 pub(super) enum Journal {
     /// Stores nothing, so the node cannot recover after being killed.
     None,

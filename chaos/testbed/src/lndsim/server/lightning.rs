@@ -17,18 +17,18 @@ use tonic::{Request, Response, Status};
 use super::{
     super::core::{BlockingQuery, Input, NoResolution, Reply},
     NodeService, RpcResult, guard,
-    lazy_headers::{Messages, lazy},
-    node::Node,
+    lazy_headers::{ResponseStream, lazy},
+    node::NodeRuntime,
 };
 
 /// Number of messages on a `CloseChannel` stream.
 const CLOSE_CAPACITY: usize = 2;
 
-/// `lnrpc.Lightning`.
+/// Implements the `lnrpc.Lightning` gRPC service.
 #[tonic::async_trait]
 impl Lightning for NodeService {
-    type SubscribeChannelEventsStream = Messages<ChannelEventUpdate>;
-    type CloseChannelStream = Messages<CloseStatusUpdate>;
+    type SubscribeChannelEventsStream = ResponseStream<ChannelEventUpdate>;
+    type CloseChannelStream = ResponseStream<CloseStatusUpdate>;
 
     async fn get_info(&self, request: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetInfo")?;
@@ -55,7 +55,10 @@ impl Lightning for NodeService {
         guard::check(&self.node, &request, "/lnrpc.Lightning/SubscribeChannelEvents")?;
         self.node.started().await;
         let events = BroadcastStream::new(self.node.channel_events.subscribe());
-        lazy(Box::pin(events.map(|event| event.map_err(|_| Status::unknown("subscriber too slow"))))).await
+        lazy(Box::pin(events.map(|event| {
+            event.map_err(|_| Status::unknown("events were dropped because the subscriber read too slowly"))
+        })))
+        .await
     }
 
     async fn lookup_htlc_resolution(
@@ -92,10 +95,12 @@ impl Lightning for NodeService {
         request: Request<CheckMacPermRequest>,
     ) -> RpcResult<CheckMacPermResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/CheckMacaroonPermissions")?;
-        if self.node.macaroons.are_off() {
+        if self.node.macaroons.are_off {
             // Some LND versions panic with a nil pointer dereference here.
             self.node.kill();
-            return Err(Status::unavailable("the node has panicked"));
+            return Err(Status::unavailable(
+                "the simulated LND crashed, as real LND does on this call with --no-macaroons",
+            ));
         }
         let CheckMacPermRequest { macaroon, full_method, .. } = request.get_ref();
         let verified = self.node.macaroons.verify(macaroon, full_method);
@@ -108,7 +113,7 @@ impl Lightning for NodeService {
         request: Request<ListMacaroonIDsRequest>,
     ) -> RpcResult<ListMacaroonIDsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/ListMacaroonIDs")?;
-        if self.node.macaroons.are_off() {
+        if self.node.macaroons.are_off {
             return Err(Status::unknown(
                 "macaroon authentication disabled, remove --no-macaroons flag to enable",
             ));
@@ -134,7 +139,9 @@ impl Lightning for NodeService {
         let reply = self.node.apply(Input::CloseChannel(request.into_inner()));
         let reply = reply.map_err(|rejected| Status::unknown(rejected.to_string()))?;
         let Reply::Closing(chan_id, txid) = reply else {
-            return Err(Status::internal("unexpected reply"));
+            return Err(Status::internal(
+                "the simulated node returned a reply of the wrong type for this command",
+            ));
         };
         let (sender, receiver) = mpsc::channel(CLOSE_CAPACITY);
         tokio::spawn(follow_close(Arc::clone(&self.node), chan_id, txid, sender));
@@ -144,7 +151,7 @@ impl Lightning for NodeService {
 
 /// Sends one update when the closing transaction is broadcast, and another when it confirms.
 async fn follow_close(
-    node: Arc<Node>,
+    node: Arc<NodeRuntime>,
     chan_id: u64,
     txid: [u8; 32],
     sender: mpsc::Sender<Result<CloseStatusUpdate, Status>>,

@@ -8,17 +8,16 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use super::{conn::FaultyTlsStream, node::Node, tls::Tls};
+use super::{conn::FaultyTlsStream, node::NodeRuntime, tls::TlsIdentity};
 
-/// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the server stops. While the node is down, resets them immediately.
 pub(super) async fn accept(
-    node: Arc<Node>,
-    tls: Arc<Tls>,
+    node: Arc<NodeRuntime>,
+    tls: Arc<TlsIdentity>,
     listener: TcpListener,
     connections: mpsc::Sender<Result<FaultyTlsStream, std::io::Error>>,
 ) {
@@ -33,7 +32,7 @@ pub(super) async fn accept(
             }
             Ok((tcp, _)) => drop(tcp.set_zero_linger()),
             Err(error) => {
-                tracing::warn!(%error, "accept failed");
+                tracing::warn!(%error, "the simulated LND could not accept a TCP connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -41,7 +40,7 @@ pub(super) async fn accept(
 }
 
 async fn handshake(
-    node: Arc<Node>,
+    node: Arc<NodeRuntime>,
     acceptor: TlsAcceptor,
     tcp: TcpStream,
     connections: mpsc::Sender<Result<FaultyTlsStream, std::io::Error>>,

@@ -6,8 +6,8 @@
 
 use super::{
     super::core::{Command, Core, HtlcKey, Input, Output, Rejected, Resolution},
-    lazy_headers::Messages,
-    node::Node,
+    lazy_headers::ResponseStream,
+    node::NodeRuntime,
 };
 use crate::lndsim::core::Failure;
 use futures::StreamExt as _;
@@ -20,7 +20,6 @@ use tonic::{Status, Streaming};
 /// Maximum number of pending HTLCs plus unsent results per client.
 const VERDICTS_MAX: usize = 65_536;
 
-/// Maximum number of results per message.
 const BATCH_MAX: usize = 256;
 
 /// The measurements for one HTLC so far, and the queue slot reserved for its result.
@@ -38,15 +37,14 @@ pub(super) struct LatencyTracker {
 }
 
 impl LatencyTracker {
-    /// Starts tracking an HTLC, so that its result is reported.
     pub(super) fn track(&mut self, key: HtlcKey, tracked: TrackedHtlc) {
         self.tracked.insert(key, tracked);
     }
 
     /// Updates the tracked HTLCs after a step of the core. `unix_us` is the current time.
     pub(super) fn observe(&mut self, outputs: &[Output], core: &Core, unix_us: u64) {
-        let news = core.outcomes_since(self.seen);
-        self.seen = self.seen.saturating_add(news.len());
+        let outcomes = core.outcomes_since(self.seen);
+        self.seen = self.seen.saturating_add(outcomes.len());
         if self.tracked.is_empty() {
             return;
         }
@@ -60,7 +58,7 @@ impl LatencyTracker {
                 tracked.verdict.offers = tracked.verdict.offers.saturating_add(1);
             }
         }
-        for outcome in news {
+        for outcome in outcomes {
             let Some(TrackedHtlc { mut verdict, place }) = self.tracked.remove(&outcome.key) else {
                 continue;
             };
@@ -80,14 +78,21 @@ impl LatencyTracker {
 }
 
 /// Reads HTLC batches and streams their results, until the client half-closes and the last result is sent.
-pub(super) fn serve(node: Arc<Node>, batches: Streaming<ctl::HtlcBatch>) -> Messages<ctl::VerdictBatch> {
+pub(super) fn serve(
+    node: Arc<NodeRuntime>,
+    batches: Streaming<ctl::HtlcBatch>,
+) -> ResponseStream<ctl::VerdictBatch> {
     let (verdicts, waiting) = mpsc::channel(VERDICTS_MAX);
     tokio::spawn(take(node, batches, verdicts));
     let waiting = ReceiverStream::new(waiting).ready_chunks(BATCH_MAX);
     Box::pin(waiting.map(|verdicts| Ok::<_, Status>(ctl::VerdictBatch { verdicts })))
 }
 
-async fn take(node: Arc<Node>, mut batches: Streaming<ctl::HtlcBatch>, verdicts: mpsc::Sender<ctl::Verdict>) {
+async fn take(
+    node: Arc<NodeRuntime>,
+    mut batches: Streaming<ctl::HtlcBatch>,
+    verdicts: mpsc::Sender<ctl::Verdict>,
+) {
     while let Ok(Some(batch)) = batches.message().await {
         for ctl::TaggedHtlc { tag, htlc } in batch.htlcs {
             let Ok(place) = verdicts.clone().reserve_owned().await else { return };

@@ -15,12 +15,11 @@ const VERSION: u8 = 2;
 /// The only call that the limited macaroon does not permit.
 const ADMIN_ONLY: &str = "/lnrpc.Lightning/CloseChannel";
 
-/// The macaroons a node accepts.
 pub(super) struct Macaroons {
-    admin: Vec<u8>,
+    pub(super) admin: Vec<u8>,
     limited: Vec<u8>,
     /// `--no-macaroons`: authentication is disabled.
-    are_off: bool,
+    pub(super) are_off: bool,
 }
 
 impl Macaroons {
@@ -37,23 +36,9 @@ impl Macaroons {
         Ok(Self { admin: load(ADMIN_FILE)?, limited: load(LIMITED_FILE)?, are_off: false })
     }
 
-    /// Derives new macaroons from a seed.
     pub(super) fn of_seed(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         Self { admin: new(&mut random), limited: new(&mut random), are_off: false }
-    }
-
-    pub(super) fn turned_off(self, are_off: bool) -> Self {
-        Self { are_off, ..self }
-    }
-
-    pub(super) const fn are_off(&self) -> bool {
-        self.are_off
-    }
-
-    /// Returns the admin macaroon.
-    pub(super) fn admin(&self) -> &[u8] {
-        &self.admin
     }
 
     /// Checks a request's macaroon as LND does (macaroons/service.go and its libraries). The errors are plain Go

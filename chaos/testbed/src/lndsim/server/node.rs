@@ -22,14 +22,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{
-    super::core::{
-        BlockingQuery, Core, Input, Output, Record, Rejected, Reply, StreamError, StreamErrorCode, StreamId,
-    },
+    super::core::{BlockingQuery, Core, Input, Output, Record, Rejected, Reply, StreamId},
     conn::{ConnId, Connections},
     journal::Journal,
     load::{LatencyTracker, TrackedHtlc},
     macaroon::Macaroons,
-    tls::Tls,
+    tls::TlsIdentity,
 };
 
 /// Maximum number of events that a subscriber may lag behind. LND's queue is unbounded.
@@ -70,7 +68,7 @@ struct LockedNodeState {
 }
 
 /// The core together with its journal, streams, connections and subscribers.
-pub(super) struct Node {
+pub(super) struct NodeRuntime {
     inner: Mutex<LockedNodeState>,
     streams: Mutex<HashMap<StreamId, StreamHandle>>,
     streams_total: AtomicU64,
@@ -80,11 +78,11 @@ pub(super) struct Node {
     pub(super) channel_events: broadcast::Sender<ChannelEventUpdate>,
     pub(super) wallet: watch::Sender<WalletState>,
     pub(super) listening: watch::Sender<bool>,
-    /// Counts steps that changed something.
+    /// Incremented after every input to the core, to wake the tasks that wait for a state change.
     pub(super) changed: watch::Sender<u64>,
     pub(super) macaroons: Macaroons,
     /// `None` for an in-process node, which has no TLS.
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<TlsIdentity>>,
     /// Time after which a stalled connection is reset, for connections without a real keepalive.
     keepalive: Option<Duration>,
     timer: Notify,
@@ -94,12 +92,12 @@ pub(super) struct Node {
     pub(super) stop: CancellationToken,
 }
 
-impl Node {
+impl NodeRuntime {
     pub(super) fn new(
         core: Core,
         journal: Journal,
         macaroons: Macaroons,
-        tls: Option<Arc<Tls>>,
+        tls: Option<Arc<TlsIdentity>>,
         unix_us: u64,
         events_max: usize,
     ) -> Self {
@@ -128,12 +126,10 @@ impl Node {
         }
     }
 
-    /// Enables the simulated keepalive, for in-process connections.
     pub(super) fn with_keepalive(self, keepalive: Duration) -> Self {
         Self { keepalive: Some(keepalive), ..self }
     }
 
-    /// Returns the monotonic current time in Unix milliseconds.
     pub(super) fn now_ms(&self) -> u64 {
         self.now_us() / 1_000
     }
@@ -145,7 +141,6 @@ impl Node {
         unix_us.saturating_add(elapsed)
     }
 
-    /// Runs a read-only function on the core.
     pub(super) fn read<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
         look(&self.inner.lock().core)
     }
@@ -176,7 +171,7 @@ impl Node {
             }
         }
         if let Err(error) = inner.journal.append(&records) {
-            tracing::error!(%error, "the journal cannot be written; stopping");
+            tracing::error!(%error, "stopping the simulated LND: cannot write its journal");
             self.stop.cancel();
         }
         if let Ok(Reply::Added(key)) = handled.reply
@@ -191,7 +186,6 @@ impl Node {
         handled.reply
     }
 
-    /// Returns whether the node accepts connections.
     pub(super) fn is_up(&self) -> bool {
         *self.listening.borrow() && !self.stop.is_cancelled()
     }
@@ -215,7 +209,7 @@ impl Node {
             }
             Output::CloseStream(stream, error) => {
                 tracing::info!(error = %error.text, "closing the interceptor stream");
-                self.to_stream(stream, StreamMessage::End(status(error)));
+                self.to_stream(stream, StreamMessage::End(Status::new(error.code, error.text)));
             }
             Output::ResetConnections { of, gracefully } => self.reset(of, gracefully),
             Output::StallConnections(of) => {
@@ -303,7 +297,6 @@ impl Node {
         self.streams.lock().remove(&stream);
     }
 
-    /// Waits until the condition holds for the core.
     pub(super) async fn wait_for(&self, mut condition: impl FnMut(&Core) -> bool) {
         let mut changed = self.changed.subscribe();
         while !self.read(&mut condition) {
@@ -314,8 +307,8 @@ impl Node {
     }
 
     /// Waits until this kind of query no longer blocks.
-    pub(super) async fn can_answer(&self, question: BlockingQuery) {
-        self.wait_for(|core| core.answers(question)).await;
+    pub(super) async fn can_answer(&self, query: BlockingQuery) {
+        self.wait_for(|core| core.answers(query)).await;
     }
 
     /// Waits until LND's subsystems are running. In LND, an event subscription made in RPC_ACTIVE blocks until then
@@ -350,12 +343,5 @@ impl Node {
                 () = sleep => drop(self.apply(Input::Tick)),
             }
         }
-    }
-}
-
-fn status(error: StreamError) -> Status {
-    match error.code {
-        StreamErrorCode::Unknown => Status::unknown(error.text),
-        StreamErrorCode::InvalidArgument => Status::invalid_argument(error.text),
     }
 }

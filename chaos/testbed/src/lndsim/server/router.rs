@@ -13,18 +13,18 @@ use super::{
     NodeService, RpcResult,
     conn::ConnId,
     guard, interceptor,
-    lazy_headers::{Messages, lazy},
+    lazy_headers::{ResponseStream, lazy},
 };
 
 /// Number of HTLCs buffered between the core and the connection. Once this buffer and the HTTP/2 window are full, a
 /// client that does not read blocks LND.
 const BODY_CAPACITY: usize = 1;
 
-/// `routerrpc.Router`.
+/// Implements the `routerrpc.Router` gRPC service.
 #[tonic::async_trait]
 impl Router for NodeService {
-    type HtlcInterceptorStream = Messages<ForwardHtlcInterceptRequest>;
-    type SubscribeHtlcEventsStream = Messages<HtlcEvent>;
+    type HtlcInterceptorStream = ResponseStream<ForwardHtlcInterceptRequest>;
+    type SubscribeHtlcEventsStream = ResponseStream<HtlcEvent>;
 
     async fn htlc_interceptor(
         &self,
@@ -49,7 +49,9 @@ impl Router for NodeService {
             event: Some(htlc_event::Event::SubscribedEvent(SubscribedEvent {})),
             ..HtlcEvent::default()
         };
-        let events = events.map(|event| event.map_err(|_| Status::unknown("subscriber too slow")));
+        let events = events.map(|event| {
+            event.map_err(|_| Status::unknown("events were dropped because the subscriber read too slowly"))
+        });
         lazy(Box::pin(stream::once(async { Ok(first) }).chain(events))).await
     }
 }

@@ -17,13 +17,12 @@ use super::{
     config::Config,
     in_process::InProcessNode,
     listener, macaroon,
-    tls::Tls,
+    tls::TlsIdentity,
 };
 
 const READY_FILE: &str = "ready.json";
 /// Maximum number of connections queued between the TLS handshake and the HTTP/2 server.
 const ACCEPT_CAPACITY: usize = 64;
-/// Timeout for a graceful stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a simulated node failed to start.
@@ -91,7 +90,7 @@ impl Server {
         let before = std::fs::read(dir.join(READY_FILE)).ok();
         let before: Option<ReadyInfo> = before.and_then(|bytes| serde_json::from_slice(&bytes).ok());
 
-        let tls = Arc::new(Tls::load_or_create(&dir, &config.alias)?);
+        let tls = Arc::new(TlsIdentity::load_or_create(&dir, &config.alias)?);
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_us = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
         let node = InProcessNode::in_dir(&config, &dir, Arc::clone(&tls), unix_us)?;
@@ -129,7 +128,7 @@ async fn bind(wanted: SocketAddr, before: Option<SocketAddr>) -> Result<TcpListe
 fn spawn(
     hosted: &InProcessNode,
     config: &Config,
-    (listener, tls): (TcpListener, &Arc<Tls>),
+    (listener, tls): (TcpListener, &Arc<TlsIdentity>),
     control: TcpListener,
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
@@ -161,7 +160,7 @@ pub struct RunningNode {
     node: InProcessNode,
     ready: ReadyInfo,
     dir: PathBuf,
-    tls: Arc<Tls>,
+    tls: Arc<TlsIdentity>,
     tasks: JoinSet<()>,
     _temporary: Option<tempfile::TempDir>,
 }
@@ -211,13 +210,13 @@ impl RunningNode {
         self.node.command(command)
     }
 
-    /// `GetState`, without gRPC.
+    /// Returns the node's state, like the control API's `GetState` but without gRPC.
     #[must_use]
     pub fn state(&self) -> ctl::GetStateResponse {
         self.node.state()
     }
 
-    /// `GetLedger`, without gRPC.
+    /// Returns the history of every HTLC, like the control API's `GetLedger` but without gRPC.
     #[must_use]
     pub fn ledger(&self) -> ctl::GetLedgerResponse {
         self.node.ledger()
@@ -248,12 +247,5 @@ impl RunningNode {
         let ended = async { while self.tasks.join_next().await.is_some() {} };
         // Dropping `self` resets any connections that remain.
         drop(tokio::time::timeout(STOP_TIMEOUT, ended).await);
-    }
-}
-
-impl Drop for RunningNode {
-    fn drop(&mut self) {
-        self.node.kill();
-        self.tasks.abort_all();
     }
 }

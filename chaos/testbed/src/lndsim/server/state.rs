@@ -7,13 +7,13 @@ use tonic::{Request, Response};
 
 use super::{
     NodeService, RpcResult,
-    lazy_headers::{Messages, lazy},
+    lazy_headers::{ResponseStream, lazy},
 };
 
 /// `lnrpc.State`, which needs no macaroon and is available in every startup state.
 #[tonic::async_trait]
 impl State for NodeService {
-    type SubscribeStateStream = Messages<SubscribeStateResponse>;
+    type SubscribeStateStream = ResponseStream<SubscribeStateResponse>;
 
     async fn get_state(&self, _request: Request<GetStateRequest>) -> RpcResult<GetStateResponse> {
         let state = *self.node.wallet.borrow();

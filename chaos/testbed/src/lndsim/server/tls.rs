@@ -25,15 +25,14 @@ const CERT_FILE: &str = "tls.cert";
 const KEY_FILE: &str = "tls.key";
 
 /// The node's TLS certificate, which can be rotated at runtime.
-pub(super) struct Tls {
+pub(super) struct TlsIdentity {
     dir: PathBuf,
     alias: String,
     acceptor: RwLock<TlsAcceptor>,
     pem: RwLock<String>,
 }
 
-impl Tls {
-    /// Loads the certificate in `dir`, or creates one.
+impl TlsIdentity {
     pub(super) fn load_or_create(dir: &Path, alias: &str) -> Result<Self, StartError> {
         if !dir.join(CERT_FILE).exists() || !dir.join(KEY_FILE).exists() {
             write_new(dir, alias)?;
@@ -43,7 +42,6 @@ impl Tls {
         Ok(Self { dir, alias, acceptor: RwLock::new(acceptor), pem: RwLock::new(pem) })
     }
 
-    /// Creates a new certificate and switches to it.
     pub(super) fn rotate(&self) -> Result<(), StartError> {
         write_new(&self.dir, &self.alias)?;
         let (acceptor, pem) = read(&self.dir)?;
@@ -52,12 +50,10 @@ impl Tls {
         Ok(())
     }
 
-    /// Returns the acceptor for the next connection.
     pub(super) fn acceptor(&self) -> TlsAcceptor {
         self.acceptor.read().clone()
     }
 
-    /// Returns the current certificate.
     pub(super) fn pem(&self) -> String {
         self.pem.read().clone()
     }

@@ -9,7 +9,7 @@ fn node(number: u8) -> NodePubkey {
     NodePubkey([number; 33])
 }
 
-fn way(front: u8, amount_msat: u64) -> CandidateRoute {
+fn candidate(front: u8, amount_msat: u64) -> CandidateRoute {
     CandidateRoute { front: node(front), payee: node(99), amount_msat, fee_msat: 0, cltv_delta: 80 }
 }
 
@@ -25,14 +25,14 @@ const SETTLED: PartOutcome = PartOutcome::Settled { preimage_valid: true };
 
 /// Builds results from one node to up to three others, like `estimatorTestContext` (probability_apriori_test.go).
 fn from_one_node(results: &[(u8, PairResult)]) -> MissionControl {
-    let from = Vertex::Node(node(0));
-    let pairs = results.iter().map(|(to, known)| ((from, Vertex::Node(node(*to))), *known)).collect();
+    let from = GraphNode::Node(node(0));
+    let pairs = results.iter().map(|(to, known)| ((from, GraphNode::Node(node(*to))), *known)).collect();
     MissionControl { pairs, ..MissionControl::default() }
 }
 
 /// Asserts a probability, with the `aprioriWeight` and `tolerance` of probability_apriori_test.go.
 fn assert_chance(of: &MissionControl, now: Duration, to: u8, amount_msat: u64, expected: f64) {
-    let pair = (Vertex::Node(node(0)), Vertex::Node(node(to)));
+    let pair = (GraphNode::Node(node(0)), GraphNode::Node(node(to)));
     let chance = of.pair_chance(now, pair, amount_msat, 0.75);
     assert!((chance - expected).abs() < 0.01, "to {to}: {chance}, not {expected}");
 }
@@ -71,7 +71,7 @@ fn chances_are_those_of_lnds_estimator() {
 /// force an update.
 #[test]
 fn a_pair_remembers_what_lnds_does() {
-    let pair = last_hop(&way(1, 0));
+    let pair = last_hop(&candidate(1, 0));
     let mut control = MissionControl::default();
     let mut now = HOUR;
     control.failed(now, pair, 1_000);
@@ -80,9 +80,9 @@ fn a_pair_remembers_what_lnds_does() {
     assert_eq!(control.pairs[&pair].fail_msat, 1_100);
     now += Duration::from_secs(1);
     control.failed(now, pair, 1_200);
-    assert_eq!(control.pairs[&pair].fail_msat, 1_100, "too soon for a milder one");
+    assert_eq!(control.pairs[&pair].fail_msat, 1_100, "a failure of a larger amount is ignored for a minute");
     control.failed(now, pair, 999);
-    assert_eq!(control.pairs[&pair].fail_msat, 999, "a worse one counts at once");
+    assert_eq!(control.pairs[&pair].fail_msat, 999, "a failure of a smaller amount applies immediately");
     control.worked(pair, 1_500);
     let known = PairResult { failed: Some(now), fail_msat: 1_501, success_msat: 1_500 };
     assert_eq!(control.pairs[&pair], known);
@@ -94,29 +94,28 @@ fn a_pair_remembers_what_lnds_does() {
 #[test]
 fn one_refusal_bars_a_way_for_three_minutes_for_its_amount_and_above() {
     let mut control = MissionControl::default();
-    assert!(control.cost(HOUR, &way(1, 1_000)).is_some());
-    assert_eq!(control.learn(HOUR, &way(1, 1_000), &refused()), RetryDecision::TryOn);
-    let tried = |after, amount| control.cost(HOUR + after, &way(1, amount)).is_some();
+    assert!(control.cost(HOUR, &candidate(1, 1_000)).is_some());
+    assert_eq!(control.learn(HOUR, &candidate(1, 1_000), &refused()), RetryDecision::TryOn);
+    let tried = |after, amount| control.cost(HOUR + after, &candidate(1, amount)).is_some();
     assert!(!tried(Duration::ZERO, 1_000) && !tried(2 * MINUTE, 1_000) && !tried(2 * MINUTE, 5_000));
-    assert!(tried(4 * MINUTE, 1_000), "it fades");
-    assert!(tried(Duration::ZERO, 999), "less may pass");
-    assert!(control.cost(HOUR, &way(2, 1_000)).is_some(), "another front node has its own name");
-    let fresh = MissionControl::default().cost(HOUR, &way(1, 1_000)).unwrap();
-    let later = control.cost(2 * HOUR, &way(1, 1_000)).unwrap();
-    assert!(later > fresh, "dearer for hours: {later} and {fresh}");
+    assert!(tried(4 * MINUTE, 1_000), "the penalty should have decayed");
+    assert!(tried(Duration::ZERO, 999), "a smaller amount should still be tried");
+    assert!(control.cost(HOUR, &candidate(2, 1_000)).is_some(), "other front nodes are not penalized");
+    let fresh = MissionControl::default().cost(HOUR, &candidate(1, 1_000)).unwrap();
+    let later = control.cost(2 * HOUR, &candidate(1, 1_000)).unwrap();
+    assert!(later > fresh, "the route should still cost more after an hour: {later} vs {fresh}");
 }
 
 #[test]
 fn what_went_well_is_cheaper_and_clears() {
     let mut control = MissionControl::default();
-    let untried = control.cost(HOUR, &way(1, 1_000)).unwrap();
-    control.learn(HOUR, &way(1, 1_000), &refused());
-    control.learn(HOUR, &way(1, 2_000), &SETTLED);
-    assert!(control.cost(HOUR, &way(1, 2_000)).unwrap() < untried);
-    assert!(control.cost(HOUR, &way(1, 2_001)).is_none(), "nothing was learnt of more");
+    let untried = control.cost(HOUR, &candidate(1, 1_000)).unwrap();
+    control.learn(HOUR, &candidate(1, 1_000), &refused());
+    control.learn(HOUR, &candidate(1, 2_000), &SETTLED);
+    assert!(control.cost(HOUR, &candidate(1, 2_000)).unwrap() < untried);
+    assert!(control.cost(HOUR, &candidate(1, 2_001)).is_none(), "larger amounts should stay excluded");
 }
 
-/// Checks how LND reacts to each failure code.
 #[test]
 fn each_failure_has_the_consequences_that_lnd_gives_it() {
     let payee = |code| failed(FailureSource::VirtualNode, code);
@@ -139,8 +138,8 @@ fn each_failure_has_the_consequences_that_lnd_gives_it() {
         (failed(FailureSource::Upstream, bolt4::PERMANENT_CHANNEL_FAILURE), RetryDecision::TryOn, true, true),
     ] {
         let mut control = MissionControl::default();
-        assert_eq!(control.learn(HOUR, &way(1, 1_000), &end), next, "{end:?}");
-        let tried = |amount| control.cost(HOUR, &way(1, amount)).is_some();
+        assert_eq!(control.learn(HOUR, &candidate(1, 1_000), &end), next, "{end:?}");
+        let tried = |amount| control.cost(HOUR, &candidate(1, amount)).is_some();
         assert_eq!((tried(1_000), tried(500)), (again, for_less), "{end:?}");
     }
 }
@@ -148,18 +147,21 @@ fn each_failure_has_the_consequences_that_lnd_gives_it() {
 #[test]
 fn a_payee_that_failed_is_barred_over_every_front_node_that_was_tried() {
     let mut control = MissionControl::default();
-    control.learn(HOUR, &way(1, 1_000), &SETTLED);
-    control.learn(HOUR, &way(2, 1_000), &failed(FailureSource::VirtualNode, 0x2002));
-    assert!(control.cost(HOUR, &way(1, 1_000)).is_none() && control.cost(HOUR, &way(2, 1_000)).is_none());
-    assert!(control.cost(HOUR, &way(3, 1_000)).is_some(), "LND knows nothing of this pair");
+    control.learn(HOUR, &candidate(1, 1_000), &SETTLED);
+    control.learn(HOUR, &candidate(2, 1_000), &failed(FailureSource::VirtualNode, 0x2002));
+    assert!(
+        control.cost(HOUR, &candidate(1, 1_000)).is_none()
+            && control.cost(HOUR, &candidate(2, 1_000)).is_none()
+    );
+    assert!(control.cost(HOUR, &candidate(3, 1_000)).is_some(), "LND knows nothing of this pair");
 }
 
 #[test]
 fn a_policy_that_may_be_out_of_date_is_excused_once_a_minute() {
     let mut control = MissionControl::default();
     let outdated = failed(FailureSource::FrontNode, bolt4::FEE_INSUFFICIENT);
-    control.learn(HOUR, &way(1, 1_000), &outdated);
-    assert!(control.cost(HOUR, &way(1, 1_000)).is_some());
-    control.learn(HOUR + MINUTE / 2, &way(1, 1_000), &outdated);
-    assert!(control.cost(HOUR + MINUTE / 2, &way(1, 1_000)).is_none());
+    control.learn(HOUR, &candidate(1, 1_000), &outdated);
+    assert!(control.cost(HOUR, &candidate(1, 1_000)).is_some());
+    control.learn(HOUR + MINUTE / 2, &candidate(1, 1_000), &outdated);
+    assert!(control.cost(HOUR + MINUTE / 2, &candidate(1, 1_000)).is_none());
 }

@@ -1,6 +1,6 @@
 //! The proxy gives a client no more access than LND would.
 
-use super::{Client, launch, start, to};
+use super::{InterceptorClient, launch, start, to};
 use crate::support::{AuthenticatedChannel, SOON, WithMacaroon, channel_to, macaroon};
 use mux_proto::lnrpc::{GetInfoRequest, lightning_client::LightningClient};
 use mux_testbed::cluster::until;
@@ -58,7 +58,7 @@ async fn a_macaroon_with_a_custom_caveat_cannot_intercept() {
     let restricted = macaroon(&node) + &hex::encode("lnd-custom account 1");
     let channel = channel_to(proxy.addresses()[1], &node.tls_cert_pem()).await;
     let client = InterceptedService::new(channel, WithMacaroon(Some(restricted)));
-    let refused = Client::sit(&client).await.err().unwrap();
+    let refused = InterceptorClient::sit(&client).await.err().unwrap();
     assert!(refused.message().contains("lnd-custom caveat"), "{refused}");
 }
 

@@ -159,7 +159,6 @@ pub async fn take_slot(node: &RunningNode, channel: &AuthenticatedChannel) -> In
     stream
 }
 
-/// Starts a node with an interceptor.
 pub async fn start_intercepted(config: Config) -> (RunningNode, InterceptorStream) {
     let node = Server::start(config).await.unwrap();
     let stream = take_slot(&node, &connect(&node).await).await;
@@ -169,16 +168,14 @@ pub async fn start_intercepted(config: Config) -> (RunningNode, InterceptorStrea
 impl InterceptorStream {
     /// Returns the next intercepted HTLC, or the status with which the stream closed.
     pub async fn next(&mut self) -> Result<ForwardHtlcInterceptRequest, Status> {
-        tokio::time::timeout(SOON, self.next_late()).await.expect("nothing from the stream")
-    }
-
-    /// Returns the next intercepted HTLC like [`Self::next`], but without a timeout.
-    pub async fn next_late(&mut self) -> Result<ForwardHtlcInterceptRequest, Status> {
-        if self.stream.is_none() {
-            self.stream = Some((&mut self.opening).await.unwrap()?);
-        }
-        let stream = self.stream.as_mut().unwrap();
-        stream.message().await?.ok_or_else(|| Status::ok("end of stream"))
+        let next = async {
+            if self.stream.is_none() {
+                self.stream = Some((&mut self.opening).await.unwrap()?);
+            }
+            let stream = self.stream.as_mut().unwrap();
+            stream.message().await?.ok_or_else(|| Status::ok("end of stream"))
+        };
+        tokio::time::timeout(SOON, next).await.expect("timed out waiting for an intercepted HTLC")
     }
 
     pub async fn settle(&self, offer: &ForwardHtlcInterceptRequest, preimage: [u8; 32]) {

@@ -29,7 +29,10 @@ fn whoever_asks_for_blocks_waits_if_lnd_itself_does() {
     stop(&mut fixture, true, false);
     assert!(fixture.core.answers(BlockingQuery::Blocks) && !fixture.core.answers(BlockingQuery::BlocksSince));
     fixture.apply(Input::BlocksAsked).unwrap();
-    assert!(!fixture.core.answers(BlockingQuery::Blocks), "behind somebody who named a block");
+    assert!(
+        !fixture.core.answers(BlockingQuery::Blocks),
+        "a subscription with a starting block should stall later ones"
+    );
     stop(&mut fixture, false, false);
     assert!(fixture.core.answers(BlockingQuery::Blocks));
     stop(&mut fixture, true, true);
@@ -38,8 +41,7 @@ fn whoever_asks_for_blocks_waits_if_lnd_itself_does() {
 
 #[test]
 fn lnd_loses_patience_and_waits_for_the_backend_at_its_start() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
+    let (mut fixture, _) = Fixture::connected();
     stop(&mut fixture, true, false);
     fixture.advance(389_999);
     assert_eq!(fixture.core.power(), Power::ServerActive);

@@ -19,7 +19,7 @@ fn every_block_is_announced_and_get_info_follows() {
     assert_eq!(heights(&mut fixture), [HEIGHT + 1, HEIGHT + 2, HEIGHT + 3]);
     assert_eq!(fixture.core.get_info().block_height, HEIGHT + 3);
     fixture.mine_to(HEIGHT + 3);
-    assert_eq!(heights(&mut fixture), [HEIGHT + 3], "the same tip again");
+    assert_eq!(heights(&mut fixture), [HEIGHT + 3], "the unchanged tip should be announced again");
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn a_lagging_or_frozen_node_acts_on_what_it_sees() {
     assert_eq!(fixture.core.get_info().block_height, EXPIRY - 22);
     view(&mut fixture, ctl::SetChainViewRequest { frozen: Some(false), ..Default::default() });
     assert_eq!(fixture.core.get_info().block_height, EXPIRY - 19);
-    assert!(fixture.failed_with(key).is_some(), "caught up");
+    assert!(fixture.failed_with(key).is_some(), "the node should fail the HTLC once it catches up");
     view(&mut fixture, ctl::SetChainViewRequest { synced_to_chain: Some(false), ..Default::default() });
     assert!(!fixture.core.get_info().synced_to_chain);
 }
@@ -49,8 +49,7 @@ fn a_node_that_catches_up_tells_every_block_and_is_not_synced_before_the_last() 
     let mut steps = 0;
     while !fixture.core.get_info().synced_to_chain {
         steps += 1;
-        fixture.now_ms = fixture.core.next_deadline_ms().unwrap();
-        fixture.apply(Input::Tick).unwrap();
+        fixture.advance(fixture.core.next_deadline_ms().unwrap() - fixture.now_ms);
     }
     assert_eq!((steps, fixture.now_ms), (29, 2_901));
     assert_eq!(heights(&mut fixture), (HEIGHT + 1..=HEIGHT + 3_000).collect::<Vec<_>>());
@@ -59,10 +58,9 @@ fn a_node_that_catches_up_tells_every_block_and_is_not_synced_before_the_last() 
 /// Mirrors `IsSynced` in LND's lnwallet/btcwallet/btcwallet.go.
 #[test]
 fn after_two_hours_without_a_block_the_node_is_not_synced_and_goes_on() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
+    let (mut fixture, _) = Fixture::connected();
     view(&mut fixture, ctl::SetChainViewRequest { tip_age_ms: Some(7_200_001), ..Default::default() });
-    assert!(fixture.core.get_info().synced_to_chain, "no clock is that young here");
+    assert!(fixture.core.get_info().synced_to_chain, "the tip cannot be 2 h old while the clock is near 0");
     fixture.now_ms = 10_000_000;
     view(&mut fixture, ctl::SetChainViewRequest { tip_age_ms: Some(7_200_001), ..Default::default() });
     assert!(!fixture.core.get_info().synced_to_chain);
@@ -85,8 +83,7 @@ fn a_node_that_is_behind_starts_its_links_once_it_is_not() {
     fixture.connect();
     assert!(fixture.take_offers().is_empty());
     while fixture.core.power() != Power::ServerActive {
-        fixture.now_ms = fixture.core.next_deadline_ms().unwrap();
-        fixture.apply(Input::Tick).unwrap();
+        fixture.advance(fixture.core.next_deadline_ms().unwrap() - fixture.now_ms);
     }
     assert_eq!(fixture.core.get_info().block_height, HEIGHT + 50);
     assert_eq!(fixture.take_offers(), [key]);
@@ -104,6 +101,10 @@ fn a_reorganisation_repeats_heights_with_other_hashes() {
     assert_eq!(info.block_height, HEIGHT + 3);
     assert_ne!(info.block_hash, before);
     fixture.mine_to(HEIGHT - 5);
-    assert_eq!(fixture.core.get_info().block_height, HEIGHT - 5, "heights can drop");
+    assert_eq!(
+        fixture.core.get_info().block_height,
+        HEIGHT - 5,
+        "the block height should be able to decrease"
+    );
     assert_eq!(heights(&mut fixture), [HEIGHT - 5]);
 }

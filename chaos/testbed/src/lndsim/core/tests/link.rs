@@ -56,7 +56,11 @@ fn after_a_restart_a_channel_is_replayed_only_when_its_peer_reconnects() {
     assert_eq!(fixture.take_offers(), [here]);
     fixture.mine_to(EXPIRY - 19);
     assert!(fixture.failed_with(here).is_some());
-    assert_eq!(fixture.stage(away), ctl::Stage::Locked, "neither offered nor failed while its peer is away");
+    assert_eq!(
+        fixture.stage(away),
+        ctl::Stage::Locked,
+        "the HTLC should stay pending while its peer is offline"
+    );
     let channels = fixture.core.list_channels(&lnrpc::ListChannelsRequest::default()).channels;
     let channel = channels.iter().find(|channel| channel.chan_id == OUT_CHAN).unwrap();
     assert!(!channel.active && channel.pending_htlcs.len() == 1);
@@ -71,7 +75,7 @@ fn replays_of_a_channel_come_in_add_order_to_a_connected_client() {
     fixture.take_offers();
     fixture.command(Command::Restart(ctl::RestartRequest { phases, ..Default::default() }));
     fixture.connect();
-    assert!(fixture.take_offers().is_empty(), "not registered before the event loop runs");
+    assert!(fixture.take_offers().is_empty(), "no HTLC should be replayed before the event loop starts");
     fixture.advance(100);
     assert_eq!(fixture.take_offers(), keys);
 }
@@ -125,7 +129,7 @@ fn an_answer_for_an_absent_peer_waits_until_it_is_back() {
     assert_eq!(fixture.stage(key), ctl::Stage::Mailbox);
     fixture.command(Command::PeerReconnect(ctl::ChannelRef { chan_id: CHAN }));
     assert_eq!(fixture.resolution(key), Some((true, true)));
-    assert_eq!(fixture.take_offers(), [key], "and was not offered again");
+    assert_eq!(fixture.take_offers(), [key], "the HTLC should be delivered only once");
 }
 
 #[test]
@@ -175,17 +179,22 @@ fn a_channel_event_comes_with_every_commitment() {
 
 #[test]
 fn a_channel_carries_only_what_it_has_room_for() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
+    let (mut fixture, _) = Fixture::connected();
     let exhausted = |fixture: &mut Fixture, request| {
         fixture.apply(Input::Command(Box::new(Command::AddHtlc(request)))).unwrap_err()
     };
     let huge = ctl::AddHtlcRequest { incoming_amount_msat: 9_900_000_001, ..Fixture::request(1) };
-    assert!(matches!(exhausted(&mut fixture, huge), Rejected::Exhausted(_)), "above the peer's reserve");
+    assert!(
+        matches!(exhausted(&mut fixture, huge), Rejected::Exhausted(_)),
+        "the HTLC exceeds the peer's balance"
+    );
     for _ in 0..483 {
         fixture.add(1);
     }
-    assert!(matches!(exhausted(&mut fixture, Fixture::request(1)), Rejected::Exhausted(_)), "483 HTLCs");
+    assert!(
+        matches!(exhausted(&mut fixture, Fixture::request(1)), Rejected::Exhausted(_)),
+        "the channel is full"
+    );
     fixture.command(Command::PeerDisconnect(ctl::ChannelRef { chan_id: CHAN }));
     assert!(matches!(exhausted(&mut fixture, Fixture::request(1)), Rejected::Precondition(_)));
 }
@@ -212,5 +221,5 @@ fn a_downstream_settle_lost_in_the_mailbox_comes_again_after_a_crash() {
     fixture.crash();
     fixture.connect();
     assert_eq!(fixture.stage(key), ctl::Stage::Mailbox);
-    assert!(fixture.take_offers().is_empty(), "answered already");
+    assert!(fixture.take_offers().is_empty(), "a resolved HTLC should not be replayed");
 }

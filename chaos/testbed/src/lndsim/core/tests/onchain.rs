@@ -14,13 +14,13 @@ fn an_htlc_on_chain_is_offered_again_with_its_expiry_as_auto_fail_height() {
     fixture.take_offers();
     fixture.close(Commitment::Local);
     let again = fixture.offers[0].clone();
-    assert_eq!(fixture.take_offers(), [key], "though it was held already");
+    assert_eq!(fixture.take_offers(), [key], "the held HTLC should be delivered again on chain");
     assert_eq!(again.auto_fail_height, i32::try_from(EXPIRY).unwrap());
     assert_eq!(again, ForwardHtlcInterceptRequest { auto_fail_height: again.auto_fail_height, ..first });
     fixture.mine_to(EXPIRY - 1);
-    assert_eq!(fixture.stage(key), ctl::Stage::OnChain, "not failed at expiry - 19");
+    assert_eq!(fixture.stage(key), ctl::Stage::OnChain, "an on-chain HTLC should not be auto-failed");
     fixture.connect_again();
-    assert_eq!(fixture.take_offers(), [key], "and still held");
+    assert_eq!(fixture.take_offers(), [key], "the HTLC should still be held");
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn a_settle_on_chain_is_final_only_after_the_last_stage_of_the_sweep() {
     let (mut fixture, stream, key) = Fixture::with_held_htlc();
     fixture.close(Commitment::Local);
     fixture.settle(stream, key, 1);
-    assert!(!fixture.entry(key).preimage_revealed, "the claim is not in a block");
+    assert!(!fixture.entry(key).preimage_revealed, "the claim has not confirmed yet");
     fixture.mine(1);
     assert!(matches!(fixture.outcome(key), Some(Resolution::Settle(_))));
     assert_eq!(fixture.resolution(key), None);
@@ -122,7 +122,7 @@ fn dust_is_lost_when_the_commitment_confirms_though_its_settle_was_accepted() {
     fixture.close(Commitment::Local);
     assert!(fixture.take_offers().is_empty());
     assert_eq!(fixture.final_events(key), [(false, false)]);
-    assert!(matches!(fixture.outcome(key), Some(Resolution::Settle(_))), "the payer was told otherwise");
+    assert!(matches!(fixture.outcome(key), Some(Resolution::Settle(_))), "the payer should see a settle");
     assert!(fixture.entry(key).lost_as_dust);
 }
 
@@ -135,30 +135,26 @@ fn an_output_nobody_claims_goes_back_at_its_expiry() {
     assert_eq!(fixture.failed_with(key), Some(Code::PermanentChannelFailure));
     assert!(!fixture.entry(key).lost_as_dust, "it had an output, and could have been claimed");
     fixture.settle(stream, key, 1);
-    assert!(fixture.stream_error().starts_with("forward does not exist"), "the entry is gone");
+    assert!(fixture.stream_error().starts_with("forward does not exist"), "the HTLC is no longer held");
 }
 
 #[test]
 fn an_off_chain_settle_does_not_arm_the_on_chain_defence() {
-    let mut fixture = Fixture::new();
-    fixture.stop_signing(true);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, _, key) = Fixture::settled_up_to(ctl::Stage::Signed);
     fixture.mine_to(EXPIRY - 1);
-    assert_eq!(fixture.core.state().channels[0].status(), ctl::channel_entry::Status::Open, "LND just waits");
+    assert_eq!(
+        fixture.core.state().channels[0].status(),
+        ctl::channel_entry::Status::Open,
+        "LND should not force-close"
+    );
     fixture.mine(1 + CONFIRMATIONS);
-    assert_eq!(fixture.final_events(key), [(false, false)], "the peer closed and took it back");
+    assert_eq!(fixture.final_events(key), [(false, false)], "the peer should time the HTLC out on chain");
     assert!(fixture.entry(key).preimage_revealed && !fixture.entry(key).node_paid);
 }
 
 #[test]
 fn closing_the_channel_in_time_and_settling_the_re_offer_saves_it() {
-    let mut fixture = Fixture::new();
-    fixture.stop_signing(true);
-    let stream = fixture.connect();
-    let key = fixture.add(1);
-    fixture.settle(stream, key, 1);
+    let (mut fixture, stream, key) = Fixture::settled_up_to(ctl::Stage::Signed);
     fixture.mine_to(EXPIRY - 22);
     fixture.take_offers();
     assert!(matches!(fixture.close_channel(true), Ok(Reply::Closing(CHAN, _))));
@@ -167,10 +163,10 @@ fn closing_the_channel_in_time_and_settling_the_re_offer_saves_it() {
     fixture.mine(CONFIRMATIONS - 1);
     let waiting = fixture.core.pending_channels().waiting_close_channels;
     assert_eq!((waiting[0].close_height, waiting[0].blocks_til_close_confirmed), (EXPIRY - 21, 1));
-    assert!(fixture.take_offers().is_empty(), "not acted on yet");
+    assert!(fixture.take_offers().is_empty(), "the close has too few confirmations");
     fixture.mine(1);
     assert_eq!(fixture.core.pending_channels().pending_force_closing_channels.len(), 1);
-    assert_eq!(fixture.take_offers(), [key], "offered again although it was answered");
+    assert_eq!(fixture.take_offers(), [key], "the settled HTLC should be replayed on chain");
     fixture.settle(stream, key, 1);
     fixture.mine(1 + CSV);
     assert_eq!(fixture.final_events(key), [(true, false)]);
@@ -245,9 +241,9 @@ fn a_commitment_of_the_peer_is_unknown_until_it_is_deep_enough() {
         wait_for_block: true,
     }));
     fixture.mine(CONFIRMATIONS - 1);
-    assert!(fixture.pending().len() == 1 && fixture.take_offers().is_empty(), "listed as ever");
+    assert!(fixture.pending().len() == 1 && fixture.take_offers().is_empty(), "the HTLC is still pending");
     let channel = lnrpc::ChanInfoRequest { chan_id: CHAN, ..Default::default() };
-    assert!(fixture.core.get_chan_info(&channel).is_none(), "but the graph knows");
+    assert!(fixture.core.get_chan_info(&channel).is_none(), "the channel should have left the graph");
     fixture.mine(1);
     assert_eq!(fixture.take_offers(), [key]);
     fixture.settle(stream, key, 1);
@@ -275,13 +271,13 @@ fn a_failure_by_code_needs_the_channels_update_which_a_spent_channel_has_not() {
     let (key, other) = (fixture.add(1), fixture.add(2));
     fixture.close_channel(true).unwrap();
     fixture.fail(stream, other);
-    assert!(fixture.closed.is_empty(), "in no block yet");
+    assert!(fixture.closed.is_empty(), "FAIL should work until the close confirms");
     fixture.mine(1);
     fixture.fail(stream, key);
     assert_eq!(fixture.stream_error(), "edge not found");
     fixture.take_offers();
     let stream = fixture.connect();
-    assert_eq!(fixture.take_offers(), [key], "still held, for the next stream to end by");
+    assert_eq!(fixture.take_offers(), [key], "the HTLC should still be held");
     fixture.answer(stream, key, |r| (r.action, r.failure_message) = (1, vec![7; 292].into()));
-    assert_eq!(fixture.closed.len(), 1, "the encrypted form needs no update");
+    assert_eq!(fixture.closed.len(), 1, "an encrypted failure needs no channel_update");
 }

@@ -12,7 +12,6 @@ fn miscounting(on: bool) -> Fixture {
     fixture
 }
 
-/// Adds the HTLCs in one commitment.
 fn add_together(fixture: &mut Fixture, htlcs: Vec<ctl::AddHtlcRequest>) -> Vec<HtlcKey> {
     match fixture.command(Command::AddHtlcs(ctl::AddHtlcsRequest { htlcs })) {
         Reply::AddedTogether(keys) => keys,
@@ -66,7 +65,7 @@ fn htlcs_that_ended_are_offered_again_at_every_start() {
     assert_eq!(fixture.final_events(keys[2]).len(), finals);
     fixture.take_offers();
     fixture.flap();
-    assert_eq!(fixture.take_offers(), keys[2..], "a reconnect of the peer is a start of the link too");
+    assert_eq!(fixture.take_offers(), keys[2..], "a peer reconnect should also replay the HTLCs");
 }
 
 #[test]
@@ -90,7 +89,7 @@ fn pending_htlcs_behind_the_nodes_own_payments_are_never_offered_again() {
     let mut fixture = miscounting(true);
     fixture.connect();
     let keys = add_together(&mut fixture, vec![own(0), Fixture::request(1), own(2), Fixture::request(3)]);
-    assert_eq!(fixture.take_offers(), [keys[1], keys[3]], "the node's own are not offered");
+    assert_eq!(fixture.take_offers(), [keys[1], keys[3]], "own payments are not intercepted");
     assert_eq!(
         (fixture.resolution(keys[0]), fixture.resolution(keys[2])),
         (Some((true, true)), Some((true, true)))
@@ -98,13 +97,13 @@ fn pending_htlcs_behind_the_nodes_own_payments_are_never_offered_again() {
     assert!(!fixture.entry(keys[1]).never_offered_again);
     for _ in 0..2 {
         let (_, offered) = restart(&mut fixture);
-        assert_eq!(offered, [keys[3]], "taken for the first held one");
+        assert_eq!(offered, [keys[3]], "LND should replay only the last HTLC");
         assert!(fixture.entry(keys[1]).never_offered_again && !fixture.entry(keys[3]).never_offered_again);
         assert_eq!(fixture.pending().len(), 2);
     }
     fixture.mine_to(EXPIRY - 19);
     assert!(fixture.failed_with(keys[3]).is_some());
-    assert_eq!(fixture.outcome(keys[1]), None, "and LND does not fail it either");
+    assert_eq!(fixture.outcome(keys[1]), None, "LND should not fail an HTLC that it did not replay");
 }
 
 #[test]
@@ -116,7 +115,11 @@ fn an_answer_can_cost_a_neighbour_its_next_offer() {
     let (stream, offered) = restart(&mut fixture);
     assert_eq!(offered, keys[1..]);
     fixture.settle(stream, keys[2], 2);
-    assert_eq!(restart(&mut fixture).1, [keys[2]], "the ghost instead of the one that is pending");
+    assert_eq!(
+        restart(&mut fixture).1,
+        [keys[2]],
+        "LND should replay the resolved HTLC, not the pending one"
+    );
     assert!(fixture.entry(keys[1]).never_offered_again);
 }
 
@@ -175,7 +178,7 @@ fn htlcs_that_come_soon_after_one_another_share_a_commitment() {
     let (stream, _) = restart(&mut fixture);
     fixture.settle(stream, second, 1);
     fixture.settle(stream, third, 2);
-    assert_eq!(restart(&mut fixture).1, [second], "the third was alone");
+    assert_eq!(restart(&mut fixture).1, [second], "the third HTLC had its own commitment");
 }
 
 #[test]
@@ -193,7 +196,7 @@ fn a_killed_process_remembers_its_packages() {
     fixture.records = fixture.core.dump();
     fixture.kill();
     fixture.connect();
-    assert_eq!(fixture.entry(keys[1]).ghost_offers, 2, "also when the journal was compacted");
+    assert_eq!(fixture.entry(keys[1]).ghost_offers, 2, "packages should survive journal compaction");
 }
 
 /// The circuit is deleted when the node signs (`DeleteCircuits`), but the HTLC stays in `pending_htlcs` until the
@@ -207,10 +210,10 @@ fn a_foreign_ghost_is_listed_and_paid_on_a_second_time_while_its_peer_has_not_si
         assert_eq!((fixture.entry(foreign).paid_on, fixture.stage(foreign)), (1, limit));
         fixture.take_offers();
         fixture.flap();
-        assert_eq!(fixture.take_offers(), [foreign], "offered again");
+        assert_eq!(fixture.take_offers(), [foreign], "the HTLC should be replayed");
         let listed = fixture.pending();
         assert_eq!((listed.len(), listed[0].locked_in, listed[0].forwarding_channel), (1, locked_in, 0));
-        assert!(fixture.lookup(foreign).is_err(), "no record yet");
+        assert!(fixture.lookup(foreign).is_err(), "the HTLC should have no final resolution yet");
         fixture.resume(stream, foreign);
         assert_eq!(fixture.entry(foreign).paid_on, 2);
         assert!(fixture.core.state().complaints[0].contains("second outgoing HTLC"));

@@ -44,8 +44,7 @@ fn a_client_that_connects_before_the_event_loop_runs_sees_the_replays_first() {
 
 #[test]
 fn a_graceful_stop_tells_the_client() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
+    let (mut fixture, _) = Fixture::connected();
     fixture.command(Command::Restart(ctl::RestartRequest { graceful: true, ..Default::default() }));
     assert_eq!(fixture.stream_error(), "switch shutting down");
 }
@@ -65,12 +64,12 @@ fn a_killed_process_remembers_what_lnd_remembers() {
     assert_eq!(fixture.lookup(done), Ok((true, true)));
     assert_eq!(fixture.resolution(signed), None);
     assert_eq!(fixture.core.get_info().block_height, HEIGHT + 2);
-    assert_eq!(fixture.core.outcomes_from(1, 10).len(), 2, "the payer's knowledge stays");
+    assert_eq!(fixture.core.outcomes_from(1, 10).len(), 2, "outcomes should survive a kill");
     fixture.connect();
     let mut offered = fixture.take_offers();
     offered.sort();
     assert_eq!(offered, [boxed, held]);
-    assert_eq!(fixture.add(5).htlc_id, 4, "indexes go on");
+    assert_eq!(fixture.add(5).htlc_id, 4, "HTLC indexes should continue after a kill");
     fixture.limit(ctl::Stage::Final);
     assert_eq!(fixture.resolution(signed), Some((true, true)));
 }

@@ -125,10 +125,7 @@ fn perform(fixture: &mut Fixture, step: RandomInput, keys: &mut Vec<(HtlcKey, u8
             );
             drop(fixture.apply(Input::StreamClosed(stream)));
         }
-        RandomInput::Wait(ms) => {
-            fixture.now_ms += ms;
-            drop(fixture.apply(Input::Tick));
-        }
+        RandomInput::Wait(ms) => fixture.advance(ms),
     }
 }
 
@@ -153,17 +150,17 @@ fn check_money(fixture: &Fixture) {
 fn check(fixture: &Fixture) {
     check_money(fixture);
     let db = &fixture.core.db;
-    let told: BTreeSet<HtlcKey> = db.outcomes.iter().map(|outcome| outcome.key).collect();
-    assert_eq!(told.len(), db.outcomes.len(), "one outcome an HTLC");
+    let reported: BTreeSet<HtlcKey> = db.outcomes.iter().map(|outcome| outcome.key).collect();
+    assert_eq!(reported.len(), db.outcomes.len(), "an HTLC has more than one outcome");
     assert!(db.outcomes.iter().enumerate().all(|(at, outcome)| outcome.seq == at as u64 + 1));
     for htlc in db.htlcs.values() {
         let entry = fixture.entry(htlc.terms.key);
         assert_eq!(db.live.contains(&htlc.terms.key), !htlc.progress.stage.is_over());
         if entry.node_paid {
-            assert!(entry.preimage_revealed, "nobody pays without a preimage");
+            assert!(entry.preimage_revealed, "the node was paid without revealing the preimage");
         }
         if htlc.progress.stage.is_over() {
-            assert!(told.contains(&htlc.terms.key), "the payer of {} waits for ever", htlc.terms.key);
+            assert!(reported.contains(&htlc.terms.key), "resolved HTLC {} has no outcome", htlc.terms.key);
         }
         assert!(
             entry.preimage_revealed == matches!(fixture.outcome(htlc.terms.key), Some(Resolution::Settle(_)))

@@ -1,7 +1,6 @@
 //! Tests of the interceptor slot, HTLC delivery, responses, and failures that the client is not notified of.
 
 use super::*;
-use crate::lndsim::core::StreamErrorCode;
 use mux_proto::lndsim::{
     lnrpc::failure::FailureCode,
     routerrpc::{FailureDetail, HtlcInfo, LinkFailEvent},
@@ -20,8 +19,7 @@ fn a_second_client_is_refused_with_lnds_own_text_until_the_first_is_gone() {
 
 #[test]
 fn nothing_is_sent_on_a_fresh_stream_until_an_htlc() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
+    let (mut fixture, _) = Fixture::connected();
     fixture.mine(3);
     assert!(fixture.take_offers().is_empty() && fixture.closed.is_empty());
     let key = fixture.add(1);
@@ -38,14 +36,14 @@ fn the_slot_is_held_after_a_half_open_death_until_the_node_notices() {
     fixture.command(Command::CutStreams(cut));
     fixture.apply(Input::StreamClosed(stream)).unwrap();
     let key = fixture.add(1);
-    assert!(fixture.take_offers().is_empty(), "offered to nobody");
+    assert!(fixture.take_offers().is_empty(), "a dead client should receive no HTLC");
     fixture.now_ms += 4_999;
     assert_eq!(fixture.apply(Input::StreamOpened(StreamId(50))), Err(Rejected::SlotTaken));
     fixture.now_ms += 1;
     assert_eq!(fixture.core.next_deadline_ms(), Some(fixture.now_ms));
     fixture.apply(Input::Tick).unwrap();
     fixture.connect();
-    assert_eq!(fixture.take_offers(), [key], "held meanwhile, and offered to the next client");
+    assert_eq!(fixture.take_offers(), [key], "the held HTLC should go to the next client");
 }
 
 #[test]
@@ -56,7 +54,7 @@ fn held_htlcs_are_replayed_in_random_order_at_reconnect() {
     fixture.apply(Input::StreamClosed(stream)).unwrap();
     fixture.connect();
     let mut replayed = fixture.take_offers();
-    assert_ne!(replayed, keys, "40 HTLCs in order by chance: 1 in 40!");
+    assert_ne!(replayed, keys, "the replay order should be random");
     replayed.sort();
     assert_eq!(replayed, keys);
     assert!(fixture.entry(keys[0]).offers == 2);
@@ -64,15 +62,14 @@ fn held_htlcs_are_replayed_in_random_order_at_reconnect() {
 
 #[test]
 fn new_htlcs_fail_while_nobody_is_connected_and_replayed_ones_are_held() {
-    let (mut fixture, stream) = Fixture::connected();
-    let held = fixture.add(1);
+    let (mut fixture, stream, held) = Fixture::with_held_htlc();
     fixture.apply(Input::StreamClosed(stream)).unwrap();
     fixture.now_ms += 70;
     let new = fixture.add(2);
     assert_eq!(fixture.failed_with(new), Some(Code::TemporaryChannelFailure));
     assert_eq!((fixture.entry(new).unheld_ms, fixture.entry(held).unheld_ms), (Some(70), None));
     fixture.crash();
-    assert_eq!(fixture.core.state().held_htlcs, 1, "replayed and held without a client");
+    assert_eq!(fixture.core.state().held_htlcs, 1, "a replayed HTLC is held without a client");
     fixture.take_offers();
     fixture.connect();
     assert_eq!(fixture.take_offers(), [held]);
@@ -99,7 +96,7 @@ fn an_unknown_or_repeated_key_kills_the_stream() {
     fixture.settle(stream, key, 1);
     assert_eq!(fixture.stream_error(), "forward does not exist: (Chan ID=500:1:0, HTLC ID=0)");
     fixture.settle(stream, other, 2);
-    assert_eq!(fixture.stage(other), ctl::Stage::Locked, "what was sent after the bad answer is lost");
+    assert_eq!(fixture.stage(other), ctl::Stage::Locked, "responses after an invalid one are dropped");
     fixture.take_offers();
     let stream = fixture.connect();
     assert_eq!(fixture.take_offers(), [other]);
@@ -110,10 +107,10 @@ fn an_unknown_or_repeated_key_kills_the_stream() {
 
 #[test]
 fn every_bad_answer_has_lnds_code_and_text_and_leaves_the_htlc_held() {
-    use StreamErrorCode::{InvalidArgument, Unknown};
+    use tonic::Code::{InvalidArgument, Unknown};
     type Change = fn(&mut ForwardHtlcInterceptResponse);
     let fail = |response: &mut ForwardHtlcInterceptResponse| response.action = 1;
-    let cases: [(Change, StreamErrorCode, &str); 9] = [
+    let cases: [(Change, tonic::Code, &str); 9] = [
         (
             |r| r.incoming_circuit_key = None,
             InvalidArgument,
@@ -147,9 +144,7 @@ fn every_bad_answer_has_lnds_code_and_text_and_leaves_the_htlc_held() {
             "failed to validate custom records",
         ),
     ];
-    let mut fixture = Fixture::new();
-    let mut stream = fixture.connect();
-    let key = fixture.add(1);
+    let (mut fixture, mut stream, key) = Fixture::with_held_htlc();
     for (change, code, text) in cases {
         fixture.answer(stream, key, change);
         let (killed, error) = fixture.closed.pop().expect(text);
@@ -200,7 +195,7 @@ fn a_held_htlc_is_failed_silently_at_expiry_minus_19_and_a_later_answer_kills_th
     assert_eq!(fixture.stage(key), ctl::Stage::Locked);
     fixture.mine(1);
     assert_eq!(fixture.failed_with(key), Some(Code::TemporaryChannelFailure));
-    assert_eq!((fixture.take_offers().len(), fixture.closed.len()), (1, 0), "the client is not told");
+    assert_eq!((fixture.take_offers().len(), fixture.closed.len()), (1, 0), "LND fails it silently");
     fixture.settle(stream, key, 1);
     assert!(fixture.stream_error().starts_with("forward does not exist"));
     assert!(!fixture.entry(key).preimage_revealed);
@@ -208,8 +203,7 @@ fn a_held_htlc_is_failed_silently_at_expiry_minus_19_and_a_later_answer_kills_th
 
 #[test]
 fn an_htlc_with_less_than_22_blocks_left_is_never_offered() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
+    let (mut fixture, _) = Fixture::connected();
     fixture.mine_to(EXPIRY - 22);
     let just = fixture.add(1);
     assert_eq!(fixture.take_offers(), [just]);
@@ -229,9 +223,9 @@ fn a_peer_flap_in_the_last_22_blocks_fails_a_held_htlc_behind_the_clients_back()
     fixture.flap();
     assert_eq!(fixture.failed_with(key), Some(Code::ExpiryTooSoon));
     assert_eq!(fixture.final_events(key), [(false, true)]);
-    assert_eq!(fixture.core.state().held_htlcs, 1, "the entry stays");
+    assert_eq!(fixture.core.state().held_htlcs, 1, "the HTLC should stay in the held set");
     fixture.settle(stream, key, 1);
-    assert!(fixture.closed.is_empty(), "a spurious response is taken without a word");
+    assert!(fixture.closed.is_empty(), "a spurious response should not close the stream");
     assert!(!fixture.entry(key).preimage_revealed && fixture.settle_events(key) == 0);
     assert_eq!(fixture.resolution(key), Some((false, true)));
 }
@@ -266,7 +260,7 @@ fn a_link_flap_does_not_offer_a_held_htlc_again() {
     fixture.settle(stream, answered, 2);
     fixture.take_offers();
     fixture.flap();
-    assert!(fixture.take_offers().is_empty(), "held, and answered and still in the mailbox");
+    assert!(fixture.take_offers().is_empty(), "neither HTLC should be replayed");
     assert_eq!((fixture.stage(held), fixture.stage(answered)), (ctl::Stage::Locked, ctl::Stage::Mailbox));
 }
 
@@ -330,7 +324,7 @@ fn a_resumed_htlc_comes_again_after_a_link_flap_and_may_be_resumed_again() {
     assert_eq!(fixture.pending()[0].forwarding_channel, OUT_CHAN);
     fixture.take_offers();
     fixture.flap();
-    assert_eq!(fixture.take_offers(), [key], "it left the held set");
+    assert_eq!(fixture.take_offers(), [key], "a resumed HTLC should be replayed");
     fixture.resume(stream, key);
     let forwards = fixture.events.iter().filter(|(_, event)| matches!(event, Event::ForwardEvent(_)));
     assert_eq!(forwards.count(), 1, "forwarded once");
@@ -350,7 +344,7 @@ fn a_client_that_takes_back_an_answer_is_complained_about() {
     fixture.crash();
     let stream = fixture.connect();
     fixture.settle(stream, failed, 2);
-    assert!(fixture.core.state().complaints.is_empty(), "the failure was lost, nobody saw it");
+    assert!(fixture.core.state().complaints.is_empty(), "a FAIL lost in a crash may be reversed");
     fixture.fail(stream, settled);
     assert_eq!(fixture.core.state().complaints, [format!("{settled}: answered SETTLE, then FAIL")]);
 }
@@ -369,18 +363,17 @@ fn settling_on_chain_what_was_failed_off_chain_is_complained_about() {
 
 #[test]
 fn a_client_that_does_not_read_stops_offers_auto_fail_and_answers() {
-    let (mut fixture, stream) = Fixture::connected();
-    let first = fixture.add(1);
+    let (mut fixture, stream, first) = Fixture::with_held_htlc();
     fixture.reading = false;
     let (second, third) = (fixture.add(2), fixture.add(3));
-    assert_eq!(fixture.take_offers(), [first, second], "the second is not read");
+    assert_eq!(fixture.take_offers(), [first, second], "the third HTLC should not be sent");
     assert!(fixture.core.state().blocked_on_send);
     fixture.settle(stream, first, 1);
     fixture.mine_to(EXPIRY - 19);
     assert_eq!(fixture.stage(first), ctl::Stage::Locked, "neither settled nor failed");
     fixture.reading = true;
     fixture.apply(Input::StreamSent(stream)).unwrap();
-    assert_eq!(fixture.resolution(first), Some((true, true)), "the answer came before the block");
+    assert_eq!(fixture.resolution(first), Some((true, true)), "the settle was queued before the block");
     assert_eq!(fixture.failed_with(second), Some(Code::TemporaryChannelFailure));
     assert_eq!(fixture.failed_with(third), Some(Code::TemporaryChannelFailure));
 }
@@ -401,8 +394,7 @@ fn a_blocked_event_loop_goes_on_when_the_client_dies() {
 
 #[test]
 fn a_forward_by_node_id_is_offered_with_the_sentinel() {
-    let mut fixture = Fixture::new();
-    fixture.connect();
+    let (mut fixture, _) = Fixture::connected();
     let request =
         ctl::AddHtlcRequest { outgoing_requested_node_id: vec![2; 33].into(), ..Fixture::request(1) };
     fixture.add_with(request);
