@@ -199,7 +199,7 @@ pub fn definition() -> clap::Command {
 /// Runs `muxd` with `arguments`, which start with the program name. `--version` prints `version`.
 #[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>, version: &'static str) -> ExitCode {
-    carry_out(parse(arguments, version), Disguise::default())
+    dispatch(parse(arguments, version), Disguise::default())
 }
 
 /// Parses a command line like [`Parser::try_parse_from`], with a version string that the caller supplies.
@@ -214,18 +214,18 @@ pub(crate) fn parse<Program: Parser>(
 /// Runs `muxd` like [`main`], with the test overrides in `disguise`.
 #[must_use]
 pub fn main_as(arguments: impl IntoIterator<Item = OsString>, disguise: Disguise) -> ExitCode {
-    carry_out(Cli::try_parse_from(arguments), disguise)
+    dispatch(Cli::try_parse_from(arguments), disguise)
 }
 
-fn carry_out(cli: Result<Cli, clap::Error>, disguise: Disguise) -> ExitCode {
+fn dispatch(cli: Result<Cli, clap::Error>, disguise: Disguise) -> ExitCode {
     let cli = match cli {
         Ok(cli) => cli,
         Err(error) => {
             let code = if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS };
-            let said = error.render().to_string();
-            match mask::message(&said) {
+            let rendered = error.render().to_string();
+            match mask::message(&rendered) {
                 // A failed write to the terminal cannot be reported.
-                masked if masked == said => drop(error.print()),
+                masked if masked == rendered => drop(error.print()),
                 masked => eprint!("{masked}"),
             }
             return code;
@@ -233,39 +233,31 @@ fn carry_out(cli: Result<Cli, clap::Error>, disguise: Disguise) -> ExitCode {
     };
     let outcome = match cli.command {
         Command::Init(args) => init(&args),
-        Command::AddReplica(args) => add_one(&args),
+        Command::AddReplica(args) => create_replica_files(&args),
         Command::KubernetesSecret(args) => kubernetes::print_secret(&args),
         Command::CheckConfig(args) => check(&args),
         Command::Restore(args) => restore(args),
+        Command::Run(args) if args.print_config => check(&args),
         Command::Run(args) => return run(&args, disguise),
         Command::Proxy(args) => return proxy::run(&args),
     };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => refuse(&why),
-    }
+    outcome.map_or_else(|why| usage_error(&why), |()| ExitCode::SUCCESS)
 }
 
 fn run(args: &ConfigArgs, disguise: Disguise) -> ExitCode {
-    if args.print_config {
-        return match check(args) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(why) => refuse(&why),
-        };
-    }
     let mut examined = match Config::examine(&args.config, &args.overrides) {
         Ok(examined) => examined,
-        Err(error) => return refuse(&error.to_string()),
+        Err(error) => return usage_error(&error.to_string()),
     };
     examined.examine_machine(true);
     let warnings = std::mem::take(&mut examined.warnings);
     let config = match examined.into_config() {
         Ok(config) => config,
-        Err(error) => return refuse(&error.to_string()),
+        Err(error) => return usage_error(&error.to_string()),
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return give_up(&error.to_string()),
+        Err(error) => return fatal_error(&error.to_string()),
     };
     let started = {
         let _runtime = runtime.enter();
@@ -273,41 +265,41 @@ fn run(args: &ConfigArgs, disguise: Disguise) -> ExitCode {
     };
     let telemetry = match started {
         Ok(telemetry) => telemetry,
-        Err(error) => return refuse(&error),
+        Err(error) => return usage_error(&error),
     };
     telemetry::exit_on_panic();
     for Problem { place, key, wrong, remedy, .. } in &warnings {
         tracing::warn!(place, config_key = key, remedy, "{wrong}");
     }
-    // The future is boxed to reduce compile time: see `muxcli::main`.
+    // Boxing the future reduces compile time: `block_on` compiles a future of a concrete type three times.
     let outcome = runtime.block_on(muxd_replica::server::run(config, disguise).boxed_local());
     telemetry.end();
     // Tasks that are still running must not delay the exit.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(RunError::Config(why)) => refuse(&why),
-        Err(RunError::Fatal(why)) => give_up(&why),
+        Err(RunError::Config(why)) => usage_error(&why),
+        Err(RunError::Fatal(why)) => fatal_error(&why),
         Err(RunError::Again(why)) => {
             tracing::info!("{why}");
-            give_up(&again().to_string())
+            fatal_error(&reexec().to_string())
         }
     }
 }
 
 /// Re-executes this program, which discards all in-memory state. Returns only if that fails.
-fn again() -> std::io::Error {
+fn reexec() -> std::io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "muxd".into());
     std::process::Command::new("/proc/self/exe").arg0(name).args(arguments).exec()
 }
 
-fn refuse(why: &str) -> ExitCode {
+fn usage_error(why: &str) -> ExitCode {
     eprintln!("muxd: {why}");
     ExitCode::from(EXIT_USAGE)
 }
 
-fn give_up(why: &str) -> ExitCode {
+fn fatal_error(why: &str) -> ExitCode {
     tracing::error!("{why}");
     // The log filter may drop the line above, so also print the error directly.
     eprintln!("muxd: {why}");
@@ -382,7 +374,7 @@ fn plan(args: &InitArgs) -> Result<ClusterPlan, String> {
             replica.name = Some(name.clone());
         }
         if let Some(address) = args.raft_address.get(at) {
-            place(replica, address)?;
+            set_addresses(replica, address)?;
         }
         replica.raft_listen = args.raft_listen.get(at).copied().unwrap_or(replica.raft_listen);
         replica.api_listen = args.api_listen.get(at).copied().unwrap_or(replica.api_listen);
@@ -394,7 +386,7 @@ fn plan(args: &InitArgs) -> Result<ClusterPlan, String> {
 
 /// Sets a replica's Raft address and listeners. Unless the address is a loopback address, the replica is assumed to
 /// have its own machine and uses the default API and metrics ports.
-fn place(replica: &mut ReplicaPlan, address: &str) -> Result<(), String> {
+fn set_addresses(replica: &mut ReplicaPlan, address: &str) -> Result<(), String> {
     let address = Address::parse(address, None).map_err(|error| format!("--raft-address: {error}"))?;
     if let Some((wrong, remedy)) = address.doubt() {
         return Err(format!("--raft-address: {wrong}: {remedy}"));
@@ -408,11 +400,11 @@ fn place(replica: &mut ReplicaPlan, address: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn add_one(args: &AddReplicaArgs) -> Result<(), String> {
+fn create_replica_files(args: &AddReplicaArgs) -> Result<(), String> {
     let last = ClusterPlan::loopback(args.dir.clone(), args.id).replicas.pop();
     let mut replica = last.ok_or_else(|| "--id must be at least 1".to_owned())?;
     if let Some(address) = &args.raft_address {
-        place(&mut replica, address)?;
+        set_addresses(&mut replica, address)?;
     }
     replica.raft_listen = args.raft_listen.unwrap_or(replica.raft_listen);
     replica.api_listen = args.api_listen.unwrap_or(replica.api_listen);

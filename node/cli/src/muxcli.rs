@@ -63,9 +63,6 @@ pub fn main(arguments: Vec<OsString>, version: &'static str) -> ExitCode {
 }
 
 /// Runs one command and writes its result to standard output.
-///
-/// # Errors
-/// Returns a [`Failure`], which determines the exit code.
 pub async fn run(cli: Cli) -> Result<(), Failure> {
     let json = cli.json;
     // These commands work offline.
@@ -76,14 +73,14 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         _ => {}
     }
     if let Command::Backup(command) = &cli.command
-        && let Some(done) = backup::run_here(command, json)
+        && let Some(done) = backup::run_offline(command, json)
     {
         return output::print(&done?);
     }
-    if let Command::Member(MemberCommand::Want(wish)) = &cli.command
-        && let Some(former) = &wish.former
+    if let Command::Member(MemberCommand::Want(args)) = &cli.command
+        && let Some(former) = &args.former
     {
-        return output::print(&desired_members::run_in_place_of(former, &cli.target, wish, json).await?);
+        return output::print(&desired_members::run_in_place_of(former, &cli.target, args, json).await?);
     }
     let mut client = Client::connect(&cli.target).await?;
     let text = match cli.command {
@@ -97,7 +94,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Cluster(ClusterCommand::Found) => member::found_cluster(&client, json).await?,
         Command::Member(command) => member::run(&mut client, command, json).await?,
         Command::Drain { force } => drain::run(&client, force, json).await?,
-        Command::BakeMacaroon(asked) => macaroon::bake(&client, asked, json).await?,
+        Command::BakeMacaroon(args) => macaroon::bake(&client, args, json).await?,
         Command::Macaroon(command) => macaroon::run(&client, command, json).await?,
         Command::Webhook(command) => webhook::run(&mut client, command, json).await?,
         Command::Settings(changes) => settings::run(&mut client, &changes, json).await?,

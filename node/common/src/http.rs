@@ -13,7 +13,6 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Content type of the Prometheus text format.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Maximum number of concurrent connections from probes and scrapers.
@@ -23,7 +22,7 @@ const CONNECTIONS_MAX: usize = 256;
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Closes the connection after the response, because an idle connection would occupy a slot that a probe may need.
-async fn once(mut response: Response) -> Response {
+async fn close_after_response(mut response: Response) -> Response {
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response
 }
@@ -33,10 +32,9 @@ pub fn metrics_page(metrics: &PrometheusHandle) -> Response {
     ([(CONTENT_TYPE, METRICS_TYPE)], metrics.render()).into_response()
 }
 
-/// A TCP listener that limits the number of open connections.
 struct LimitedListener {
     listener: TcpListener,
-    guests: ConnectionLimiter,
+    limiter: ConnectionLimiter,
 }
 
 impl Listener for LimitedListener {
@@ -44,9 +42,9 @@ impl Listener for LimitedListener {
     type Addr = Option<SocketAddr>;
 
     async fn accept(&mut self) -> (InboundConnection, Option<SocketAddr>) {
-        let guest = self.guests.next(&self.listener, || false).await;
-        let address = guest.address();
-        (guest, address)
+        let connection = self.limiter.next(&self.listener, || false).await;
+        let address = connection.address();
+        (connection, address)
     }
 
     fn local_addr(&self) -> std::io::Result<Option<SocketAddr>> {
@@ -63,28 +61,23 @@ pub struct HttpServer {
 
 impl HttpServer {
     /// Serves `router` on a bound listener until [`HttpServer::stop`] is called.
-    ///
-    /// # Errors
-    /// Fails if the listener's local address cannot be read.
     pub fn start(listener: TcpListener, router: Router) -> std::io::Result<Self> {
-        Self::start_as(("http", CONNECTIONS_MAX), listener, router.layer(map_response(once)))
+        Self::start_as(("http", CONNECTIONS_MAX), listener, router.layer(map_response(close_after_response)))
     }
 
-    /// Starts a server like [`HttpServer::start`], but keeps connections alive between requests. `places` is a pair of
+    /// Starts a server like [`HttpServer::start`], but keeps connections alive between requests. `limit` is a pair of
     /// the listener's name in metrics and its connection limit.
-    ///
-    /// # Errors
-    /// Fails if the listener's local address cannot be read.
     pub fn start_as(
-        places: (&'static str, usize),
+        limit: (&'static str, usize),
         listener: TcpListener,
         router: Router,
     ) -> std::io::Result<Self> {
         let address = listener.local_addr()?;
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
-        let guests = ConnectionLimiter::new(places.0, places.1, SILENCE_MAX);
-        let serve = axum::serve(LimitedListener { listener, guests }, router).with_graceful_shutdown(stopped);
+        let limiter = ConnectionLimiter::new(limit.0, limit.1, SILENCE_MAX);
+        let serve =
+            axum::serve(LimitedListener { listener, limiter }, router).with_graceful_shutdown(stopped);
         Ok(Self { address, stop, task: tokio::spawn(async move { serve.await }) })
     }
 

@@ -40,13 +40,12 @@ pub enum LogFormat {
     Json,
 }
 
-/// Set when a graceful shutdown begins.
-static ENDING: AtomicBool = AtomicBool::new(false);
+static IS_SHUTTING_DOWN: AtomicBool = AtomicBool::new(false);
 
 /// Mutes openraft's log output during a graceful shutdown, which openraft would report as a series of errors. The
 /// caller logs real shutdown failures.
 pub fn ending() {
-    ENDING.store(true, Ordering::Relaxed);
+    IS_SHUTTING_DOWN.store(true, Ordering::Relaxed);
 }
 
 fn is_logged(target: &str, ending: bool) -> bool {
@@ -63,16 +62,14 @@ pub fn init_lines(log: &Log) -> Result<(), String> {
 }
 
 /// Builds the `tracing` layer that writes log lines to standard error.
-///
-/// # Errors
-/// Fails if the filter is invalid.
 pub fn lines(log: &Log) -> Result<Box<dyn Layer<Registry> + Send + Sync>, String> {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    let muting =
-        dynamic_filter_fn(|metadata, _| is_logged(metadata.target(), ENDING.load(Ordering::Relaxed)));
-    // Without a level hint, the dynamic filter would enable every level.
+    let muting = dynamic_filter_fn(|metadata, _| {
+        is_logged(metadata.target(), IS_SHUTTING_DOWN.load(Ordering::Relaxed))
+    });
     let text = filter_of_environment().unwrap_or_else(|| log.filter.clone());
     let filter = filter::build(&text).map_err(|error| format!("log.filter {text:?}: {error}"))?;
+    // Without a level hint, the dynamic filter would enable every level.
     let filter = filter.and(muting.with_max_level_hint(LevelFilter::TRACE)).and(RepeatFilter::default());
     Ok(match log.format {
         LogFormat::Text => {

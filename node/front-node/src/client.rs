@@ -44,16 +44,16 @@ use tonic::{Request, Response, Status, Streaming};
 /// or [`REFUSED`]. In requests that a proxy passes to LND, the value is irrelevant.
 pub const PROXY: &str = "mux-proxy";
 
-/// Header value: the cluster is the proxy's only interceptor.
+/// Value of the `mux-proxy` header: the cluster is the proxy's only interceptor.
 pub const ALONE: &str = "alone";
 
-/// Header value: the proxy also serves other interceptors.
+/// Value of the `mux-proxy` header: the proxy serves other interceptors besides the cluster.
 pub const OTHERS: &str = "others";
 
-/// Header value: this listener belongs to another interceptor, not to the cluster.
+/// Value of the `mux-proxy` header: this port of the proxy is for another interceptor, not for the cluster.
 pub const NO_CLUSTER: &str = "no-cluster";
 
-/// Header value: the proxy cannot intercept until LND's settings or the proxy's macaroon are corrected.
+/// Value of the `mux-proxy` header: the proxy cannot intercept until LND's settings or its macaroon are corrected.
 pub const REFUSED: &str = "refused";
 
 /// The HTLCs that LND delivers on an interceptor stream.
@@ -63,7 +63,6 @@ pub type InterceptorStream = Streaming<ForwardHtlcInterceptRequest>;
 /// default of 4 MiB, and a replica needs them to find the final resolutions of HTLCs.
 const ANSWER_BYTES_MAX: usize = 200 << 20;
 
-/// The timeout for a unary gRPC call.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The timeout for a `ListChannels` call that HTLCs are waiting for. The call can take minutes with a busy Postgres
@@ -83,10 +82,11 @@ impl Macaroon {
         let file = net.macaroon(path).await.map_err(|error| refuse(error.to_string()))?;
         let bytes = encoded::macaroon(&file);
         if bytes.is_empty() {
-            return Err(refuse("is empty".into()));
+            return Err(refuse("the file is empty".into()));
         }
-        let mut value: MetadataValue<Ascii> =
-            hex::encode(bytes).parse().map_err(|_| refuse("cannot be encoded as a gRPC header".into()))?;
+        let mut value: MetadataValue<Ascii> = hex::encode(bytes)
+            .parse()
+            .map_err(|_| refuse("the macaroon cannot be encoded as a gRPC header".into()))?;
         value.set_sensitive(true);
         Ok(Self(Arc::new(RwLock::new(value))))
     }
@@ -239,9 +239,6 @@ impl LndClient {
 
     /// Checks that LND answers calls with this macaroon. A response also shows that LND has received the earlier calls
     /// on this connection. The call does not depend on the chain backend.
-    ///
-    /// # Errors
-    /// The call failed.
     pub async fn answers(&self) -> Result<(), LndError> {
         // Look up a channel that cannot exist (id 0), because only the response matters.
         self.lookup_htlc(0, 0).await.map(|_| ())
@@ -262,9 +259,6 @@ impl LndClient {
     }
 
     /// Lists all open channels, active or not, with their pending HTLCs.
-    ///
-    /// # Errors
-    /// The call failed.
     pub async fn list_channels(&self) -> Result<Vec<Channel>, LndError> {
         let mut client = self.lightning.clone();
         let call = client.list_channels(ListChannelsRequest::default());
@@ -273,9 +267,6 @@ impl LndClient {
 
     /// Lists channels like [`Self::list_channels`], but with a timeout of minutes. Waiting is better than retrying,
     /// because each call adds the same load to a busy LND.
-    ///
-    /// # Errors
-    /// The call failed or timed out.
     pub async fn list_channels_patiently(&self) -> Result<Vec<Channel>, LndError> {
         let mut client = self.lightning.clone();
         let call = client.list_channels(ListChannelsRequest::default());
@@ -283,9 +274,6 @@ impl LndClient {
     }
 
     /// Lists the channels that are closed and fully resolved.
-    ///
-    /// # Errors
-    /// The call failed.
     pub async fn closed_channels(&self) -> Result<Vec<ChannelCloseSummary>, LndError> {
         let mut client = self.lightning.clone();
         let call = client.closed_channels(ClosedChannelsRequest::default());
@@ -293,9 +281,6 @@ impl LndClient {
     }
 
     /// Looks up an HTLC's final resolution. Returns `None` if the HTLC is not final or LND has no record of it.
-    ///
-    /// # Errors
-    /// The call failed.
     pub async fn lookup_htlc(
         &self,
         chan_id: u64,
@@ -333,9 +318,6 @@ impl LndClient {
     }
 
     /// Subscribes to final resolutions and forwarding events. LND confirms the subscription with a `subscribed_event`.
-    ///
-    /// # Errors
-    /// The subscription failed.
     pub async fn htlc_events(&self) -> Result<Streaming<HtlcEvent>, LndError> {
         let mut client = self.router.clone();
         let call = client.subscribe_htlc_events(SubscribeHtlcEventsRequest {});
@@ -343,9 +325,6 @@ impl LndClient {
     }
 
     /// Subscribes to blocks. LND sends the current tip immediately, and then every new block.
-    ///
-    /// # Errors
-    /// The subscription failed.
     pub async fn block_epochs(&self) -> Result<Streaming<BlockEpoch>, LndError> {
         let mut client = self.chain.clone();
         let call = client.register_block_epoch_ntfn(BlockEpoch::default());
@@ -354,9 +333,6 @@ impl LndClient {
 
     /// Subscribes to channel events. Do not await this with a timeout: LND sends nothing, not even headers, before the
     /// first event.
-    ///
-    /// # Errors
-    /// The subscription failed.
     pub async fn channel_events(&self) -> Result<Streaming<ChannelEventUpdate>, LndError> {
         const CALL: &str = "SubscribeChannelEvents";
         let mut client = self.lightning.clone();
@@ -379,16 +355,13 @@ impl LndClient {
         answer.map(Response::into_inner).map_err(|status| self.error("HtlcInterceptor", &status))
     }
 
-    /// Opens a `Sit` stream to a proxy, through which replicas share LND's interceptor stream.
-    ///
-    /// # Errors
-    /// The proxy rejected the stream.
+    /// Opens the `SeatService.Sit` stream, on which a proxy delivers LND's intercepted HTLCs to this replica.
     pub async fn sit(
         &self,
-        words: impl Stream<Item = SitRequest> + Send + 'static,
+        requests: impl Stream<Item = SitRequest> + Send + 'static,
     ) -> Result<Streaming<SitResponse>, LndError> {
         let mut client = self.seat.clone();
-        self.subscribe("Sit", client.sit(words)).await
+        self.subscribe("Sit", client.sit(requests)).await
     }
 
     /// Converts a gRPC status to an [`LndError`], and records whether LND rejected the macaroon.

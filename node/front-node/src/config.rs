@@ -47,9 +47,6 @@ impl From<PathBuf> for CertificateSource {
 
 impl CertificateSource {
     /// Returns the certificate as PEM text.
-    ///
-    /// # Errors
-    /// The file cannot be read.
     pub fn read(&self) -> std::io::Result<Vec<u8>> {
         match self {
             Self::File(path) => read_pem(path),

@@ -1,4 +1,4 @@
-//! Block deltas that are derived from LND's deadlines for an HTLC.
+//! Margins in blocks for the protective force-close, derived from LND's deadlines for an HTLC.
 
 use mux_raft::machine::model::LND_INTERCEPT_DELTA;
 use mux_raft::types::BlockHeight;

@@ -25,7 +25,6 @@ impl EndpointTls {
         Self { endpoint, current: Mutex::default() }
     }
 
-    /// Returns the endpoint's `host:port`.
     pub(super) fn address(&self) -> &str {
         &self.endpoint.address
     }
@@ -41,9 +40,6 @@ impl EndpointTls {
 
     /// Reads the certificate and returns the TLS configuration. If the certificate is unchanged, the configuration and
     /// its cached sessions are reused.
-    ///
-    /// # Errors
-    /// See [`TlsError`].
     pub(super) async fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let pem = match &self.endpoint.tls_cert {
             // Read asynchronously, because the file system may hang.

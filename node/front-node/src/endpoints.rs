@@ -23,19 +23,19 @@ pub struct Dialer {
     net: Arc<dyn LndNet>,
     /// The address and connector of each endpoint.
     listeners: Vec<(String, Arc<dyn LndListener>)>,
-    met: VerifiedNodes,
+    cache: VerifiedNodes,
     points: ChannelPoints,
 }
 
 impl Dialer {
-    /// Creates a dialer. `network` is LND's name for the chain that the node must be on, and `met` caches the nodes
+    /// Creates a dialer. `network` is LND's name for the chain that the node must be on, and `cache` caches the nodes
     /// that are already verified.
     #[must_use]
-    pub fn new(config: FrontNodeConfig, network: &str, net: Arc<dyn LndNet>, met: VerifiedNodes) -> Self {
+    pub fn new(config: FrontNodeConfig, network: &str, net: Arc<dyn LndNet>, cache: VerifiedNodes) -> Self {
         let endpoints = config.endpoints.iter();
         let listeners =
             endpoints.map(|endpoint| (endpoint.address.clone(), net.listener(endpoint))).collect();
-        Self { network: network.to_owned(), config, net, listeners, met, points: ChannelPoints::default() }
+        Self { network: network.to_owned(), config, net, listeners, cache, points: ChannelPoints::default() }
     }
 
     /// Connects to the active endpoint and waits for the result of the preflight checks.
@@ -50,9 +50,6 @@ impl Dialer {
 
     /// Connects to the active endpoint, and waits only briefly for the preflight checks. A stalled chain backend delays
     /// them, and must not leave the node without an interceptor.
-    ///
-    /// # Errors
-    /// See [`Self::connect`].
     pub async fn attach(&self) -> Result<EndpointConnection, LndError> {
         let attempts = self.listeners.iter().map(|(address, listener)| self.try_one(address, &**listener));
         let mut worst = None;
@@ -66,7 +63,7 @@ impl Dialer {
             }
         }
         if let Some(attached) = direct {
-            return self.beside_proxy(attached);
+            return self.allow_direct(attached);
         }
         Err(worst.unwrap_or_else(|| LndError::Unreachable {
             endpoint: self.config.alias.clone(),
@@ -76,7 +73,7 @@ impl Dialer {
 
     /// Allows a direct connection to a node whose proxy is down, unless that would bypass the proxy's other
     /// interceptors.
-    fn beside_proxy(&self, attached: EndpointConnection) -> Result<EndpointConnection, LndError> {
+    fn allow_direct(&self, attached: EndpointConnection) -> Result<EndpointConnection, LndError> {
         match self.proxy_for_others() {
             None => Ok(attached),
             Some(proxy) => Err(LndError::Unreachable {
@@ -93,7 +90,7 @@ impl Dialer {
     /// Returns a configured endpoint that is known to be a proxy with other interceptors.
     fn proxy_for_others(&self) -> Option<&str> {
         let mut addresses = self.listeners.iter().map(|(address, _)| address.as_str());
-        addresses.find(|address| self.met_proxy(address, true) && !planted(Mutant::PassesProxyOver))
+        addresses.find(|address| self.is_known_proxy(address, true) && !planted(Mutant::PassesProxyOver))
     }
 
     /// Waits until a proxy becomes reachable while `client` is connected directly to LND. The proxy cannot take the
@@ -116,8 +113,8 @@ impl Dialer {
         }
     }
 
-    fn met_proxy(&self, address: &str, serves_others: bool) -> bool {
-        self.met.knows(&VerifiedEndpoint::proxy(address, &self.config.node, serves_others))
+    fn is_known_proxy(&self, address: &str, serves_others: bool) -> bool {
+        self.cache.knows(&VerifiedEndpoint::proxy(address, &self.config.node, serves_others))
     }
 
     /// Reads the macaroon file again if LND has rejected this connection's macaroon, and switches to the new one if LND
@@ -133,7 +130,7 @@ impl Dialer {
     /// Removes a refused node from the cache, so that the next connection to any of its addresses runs the preflight
     /// checks.
     pub fn doubt(&self) {
-        self.met.forget(&self.config.node);
+        self.cache.forget(&self.config.node);
     }
 
     /// Connects to one endpoint, checks that it is active, and verifies the node unless it is in the cache.
@@ -152,10 +149,10 @@ impl Dialer {
         let serves_others = client.proxied().map(|proxied| proxied.serves_others);
         for kind in [false, true] {
             let proxy = VerifiedEndpoint::proxy(address, node, kind);
-            if serves_others == Some(kind) { self.met.meet(proxy) } else { self.met.part(&proxy) }
+            if serves_others == Some(kind) { self.cache.insert(proxy) } else { self.cache.remove(&proxy) }
         }
         let one = VerifiedEndpoint::new(address, node, &listener.trusted());
-        if self.met.knows(&one) {
+        if self.cache.knows(&one) {
             return Ok(EndpointConnection { client, is_checked: true });
         }
         let is_checked = match timeout(GET_INFO_TIMEOUT, client.checked_info()).await {
@@ -163,7 +160,7 @@ impl Dialer {
             Err(_) => false,
         };
         if is_checked {
-            self.met.meet(one);
+            self.cache.insert(one);
         }
         Ok(EndpointConnection { client, is_checked })
     }
@@ -189,7 +186,7 @@ mod tests {
     #[test]
     fn a_node_is_called_directly_only_where_nobody_else_intercepts() {
         let node = NodePubkey([2; 33]);
-        let met = VerifiedNodes::default();
+        let cache = VerifiedNodes::default();
         let dialer = |addresses: &[&str]| {
             let endpoint = |address: &&str| EndpointConfig {
                 address: (*address).to_owned(),
@@ -203,14 +200,14 @@ mod tests {
                 zone: String::new(),
                 policy: FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 },
             };
-            Dialer::new(front, "regtest", Arc::new(TlsNet), met.clone())
+            Dialer::new(front, "regtest", Arc::new(TlsNet), cache.clone())
         };
         let both = ["proxy:10019", "lnd:10009"];
-        met.meet(VerifiedEndpoint::proxy("proxy:10019", &node, false));
+        cache.insert(VerifiedEndpoint::proxy("proxy:10019", &node, false));
         assert_eq!(dialer(&both).proxy_for_others(), None);
-        met.meet(VerifiedEndpoint::proxy("proxy:10019", &node, true));
+        cache.insert(VerifiedEndpoint::proxy("proxy:10019", &node, true));
         assert_eq!(dialer(&both).proxy_for_others(), Some("proxy:10019"));
-        met.forget(&node);
+        cache.forget(&node);
         assert_eq!(
             dialer(&both).proxy_for_others(),
             Some("proxy:10019"),

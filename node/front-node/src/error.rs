@@ -129,7 +129,7 @@ pub enum Refusal {
     },
     /// LND rejects the macaroon, either entirely or for this call.
     #[error(
-        "LND refuses the macaroon for {call} ({reason}): bake one on this node with the permissions in the manual"
+        "LND refuses the macaroon for {call} ({reason}): bake one on this node with the permissions in docs/getting-started.md"
     )]
     Macaroon {
         /// The name of the RPC.
@@ -148,8 +148,8 @@ const NOT_SERVING: [&str; 3] = ["waiting to start", "wallet locked", "wallet not
 /// A fragment of LND's error for `LookupHtlcResolution` when it does not store final resolutions.
 pub const NO_RECORDS: &str = "--store-final-htlc-resolutions=false";
 
-/// A fragment of the errors from LND's subsystems that are not ready yet. "in the process of" alone would also match
-/// channel errors.
+/// The text that identifies errors from LND subsystems that are still starting. The shorter "in the process of" would
+/// also match the error for a channel that is being force-closed.
 const STARTING: &str = "in the process of starting";
 
 /// The prefixes of LND's errors for rejected macaroons, which have the code `Unknown`. They come from LND's packages

@@ -32,13 +32,11 @@ mod tls;
 mod tls_net;
 mod verified_nodes;
 
-pub use client::{ALONE, NO_CLUSTER, OTHERS, PROXY, REFUSED};
-pub use client::{InterceptorStream, LndClient};
+pub use client::{ALONE, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED};
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;
 pub use endpoints::{Dialer, EndpointConnection};
-pub use error::NO_RECORDS;
-pub use error::{LndError, Refusal};
+pub use error::{LndError, NO_RECORDS, Refusal};
 pub use gate::NodeVersion;
 pub use listing::{commitment, listing};
 pub use local_lnd::LocalLnd;

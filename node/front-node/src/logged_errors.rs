@@ -35,17 +35,17 @@ mod tests {
 
     #[test]
     fn reasons_that_take_turns_are_told_once_until_all_is_well() {
-        let mut told = LoggedErrors::default();
-        let news = ["reset", "eof", "reset", "eof", "refused"].map(|reason| told.is_news(reason));
-        assert_eq!(news, [true, true, false, false, true]);
-        told.forget();
-        assert!(told.is_news("reset"));
+        let mut logged = LoggedErrors::default();
+        let is_new = ["reset", "eof", "reset", "eof", "refused"].map(|reason| logged.is_news(reason));
+        assert_eq!(is_new, [true, true, false, false, true]);
+        logged.forget();
+        assert!(logged.is_news("reset"));
     }
 
     #[test]
     fn reasons_without_end_are_not_all_remembered() {
-        let mut told = LoggedErrors::default();
-        assert!((0..1_000).all(|number| told.is_news(&number.to_string())));
-        assert!(told.reasons.len() <= REASONS_MAX && !told.is_news("999"));
+        let mut logged = LoggedErrors::default();
+        assert!((0..1_000).all(|number| logged.is_news(&number.to_string())));
+        assert!(logged.reasons.len() <= REASONS_MAX && !logged.is_news("999"));
     }
 }

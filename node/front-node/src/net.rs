@@ -15,9 +15,6 @@ pub trait LndNet: fmt::Debug + Send + Sync + 'static {
     fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener>;
 
     /// Reads the configured macaroon file. Called for every connection.
-    ///
-    /// # Errors
-    /// The file cannot be read.
     async fn macaroon(&self, file: &Path) -> io::Result<Vec<u8>>;
 }
 
@@ -32,9 +29,6 @@ pub trait LndListener: Send + Sync {
 
     /// Connects for a caller that must notice a restart of LND. Over TLS, the channel never reconnects, and the token is cancelled
     /// when the connection closes. The default, for simulated networks, is [`Self::connect`] and a token that is never cancelled.
-    ///
-    /// # Errors
-    /// As [`Self::connect`].
     async fn connect_once(&self) -> Result<(PeerChannel, CancellationToken), LndError> {
         Ok((self.connect().await?, CancellationToken::new()))
     }

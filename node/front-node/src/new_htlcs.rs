@@ -48,10 +48,10 @@ impl ChannelSnapshot {
 pub struct NewHtlcTracker {
     /// The latest channel list.
     listed: Option<Arc<ChannelSnapshot>>,
-    /// The first list received on this stream.
+    /// The first channel list received on this stream.
     baseline: Option<Arc<ChannelSnapshot>>,
-    /// The baseline list, if it had arrived before the current query started. A baseline that arrives later is not
-    /// necessarily older, because LND can answer concurrent queries in any order.
+    /// A copy of `baseline`, if that list had arrived before the current query started. A list that arrives later is
+    /// not necessarily older than the query's result, because LND can answer concurrent queries in any order.
     before: Option<Arc<ChannelSnapshot>>,
     /// The highest HTLC index that LND has delivered, by channel id.
     offered: BTreeMap<u64, u64>,
@@ -62,8 +62,8 @@ pub struct NewHtlcTracker {
 }
 
 impl NewHtlcTracker {
-    /// Records a delivery, and returns whether its index is higher than all earlier ones of its channel on this stream.
-    /// Such a delivery is not a replay if [`Self::came_meanwhile`] is also true.
+    /// Records that LND delivered an HTLC, and returns whether its index is the highest so far for its channel on this
+    /// stream. If so, and if the HTLC was added while the stream was open, the delivery is not a replay.
     pub fn is_first(&mut self, htlc: HtlcId) -> bool {
         let before = self.offered.get(&htlc.chan_id).copied();
         if before.is_some_and(|before| before >= htlc.htlc_id) {
@@ -154,64 +154,64 @@ mod tests {
 
     #[test]
     fn only_what_is_above_an_htlc_that_came_during_the_stream_is_new() {
-        let mut numbers = NewHtlcTracker::default();
-        assert!(!numbers.is_new(htlc(5)), "no channel list has been received yet");
-        numbers.asked();
-        numbers.answered(pending(&[5]), [htlc(5)]);
-        assert!(!numbers.is_new(htlc(6)), "HTLC 5 may predate the stream, so HTLC 6 may be a replay");
-        numbers.asked();
-        numbers.answered(pending(&[5, 6]), [htlc(6)]);
-        assert!(!numbers.is_new(htlc(6)) && !numbers.is_new(htlc(4)));
-        assert!(numbers.is_new(htlc(7)) && numbers.is_new(htlc(9)));
-        assert!(!numbers.is_new(htlc(8)), "an HTLC that is delivered out of order may be a replay");
-        assert!(!numbers.is_new(HtlcId { chan_id: 8, htlc_id: 100 }), "each channel is tracked separately");
+        let mut tracker = NewHtlcTracker::default();
+        assert!(!tracker.is_new(htlc(5)), "no channel list has been received yet");
+        tracker.asked();
+        tracker.answered(pending(&[5]), [htlc(5)]);
+        assert!(!tracker.is_new(htlc(6)), "HTLC 5 may predate the stream, so HTLC 6 may be a replay");
+        tracker.asked();
+        tracker.answered(pending(&[5, 6]), [htlc(6)]);
+        assert!(!tracker.is_new(htlc(6)) && !tracker.is_new(htlc(4)));
+        assert!(tracker.is_new(htlc(7)) && tracker.is_new(htlc(9)));
+        assert!(!tracker.is_new(htlc(8)), "an HTLC that is delivered out of order may be a replay");
+        assert!(!tracker.is_new(HtlcId { chan_id: 8, htlc_id: 100 }), "each channel is tracked separately");
     }
 
     #[test]
     fn a_list_that_is_overtaken_by_a_later_one_makes_nothing_new() {
-        let mut numbers = NewHtlcTracker::default();
-        assert!(!numbers.is_new(htlc(6)) && !numbers.is_new(htlc(5)));
-        numbers.asked();
+        let mut tracker = NewHtlcTracker::default();
+        assert!(!tracker.is_new(htlc(6)) && !tracker.is_new(htlc(5)));
+        tracker.asked();
         // HTLC 5 was resolved between the two lists.
-        numbers.list(pending(&[]));
-        numbers.answered(pending(&[5]), [htlc(5)]);
-        assert!(!numbers.is_new(htlc(6)), "the HTLC is a replay and is no longer pending");
-        assert!(!numbers.is_new(htlc(7)), "no HTLC is known to have been added during this stream");
+        tracker.list(pending(&[]));
+        tracker.answered(pending(&[5]), [htlc(5)]);
+        assert!(!tracker.is_new(htlc(6)), "the HTLC is a replay and is no longer pending");
+        assert!(!tracker.is_new(htlc(7)), "no HTLC is known to have been added during this stream");
     }
 
     #[test]
     fn other_queries_in_between_do_not_hide_that_an_htlc_is_new() {
-        let mut numbers = NewHtlcTracker::default();
-        numbers.list(pending(&[]));
-        numbers.unanswered();
-        numbers.list(pending(&[5]));
-        numbers.asked();
-        numbers.answered(pending(&[5]), [htlc(5)]);
-        assert!(numbers.is_new(htlc(5)));
+        let mut tracker = NewHtlcTracker::default();
+        tracker.list(pending(&[]));
+        tracker.unanswered();
+        tracker.list(pending(&[5]));
+        tracker.asked();
+        tracker.answered(pending(&[5]), [htlc(5)]);
+        assert!(tracker.is_new(htlc(5)));
     }
 
     #[test]
     fn a_commitment_after_the_first_list_tells_what_is_new() {
         let commitment = |height, incoming: &[u64]| Commitment { height, incoming: incoming.to_vec() };
-        let mut numbers = NewHtlcTracker::default();
-        numbers.committed(7, &commitment(9, &[5]));
-        assert!(!numbers.is_new(htlc(5)), "no channel list has been received yet");
+        let mut tracker = NewHtlcTracker::default();
+        tracker.committed(7, &commitment(9, &[5]));
+        assert!(!tracker.is_new(htlc(5)), "no channel list has been received yet");
         let commitments = BTreeMap::from([(7, commitment(10, &[6]))]);
-        numbers.list(ChannelSnapshot { commitments, ..ChannelSnapshot::default() });
-        numbers.committed(7, &commitment(10, &[6, 7]));
-        assert!(!numbers.is_new(htlc(7)), "the event arrived late, so the HTLC may predate the list");
-        numbers.committed(7, &commitment(11, &[6]));
-        assert!(!numbers.is_new(htlc(8)), "the commitment contains no newly added HTLC");
-        numbers.committed(7, &commitment(12, &[6, 9, 10]));
-        assert!(numbers.is_new(htlc(9)) && numbers.is_new(htlc(10)) && numbers.is_new(htlc(11)));
-        assert!(!numbers.is_new(htlc(9)), "a second delivery is a replay");
-        numbers.list(ChannelSnapshot {
+        tracker.list(ChannelSnapshot { commitments, ..ChannelSnapshot::default() });
+        tracker.committed(7, &commitment(10, &[6, 7]));
+        assert!(!tracker.is_new(htlc(7)), "the event arrived late, so the HTLC may predate the list");
+        tracker.committed(7, &commitment(11, &[6]));
+        assert!(!tracker.is_new(htlc(8)), "the commitment contains no newly added HTLC");
+        tracker.committed(7, &commitment(12, &[6, 9, 10]));
+        assert!(tracker.is_new(htlc(9)) && tracker.is_new(htlc(10)) && tracker.is_new(htlc(11)));
+        assert!(!tracker.is_new(htlc(9)), "a second delivery is a replay");
+        tracker.list(ChannelSnapshot {
             commitments: BTreeMap::from([(8, commitment(3, &[]))]),
             ..ChannelSnapshot::default()
         });
-        numbers.committed(8, &commitment(4, &[2]));
+        tracker.committed(8, &commitment(4, &[2]));
         assert!(
-            numbers.is_new(HtlcId { chan_id: 8, htlc_id: 2 }),
+            tracker.is_new(HtlcId { chan_id: 8, htlc_id: 2 }),
             "the channel was opened during this stream"
         );
     }

@@ -27,8 +27,8 @@ const ANSWERS_QUEUED_MAX: usize = 65_536;
 /// together.
 const REQUESTS_PER_TURN: usize = 64;
 
-/// An event from an interceptor stream. `Held` comes once, requests can come before and after it, and `Ended` comes
-/// last.
+/// An event from an interceptor stream. `Held` (the slot was granted) occurs once, `Request` can occur before or after
+/// it, and `Ended` is always last.
 pub enum StreamItem {
     /// This process holds the interceptor slot. Behind a proxy, the proxy now delivers HTLCs to this replica.
     Held,
@@ -46,10 +46,10 @@ pub struct Stream {
     pub answers: Answers,
     /// Whether LND has granted the interceptor slot.
     pub held: bool,
-    /// The claim last sent to a proxy: the Raft log index at which this replica became the link owner, or 0 if it is
-    /// not the owner.
+    /// The value last sent to a proxy to claim the cluster's HTLCs: the Raft log index at which this replica became the
+    /// link owner, or 0 if it is not the owner.
     pub claimed: LogIndex,
-    /// The requests that [`Self::set_aside`] has deferred.
+    /// The HTLCs that are deferred until the interceptor slot is held and the node is verified.
     early: Vec<Arc<HtlcRequest>>,
     close: CancellationToken,
 }
@@ -103,7 +103,9 @@ impl Stream {
         tokio::spawn(async move {
             let full = client.error(
                 CALL,
-                &Status::resource_exhausted("too many deferred HTLCs or unsent responses are queued"),
+                &Status::resource_exhausted(
+                    "closing the interceptor stream: too many HTLCs or responses are waiting in its queues",
+                ),
             );
             let reader = Box::pin(read(client, answers_from, &items_to));
             let ended = async {

@@ -25,7 +25,7 @@ pub enum TlsError {
     #[error("{0}")]
     Read(#[from] std::io::Error),
     /// The file contains no valid PEM certificate.
-    #[error("contains no PEM certificate")]
+    #[error("the file contains no PEM certificate")]
     NoCertificate,
     /// The TLS library rejected the configuration.
     #[error("{0}")]
@@ -44,9 +44,6 @@ pub struct PinnedCertificates {
 
 impl PinnedCertificates {
     /// Pins every certificate in this PEM text. The text encoding is detected automatically.
-    ///
-    /// # Errors
-    /// [`TlsError::NoCertificate`].
     pub fn from_pem(pem: &[u8]) -> Result<Self, TlsError> {
         let pins: Vec<_> = CertificateDer::pem_slice_iter(&text_file::pem(pem))
             .collect::<Result<_, _>>()
@@ -67,9 +64,6 @@ impl PinnedCertificates {
     }
 
     /// Builds an HTTP/2 client configuration that uses this verifier.
-    ///
-    /// # Errors
-    /// [`TlsError::Setup`].
     pub fn client_config(self) -> Result<ClientConfig, TlsError> {
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_safe_default_protocol_versions()?

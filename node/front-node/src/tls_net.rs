@@ -38,7 +38,7 @@ pub struct TlsNet;
 #[async_trait::async_trait]
 impl LndNet for TlsNet {
     fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener> {
-        Arc::new(TlsListener(Arc::new(EndpointTls::new(endpoint.clone()))))
+        Arc::new(TlsLndConnector(Arc::new(EndpointTls::new(endpoint.clone()))))
     }
 
     async fn macaroon(&self, file: &Path) -> io::Result<Vec<u8>> {
@@ -46,11 +46,11 @@ impl LndNet for TlsNet {
     }
 }
 
-/// A connector that keeps TLS sessions for resumption.
-struct TlsListener(Arc<EndpointTls>);
+/// The [`LndListener`] for real connections. It keeps TLS sessions for resumption.
+struct TlsLndConnector(Arc<EndpointTls>);
 
 #[async_trait::async_trait]
-impl LndListener for TlsListener {
+impl LndListener for TlsLndConnector {
     async fn connect(&self) -> Result<PeerChannel, LndError> {
         Ok(PeerChannel::new(open(&self.0, None).await?.map_err(ChannelError::new)))
     }

@@ -33,7 +33,7 @@ pub struct VerifiedNodes {
 #[derive(Debug, Default)]
 struct CacheState {
     /// The entries, one for each line of the file.
-    met: Mutex<BTreeSet<String>>,
+    entries: Mutex<BTreeSet<String>>,
     /// The cache file. With `None`, the entries are kept only in memory.
     file: Option<PathBuf>,
     /// The lock that serializes writes, so that the last write contains the latest entries.
@@ -65,27 +65,30 @@ impl VerifiedNodes {
     pub fn kept_in(data_dir: &Path) -> Self {
         let file = data_dir.join(FILE);
         let text = std::fs::read_to_string(&file).unwrap_or_default();
-        let met = text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect();
+        let entries = text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect();
         Self {
-            state: Arc::new(CacheState { met: Mutex::new(met), file: Some(file), writing: Mutex::default() }),
+            state: Arc::new(CacheState {
+                entries: Mutex::new(entries),
+                file: Some(file),
+                writing: Mutex::default(),
+            }),
         }
     }
 
     /// Returns whether the cache contains this entry.
     pub fn knows(&self, one: &VerifiedEndpoint) -> bool {
-        self.state.met.lock().contains(&one.0)
+        self.state.entries.lock().contains(&one.0)
     }
 
-    /// Adds an entry that has just been verified.
-    pub(crate) fn meet(&self, one: VerifiedEndpoint) {
-        if self.state.met.lock().insert(one.0) {
+    pub(crate) fn insert(&self, one: VerifiedEndpoint) {
+        if self.state.entries.lock().insert(one.0) {
             self.save();
         }
     }
 
     /// Removes an entry that is no longer valid.
-    pub fn part(&self, one: &VerifiedEndpoint) {
-        if self.state.met.lock().remove(&one.0) {
+    pub(crate) fn remove(&self, one: &VerifiedEndpoint) {
+        if self.state.entries.lock().remove(&one.0) {
             self.save();
         }
     }
@@ -93,12 +96,12 @@ impl VerifiedNodes {
     /// Removes the node's entries for all addresses, so that it is verified again. Entries for its proxies remain.
     pub fn forget(&self, node: &NodePubkey) {
         let name = node.to_string();
-        let mut met = self.state.met.lock();
-        let before = met.len();
+        let mut entries = self.state.entries.lock();
+        let before = entries.len();
         let is_proxy = |line: &str| PROXIES.iter().any(|kind| line.split(' ').nth(2) == Some(kind));
-        met.retain(|line| is_proxy(line) || line.split(' ').nth(1) != Some(&name));
-        let changed = met.len() < before;
-        drop(met);
+        entries.retain(|line| is_proxy(line) || line.split(' ').nth(1) != Some(&name));
+        let changed = entries.len() < before;
+        drop(entries);
         if changed {
             self.save();
         }
@@ -110,7 +113,7 @@ impl VerifiedNodes {
         let state = Arc::clone(&self.state);
         tokio::task::spawn_blocking(move || {
             let _writing = state.writing.lock();
-            let lines: String = state.met.lock().iter().map(|line| format!("{line}\n")).collect();
+            let lines: String = state.entries.lock().iter().map(|line| format!("{line}\n")).collect();
             if let Err(error) = replace(&file, &format!("{HEADING}{lines}")) {
                 tracing::warn!(file = %file.display(), %error, "cannot save the cache of verified front nodes");
             }
@@ -143,27 +146,27 @@ mod tests {
     #[tokio::test]
     async fn what_was_met_is_known_to_the_next_process_until_it_is_forgotten() {
         let dir = tempfile::tempdir().unwrap();
-        let met = VerifiedNodes::kept_in(dir.path());
+        let cache = VerifiedNodes::kept_in(dir.path());
         let [alice, bob] = [2, 3].map(|byte| VerifiedEndpoint::new("lnd:10009", &node(byte), b"pem"));
-        assert!(!met.knows(&alice));
-        met.meet(alice.clone());
-        met.meet(bob.clone());
+        assert!(!cache.knows(&alice));
+        cache.insert(alice.clone());
+        cache.insert(bob.clone());
         noted(dir.path(), |noted| noted.knows(&alice) && noted.knows(&bob)).await;
-        met.forget(&node(2));
-        assert!(!met.knows(&alice) && met.knows(&bob));
+        cache.forget(&node(2));
+        assert!(!cache.knows(&alice) && cache.knows(&bob));
         noted(dir.path(), |noted| !noted.knows(&alice) && noted.knows(&bob)).await;
     }
 
     #[tokio::test]
     async fn another_address_identity_or_certificate_is_somebody_else() {
-        let met = VerifiedNodes::default();
-        met.meet(VerifiedEndpoint::new("lnd:10009", &node(2), b"pem"));
-        assert!(met.knows(&VerifiedEndpoint::new("lnd:10009", &node(2), b"pem")));
+        let cache = VerifiedNodes::default();
+        cache.insert(VerifiedEndpoint::new("lnd:10009", &node(2), b"pem"));
+        assert!(cache.knows(&VerifiedEndpoint::new("lnd:10009", &node(2), b"pem")));
         for (address, byte, certificate) in
             [("lnd:10010", 2, &b"pem"[..]), ("lnd:10009", 3, b"pem"), ("lnd:10009", 2, b"other")]
         {
             assert!(
-                !met.knows(&VerifiedEndpoint::new(address, &node(byte), certificate)),
+                !cache.knows(&VerifiedEndpoint::new(address, &node(byte), certificate)),
                 "{address} {byte}"
             );
         }
@@ -173,6 +176,6 @@ mod tests {
     fn a_file_that_cannot_be_read_knows_nobody() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), [0xff, b'\n', 0]).unwrap();
-        assert!(VerifiedNodes::kept_in(dir.path()).state.met.lock().is_empty());
+        assert!(VerifiedNodes::kept_in(dir.path()).state.entries.lock().is_empty());
     }
 }

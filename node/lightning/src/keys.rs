@@ -13,6 +13,7 @@ mod network;
 mod scid;
 mod seed;
 
+pub(crate) use cluster::hmac;
 pub use cluster::{ClusterKeys, Fingerprint};
 pub use network::{Network, UnknownNetwork};
 pub use scid::{SCID_BLOCK_MAX, SCID_BLOCK_MIN, is_virtual_scid, policy_version};

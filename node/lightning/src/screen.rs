@@ -24,7 +24,6 @@ mod recorded_failure;
 mod screener;
 
 pub use checks::{RejectCause, Screened, screen};
-pub use htlc::is_on_chain;
-pub use htlc::{InterceptedHtlc, MalformedRequest};
+pub use htlc::{InterceptedHtlc, MalformedRequest, is_on_chain};
 pub use recorded_failure::{answer_for, answer_recorded};
 pub use screener::{ClusterScreener, HtlcScreener, ScreenContext};

@@ -30,9 +30,6 @@ pub(super) fn needs_macaroon(path: &str) -> bool {
 
 /// Rejects `WalletUnlocker` calls from other hosts. LND protects them by listening on loopback, which the proxy must
 /// not undo.
-///
-/// # Errors
-/// The call is a wallet call, and the client's address is unknown or not a loopback address.
 pub(super) fn refuse_remote_unlock(path: &str, client: Option<SocketAddr>) -> Result<(), Status> {
     let is_local = client.is_some_and(|client| client.ip().to_canonical().is_loopback());
     // Not a prefix match: grpc-go before 1.79.3 also routes a path without the leading slash.
@@ -52,9 +49,6 @@ fn has_condition(macaroon: &[u8], condition: &[u8]) -> bool {
 
 /// Rejects macaroons that are bound to an IP address. LND sees only the proxy's address, so it would accept such a
 /// macaroon from every client or from none.
-///
-/// # Errors
-/// A macaroon in the headers has an address caveat.
 pub(super) fn refuse_bound(headers: &HeaderMap) -> Result<(), Status> {
     let macaroons = headers.get_all("macaroon").iter().filter_map(|value| hex::decode(value.as_bytes()).ok());
     for macaroon in macaroons {
@@ -69,9 +63,6 @@ pub(super) fn refuse_bound(headers: &HeaderMap) -> Result<(), Status> {
 
 /// Checks that LND stores final HTLC resolutions, which replicas need. A replica that verified this LND earlier can
 /// connect before it notices that the flag was removed.
-///
-/// # Errors
-/// LND does not store final resolutions.
 pub(super) async fn require_records(lnd: &LndClient) -> Result<(), Status> {
     match timeout(RESOLUTIONS_CHECK_TIMEOUT, lnd.answers()).await {
         Ok(Err(LndError::Refused(Refusal::ResolutionsNotStored))) => {
@@ -81,10 +72,8 @@ pub(super) async fn require_records(lnd: &LndClient) -> Result<(), Status> {
     }
 }
 
-/// Checks that LND would allow the caller's macaroon to intercept HTLCs.
-///
-/// # Errors
-/// The error that LND would return, or the macaroon has a caveat that cannot be enforced through the proxy.
+/// Checks that LND would allow the caller's macaroon to intercept HTLCs, and returns LND's error if not. Also rejects
+/// caveats that cannot be enforced through the proxy.
 pub(super) async fn check(lnd: &LndClient, headers: &HeaderMap) -> Result<(), Status> {
     refuse_bound(headers)?;
     let given: Vec<_> = headers.get_all("macaroon").iter().collect();

@@ -22,9 +22,9 @@ pub(super) struct InterceptorHandler {
     pub(super) role: ClientRole,
 }
 
-/// The handler of `mux.proxy.v1.SeatService/Sit`.
+/// The handler of `mux.proxy.v1.SeatService/Sit`, the stream on which the proxy delivers HTLCs to a replica.
 #[derive(Clone)]
-pub(super) struct SitHandler {
+pub(super) struct ReplicaStreamHandler {
     pub(super) slot: SlotHandle,
 }
 
@@ -47,7 +47,7 @@ impl StreamingService<ForwardHtlcInterceptResponse> for InterceptorHandler {
                     to.send(resolution_from_lnd(answer)).await;
                 }
             };
-            let offer = |told| match told {
+            let offer = |message| match message {
                 ClientMessage::Offer(offer) => Some(owned(offer)),
                 ClientMessage::Served(_) => None,
             };
@@ -56,7 +56,7 @@ impl StreamingService<ForwardHtlcInterceptResponse> for InterceptorHandler {
     }
 }
 
-impl StreamingService<SitRequest> for SitHandler {
+impl StreamingService<SitRequest> for ReplicaStreamHandler {
     type Response = SitResponse;
     type ResponseStream = BoxStream<'static, Result<SitResponse, Status>>;
     type Future = StreamingResponse<SitResponse>;
@@ -64,17 +64,17 @@ impl StreamingService<SitRequest> for SitHandler {
     fn call(&mut self, request: Request<Streaming<SitRequest>>) -> Self::Future {
         let Self { slot } = self.clone();
         Box::pin(async move {
-            let (metadata, _, words) = request.into_parts();
+            let (metadata, _, requests) = request.into_parts();
             let session = attach(&slot, ClientRole::Replica { claim: 0 }, metadata.into_headers()).await?;
-            let reading = read_replica_messages(words, session.answers());
-            let told = |told| {
-                let word = match told {
+            let reading = read_replica_messages(requests, session.answers());
+            let convert = |message| {
+                let word = match message {
                     ClientMessage::Offer(offer) => sit_response::Word::Offer(owned(offer)),
                     ClientMessage::Served(is_served) => sit_response::Word::IsServed(is_served),
                 };
                 Some(SitResponse { word: Some(word) })
             };
-            Ok(Response::new(serve(session, reading, told).boxed()))
+            Ok(Response::new(serve(session, reading, convert).boxed()))
         })
     }
 }
@@ -107,7 +107,7 @@ fn serve<T: Send + 'static>(
             loop {
                 tokio::select! {
                     biased;
-                    told = session.told.recv() => match told.map(&*word) {
+                    message = session.messages.recv() => match message.map(&*word) {
                         Some(Some(word)) => return Some((Ok(word), Some((session, reader)))),
                         Some(None) => {}
                         None => {
@@ -127,8 +127,8 @@ fn owned(offer: SharedRequest) -> ForwardHtlcInterceptRequest {
     request_to_lnd(Arc::unwrap_or_clone(offer))
 }
 
-async fn read_replica_messages(mut words: Streaming<SitRequest>, to: ResponseSender) {
-    while let Ok(Some(SitRequest { word })) = words.message().await {
+async fn read_replica_messages(mut requests: Streaming<SitRequest>, to: ResponseSender) {
+    while let Ok(Some(SitRequest { word })) = requests.message().await {
         match word {
             Some(sit_request::Word::Answer(answer)) => to.send(resolution_from_lnd(answer)).await,
             Some(sit_request::Word::Claim(at)) => to.claim(at).await,

@@ -26,9 +26,9 @@ pub const FILES_OF_LND: [&str; 3] = ["lnd.tls_cert", "lnd.tls_key", "lnd.macaroo
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyConfig {
     /// The LND that the proxy runs next to.
-    pub lnd: Lnd,
+    pub lnd: LndConfig,
     /// The listener for replicas, if there is a cluster.
-    pub cluster: Option<Cluster>,
+    pub cluster: Option<ClusterListenerConfig>,
     /// The other interceptors, in the order in which they receive each HTLC.
     pub interceptors: Vec<Interceptor>,
     /// The HTTP listener for metrics and probes.
@@ -40,7 +40,7 @@ pub struct ProxyConfig {
 /// The `[lnd]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Lnd {
+pub struct LndConfig {
     /// The `host:port` of LND's gRPC listener.
     pub address: String,
     /// LND's TLS certificate. The proxy presents it too, because clients pin it.
@@ -57,7 +57,7 @@ pub struct Lnd {
 /// The `[cluster]` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Cluster {
+pub struct ClusterListenerConfig {
     /// The listen address for replicas.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,

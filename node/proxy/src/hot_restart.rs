@@ -76,13 +76,13 @@ pub async fn hand_over(proxy: &Proxy) -> io::Result<u32> {
             "this process is PID 1, so its exit would stop the container: restart the container instead";
         return Err(io::Error::new(io::ErrorKind::Unsupported, why));
     }
-    let (mut successor, mut line) = start().await?;
+    let (mut successor, mut handover) = start().await?;
     let pid = successor.id().ok_or_else(|| io::Error::other("the new proxy process has exited"))?;
     let prepared = async {
-        line.await_step().await?;
+        handover.await_step().await?;
         proxy.share_ports(true)?;
-        line.send_step().await?;
-        line.await_step().await
+        handover.send_step().await?;
+        handover.await_step().await
     };
     if let Err(error) = prepared.await {
         // A failing successor closes the socket before it logs the reason.
@@ -97,7 +97,7 @@ pub async fn hand_over(proxy: &Proxy) -> io::Result<u32> {
     }
     proxy.resign().await;
     // If the new process has died by now, the service manager restarts the proxy.
-    let _ = line.send_step().await;
+    let _ = handover.send_step().await;
     Ok(pid)
 }
 
@@ -107,14 +107,14 @@ async fn start() -> io::Result<(Child, HandoverChannel)> {
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let mut successor = Command::from(own_command()?).env(VARIABLE, &name).spawn()?;
-    let line = tokio::select! {
-        line = timeout(STEP_TIMEOUT, listener.accept()) => line??.0,
+    let handover = tokio::select! {
+        handover = timeout(STEP_TIMEOUT, listener.accept()) => handover??.0,
         status = successor.wait() => {
             let why = format!("the new proxy process exited during startup ({}): see its log output", status?);
             return Err(io::Error::other(why));
         }
     };
-    Ok((successor, HandoverChannel { stream: line }))
+    Ok((successor, HandoverChannel { stream: handover }))
 }
 
 /// Returns a command that starts this program again with the same arguments, but without the environment variables that

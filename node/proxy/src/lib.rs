@@ -28,10 +28,8 @@ mod standby;
 mod telemetry;
 mod upstream;
 
-pub use config::FILES_OF_LND;
-pub use config::{Interceptor, ProxyConfig};
-pub use hot_restart::own_command;
-pub use hot_restart::{HandoverChannel, hand_over};
+pub use config::{FILES_OF_LND, Interceptor, ProxyConfig};
+pub use hot_restart::{HandoverChannel, hand_over, own_command};
 pub use http_server::serve_liveness;
 pub use run::{Proxy, ProxyError};
 pub use service::{ListenerKind, Service};

@@ -1,7 +1,7 @@
 //! Relays to LND every call that the proxy does not serve itself. Requests, streams and errors pass through unchanged.
 
 use super::access;
-use super::clients::{InterceptorHandler, SitHandler};
+use super::clients::{InterceptorHandler, ReplicaStreamHandler};
 use super::routing::ClientRole;
 use super::service::ListenerKind;
 use super::slot::{SlotHandle, SlotStatus};
@@ -126,9 +126,9 @@ pub(super) fn router(
     let router =
         Router::new().route(HTLC_INTERCEPTOR, post(intercepted)).fallback(pass).with_state(passthrough);
     let slot_status = slot.slot_status();
-    let seated = move |request: Request<Body>| async move {
+    let replica_stream = move |request: Request<Body>| async move {
         let codec = ProstCodec::<SitResponse, SitRequest>::default();
-        let answer = tonic::server::Grpc::new(codec).streaming(SitHandler { slot }, request).await;
+        let answer = tonic::server::Grpc::new(codec).streaming(ReplicaStreamHandler { slot }, request).await;
         answer.map(Body::new)
     };
     let kind = HeaderValue::from_static(match side {
@@ -144,7 +144,7 @@ pub(super) fn router(
         answer.headers_mut().insert(PROXY, kind);
         std::future::ready(answer)
     };
-    let router = if side == ListenerKind::Cluster { router.route(SIT, post(seated)) } else { router };
+    let router = if side == ListenerKind::Cluster { router.route(SIT, post(replica_stream)) } else { router };
     router.layer(map_response(introduce))
 }
 

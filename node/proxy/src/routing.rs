@@ -54,8 +54,8 @@ pub(super) struct ClientId(pub(super) u64);
 /// The kind of client that owns a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientRole {
-    /// A replica that uses `Sit`. `claim` is the Raft log index at which it became the link owner, or 0 if it is not
-    /// the owner.
+    /// A replica on the proxy's own `SeatService.Sit` RPC. `claim` is the Raft log index at which it became the link
+    /// owner, or 0 if it is not the owner.
     Replica { claim: u64 },
     /// A client that calls LND's `HtlcInterceptor` on the cluster's listener, such as an older replica. As with LND,
     /// there can be only one.
@@ -91,7 +91,7 @@ pub(super) enum RouterOutput {
 struct HeldHtlc {
     offer: SharedRequest,
     is_on_chain: bool,
-    /// See [`NewHtlcTracker::is_first`].
+    /// Whether the HTLC had the highest index so far for its channel on this stream when LND delivered it.
     is_first: bool,
     since: Duration,
     stage: HtlcStage,
@@ -128,7 +128,7 @@ pub(super) struct HtlcRouter {
     has_cluster: bool,
     clients: BTreeMap<ClientId, ClientRole>,
     htlcs: BTreeMap<HtlcId, HeldHtlc>,
-    numbers: NewHtlcTracker,
+    tracker: NewHtlcTracker,
     list_query: ListQuery,
     failure_guard: FailureGuard,
     /// The HTLCs that were withdrawn from a client before it answered. A late response to one is not an error.
@@ -144,7 +144,7 @@ impl HtlcRouter {
             has_cluster,
             clients: BTreeMap::new(),
             htlcs: BTreeMap::new(),
-            numbers: NewHtlcTracker::default(),
+            tracker: NewHtlcTracker::default(),
             list_query: ListQuery::default(),
             failure_guard: FailureGuard::default(),
             revoked: BTreeSet::new(),
@@ -157,7 +157,6 @@ impl HtlcRouter {
         self.has_cluster
     }
 
-    /// Takes the pending outputs.
     pub(super) fn take_outputs(&mut self) -> Vec<RouterOutput> {
         std::mem::take(&mut self.outputs)
     }
@@ -173,10 +172,9 @@ impl HtlcRouter {
         }
         self.htlcs.clear();
         self.revoked.clear();
-        (self.numbers, self.list_query) = (NewHtlcTracker::default(), ListQuery::default());
+        (self.tracker, self.list_query) = (NewHtlcTracker::default(), ListQuery::default());
     }
 
-    /// Handles a new block height from LND.
     pub(super) fn block(&mut self, height: u32) {
         self.height = height;
         let is_over = |htlc: &HeldHtlc| {
@@ -192,10 +190,7 @@ impl HtlcRouter {
         self.resume_expiring_replays();
     }
 
-    /// Adds a client's stream.
-    ///
-    /// # Errors
-    /// LND's error for a second interceptor, if the role is already taken.
+    /// Adds a client's stream. Fails with LND's error for a second interceptor if the role is already taken.
     pub(super) fn connect(
         &mut self,
         now: Duration,
@@ -242,7 +237,7 @@ impl HtlcRouter {
             && is_virtual_scid(offer.outgoing_requested_chan_id)
             && !planted(Mutant::ProxyShowsOurs);
         let was_there = self.htlcs.contains_key(&key);
-        let is_first = !is_on_chain && self.numbers.is_first(key);
+        let is_first = !is_on_chain && self.tracker.is_first(key);
         let stage = if is_ours {
             HtlcStage::Cluster { is_unseen: is_first && !was_there }
         } else {
@@ -347,7 +342,7 @@ impl HtlcRouter {
         let mut turns = Vec::new();
         for (key, htlc) in &self.htlcs {
             match &htlc.stage {
-                // Any interceptor may have the preimage.
+                // Deliver an on-chain HTLC to every interceptor, because any of them may have the preimage.
                 _ if htlc.is_on_chain => {
                     self.outputs.push(RouterOutput::Offer(client, Arc::clone(&htlc.offer)));
                 }
@@ -506,7 +501,7 @@ impl HtlcRouter {
             {
                 self.resume_replay(key);
             }
-            // A later interceptor may have the preimage.
+            // Do not fail a possible replay: a later interceptor may have the preimage.
             (HtlcStage::Interceptors(chain), HtlcAction::Fail(_))
                 if chain.may_be_replay && !planted(Mutant::ProxyFailsAgain) =>
             {

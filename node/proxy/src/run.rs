@@ -1,6 +1,6 @@
 //! A running proxy: its listeners and the service behind them.
 
-use super::config::{Lnd, ProxyConfig};
+use super::config::{LndConfig, ProxyConfig};
 use super::hot_restart::HandoverChannel;
 use super::http_server;
 use super::service::{ListenerKind, Service};
@@ -37,7 +37,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The grace period at shutdown for accepting connections that are already established.
 const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 
-/// The TCP listen backlog.
 const BACKLOG: u32 = 1_024;
 
 /// The interval between checks for a renewed LND certificate.
@@ -47,7 +46,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
     /// LND's TLS certificate or key is unusable.
-    #[error("lnd.tls_cert, lnd.tls_key: {0}")]
+    #[error("cannot use the TLS certificate and key in lnd.tls_cert and lnd.tls_key: {0}")]
     Certificate(String),
     /// A listener cannot be opened on this address.
     #[error("cannot listen on {0}: {1}")]
@@ -76,9 +75,6 @@ impl Proxy {
     ///
     /// In a hot restart, `predecessor` leads to the process that has the ports and the slot. That process keeps running
     /// if this call fails.
-    ///
-    /// # Errors
-    /// See [`ProxyError`].
     pub async fn start(
         config: &ProxyConfig,
         metrics: PrometheusHandle,
@@ -86,12 +82,12 @@ impl Proxy {
     ) -> Result<Self, ProxyError> {
         let lnd = local_lnd(config);
         let client = match &mut predecessor {
-            Some(line) => Some(approach(&lnd, line).await?),
+            Some(handover) => Some(prepare_takeover(&lnd, handover).await?),
             None => None,
         };
-        let listeners = Listeners::bind(config, client.is_some())?;
-        if let Some(line) = predecessor {
-            succeed(line, &listeners.ports).await.map_err(ProxyError::Predecessor)?;
+        let listeners = BoundListeners::bind(config, client.is_some())?;
+        if let Some(handover) = predecessor {
+            take_over(handover, &listeners.ports).await.map_err(ProxyError::Predecessor)?;
         }
         Self::start_on(listeners, config, metrics, (lnd, client))
     }
@@ -99,12 +95,12 @@ impl Proxy {
     /// Starts serving on listeners that are already bound. If a connection to LND is given, the interceptor stream is
     /// opened on it.
     pub(super) fn start_on(
-        listeners: Listeners,
+        listeners: BoundListeners,
         config: &ProxyConfig,
         metrics: PrometheusHandle,
         lnd: (LocalLnd, Option<LndClient>),
     ) -> Result<Self, ProxyError> {
-        let Listeners { grpc, http, ports, tls, certificate } = listeners;
+        let BoundListeners { grpc, http, ports, tls, certificate } = listeners;
         let stop = CancellationToken::new();
         let service = Service::start(lnd, &config.interceptors, config.cluster.is_some(), stop.clone())
             .with_remote_unlock(config.lnd.allow_remote_unlock);
@@ -184,7 +180,7 @@ impl Drop for Proxy {
 }
 
 /// A proxy's bound ports and its certificate.
-pub(super) struct Listeners {
+pub(super) struct BoundListeners {
     grpc: Vec<(ListenerKind, TcpListener)>,
     http: TcpListener,
     /// Duplicate file descriptors of all listeners.
@@ -193,8 +189,8 @@ pub(super) struct Listeners {
     certificate: ApiTls,
 }
 
-impl Listeners {
-    /// Binds all ports or none. See [`listen`] for `is_shared`.
+impl BoundListeners {
+    /// Binds all ports or none. `is_shared` sets `SO_REUSEPORT`, for a hot restart.
     pub(super) fn bind(config: &ProxyConfig, is_shared: bool) -> Result<Self, ProxyError> {
         let mut grpc = Vec::new();
         for (side, address) in config.listeners() {
@@ -213,7 +209,6 @@ impl Listeners {
     }
 }
 
-/// Creates the dialer for the configured LND.
 pub(super) fn local_lnd(config: &ProxyConfig) -> LocalLnd {
     let lnd = &config.lnd;
     let endpoint = EndpointConfig { address: lnd.address.clone(), tls_cert: lnd.tls_cert.clone().into() };
@@ -237,24 +232,27 @@ fn share(ports: &[OwnedFd], is_shared: bool) -> io::Result<()> {
 }
 
 /// Connects to LND, and then asks the running proxy to share its ports.
-async fn approach(local_lnd: &LocalLnd, line: &mut HandoverChannel) -> Result<LndClient, ProxyError> {
+async fn prepare_takeover(
+    local_lnd: &LocalLnd,
+    handover: &mut HandoverChannel,
+) -> Result<LndClient, ProxyError> {
     let client = local_lnd.connect_authorized().await?;
-    let asked = async {
-        line.send_step().await?;
-        line.await_step().await
+    let exchange = async {
+        handover.send_step().await?;
+        handover.await_step().await
     };
-    asked.await.map_err(ProxyError::Predecessor)?;
+    exchange.await.map_err(ProxyError::Predecessor)?;
     Ok(client)
 }
 
 /// Takes over from the running proxy. Once that process has exited, the ports stop being shared, so a third proxy
 /// cannot bind them.
-async fn succeed(mut line: HandoverChannel, ports: &Arc<Vec<OwnedFd>>) -> io::Result<()> {
-    line.send_step().await?;
-    line.await_step().await?;
+async fn take_over(mut handover: HandoverChannel, ports: &Arc<Vec<OwnedFd>>) -> io::Result<()> {
+    handover.send_step().await?;
+    handover.await_step().await?;
     let ports = Arc::downgrade(ports);
     tokio::spawn(async move {
-        line.ended().await;
+        handover.ended().await;
         if let Some(Err(error)) = ports.upgrade().map(|ports| share(&ports, false)) {
             tracing::warn!(%error, "cannot stop sharing the listen ports, so another proxy could bind them too");
         }
@@ -263,7 +261,7 @@ async fn succeed(mut line: HandoverChannel, ports: &Arc<Vec<OwnedFd>>) -> io::Re
 }
 
 /// Reloads LND's certificate when it changes. LND replaces an expired certificate, and clients then pin the new one.
-async fn renew(lnd: Lnd, tls: ServerTls, mut used: ApiTls) {
+async fn renew(lnd: LndConfig, tls: ServerTls, mut used: ApiTls) {
     loop {
         sleep(RENEW_INTERVAL).await;
         let (cert, key) = (lnd.tls_cert.clone(), lnd.tls_key.clone());

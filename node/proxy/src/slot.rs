@@ -11,8 +11,7 @@ mod task;
 use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
 use super::telemetry::ProxyMetrics;
 use mux_raft::types::LogIndex;
-use muxd_front_node::LoggedErrors;
-use muxd_front_node::{LndClient, LocalLnd};
+use muxd_front_node::{LndClient, LocalLnd, LoggedErrors};
 use muxd_lightning::htlc::Resolution;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -38,8 +37,7 @@ pub(super) enum ClientMessage {
     Served(bool),
 }
 
-/// A message to the slot task.
-enum TaskEvent {
+enum SlotTaskEvent {
     Attach {
         role: ClientRole,
         reply: oneshot::Sender<Result<ClientSession, Status>>,
@@ -71,7 +69,7 @@ pub(super) type CloseReason = Arc<RwLock<Option<Status>>>;
 /// A handle for attaching clients to the slot task. Clones refer to the same task.
 #[derive(Clone)]
 pub(super) struct SlotHandle {
-    events: mpsc::Sender<TaskEvent>,
+    events: mpsc::Sender<SlotTaskEvent>,
     /// The current connection to LND, if any.
     lnd: Arc<RwLock<Option<LndClient>>>,
     slot_status: watch::Receiver<SlotStatus>,
@@ -80,10 +78,8 @@ pub(super) struct SlotHandle {
 /// An attached client's stream. Dropping it detaches the client.
 pub(super) struct ClientSession {
     id: ClientId,
-    events: mpsc::Sender<TaskEvent>,
-    /// The messages for the client.
-    pub(super) told: mpsc::Receiver<ClientMessage>,
-    /// The reason why the proxy closed this stream, if it did.
+    events: mpsc::Sender<SlotTaskEvent>,
+    pub(super) messages: mpsc::Receiver<ClientMessage>,
     pub(super) end: CloseReason,
 }
 
@@ -99,7 +95,7 @@ impl SlotHandle {
         client: Option<LndClient>,
         stop: CancellationToken,
     ) -> Self {
-        let (events, heard) = mpsc::channel(EVENTS_MAX);
+        let (events, input) = mpsc::channel(EVENTS_MAX);
         let (status_sender, slot_status) =
             watch::channel(SlotStatus::NotHeld("the proxy has not connected to LND yet".into()));
         let connection = Arc::default();
@@ -114,49 +110,40 @@ impl SlotHandle {
             status_sender,
             logged_errors: LoggedErrors::default(),
             settles_since: None,
-            measure: ProxyMetrics::new(names),
+            metrics: ProxyMetrics::new(names),
         };
-        let task = Box::pin(task.run(lnd, client, heard));
+        let task = Box::pin(task.run(lnd, client, input));
         tokio::spawn(async move { stop.run_until_cancelled(task).await });
         Self { events, lnd: connection, slot_status }
     }
 
-    /// Subscribes to the status of the interceptor slot.
     pub(super) fn slot_status(&self) -> watch::Receiver<SlotStatus> {
         self.slot_status.clone()
     }
 
-    /// Returns the current connection to LND.
-    ///
-    /// # Errors
-    /// `UNAVAILABLE` if there is none.
+    /// Returns the current connection to LND, or `UNAVAILABLE` if there is none.
     pub(super) fn lnd(&self) -> Result<LndClient, Status> {
         self.lnd.read().clone().ok_or_else(lnd_unavailable)
     }
 
-    /// Attaches a client's stream.
-    ///
-    /// # Errors
-    /// LND's error for a second interceptor, or `UNAVAILABLE` if the proxy does not hold the slot.
+    /// Attaches a client's stream. Fails with LND's error for a second interceptor, or with `UNAVAILABLE` if the proxy
+    /// does not hold the slot.
     pub(super) async fn attach(&self, role: ClientRole) -> Result<ClientSession, Status> {
-        let (reply, place) = oneshot::channel();
-        self.events.send(TaskEvent::Attach { role, reply }).await.map_err(|_| lnd_unavailable())?;
-        place.await.map_err(|_| lnd_unavailable())?
+        let (reply, session) = oneshot::channel();
+        self.events.send(SlotTaskEvent::Attach { role, reply }).await.map_err(|_| lnd_unavailable())?;
+        session.await.map_err(|_| lnd_unavailable())?
     }
-}
 
-impl SlotHandle {
     /// Releases LND's interceptor slot permanently, and returns once it is free. The clients' streams end.
     pub(super) async fn resign(&self) {
         let (free, is_free) = oneshot::channel();
-        if self.events.send(TaskEvent::Resign(free)).await.is_ok() {
+        if self.events.send(SlotTaskEvent::Resign(free)).await.is_ok() {
             let _ = is_free.await;
         }
     }
 }
 
 impl ClientSession {
-    /// Returns a sender for this client's responses.
     pub(super) fn answers(&self) -> ResponseSender {
         ResponseSender { id: self.id, events: self.events.clone() }
     }
@@ -164,7 +151,7 @@ impl ClientSession {
 
 impl Drop for ClientSession {
     fn drop(&mut self) {
-        let (events, left) = (self.events.clone(), TaskEvent::Left(self.id));
+        let (events, left) = (self.events.clone(), SlotTaskEvent::Left(self.id));
         if let Err(mpsc::error::TrySendError::Full(left)) = events.try_send(left) {
             tokio::spawn(async move { events.send(left).await });
         }
@@ -174,18 +161,18 @@ impl Drop for ClientSession {
 /// Passes one client's responses and claims to the slot task.
 pub(super) struct ResponseSender {
     id: ClientId,
-    events: mpsc::Sender<TaskEvent>,
+    events: mpsc::Sender<SlotTaskEvent>,
 }
 
 impl ResponseSender {
     pub(super) async fn send(&self, answer: Result<Resolution, Status>) {
         // Sending fails only while the proxy shuts down, and LND then replays the HTLC.
-        let _ = self.events.send(TaskEvent::Answered(self.id, answer, Instant::now())).await;
+        let _ = self.events.send(SlotTaskEvent::Answered(self.id, answer, Instant::now())).await;
     }
 
     /// Reports the Raft log index at which this replica became the link owner.
     pub(super) async fn claim(&self, at: LogIndex) {
-        let _ = self.events.send(TaskEvent::Claimed(self.id, at)).await;
+        let _ = self.events.send(SlotTaskEvent::Claimed(self.id, at)).await;
     }
 }
 

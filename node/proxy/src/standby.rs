@@ -29,7 +29,7 @@ mod message {
     pub(super) const WARM: u8 = b'w';
     /// The standby cannot use LND.
     pub(super) const COLD: u8 = b'c';
-    /// A restarted proxy asks the orphan to exit.
+    /// A proxy that the service manager restarted asks the untracked active proxy to exit.
     pub(super) const STEP_DOWN: u8 = b's';
 }
 

@@ -35,9 +35,9 @@ impl ProxyMetrics {
         }
     }
 
-    /// Records the latency that the proxy added to a client's response that arrived at `came`.
-    pub(super) fn record_latency(came: Instant) {
-        histogram!("mux_proxy_added_seconds").record(came.elapsed().as_secs_f64());
+    /// Records the latency that the proxy added to a client's response that arrived at `received_at`.
+    pub(super) fn record_latency(received_at: Instant) {
+        histogram!("mux_proxy_added_seconds").record(received_at.elapsed().as_secs_f64());
     }
 
     /// Counts a response to LND.

@@ -40,7 +40,7 @@ impl UpstreamConnection {
 
     async fn probe(&self) -> Result<(), Status> {
         let mut request = Request::new(ListMacaroonIDsRequest {});
-        // Stops the recursion if lnd.address leads to a proxy.
+        // This header stops an endless loop of probes if lnd.address points to a proxy.
         request.metadata_mut().insert(PROXY, MetadataValue::from_static("passed"));
         let mut client = LightningClient::new(self.channel.clone());
         match timeout(PROBE_TIMEOUT, client.list_macaroon_i_ds(request)).await.map_err(unreachable)? {

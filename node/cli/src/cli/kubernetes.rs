@@ -34,24 +34,24 @@ pub(super) fn print_secret(args: &SecretArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Creates a cluster for the Helm chart and prints its Secret. If `kept` is set, also writes the files to `plan.dir`.
-pub(super) fn init(mut plan: ClusterPlan, kept: bool, name: &SecretName) -> Result<(), String> {
+/// Creates a cluster for the Helm chart and prints its Secret. If `writes_files` is set, also writes the files to `plan.dir`.
+pub(super) fn init(mut plan: ClusterPlan, writes_files: bool, name: &SecretName) -> Result<(), String> {
     // These wildcards match the chart's Services for any release name.
     let services = name.namespace.iter().map(|namespace| format!("*.{namespace}.svc"));
     plan.hosts.extend(services.flat_map(|services| [format!("{services}.cluster.local"), services]));
-    let secret = if kept {
+    let secret = if writes_files {
         write_cluster(&plan).and_then(|_| secret_of(&plan.dir, name))
     } else {
         secret_of_new_cluster(&plan, name)
     };
     let secret = secret.map_err(|error| error.to_string())?;
-    eprint!("{}", advice(kept.then_some(&plan.dir), &name.name));
+    eprint!("{}", advice(writes_files.then_some(&plan.dir), &name.name));
     print!("{}", *secret);
     Ok(())
 }
 
 fn advice(dir: Option<&Path>, secret: &str) -> String {
-    let kept = match dir {
+    let backup = match dir {
         Some(dir) => format!(
             "The cluster's files are in {dir}. Keep {dir}/seed offline, because the node key and all preimages are \
              derived from it. Store {dir}/ca.key outside the cluster.",
@@ -61,5 +61,5 @@ fn advice(dir: Option<&Path>, secret: &str) -> String {
                  derived: keep a copy offline. The CA key for renewing certificates was discarded; use --dir to keep it."
             .to_owned(),
     };
-    format!("{kept}\nInstall the chart within a day, with cluster.existingSecret={secret}.\n")
+    format!("{backup}\nInstall the chart within a day, with cluster.existingSecret={secret}.\n")
 }

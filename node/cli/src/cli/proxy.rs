@@ -1,6 +1,6 @@
-//! `muxd proxy`
+//! The `muxd proxy` subcommand: its arguments, startup, signal handling and shutdown.
 
-use super::{give_up, refuse};
+use super::{fatal_error, usage_error};
 use clap::Args;
 use metrics_exporter_prometheus::PrometheusHandle;
 use muxd_proxy::{
@@ -58,7 +58,7 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
                 );
                 ExitCode::SUCCESS
             }
-            Err(error) => refuse(&error.to_string()),
+            Err(error) => usage_error(&error.to_string()),
         };
     }
     // Disable core dumps. A dump would contain LND's TLS key and delay the standby's takeover, and systemd ignores
@@ -68,18 +68,17 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return give_up(&error.to_string()),
+        Err(error) => return fatal_error(&error.to_string()),
     };
     let outcome = runtime.block_on(serve(args));
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(StartError::Config(error)) => refuse(&error),
-        Err(StartError::Start(error)) => give_up(&error.to_string()),
+        Err(StartError::Config(error)) => usage_error(&error),
+        Err(StartError::Start(error)) => fatal_error(&error.to_string()),
     }
 }
 
-/// The reason why the proxy could not start.
 enum StartError {
     /// The configuration is invalid, so a restart does not help.
     Config(String),
@@ -109,7 +108,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), StartError> {
     let _liveness = args.livez_listen.map(serve_liveness).transpose()?;
     let parent = ParentProcess::from_environment();
     let proxy = match HandoverChannel::to_predecessor()? {
-        Some(line) => Some(Proxy::start(&config, metrics.clone(), Some(line)).await?),
+        Some(handover) => Some(Proxy::start(&config, metrics.clone(), Some(handover)).await?),
         None => tokio::select! {
             biased;
             _ = &mut signal => None,
@@ -122,12 +121,12 @@ async fn serve(args: &ProxyArgs) -> Result<(), StartError> {
     if parent.is_some() {
         set_main_pid(std::process::id());
     }
-    // systemd adopts a standby that has taken over. Other service managers start a new proxy instead.
+    // A standby that has taken over is an orphan (no service manager tracks it), unless systemd adopts it.
     let is_orphan = parent.is_some() && std::env::var_os("NOTIFY_SOCKET").is_none();
     tokio::select! {
         signal = &mut signal => tracing::info!(signal, "stopping"),
         () = run_until_reloaded(&proxy, &metrics, &mut hangup) => {}
-        () = supervise(&proxy, args.standby, is_orphan) => tracing::info!("stopping at the request of a restarted proxy"),
+        () = supervise(&proxy, args.standby, is_orphan) => tracing::info!("stopping, because the service manager started a new proxy that takes over from this one"),
     }
     proxy.stop().await;
     Ok(())
@@ -182,18 +181,18 @@ fn set_main_pid(pid: u32) {
 
 /// Loads the configuration, and waits for missing LND files because LND may be starting at the same time.
 async fn load(args: &ProxyArgs) -> Result<(ProxyConfig, Vec<Problem>), ConfigError> {
-    let mut looks = 0_u32;
+    let mut retry_stage = 0_u32;
     loop {
         let loaded = ProxyConfig::load(&args.config, &args.overrides);
         let Err(error) = &loaded else { return loaded };
         // A file that has just appeared may be partly written, so retry once more.
-        if !error.is_only_missing(&FILES_OF_LND) && looks != 1 {
+        if !error.is_only_missing(&FILES_OF_LND) && retry_stage != 1 {
             return loaded;
         }
-        if looks == 0 {
+        if retry_stage == 0 {
             eprintln!("muxd: {error}\n  waiting for LND to create the missing files");
         }
-        looks = if error.is_only_missing(&FILES_OF_LND) { 1 } else { 2 };
+        retry_stage = if error.is_only_missing(&FILES_OF_LND) { 1 } else { 2 };
         tokio::time::sleep(FILES_INTERVAL).await;
     }
 }

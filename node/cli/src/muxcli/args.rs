@@ -324,7 +324,7 @@ pub struct SettingsArgs {
     pub max_held_per_channel: Option<u32>,
     /// Retention period for finished invoices: a number of days, a duration such as "12 weeks", or "forever".
     #[arg(long, value_name = "DAYS|forever", value_parser = parse_keep)]
-    pub keep_finished: Option<Retention>,
+    pub keep_finished: Option<InvoiceRetention>,
     /// When the LND-compatible API reports an invoice as SETTLED: as soon as the cluster decides to settle, as LND does
     /// (true), or only when the HTLCs are final (false).
     #[arg(long, value_name = "BOOL", value_parser = switch)]
@@ -333,18 +333,18 @@ pub struct SettingsArgs {
 
 /// The retention period for finished invoices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub struct InvoiceRetention {
     /// The period in milliseconds, or 0 for forever.
     pub ms: u64,
 }
 
-fn parse_keep(text: &str) -> Result<Retention, String> {
+fn parse_keep(text: &str) -> Result<InvoiceRetention, String> {
     const DAY_MS: u64 = 86_400_000;
     if text.trim().eq_ignore_ascii_case("forever") {
-        return Ok(Retention { ms: 0 });
+        return Ok(InvoiceRetention { ms: 0 });
     }
     match parse_duration(text, Unit::Day)?.checked_mul(DAY_MS) {
-        Some(ms) if ms > 0 => Ok(Retention { ms }),
+        Some(ms) if ms > 0 => Ok(InvoiceRetention { ms }),
         _ => Err("invalid retention period: write a number of days (at least 1) or \"forever\"".to_owned()),
     }
 }

@@ -15,7 +15,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// Runs `command` if it works offline. Returns `None` if it needs a connection to a replica.
-pub(super) fn run_here(command: &BackupCommand, as_json: bool) -> Option<Result<String, Failure>> {
+pub(super) fn run_offline(command: &BackupCommand, as_json: bool) -> Option<Result<String, Failure>> {
     match command {
         BackupCommand::Inspect { file } => Some(checked(file).map(|summary| show(&summary, as_json))),
         BackupCommand::Save { .. } => None,
@@ -39,7 +39,6 @@ pub(super) async fn run(
     let summary = match saved.and_then(|()| checked(&unfinished)) {
         Ok(summary) => summary,
         Err(failure) => {
-            // Remove the incomplete or invalid file.
             let _ = std::fs::remove_file(&unfinished);
             return Err(failure);
         }
@@ -159,7 +158,6 @@ fn unresolved(summary: &BackupSummary) -> usize {
     state.front_nodes().map(|front| state.unresolved_htlcs(&front.node).count()).sum()
 }
 
-/// `muxcli restore accept`
 pub(super) async fn accept(client: &mut Client, as_json: bool) -> Result<String, Failure> {
     let request = client.request(AcceptRestorationRequest {});
     let answer = client.cluster().accept_restoration(request).await.map_err(Failure::of_write)?;

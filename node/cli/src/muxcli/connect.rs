@@ -2,7 +2,7 @@
 
 use super::args::ConnectionArgs;
 use super::endpoint::{CertificateTrust, ReplicaEndpoint};
-use super::failover::{CallEffect, Failover, NextStep};
+use super::failover::{CallEffect, Failover, FailoverAction};
 use super::failure::Failure;
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
@@ -27,7 +27,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Shorter timeout for the first round when several replicas are listed. If none responds in time, a second round uses
 /// [`HANDSHAKE_TIMEOUT`].
-const HANDSHAKE_SOON: Duration = Duration::from_secs(2);
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Default timeout for a response. `--timeout` and some commands override it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,23 +39,23 @@ const PORTS: [u16; 2] = [GRPC_PORT, 443];
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
 pub(super) type ClusterApi = ClusterServiceClient<Channel>;
 
-/// A generated client that [`Client::call`] can create on the channel to any replica.
-pub(super) trait Api {
+/// A generated gRPC client that [`Client::call`] can create for any replica's connection.
+pub(super) trait GrpcClient {
     const NEW: fn(Channel) -> Self;
 }
 
-impl Api for InvoiceApi {
+impl GrpcClient for InvoiceApi {
     const NEW: fn(Channel) -> Self = Self::new;
 }
 
-impl Api for ClusterApi {
+impl GrpcClient for ClusterApi {
     const NEW: fn(Channel) -> Self = Self::new;
 }
 
 /// The candidate endpoints of one replica. An address without a port has one endpoint for each of [`PORTS`].
 type ReplicaEndpoints = Vec<ReplicaEndpoint>;
 
-/// A connected client.
+/// A connection to one replica, with the other replicas to fail over to.
 pub(super) struct Client {
     /// The replicas in command-line order, rotated so that the connected replica is first.
     replicas: Vec<ReplicaEndpoints>,
@@ -85,12 +85,9 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a request to one replica after another until one handles it: see [`Failover`]. All attempts share one
-    /// timeout.
-    ///
-    /// # Errors
-    /// Returns the final failure, or the combined failures if all replicas were unavailable.
-    pub(super) async fn call<C: Api, Q: Clone, A>(
+    /// Sends a request to one replica after another until one handles it, as [`Failover`] decides. All attempts share
+    /// one timeout. If all replicas are unavailable, the error combines their failures.
+    pub(super) async fn call<C: GrpcClient, Q: Clone, A>(
         &mut self,
         effect: CallEffect,
         message: Q,
@@ -98,19 +95,19 @@ impl Client {
     ) -> Result<A, Failure> {
         let ends = Instant::now() + self.timeout_or(ANSWER_TIMEOUT);
         let left = || ends.saturating_duration_since(Instant::now());
-        let mut turns = Failover::new(effect, self.replicas.len());
+        let mut failover = Failover::new(effect, self.replicas.len());
         loop {
-            let request = self.request_within(message.clone(), turns.share(left()));
+            let request = self.request_within(message.clone(), failover.share(left()));
             let mut failure = match method(&mut C::NEW(self.channel.clone()), request).await {
                 Ok(answer) => return Ok(answer.into_inner()),
                 Err(status) => self.with_address(effect.failure(status)),
             };
             loop {
-                match turns.after(failure, left()) {
-                    NextStep::End(failure) => return Err(failure),
-                    NextStep::Ask(pause) => sleep(pause).await,
+                match failover.after(failure, left()) {
+                    FailoverAction::End(failure) => return Err(failure),
+                    FailoverAction::Retry(pause) => sleep(pause).await,
                 }
-                match self.connect_to_next(turns.share(left())).await {
+                match self.connect_to_next(failover.share(left())).await {
                     Ok(()) => break,
                     Err(why) => failure = Failure::Unavailable(why),
                 }
@@ -132,11 +129,8 @@ impl Client {
 
     /// Prefixes `failure` with the address of the connected replica, if several replicas are listed.
     fn with_address(&self, failure: Failure) -> Failure {
-        let Some(endpoint) =
-            self.replicas.first().and_then(|endpoints| endpoints.first()).filter(|_| self.has_choice())
-        else {
-            return failure;
-        };
+        let endpoint = self.replicas.first().and_then(|endpoints| endpoints.first());
+        let Some(endpoint) = endpoint.filter(|_| self.has_several_replicas()) else { return failure };
         match failure {
             Failure::Unavailable(why) => Failure::Unavailable(format!("{}: {why}", endpoint.address())),
             Failure::Unknown(why) => Failure::Unknown(format!("{}: {why}", endpoint.address())),
@@ -165,20 +159,17 @@ impl Client {
         self.request_within(message, self.timeout_or(ANSWER_TIMEOUT))
     }
 
-    /// Builds a request with the macaroon and a deadline of `timeout`.
     pub(super) fn request_within<T>(&self, message: T, timeout: Duration) -> tonic::Request<T> {
         let mut request = self.stream(message);
         request.set_timeout(timeout);
         request
     }
 
-    /// Returns `--timeout`, or `default` if the flag is not set.
     pub(super) fn timeout_or(&self, default: Duration) -> Duration {
         self.timeout.unwrap_or(default)
     }
 
-    /// Returns whether more than one replica is listed.
-    pub(super) fn has_choice(&self) -> bool {
+    pub(super) fn has_several_replicas(&self) -> bool {
         self.replicas.len() > 1
     }
 
@@ -205,9 +196,9 @@ fn addresses(typed: &str) -> Result<Vec<Address>, AddressError> {
 async fn first(replicas: &mut [ReplicaEndpoints], limit: Option<Duration>) -> Result<Channel, Failure> {
     let ends = limit.map(|limit| Instant::now() + limit);
     let rounds: &[Duration] =
-        if replicas.len() > 1 { &[HANDSHAKE_SOON, HANDSHAKE_TIMEOUT] } else { &[HANDSHAKE_TIMEOUT] };
+        if replicas.len() > 1 { &[FIRST_ROUND_TIMEOUT, HANDSHAKE_TIMEOUT] } else { &[HANDSHAKE_TIMEOUT] };
     let mut errors = Vec::new();
-    for patience in rounds {
+    for endpoint_timeout in rounds {
         // When the time is up, keep the first round's errors, which are more informative than immediate timeouts.
         if !errors.is_empty() && ends.is_some_and(|ends| ends <= Instant::now()) {
             break;
@@ -217,24 +208,24 @@ async fn first(replicas: &mut [ReplicaEndpoints], limit: Option<Duration>) -> Re
             let waiting = u32::try_from(replicas.len() - at).unwrap_or(u32::MAX);
             let share = ends.map(|ends| ends.saturating_duration_since(Instant::now()) / waiting);
             let endpoints = replicas.get(at).map(Vec::as_slice).unwrap_or_default();
-            match reach(endpoints, share, *patience).await {
+            match reach(endpoints, share, *endpoint_timeout).await {
                 Ok(channel) => {
                     replicas.rotate_left(at);
                     return Ok(channel);
                 }
-                Err(said) => errors.extend(said),
+                Err(causes) => errors.extend(causes),
             }
         }
     }
     Err(Failure::Unavailable(format!("no replica is reachable ({})", errors.join("; "))))
 }
 
-/// Connects to one replica, or returns an error for each of its endpoints. `limit` is the total timeout, and `patience`
+/// Connects to one replica, or returns an error for each of its endpoints. `limit` is the total timeout, and `endpoint_timeout`
 /// is the timeout per endpoint.
 async fn reach(
     endpoints: &[ReplicaEndpoint],
     limit: Option<Duration>,
-    patience: Duration,
+    endpoint_timeout: Duration,
 ) -> Result<Channel, Vec<String>> {
     let ends = limit.map(|limit| Instant::now() + limit);
     let mut errors = Vec::new();
@@ -242,7 +233,7 @@ async fn reach(
         endpoints.iter().zip((1..=u32::try_from(endpoints.len()).unwrap_or(u32::MAX)).rev())
     {
         let share = ends.map(|ends| ends.saturating_duration_since(Instant::now()) / left);
-        let limit = share.map_or(patience, |share| share.min(patience));
+        let limit = share.map_or(endpoint_timeout, |share| share.min(endpoint_timeout));
         let why = match timeout(limit, endpoint.connect()).await {
             Ok(Ok(channel)) => return Ok(channel),
             Ok(Err(error)) => explained(&error),

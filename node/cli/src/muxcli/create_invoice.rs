@@ -24,8 +24,8 @@ pub(super) async fn add(client: &mut Client, args: AddArgs, as_json: bool) -> Re
     }
     let hash = preimage.as_ref().map(Preimage::payment_hash);
     request.preimage = preimage.map_or_else(Default::default, |preimage| preimage.0.to_vec().into());
-    let made = make(client, request, hash, "").await?;
-    show(&made, with_qr, as_json)
+    let created = create(client, request, hash, "").await?;
+    show(&created, with_qr, as_json)
 }
 
 pub(super) async fn hold(client: &mut Client, args: HoldArgs, as_json: bool) -> Result<(), Failure> {
@@ -47,10 +47,10 @@ pub(super) async fn hold(client: &mut Client, args: HoldArgs, as_json: bool) -> 
     let (with_qr, mut request) = (terms.qr, add_request(terms));
     request.payment_hash = hash.map_or_else(Default::default, |hash| hash.0.to_vec().into());
     // A retry needs the generated preimage, which only this process knows.
-    let again = if is_new { format!(" --preimage {preimage}") } else { String::new() };
-    let mut made = make(client, request, hash, &again).await?;
-    made.preimage = Some(preimage);
-    show(&made, with_qr, as_json)?;
+    let retry_args = if is_new { format!(" --preimage {preimage}") } else { String::new() };
+    let mut created = create(client, request, hash, &retry_args).await?;
+    created.preimage = Some(preimage);
+    show(&created, with_qr, as_json)?;
     if is_new {
         output::note(
             "muxcli: keep the preimage: you need it to settle the payment, and the cluster does not have a copy",
@@ -79,7 +79,6 @@ pub(super) fn new_key() -> String {
     hex::encode(rand::random::<[u8; 16]>())
 }
 
-/// A newly created invoice, with the details to print.
 struct CreatedInvoice {
     answer: proto::AddInvoiceResponse,
     /// The amount in the payment request, in msat. 0 means that the payer chooses.
@@ -88,20 +87,20 @@ struct CreatedInvoice {
     preimage: Option<String>,
 }
 
-/// Creates an invoice, and checks that its payment hash is `hash` if one is given. `again` holds the arguments that a
+/// Creates an invoice, and checks that its payment hash is `hash` if one is given. `retry_args` holds the arguments that a
 /// manual retry needs in addition to `--key`.
-async fn make(
+async fn create(
     client: &mut Client,
     request: proto::AddInvoiceRequest,
     hash: Option<PaymentHash>,
-    again: &str,
+    retry_args: &str,
 ) -> Result<CreatedInvoice, Failure> {
     let (key, has_fallback) = (request.idempotency_key.clone(), !request.fallback_address.is_empty());
     let typed_msat = request.amount_msat;
     let answer = client.call(CallEffect::Idempotent, request, InvoiceApi::add_invoice).await;
     let answer = answer.map_err(|failure| match failure {
         Failure::Unknown(why) if !key.is_empty() => {
-            Failure::Unknown(format!("{why}; run it again with --key {key}{again}"))
+            Failure::Unknown(format!("{why}; run it again with --key {key}{retry_args}"))
         }
         other => other,
     })?;
@@ -130,9 +129,9 @@ pub(super) async fn cancel(client: &mut Client, request: proto::CancelInvoiceReq
     client.call(effect, request, InvoiceApi::cancel_invoice).await.map(drop)
 }
 
-fn show(made: &CreatedInvoice, with_qr: bool, as_json: bool) -> Result<(), Failure> {
-    output::print(&if as_json { json(&to_json(made)) } else { to_text(made) })?;
-    if with_qr { qr::show(&made.answer.payment_request, as_json) } else { Ok(()) }
+fn show(created: &CreatedInvoice, with_qr: bool, as_json: bool) -> Result<(), Failure> {
+    output::print(&if as_json { json(&to_json(created)) } else { to_text(created) })?;
+    if with_qr { qr::show(&created.answer.payment_request, as_json) } else { Ok(()) }
 }
 
 fn to_json(CreatedInvoice { answer, amount_msat, preimage }: &CreatedInvoice) -> Value {

@@ -16,17 +16,18 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 /// Default timeout for the call, which may remove several replicas in sequence.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Default time for which `--former` retries an unreachable cluster.
-const TRY_MAX: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Runs `member want --former`, which allows for a cluster that does not exist yet or is unreachable.
+/// Runs `member want --former FILE`, which deployment tools use. It tolerates a cluster that does not exist yet or is
+/// unreachable.
 pub(super) async fn run_in_place_of(
     former: &Path,
     target: &ConnectionArgs,
-    wish: &WantArgs,
+    args: &WantArgs,
     as_json: bool,
 ) -> Result<String, Failure> {
     let nothing = || Ok(show(&WantMembersResponse::default(), as_json));
@@ -34,15 +35,15 @@ pub(super) async fn run_in_place_of(
         note(&format!("{} does not exist, so there is no cluster yet", mask::path(former)));
         return nothing();
     }
-    let (before, after) = (members_of(former)?, ids_of(&wish.names)?);
-    let (began, patience) = (Instant::now(), target.timeout.map_or(TRY_MAX, Duration::from_secs));
+    let (before, after) = (members_of(former)?, ids_of(&args.names)?);
+    let (began, retry_for) = (Instant::now(), target.timeout.map_or(RETRY_TIMEOUT, Duration::from_secs));
     loop {
         let outcome = match Client::connect(target).await {
-            Ok(client) => run(&client, wish, before.is_subset(&after), as_json).await,
+            Ok(client) => run(&client, args, before.is_subset(&after), as_json).await,
             Err(failure) => Err(failure),
         };
         match outcome {
-            Err(Failure::Unavailable(_) | Failure::Unknown(_)) if began.elapsed() < patience => {
+            Err(Failure::Unavailable(_) | Failure::Unknown(_)) if began.elapsed() < retry_for => {
                 sleep(PAUSE).await
             }
             // Do not block the deployment, because it may be the fix for the outage.
@@ -57,20 +58,21 @@ pub(super) async fn run_in_place_of(
     }
 }
 
-/// Declares the desired members. If `stay` is set, no member is removed.
+/// Declares the desired members. If `keep_members` is set, no member is removed.
 pub(super) async fn run(
     client: &Client,
-    wish: &WantArgs,
-    stay: bool,
+    args: &WantArgs,
+    keep_members: bool,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let ids = ids_of(&wish.names)?;
-    let message = WantMembersRequest { names: wish.names.clone(), force: wish.force, keep_others: stay };
-    let request = client.request_within(message, client.timeout_or(ANSWER_MAX));
+    let ids = ids_of(&args.names)?;
+    let message =
+        WantMembersRequest { names: args.names.clone(), force: args.force, keep_others: keep_members };
+    let request = client.request_within(message, client.timeout_or(CALL_TIMEOUT));
     match client.cluster().want_members(request).await {
         Ok(answer) => Ok(show(&answer.into_inner(), as_json)),
         Err(status) if status.code() == Code::Unimplemented => {
-            check_nothing_changes(client, &ids, stay).await?;
+            check_nothing_changes(client, &ids, keep_members).await?;
             note(
                 "the replicas run an older version that does not record desired members, but the members already match",
             );
@@ -94,13 +96,13 @@ fn members_of(config: &Path) -> Result<BTreeSet<ReplicaId>, Failure> {
 async fn check_nothing_changes(
     client: &Client,
     ids: &BTreeSet<ReplicaId>,
-    stay: bool,
+    keep_members: bool,
 ) -> Result<(), Failure> {
     let request = client.request(ListMembersRequest {});
     let members =
         client.cluster().list_members(request).await.map_err(Failure::of_read)?.into_inner().members;
     let members: BTreeSet<ReplicaId> = members.iter().map(|member| member.id).collect();
-    if ids.is_subset(&members) && (stay || members.is_subset(ids)) {
+    if ids.is_subset(&members) && (keep_members || members.is_subset(ids)) {
         return Ok(());
     }
     let text = "the replicas run an older version that does not record desired members: upgrade them first, then change the number of replicas";

@@ -10,10 +10,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-/// Default for `--timeout`.
-const VACATE_MAX: Duration = Duration::from_secs(600);
+/// How long to wait for the HTLCs to resolve if `--timeout` is not set.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout for one response, after which the next replica is tried.
@@ -57,8 +56,8 @@ impl fmt::Display for PendingHtlcs {
 /// Waits until a disabled front node holds no HTLCs. Returns the number of open invoices, which may still have a route
 /// hint for the node.
 pub(super) async fn wait(client: &mut Client, node: &NodePubkey, alias: &str) -> Result<u64, Failure> {
-    let deadline = Instant::now() + client.timeout_or(VACATE_MAX);
-    let mut said = String::new();
+    let deadline = Instant::now() + client.timeout_or(WAIT_TIMEOUT);
+    let mut last_progress = String::new();
     loop {
         let progress = match poll(client, node).await {
             Ok((PendingHtlcs { undecided: 0, not_final: 0 }, status)) => return Ok(open_invoices(&status)),
@@ -66,17 +65,17 @@ pub(super) async fn wait(client: &mut Client, node: &NodePubkey, alias: &str) ->
             Err(status) if is_transient(&status) => {
                 // Try another replica. If none is reachable, the next iteration tries again.
                 let _ = client.reconnect().await;
-                format!("status unavailable: {}", status.message())
+                format!("cannot query its pending HTLCs: {}", status.message())
             }
             Err(status) => return Err(Failure::of_read(status)),
         };
-        if progress != said {
+        if progress != last_progress {
             note(&format!("front node {alias}: {progress}"));
-            said = progress;
+            last_progress = progress;
         }
         if Instant::now() + POLL_INTERVAL >= deadline {
             return Err(Failure::Unavailable(format!(
-                "front node {alias} is disabled, but the wait timed out ({said}): repeat the command to keep waiting (`muxcli htlc list --node \
+                "front node {alias} is disabled, but the wait timed out ({last_progress}): repeat the command to keep waiting (`muxcli htlc list --node \
                  {alias} --unresolved` lists the HTLCs)"
             )));
         }

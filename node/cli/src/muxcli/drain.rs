@@ -7,14 +7,14 @@ use mux_proto::mux::v1::DrainRequest;
 use serde_json::json as value;
 use std::time::Duration;
 
-/// Default for `--timeout`.
+/// How long the replica may take to drain if `--timeout` is not set.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Extra time for the RPC, so that the response to a drain that times out still arrives.
 const RESERVE: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(client: &Client, force: bool, as_json: bool) -> Result<String, Failure> {
-    if client.has_choice() {
+    if client.has_several_replicas() {
         let text = "drain shuts down one replica, but --rpc (or MUXCLI_RPC) lists several: pass only the replica to drain";
         return Err(Failure::Usage(text.into()));
     }

@@ -61,7 +61,6 @@ impl ReplicaEndpoint {
         Ok(Self { endpoint, pinned })
     }
 
-    /// Returns the address as `host:port`.
     pub(super) fn address(&self) -> &str {
         self.endpoint.uri().authority().map_or("", |authority| authority.as_str())
     }

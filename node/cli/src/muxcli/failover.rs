@@ -38,9 +38,9 @@ impl CallEffect {
 
 /// The action to take after a failed attempt.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NextStep {
+pub(super) enum FailoverAction {
     /// Try the next replica after this pause.
-    Ask(Duration),
+    Retry(Duration),
     /// Stop and report this failure.
     End(Failure),
 }
@@ -61,8 +61,8 @@ impl Failover {
         Self { effect, replicas, errors: Vec::new(), unknown: None }
     }
 
-    /// Returns the timeout of the next attempt, as a share of the remaining time `left`. A call that cannot be retried
-    /// gets all of the remaining time.
+    /// Returns the timeout of the next attempt: the remaining time `left`, divided among the replicas not yet tried. A
+    /// call that cannot be retried gets all of it.
     pub(super) fn share(&self, left: Duration) -> Duration {
         let waiting = u32::try_from(self.replicas.saturating_sub(self.errors.len())).unwrap_or(u32::MAX);
         match self.effect {
@@ -71,10 +71,10 @@ impl Failover {
         }
     }
 
-    pub(super) fn after(&mut self, failure: Failure, left: Duration) -> NextStep {
+    pub(super) fn after(&mut self, failure: Failure, left: Duration) -> FailoverAction {
         let why = match failure {
-            Failure::Refused(_) | Failure::Usage(_) => return NextStep::End(failure),
-            Failure::Unknown(_) if self.effect == CallEffect::Once => return NextStep::End(failure),
+            Failure::Refused(_) | Failure::Usage(_) => return FailoverAction::End(failure),
+            Failure::Unknown(_) if self.effect == CallEffect::Once => return FailoverAction::End(failure),
             Failure::Unknown(why) => {
                 self.unknown = Some(why.clone());
                 why
@@ -84,12 +84,12 @@ impl Failover {
         self.errors.push(why);
         let is_round_over = self.errors.len() >= self.replicas;
         if left < LEFT_MIN || is_round_over && (self.unknown.is_none() || left < SHARE_MIN) {
-            return NextStep::End(self.failure());
+            return FailoverAction::End(self.failure());
         }
         if is_round_over {
             self.errors.clear();
         }
-        NextStep::Ask(if is_round_over { ROUND_PAUSE } else { Duration::ZERO })
+        FailoverAction::Retry(if is_round_over { ROUND_PAUSE } else { Duration::ZERO })
     }
 
     fn failure(&mut self) -> Failure {
@@ -117,36 +117,36 @@ mod tests {
     #[test]
     fn each_is_asked_once_if_nothing_happened() {
         for effect in [CallEffect::Reads, CallEffect::Idempotent, CallEffect::Once] {
-            let mut turns = Failover::new(effect, 3);
-            assert_eq!(turns.after(unavailable(), TEN), NextStep::Ask(Duration::ZERO));
-            assert_eq!(turns.after(unavailable(), TEN), NextStep::Ask(Duration::ZERO));
+            let mut failover = Failover::new(effect, 3);
+            assert_eq!(failover.after(unavailable(), TEN), FailoverAction::Retry(Duration::ZERO));
+            assert_eq!(failover.after(unavailable(), TEN), FailoverAction::Retry(Duration::ZERO));
             let all = "no quorum; no quorum; no quorum".to_owned();
-            assert_eq!(turns.after(unavailable(), TEN), NextStep::End(Failure::Unavailable(all)));
+            assert_eq!(failover.after(unavailable(), TEN), FailoverAction::End(Failure::Unavailable(all)));
         }
     }
 
     #[test]
     fn an_unknown_outcome_is_found_out_only_where_a_second_call_does_no_harm() {
-        assert_eq!(Failover::new(CallEffect::Once, 3).after(unknown(), TEN), NextStep::End(unknown()));
-        let mut turns = Failover::new(CallEffect::Idempotent, 2);
+        assert_eq!(Failover::new(CallEffect::Once, 3).after(unknown(), TEN), FailoverAction::End(unknown()));
+        let mut failover = Failover::new(CallEffect::Idempotent, 2);
         for _ in 0..3 {
-            assert_eq!(turns.after(unknown(), TEN), NextStep::Ask(Duration::ZERO));
+            assert_eq!(failover.after(unknown(), TEN), FailoverAction::Retry(Duration::ZERO));
             // The second replica did nothing, but the first may have applied the call.
-            assert_eq!(turns.after(unavailable(), TEN), NextStep::Ask(ROUND_PAUSE));
+            assert_eq!(failover.after(unavailable(), TEN), FailoverAction::Retry(ROUND_PAUSE));
         }
-        assert_eq!(turns.after(unavailable(), Duration::ZERO), NextStep::End(unknown()));
+        assert_eq!(failover.after(unavailable(), Duration::ZERO), FailoverAction::End(unknown()));
         let refused = Failure::Refused("there is none".into());
-        assert_eq!(turns.after(refused.clone(), TEN), NextStep::End(refused));
+        assert_eq!(failover.after(refused.clone(), TEN), FailoverAction::End(refused));
     }
 
     #[test]
     fn one_that_hangs_leaves_time_for_the_others() {
-        let mut turns = Failover::new(CallEffect::Reads, 4);
-        assert_eq!(turns.share(TEN), TEN / 4);
-        turns.after(unavailable(), TEN);
-        assert_eq!(turns.share(TEN * 3 / 4), TEN / 4);
-        assert_eq!(turns.share(SHARE_MIN * 2), SHARE_MIN);
-        assert_eq!(turns.share(SHARE_MIN / 2), SHARE_MIN / 2);
+        let mut failover = Failover::new(CallEffect::Reads, 4);
+        assert_eq!(failover.share(TEN), TEN / 4);
+        failover.after(unavailable(), TEN);
+        assert_eq!(failover.share(TEN * 3 / 4), TEN / 4);
+        assert_eq!(failover.share(SHARE_MIN * 2), SHARE_MIN);
+        assert_eq!(failover.share(SHARE_MIN / 2), SHARE_MIN / 2);
         assert_eq!(Failover::new(CallEffect::Once, 4).share(TEN), TEN);
     }
 }

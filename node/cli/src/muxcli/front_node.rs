@@ -5,7 +5,7 @@ use super::connect::Client;
 use super::disable_wait::wait;
 use super::failure::Failure;
 use super::htlc::pubkey;
-use super::output::{health, json, note, short, table};
+use super::output::{health, json, note, render, short, table};
 use mux_proto::mux::v1::{
     AddFrontNodeRequest, FrontNodeEndpoint, FrontNodeInfo, FrontNodeMode, ListFrontNodesRequest,
     RemoveFrontNodeRequest, SetFrontNodeModeRequest,
@@ -38,14 +38,10 @@ pub(super) async fn run(
             );
             Ok(if as_json { json(&to_json(&node)) } else { text })
         }
-        FrontNodeCommand::Disable { node, wait: true } => vacate(client, &node, as_json).await,
+        FrontNodeCommand::Disable { node, wait: true } => disable_and_wait(client, &node, as_json).await,
         FrontNodeCommand::Enable { node } => {
             let node = set_mode(client, &node, FrontNodeMode::Active).await?;
-            Ok(if as_json {
-                json(&to_json(&node))
-            } else {
-                format!("front node {} is enabled\n", line(&node.alias))
-            })
+            Ok(render(as_json, &to_json(&node), &format!("front node {} is enabled\n", line(&node.alias))))
         }
         FrontNodeCommand::Remove { node, force } => remove(client, &node, force, as_json).await,
     }
@@ -106,7 +102,7 @@ async fn set_mode(client: &mut Client, node: &str, mode: FrontNodeMode) -> Resul
 }
 
 /// Disables a front node and waits until it holds no HTLCs for the cluster.
-async fn vacate(client: &mut Client, node: &str, as_json: bool) -> Result<String, Failure> {
+async fn disable_and_wait(client: &mut Client, node: &str, as_json: bool) -> Result<String, Failure> {
     let pubkey = pubkey(client, node).await?;
     let front = set_mode(client, node, FrontNodeMode::Disabled).await?;
     let alias = line(&front.alias).into_owned();

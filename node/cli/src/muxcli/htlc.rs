@@ -4,7 +4,7 @@ use super::args::{HtlcCommand, HtlcOutcome};
 use super::connect::{Client, ClusterApi};
 use super::failover::CallEffect;
 use super::failure::Failure;
-use super::output::{json, short, table, yes};
+use super::output::{json, render, short, table, yes};
 use mux_proto::mux::v1::{GetStatusRequest, HtlcInfo, HtlcResolution, ListHtlcsRequest, ResolveHtlcRequest};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::amount::format_amount;
@@ -22,11 +22,8 @@ pub(super) async fn run(client: &mut Client, command: HtlcCommand, as_json: bool
             };
             let wanted = ListHtlcsRequest { hash, only_unresolved: unresolved, limit, front_node };
             let answer = client.call(CallEffect::Reads, wanted, ClusterApi::list_htlcs).await?;
-            Ok(if as_json {
-                json(&value!({ "htlcs": answer.htlcs.iter().map(to_json).collect::<Vec<_>>() }))
-            } else {
-                to_table(&answer.htlcs)
-            })
+            let htlcs: Vec<_> = answer.htlcs.iter().map(to_json).collect();
+            Ok(render(as_json, &value!({ "htlcs": htlcs }), &to_table(&answer.htlcs)))
         }
         HtlcCommand::Resolve { node, chan_id, htlc_id, outcome } => {
             let resolution = match outcome {
@@ -54,7 +51,6 @@ pub(super) async fn pubkey(client: &Client, node: &str) -> Result<NodePubkey, Fa
         .ok_or_else(|| Failure::Usage(format!("{node}: no front node has this alias or public key")))
 }
 
-/// Formats HTLCs as a table, for `htlc list` and `invoice show`.
 pub(super) fn to_table(htlcs: &[HtlcInfo]) -> String {
     if htlcs.is_empty() {
         return "No HTLCs.\n".to_owned();

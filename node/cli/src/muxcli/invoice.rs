@@ -4,7 +4,7 @@ use super::args::{InvoiceCommand, InvoiceStateArg, ListArgs, PreimageArg};
 use super::connect::{Client, InvoiceApi};
 use super::failover::CallEffect;
 use super::failure::Failure;
-use super::output::{self, json, pairs};
+use super::output::{self, json, pairs, render};
 use super::paged_list::PagedList;
 use super::{create_invoice, htlc, qr, watch};
 use mux_proto::mux::v1 as proto;
@@ -58,11 +58,8 @@ async fn try_out(client: &mut Client, as_json: bool) -> Result<String, Failure> 
     output::warn(&warnings);
     create_invoice::cancel(client, proto::CancelInvoiceRequest { hash: hash.clone(), ..Default::default() })
         .await?;
-    Ok(if as_json {
-        json(&value!({ "hash": hex::encode(&hash), "canceled": true, "warnings": warnings }))
-    } else {
-        "created a test invoice and canceled it\n".to_owned()
-    })
+    let result = value!({ "hash": hex::encode(&hash), "canceled": true, "warnings": warnings });
+    Ok(render(as_json, &result, "created a test invoice and canceled it\n"))
 }
 
 async fn show(
@@ -135,18 +132,14 @@ fn settle_request(
     })
 }
 
-/// Settles an invoice. The call is idempotent.
 async fn settle(
     client: &mut Client,
     request: proto::SettleInvoiceRequest,
     as_json: bool,
 ) -> Result<String, Failure> {
     let answer = client.call(CallEffect::Idempotent, request, InvoiceApi::settle_invoice).await?;
-    Ok(if as_json {
-        json(&value!({ "decision_index": answer.decision_index }))
-    } else {
-        format!("decided to settle (decision index {})\n", answer.decision_index)
-    })
+    let text = format!("decided to settle (decision index {})\n", answer.decision_index);
+    Ok(render(as_json, &value!({ "decision_index": answer.decision_index }), &text))
 }
 
 fn row(invoice: &proto::Invoice) -> Vec<String> {
@@ -239,7 +232,6 @@ pub(super) fn state_name(state: proto::InvoiceState) -> &'static str {
 }
 
 impl InvoiceStateArg {
-    /// Returns the state's protobuf enum value.
     fn number(self) -> i32 {
         let state = match self {
             Self::Open => proto::InvoiceState::Open,

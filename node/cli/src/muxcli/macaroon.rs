@@ -2,7 +2,7 @@
 
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::json;
+use super::output::render;
 use clap::{Args, Subcommand};
 use mux_proto::lndapi::lnrpc::{
     BakeMacaroonRequest, DeleteMacaroonIdRequest, ListMacaroonIDsRequest, MacaroonPermission,
@@ -73,15 +73,14 @@ impl FromStr for PermissionGrant {
     }
 }
 
-pub(super) async fn bake(client: &Client, asked: BakeArgs, as_json: bool) -> Result<String, Failure> {
-    if let Some(file) = asked.save_to.as_ref().filter(|file| file.exists()) {
+pub(super) async fn bake(client: &Client, args: BakeArgs, as_json: bool) -> Result<String, Failure> {
+    if let Some(file) = args.save_to.as_ref().filter(|file| file.exists()) {
         return Err(Failure::Refused(format!("{} already exists: choose another file name", file.display())));
     }
     // A new root key lets this macaroon be revoked on its own. The id fits in 32 bits, so every JSON parser reads it
     // exactly.
-    let root_key_id =
-        asked.root_key_id.unwrap_or_else(|| u64::from(rand::random_range(1_000_004..=u32::MAX)));
-    let permissions = asked.permissions.into_iter().flat_map(|grant| grant.0);
+    let root_key_id = args.root_key_id.unwrap_or_else(|| u64::from(rand::random_range(1_000_004..=u32::MAX)));
+    let permissions = args.permissions.into_iter().flat_map(|grant| grant.0);
     let request = BakeMacaroonRequest {
         permissions: permissions
             .map(|Permission { entity, action }| MacaroonPermission { entity, action })
@@ -95,31 +94,26 @@ pub(super) async fn bake(client: &Client, asked: BakeArgs, as_json: bool) -> Res
     let bytes = hex::decode(baked.as_str()).map(Zeroizing::new).unwrap_or_default();
     let mut macaroon = Macaroon::parse(&bytes)
         .map_err(|error| Failure::Refused(format!("the cluster returned an invalid macaroon: {error}")))?;
-    if let Some(seconds) = asked.valid_for {
+    if let Some(seconds) = args.valid_for {
         let end = SystemClock::new().wall_ms().saturating_add(seconds.saturating_mul(1_000));
         let caveat = expiry_caveat(end)
             .ok_or_else(|| Failure::Usage("--valid-for: the duration is too long".into()))?;
         macaroon = macaroon.with_caveat(&caveat);
     }
-    if let Some(address) = asked.ip_address {
+    if let Some(address) = args.ip_address {
         macaroon = macaroon.with_caveat(&ip_caveat(address));
     }
     let bytes = macaroon.to_bytes();
-    let Some(file) = asked.save_to else {
+    let Some(file) = args.save_to else {
         let text = hex::encode(&bytes);
-        return Ok(if as_json {
-            json(&value!({ "macaroon": text, "root_key_id": root_key_id }))
-        } else {
-            format!("{text}\n")
-        });
+        let result = value!({ "macaroon": text, "root_key_id": root_key_id });
+        return Ok(render(as_json, &result, &format!("{text}\n")));
     };
     save(&file, &bytes).map_err(|error| Failure::Refused(format!("{}: {error}", file.display())))?;
     let file = file.display().to_string();
-    Ok(if as_json {
-        json(&value!({ "file": file, "root_key_id": root_key_id }))
-    } else {
-        format!("saved the macaroon to {file}; to revoke it, run: muxcli macaroon revoke {root_key_id}\n")
-    })
+    let text =
+        format!("saved the macaroon to {file}; to revoke it, run: muxcli macaroon revoke {root_key_id}\n");
+    Ok(render(as_json, &value!({ "file": file, "root_key_id": root_key_id }), &text))
 }
 
 fn save(path: &Path, macaroon: &[u8]) -> std::io::Result<()> {
@@ -134,20 +128,14 @@ pub(super) async fn run(client: &Client, command: MacaroonCommand, as_json: bool
             let request = client.request(ListMacaroonIDsRequest {});
             let answer = client.lightning().list_macaroon_i_ds(request).await.map_err(Failure::of_read)?;
             let ids = answer.into_inner().root_key_ids;
-            Ok(if as_json {
-                json(&value!({ "root_key_ids": ids }))
-            } else {
-                ids.iter().map(|id| format!("{id}\n")).collect()
-            })
+            let text: String = ids.iter().map(|id| format!("{id}\n")).collect();
+            Ok(render(as_json, &value!({ "root_key_ids": ids }), &text))
         }
         MacaroonCommand::Revoke { id } => {
             let request = client.request(DeleteMacaroonIdRequest { root_key_id: id });
             client.lightning().delete_macaroon_id(request).await.map_err(Failure::of_write)?;
-            Ok(if as_json {
-                json(&value!({ "root_key_id": id, "result": "is revoked" }))
-            } else {
-                format!("revoked root key {id} and all macaroons signed with it\n")
-            })
+            let text = format!("revoked root key {id} and all macaroons signed with it\n");
+            Ok(render(as_json, &value!({ "root_key_id": id, "result": "is revoked" }), &text))
         }
     }
 }

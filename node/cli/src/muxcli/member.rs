@@ -4,7 +4,7 @@ use super::args::MemberCommand;
 use super::connect::Client;
 use super::desired_members;
 use super::failure::Failure;
-use super::output::{self, json, note, table};
+use super::output::{self, json, note, render, table};
 use mux_proto::mux::v1::{
     AddMemberRequest, FoundClusterRequest, ListMembersRequest, ListMembersResponse, MemberInfo,
     PromoteMemberRequest, RemoveMemberRequest, WantedMember,
@@ -17,7 +17,6 @@ use tonic::{Code, Status};
 /// Default time that a new replica has to catch up with the Raft log.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
-/// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout for one membership change. It is longer than the cluster's own timeout.
@@ -33,7 +32,7 @@ pub(super) async fn run(
             let list = list(client).await.map_err(Failure::of_read)?;
             Ok(if as_json { json(&to_json(&list)) } else { to_text(&list) })
         }
-        MemberCommand::Want(wish) => desired_members::run(client, &wish, false, as_json).await,
+        MemberCommand::Want(args) => desired_members::run(client, &args, false, as_json).await,
         MemberCommand::Add { id, address, learner } => {
             let message = AddMemberRequest { id, address, wait_and_promote: false };
             let request = client.request_within(message, CHANGE_TIMEOUT);
@@ -64,15 +63,10 @@ pub(super) async fn run(
     }
 }
 
-/// `muxcli cluster found`
 pub(super) async fn found_cluster(client: &Client, as_json: bool) -> Result<String, Failure> {
     let request = client.request_within(FoundClusterRequest {}, client.timeout_or(CHANGE_TIMEOUT));
     client.cluster().found_cluster(request).await.map_err(Failure::of_write)?;
-    Ok(if as_json {
-        json(&value!({ "result": "is founded" }))
-    } else {
-        "the cluster was bootstrapped\n".into()
-    })
+    Ok(render(as_json, &value!({ "result": "is founded" }), "the cluster was bootstrapped\n"))
 }
 
 /// Describes when the process of a removed replica exits.
@@ -98,7 +92,7 @@ async fn promote(client: &Client, id: u64) -> Result<Vec<String>, Status> {
 /// Reports a learner's progress, and promotes it once the leader confirms that it has caught up.
 async fn promote_when_ready(client: &Client, id: u64) -> Result<Vec<String>, Failure> {
     let deadline = Instant::now() + client.timeout_or(CATCH_UP_MAX);
-    let mut said = String::new();
+    let mut last_progress = String::new();
     loop {
         let progress = match list(client).await {
             Ok(list) => list.members.iter().find(|member| member.id == id).map_or_else(
@@ -110,9 +104,9 @@ async fn promote_when_ready(client: &Client, id: u64) -> Result<Vec<String>, Fai
             ),
             Err(status) => format!("has an unknown status: {}", status.message()),
         };
-        if progress != said {
+        if progress != last_progress {
             note(&format!("replica {id} {progress}"));
-            said = progress;
+            last_progress = progress;
         }
         match promote(client, id).await {
             Ok(warnings) => return Ok(warnings),

@@ -78,9 +78,13 @@ fn lines(table: &str) -> String {
     text
 }
 
-/// Pretty-prints one JSON result.
 pub(super) fn json(value: &Value) -> String {
     format!("{}\n", shown::json(&format!("{value:#}")))
+}
+
+/// Formats a result as JSON or as text for people.
+pub(super) fn render(as_json: bool, value: &Value, text: &str) -> String {
+    if as_json { json(value) } else { text.to_owned() }
 }
 
 /// Abbreviates a hash or key to its first 16 hexadecimal digits.
@@ -90,7 +94,6 @@ pub(super) fn short(bytes: &[u8]) -> String {
     text
 }
 
-/// Formats a boolean as `yes` or `no`.
 pub(super) fn yes(on: bool) -> String {
     if on { "yes" } else { "no" }.to_owned()
 }

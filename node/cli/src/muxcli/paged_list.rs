@@ -30,7 +30,6 @@ pub(super) struct JsonList {
 }
 
 impl JsonList {
-    /// Returns the output for the next page of items.
     pub(super) fn page(&mut self, items: impl Iterator<Item = Value>) -> String {
         let mut text = String::new();
         for item in items {

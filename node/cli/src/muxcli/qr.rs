@@ -22,15 +22,15 @@ struct TerminalSize {
     lines: usize,
 }
 
-/// Prints the QR code below the result. If `beside` is set, prints it to standard error so that JSON output stays
+/// Prints the QR code below the result. If `to_stderr` is set, prints it to standard error so that JSON output stays
 /// valid.
-pub(super) fn show(payment_request: &str, beside: bool) -> Result<(), Failure> {
-    let size = if beside {
+pub(super) fn show(payment_request: &str, to_stderr: bool) -> Result<(), Failure> {
+    let size = if to_stderr {
         rustix::termios::tcgetwinsize(stderr())
     } else {
         rustix::termios::tcgetwinsize(stdout())
     };
-    let room = match size {
+    let terminal = match size {
         Ok(size) if size.ws_col > 0 => {
             Some(TerminalSize { columns: size.ws_col.into(), lines: size.ws_row.into() })
         }
@@ -40,7 +40,7 @@ pub(super) fn show(payment_request: &str, beside: bool) -> Result<(), Failure> {
             .map(|columns| TerminalSize { columns, lines: variable("LINES").unwrap_or(usize::MAX) }),
     };
     // QR codes encode upper case more compactly, and bech32 is case-insensitive.
-    let picture = match draw(&payment_request.to_uppercase(), room) {
+    let picture = match draw(&payment_request.to_uppercase(), terminal) {
         Ok(picture) => picture,
         Err(why) => {
             output::note(&format!("muxcli: cannot show a QR code: {why}"));
@@ -48,15 +48,15 @@ pub(super) fn show(payment_request: &str, beside: bool) -> Result<(), Failure> {
         }
     };
     let lines = picture.lines().count();
-    if beside {
+    if to_stderr {
         output::note_own(&picture)
     } else {
         output::print_own(&picture)?
     }
-    if let Some(room) = room.filter(|room| room.lines < lines) {
+    if let Some(terminal) = terminal.filter(|terminal| terminal.lines < lines) {
         output::note(&format!(
             "muxcli: the QR code needs {lines} lines but this terminal has {}: enlarge the window or reduce the font size",
-            room.lines
+            terminal.lines
         ));
     }
     Ok(())
@@ -66,22 +66,19 @@ fn variable(name: &str) -> Option<usize> {
     std::env::var(name).ok()?.trim().parse().ok().filter(|size| *size > 0)
 }
 
-/// Renders `text` as a QR code.
-///
-/// # Errors
-/// Returns a message if `text` is empty or too long, or if the terminal is too narrow.
-fn draw(text: &str, room: Option<TerminalSize>) -> Result<String, String> {
+/// Renders `text` as a QR code. Fails if `text` is empty or too long, or if the terminal is too narrow.
+fn draw(text: &str, terminal: Option<TerminalSize>) -> Result<String, String> {
     if text.is_empty() {
         return Err("the cluster does not have this invoice's payment request".into());
     }
     // The lowest error correction level gives the smallest code, and is sufficient on a screen.
     let code = QrCode::with_error_correction_level(text, EcLevel::L)
         .map_err(|_| format!("{} characters exceed the capacity of a QR code", text.len()))?;
-    let columns = room.map_or(usize::MAX, |room| room.columns);
+    let columns = terminal.map_or(usize::MAX, |terminal| terminal.columns);
     let Some(margin) = MARGINS.into_iter().find(|margin| code.width() + 2 * margin <= columns) else {
         let least = code.width() + 2 * MARGINS[1];
         return Err(format!(
-            "it needs {least} columns but this terminal has {columns}: widen the window or reduce the font size"
+            "the code needs {least} columns but this terminal has {columns}: widen the window or reduce the font size"
         ));
     };
     let size = code.width() + 2 * margin;
@@ -111,7 +108,7 @@ mod tests {
     const TEXT: &str =
         "LNBC1PVJLUEZSP5ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSPP5QQQSYQCYQ5RQWZQFQQQSYQCYQ5RQWZQF";
 
-    fn room(columns: usize) -> Option<TerminalSize> {
+    fn terminal(columns: usize) -> Option<TerminalSize> {
         Some(TerminalSize { columns, lines: 24 })
     }
 
@@ -131,7 +128,7 @@ mod tests {
         for (columns, margin) in
             [(200, 4), (code.width() + 8, 4), (code.width() + 7, 2), (code.width() + 4, 2)]
         {
-            let seen = seen(&draw(TEXT, room(columns)).unwrap());
+            let seen = seen(&draw(TEXT, terminal(columns)).unwrap());
             assert!(seen.iter().all(|row| row.len() == code.width() + 2 * margin && row.len() <= columns));
             for (y, row) in seen.iter().enumerate() {
                 for (x, black) in row.iter().enumerate() {
@@ -148,7 +145,7 @@ mod tests {
     fn a_terminal_without_room_for_it_is_told_how_much_it_takes() {
         let code = QrCode::with_error_correction_level(TEXT, EcLevel::L).unwrap();
         let least = code.width() + 4;
-        let why = draw(TEXT, room(least - 1)).unwrap_err();
+        let why = draw(TEXT, terminal(least - 1)).unwrap_err();
         assert!(why.contains(&format!("needs {least} columns but this terminal has {}", least - 1)), "{why}");
         assert!(draw(TEXT, None).is_ok(), "without a terminal, the width is unlimited");
         assert!(draw(&"L".repeat(5_000), None).unwrap_err().contains("exceed the capacity"));

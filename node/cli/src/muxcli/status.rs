@@ -2,7 +2,7 @@
 
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::{health, json, pairs, table};
+use super::output::{health, json, pairs, render, table};
 use mux_proto::mux::v1::{
     FrontNodeStatus, GetStatusRequest, GetStatusResponse, Member, RestorationStatus, TransferLeaderRequest,
 };
@@ -23,11 +23,8 @@ pub(super) async fn transfer_leader(
 ) -> Result<String, Failure> {
     let request = client.request(TransferLeaderRequest { target: target.unwrap_or(0) });
     let answer = client.cluster().transfer_leader(request).await.map_err(Failure::of_write)?.into_inner();
-    Ok(if as_json {
-        json(&value!({ "leader": answer.leader }))
-    } else {
-        format!("replica {} is the leader\n", answer.leader)
-    })
+    let text = format!("replica {} is the leader\n", answer.leader);
+    Ok(render(as_json, &value!({ "leader": answer.leader }), &text))
 }
 
 fn to_text(status: &GetStatusResponse) -> String {

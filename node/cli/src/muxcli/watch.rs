@@ -27,7 +27,7 @@ const RESUME_PAUSE: Duration = Duration::from_millis(50);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Default time for which the client retries while no replica accepts the subscription.
-const PATIENCE: Duration = Duration::from_secs(600);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -> Result<(), Failure> {
     let hash = args.hash.map_or_else(Default::default, |hash| bytes::Bytes::copy_from_slice(&hash.0));
@@ -36,31 +36,31 @@ pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -
         from_now: args.after.is_none() && args.hash.is_none(),
         hash,
     };
-    let patience = client.timeout_or(PATIENCE);
+    let retry_for = client.timeout_or(RETRY_TIMEOUT);
     // The time since which no replica has accepted the subscription. Proxies and restarts often end streams, so that is
     // not reported as long as resubscribing succeeds.
-    let mut alone: Option<Instant> = None;
+    let mut failing_since: Option<Instant> = None;
     loop {
         let failure = match subscribe(&client, &mut request).await {
             Ok(events) => {
-                alone = None;
+                failing_since = None;
                 match follow(&client, events, &mut request, as_json).await {
                     Ok(()) => return Ok(()),
                     Err(failure) => failure,
                 }
             }
-            Err(failure @ Failure::Unavailable(_)) if alone.is_none() => {
+            Err(failure @ Failure::Unavailable(_)) if failing_since.is_none() => {
                 output::note(&format!("muxcli: {failure}; resuming as soon as a replica is available"));
-                alone = Some(Instant::now());
+                failing_since = Some(Instant::now());
                 failure
             }
             Err(failure) => failure,
         };
-        let is_over = alone.is_some_and(|since| since.elapsed() >= patience);
+        let is_over = failing_since.is_some_and(|since| since.elapsed() >= retry_for);
         if is_over || !matches!(failure, Failure::Unavailable(_)) {
             return Err(failure);
         }
-        tokio::time::sleep(if alone.is_some() { RETRY_PAUSE } else { RESUME_PAUSE }).await;
+        tokio::time::sleep(if failing_since.is_some() { RETRY_PAUSE } else { RESUME_PAUSE }).await;
         // If reconnecting fails, the next iteration reports the error.
         let _ = client.reconnect().await;
     }
@@ -99,7 +99,8 @@ async fn follow(
                 continue;
             }
         };
-        let event = event.ok_or_else(|| Failure::Unavailable("the event stream ended".into()))?;
+        let event = event
+            .ok_or_else(|| Failure::Unavailable("the replica closed the invoice event stream".into()))?;
         // Skip duplicates, which can arrive after switching to another replica.
         if event.sequence <= request.after_sequence {
             continue;
@@ -109,7 +110,7 @@ async fn follow(
         let line =
             if as_json { shown::json(&to_json(&event).to_string()).into_owned() } else { to_line(&event) };
         output::print(&format!("{line}\n"))?;
-        if !request.hash.is_empty() && is_end(event.invoice_state()) {
+        if !request.hash.is_empty() && is_finished(event.invoice_state()) {
             return Ok(());
         }
     }
@@ -117,7 +118,7 @@ async fn follow(
 
 /// Checks that the replica has a quorum. Replicas before 0.7.0 keep the stream open and silent when they lose it.
 async fn check_quorum(client: &Client) -> Result<(), Failure> {
-    if !client.has_choice() {
+    if !client.has_several_replicas() {
         return Ok(());
     }
     let request = client.request(ListInvoicesRequest { limit: 1, newest_first: true, ..Default::default() });
@@ -136,15 +137,9 @@ fn failure(status: tonic::Status) -> Failure {
     }
 }
 
-fn is_end(state: InvoiceState) -> bool {
-    match state {
-        InvoiceState::Settled | InvoiceState::Partial | InvoiceState::Canceled | InvoiceState::Expired => {
-            true
-        }
-        InvoiceState::Unspecified | InvoiceState::Open | InvoiceState::Accepted | InvoiceState::Settling => {
-            false
-        }
-    }
+fn is_finished(state: InvoiceState) -> bool {
+    use InvoiceState::{Canceled, Expired, Partial, Settled};
+    matches!(state, Settled | Partial | Canceled | Expired)
 }
 
 fn to_line(event: &SubscribeEventsResponse) -> String {

@@ -2,7 +2,7 @@
 
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::{json, note, short, table};
+use super::output::{json, render, short, table, warn};
 use clap::Subcommand;
 use mux_proto::mux::v1::{
     AddWebhookRequest, Attempt, DeadLetter, GetWebhookSecretRequest, ListWebhooksRequest,
@@ -150,11 +150,8 @@ async fn add(client: &Client, url: String, description: String, as_json: bool) -
     let answer = client.webhooks().add_webhook(request).await.map_err(Failure::of_write)?.into_inner();
     warn(&answer.warnings);
     let webhook = answer.webhook.unwrap_or_default();
-    Ok(if as_json {
-        json(&value!({ "webhook": to_json(&webhook), "secret": answer.secret }))
-    } else {
-        format!("webhook {} was added; its signing secret is:\n{}\n", webhook.id, answer.secret)
-    })
+    let text = format!("webhook {} was added; its signing secret is:\n{}\n", webhook.id, answer.secret);
+    Ok(render(as_json, &value!({ "webhook": to_json(&webhook), "secret": answer.secret }), &text))
 }
 
 async fn update(
@@ -169,10 +166,6 @@ async fn update(
     warn(&answer.warnings);
     let webhook = answer.webhook.unwrap_or_default();
     Ok(if as_json { json(&to_json(&webhook)) } else { format!("webhook {} was {done}\n", webhook.id) })
-}
-
-fn warn(warnings: &[String]) {
-    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
 }
 
 async fn list(client: &Client) -> Result<Vec<Webhook>, Failure> {
@@ -212,14 +205,8 @@ fn format_attempt(attempt: &Attempt, as_json: bool) -> Result<String, Failure> {
     if !attempt.delivered {
         return Err(Failure::Refused(format!("delivery failed: {}", attempt.error)));
     }
-    Ok(if as_json {
-        json(&value!({
-            "delivered": true,
-            "duration_ms": attempt.duration_ms,
-        }))
-    } else {
-        format!("delivered in {} ms\n", attempt.duration_ms)
-    })
+    let text = format!("delivered in {} ms\n", attempt.duration_ms);
+    Ok(render(as_json, &value!({ "delivered": true, "duration_ms": attempt.duration_ms }), &text))
 }
 
 fn to_table(webhooks: &[Webhook]) -> String {

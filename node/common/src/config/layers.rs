@@ -91,9 +91,6 @@ impl ConfigSources {
     }
 
     /// Returns the merged values of all sources.
-    ///
-    /// # Errors
-    /// Returns [`ConfigError`] if a source cannot be read.
     pub fn merged(&self) -> Result<Dict, ConfigError> {
         let data = self.figment.data().map_err(|error| ConfigError {
             file: self.file.clone(),

@@ -17,8 +17,8 @@ const SIMILAR: f64 = 0.8;
 /// Maximum number of errors to report. A file with more errors is probably the wrong file, or corrupt.
 const MISTAKES_MAX: usize = 100;
 
-/// serde's description of the boolean type.
-const A_SWITCH: &str = "a boolean";
+/// The text with which serde's type errors say that a boolean was expected.
+const EXPECTED_BOOLEAN: &str = "a boolean";
 
 /// The separator between the cause and the suggested fix in error messages from [`crate::input`].
 const REMEDY: &str = ": write ";
@@ -188,7 +188,7 @@ impl<'a> ConfigReader<'a> {
 /// Converts a quoted number or boolean to its value. Returns `None` for any other value.
 fn unquoted(value: &Value, expected: &str) -> Option<Value> {
     let text = value.as_str()?.trim();
-    if expected == A_SWITCH {
+    if expected == EXPECTED_BOOLEAN {
         return switch(text).ok().map(Value::from);
     }
     text.parse::<u64>().map(Value::from).or_else(|_| text.parse::<f64>().map(Value::from)).ok()
@@ -207,7 +207,7 @@ fn in_words(expected: &impl ToString) -> String {
         "u32" => format!("a whole number up to {}", u32::MAX),
         "u64" | "usize" => "a whole number".into(),
         "f32" | "f64" => "a number".into(),
-        A_SWITCH => "true or false".into(),
+        EXPECTED_BOOLEAN => "true or false".into(),
         other => other.into(),
     }
 }

@@ -150,9 +150,6 @@ impl Address {
 }
 
 /// Parses a host name, an IP address or a certificate wildcard (`*.example.org`), and drops any scheme and port.
-///
-/// # Errors
-/// Returns [`AddressError`] if the text contains no valid host.
 pub fn host(text: &str) -> Result<String, AddressError> {
     let plain = plain(text);
     if plain.parse::<IpAddr>().is_ok() {
@@ -190,9 +187,6 @@ pub fn listener(text: &str) -> Result<SocketAddr, AddressError> {
 }
 
 /// Deserializes a listen address with [`listener`], for `deserialize_with`.
-///
-/// # Errors
-/// See [`listener`].
 pub fn listener_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     struct Listener;
     impl Visitor<'_> for Listener {

@@ -1,25 +1,23 @@
 //! Parses and formats amounts, which always have a unit.
 
 use super::normalize::plain;
-use super::number::{MarkMeaning, MarkMeanings, Number};
+use super::number::{DecimalNumber, SeparatorMeaning, SeparatorRules};
 use mux_raft::types::Msat;
 
 const MSAT_PER_SAT: u64 = 1_000;
 const MSAT_PER_BTC: u64 = 100_000_000_000;
 const SAT_PER_MEGASAT: u64 = 1_000_000;
 
-/// The default fix to suggest in an error message.
 const EXAMPLES: &str = "write an amount such as 2500sat, 1000msat or 0.001btc";
 
-/// The unit of an amount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unit {
+enum AmountUnit {
     Msat,
     Sat,
     Btc,
 }
 
-impl Unit {
+impl AmountUnit {
     fn named(name: &str) -> Option<Self> {
         match name.to_lowercase().as_str() {
             "msat" | "msats" | "millisat" | "millisats" | "millisatoshi" | "millisatoshis" => {
@@ -51,10 +49,11 @@ impl Unit {
     /// in btc is a decimal mark. The other cases are ambiguous. `1.500 sat` means 1500 sat in many locales, but earlier
     /// versions printed it for 1.5 sat. `1,500 btc` means 1500 btc in English, but 1.5 btc in locales with a decimal
     /// comma.
-    fn marks(self) -> MarkMeanings {
+    fn marks(self) -> SeparatorRules {
+        use SeparatorMeaning::{Ambiguous, Decimal, Thousands};
         match self {
-            Self::Msat | Self::Sat => MarkMeanings { comma: MarkMeaning::Groups, point: MarkMeaning::Either },
-            Self::Btc => MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides },
+            Self::Msat | Self::Sat => SeparatorRules { comma: Thousands, point: Ambiguous },
+            Self::Btc => SeparatorRules { comma: Ambiguous, point: Decimal },
         }
     }
 }
@@ -90,20 +89,21 @@ pub fn parse_amount(text: &str) -> Result<Msat, String> {
             Err(format!("{text:?} is not a valid amount: {EXAMPLES}"))
         }
         ("", "") => {
-            let other = if number.contains(['.', ',']) { Unit::Btc } else { Unit::Msat };
-            Err(with_remedies(text, "has no unit", with_units(number, &[Unit::Sat, other])))
+            let other = if number.contains(['.', ',']) { AmountUnit::Btc } else { AmountUnit::Msat };
+            Err(with_remedies(text, "has no unit", with_units(number, &[AmountUnit::Sat, other])))
         }
         // The symbol means bitcoin, or satoshi under BIP 177. A fractional amount can only mean bitcoin.
         ("₿", "") | ("", "₿") => {
-            let units: &[Unit] = if number.contains('.') { &[Unit::Btc] } else { &[Unit::Sat, Unit::Btc] };
+            let units: &[AmountUnit] =
+                if number.contains('.') { &[AmountUnit::Btc] } else { &[AmountUnit::Sat, AmountUnit::Btc] };
             Err(with_remedies(text, "has an ambiguous unit", with_units(number, units)))
         }
         (name, "") | ("", name) if may_be_mega(name) => {
-            let mut remedies = with_units(number, &[Unit::Msat]);
+            let mut remedies = with_units(number, &[AmountUnit::Msat]);
             remedies.extend(mega(number));
             Err(AmountError::Unclear(remedies).text(text))
         }
-        (name, "") | ("", name) => match Unit::named(name) {
+        (name, "") | ("", name) => match AmountUnit::named(name) {
             Some(unit) => read(number, unit).map_err(|wrong| wrong.text(text)),
             None => Err(format!("{name:?} is not a known unit: use msat, sat or btc")),
         },
@@ -125,7 +125,7 @@ impl AmountError {
             Self::Unclear(remedies) => {
                 let wrong = match remedies.len() {
                     0 => "is not a valid amount",
-                    1 => "has an unclear number format or unit",
+                    1 => "has a number format or unit that could be misread",
                     _ => "is ambiguous",
                 };
                 with_remedies(typed, wrong, remedies)
@@ -135,23 +135,20 @@ impl AmountError {
     }
 }
 
-fn read(number: &str, unit: Unit) -> Result<Msat, AmountError> {
+fn read(number: &str, unit: AmountUnit) -> Result<Msat, AmountError> {
     let unclear = |readings: Vec<String>| {
         AmountError::Unclear(readings.iter().filter_map(|reading| clear(reading, unit)).collect())
     };
-    let number = Number::read(number, unit.marks()).map_err(|wrong| unclear(wrong.readings))?;
+    let number = DecimalNumber::read(number, unit.marks()).map_err(|wrong| unclear(wrong.readings))?;
     number.times(unit.msat()).map(Msat).ok_or(AmountError::Impossible)
 }
 
 /// Formats one possible interpretation of the input (`reading`, written with a decimal point) as an amount that the
 /// parser accepts. Returns `None` if it is not a valid amount in `unit`.
-fn clear(reading: &str, unit: Unit) -> Option<String> {
-    let number =
-        Number::read(reading, MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides })
-            .ok()?;
-    let amount_msat = number.times(unit.msat())?;
+fn clear(reading: &str, unit: AmountUnit) -> Option<String> {
+    let amount_msat = DecimalNumber::reading_times(reading, unit.msat())?;
     // Do not call `read` here: it calls this function for rejected input, so the calls would recurse.
-    let taken = Number::read(reading, unit.marks()).ok().and_then(|number| number.times(unit.msat()));
+    let taken = DecimalNumber::read(reading, unit.marks()).ok().and_then(|number| number.times(unit.msat()));
     Some(if taken == Some(amount_msat) {
         format!("{reading}{}", unit.name())
     } else {
@@ -160,8 +157,8 @@ fn clear(reading: &str, unit: Unit) -> Option<String> {
 }
 
 /// Suggests valid spellings of `number` in each of `units`.
-fn with_units(number: &str, units: &[Unit]) -> Vec<String> {
-    let with = |unit: &Unit| match read(number, *unit) {
+fn with_units(number: &str, units: &[AmountUnit]) -> Vec<String> {
+    let with = |unit: &AmountUnit| match read(number, *unit) {
         Ok(_) => vec![format!("{number}{}", unit.name())],
         Err(AmountError::Unclear(remedies)) => remedies,
         Err(AmountError::Impossible) => Vec::new(),
@@ -172,7 +169,7 @@ fn with_units(number: &str, units: &[Unit]) -> Vec<String> {
 /// Converts `number` from millions of satoshi to an amount in sat. Returns `None` if the number is ambiguous, or if the
 /// result is fractional or too large.
 fn mega(number: &str) -> Option<String> {
-    let sat = Number::read(number, Unit::Sat.marks()).ok()?.times(SAT_PER_MEGASAT)?;
+    let sat = DecimalNumber::read(number, AmountUnit::Sat.marks()).ok()?.times(SAT_PER_MEGASAT)?;
     sat.checked_mul(MSAT_PER_SAT).map(|_| format!("{sat}sat"))
 }
 
@@ -290,9 +287,9 @@ mod tests {
 
     /// Extracts the suggested inputs from an error message.
     fn remedies(wrong: &str) -> Vec<&str> {
-        let told =
-            wrong.rsplit_once("write ").map_or("", |(_, told)| told.trim_start_matches("an amount such as "));
-        told.split(" or ").flat_map(|told| told.split(", ")).filter(|told| !told.is_empty()).collect()
+        let list = wrong.rsplit_once("write ").map_or("", |(_, list)| list);
+        let list = list.trim_start_matches("an amount such as ");
+        list.split(" or ").flat_map(|part| part.split(", ")).filter(|part| !part.is_empty()).collect()
     }
 
     proptest! {

@@ -2,9 +2,8 @@
 
 use super::amount::parse_amount;
 use super::normalize::plain;
-use super::number::{MarkMeaning, MarkMeanings, Number};
+use super::number::{DecimalNumber, SeparatorMeaning, SeparatorRules};
 
-/// The default fix to suggest in an error message.
 const EXAMPLES: &str = "write only digits, such as 1000";
 
 /// Bit offset and width of each part of a short channel id: block, transaction and output.
@@ -22,9 +21,6 @@ pub fn count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
 }
 
 /// Parses a number of blocks, with an optional `block` or `blocks` suffix.
-///
-/// # Errors
-/// See [`count`].
 pub fn blocks<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let plain = plain(text).to_lowercase();
     let number = plain.strip_suffix("blocks").or_else(|| plain.strip_suffix("block"));
@@ -35,9 +31,6 @@ pub fn blocks<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
 }
 
 /// Parses a bare number of msat, or an amount with a unit.
-///
-/// # Errors
-/// See [`count`].
 pub fn millisat(text: &str) -> Result<u32, String> {
     if !text.contains(char::is_alphabetic) {
         return count(text);
@@ -46,9 +39,6 @@ pub fn millisat(text: &str) -> Result<u32, String> {
 }
 
 /// Parses a short channel id in either of LND's formats, `638x2765x0` or `701488372187136`.
-///
-/// # Errors
-/// See [`count`].
 pub fn channel(text: &str) -> Result<u64, String> {
     let plain = plain(text).to_lowercase();
     let parts: Vec<&str> = plain.split(['x', ':']).collect();
@@ -66,23 +56,18 @@ pub fn channel(text: &str) -> Result<u64, String> {
 }
 
 fn read(text: &str) -> Result<u64, String> {
-    let number = Number::read(text, MarkMeanings { comma: MarkMeaning::Groups, point: MarkMeaning::Either });
-    let readings = match number {
+    let rules = SeparatorRules { comma: SeparatorMeaning::Thousands, point: SeparatorMeaning::Ambiguous };
+    let readings = match DecimalNumber::read(text, rules) {
         Ok(number) => match number.times(1) {
             Some(number) => return Ok(number),
             None => Vec::new(),
         },
         Err(unclear) => unclear.readings,
     };
-    let clear = |reading: &String| {
-        let number =
-            Number::read(reading, MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides })
-                .ok()?;
-        number.times(1).map(|number| number.to_string())
-    };
+    let clear = |reading: &String| DecimalNumber::reading_times(reading, 1).map(|number| number.to_string());
     match readings.iter().filter_map(clear).collect::<Vec<_>>().join(" or ") {
-        told if told.is_empty() => Err(format!("is not a whole number: {EXAMPLES}")),
-        told => Err(format!("is ambiguous: write {told}")),
+        suggestion if suggestion.is_empty() => Err(format!("is not a whole number: {EXAMPLES}")),
+        suggestion => Err(format!("is ambiguous: write {suggestion}")),
     }
 }
 
@@ -100,7 +85,7 @@ mod tests {
         }
         assert_eq!(["80 blocks", "80", "1 Block"].map(blocks::<u16>), [Ok(80), Ok(80), Ok(1)]);
         assert_eq!(["1sat", "1,000 msat", "1000"].map(millisat), [Ok(1_000), Ok(1_000), Ok(1_000)]);
-        for (wrong, told) in [
+        for (wrong, suggestion) in [
             (count::<u32>("1.000"), "write 1000 or 1"),
             (count::<u32>("1.5"), "write only digits"),
             (count::<u32>("many"), "\"many\" is not a whole number"),
@@ -113,7 +98,7 @@ mod tests {
             (millisat("1btc"), "too large"),
         ] {
             let wrong = wrong.unwrap_err();
-            assert!(wrong.contains(told), "{wrong}");
+            assert!(wrong.contains(suggestion), "{wrong}");
         }
     }
 

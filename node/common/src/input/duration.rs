@@ -1,11 +1,10 @@
 //! Parses durations such as `90`, `1h`, `2 days` and `1h 30min`.
 
 use super::normalize::plain;
-use super::number::{MarkMeaning, MarkMeanings, Number};
+use super::number::{DecimalNumber, SeparatorMeaning, SeparatorRules};
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 use std::fmt;
 
-/// The default fix to suggest in an error message.
 const EXAMPLES: &str = "write a duration such as 90s, 15min, 1h or 2d";
 
 /// The unit of a duration.
@@ -104,8 +103,8 @@ pub fn parse_duration(text: &str, wanted: Unit) -> Result<u64, String> {
         units = units.saturating_add(1);
     }
     if !total_ms.is_multiple_of(wanted.ms()) {
-        let told = neighbours(total_ms, wanted).join(" or ");
-        return Err(format!("{text:?} is not a whole number of {}: write {told}", wanted.name()));
+        let suggestion = neighbours(total_ms, wanted).join(" or ");
+        return Err(format!("{text:?} is not a whole number of {}: write {suggestion}", wanted.name()));
     }
     Ok(total_ms / wanted.ms())
 }
@@ -118,16 +117,10 @@ fn neighbours(ms: u64, wanted: Unit) -> Vec<String> {
 }
 
 fn read(text: &str, number: &str, (name, unit): (&str, Unit), wanted: Unit) -> Result<u64, String> {
-    let number =
-        Number::read(number, MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Either });
-    let number = number.map_err(|unclear| {
+    let rules = SeparatorRules { comma: SeparatorMeaning::Ambiguous, point: SeparatorMeaning::Ambiguous };
+    let number = DecimalNumber::read(number, rules).map_err(|unclear| {
         let clear = |reading: &String| {
-            let clear = Number::read(
-                reading,
-                MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Divides },
-            )
-            .ok();
-            match (clear.and_then(|number| number.times(unit.ms())), reading.split_once('.')) {
+            match (DecimalNumber::reading_times(reading, unit.ms()), reading.split_once('.')) {
                 (None, _) => Vec::new(),
                 (Some(ms), _) if !ms.is_multiple_of(wanted.ms()) => neighbours(ms, wanted),
                 // Append a zero, so that the three decimals cannot be read as a thousands group.
@@ -138,8 +131,8 @@ fn read(text: &str, number: &str, (name, unit): (&str, Unit), wanted: Unit) -> R
             }
         };
         match unclear.readings.iter().flat_map(clear).collect::<Vec<_>>().join(" or ") {
-            told if told.is_empty() => format!("{text:?} is not a valid duration: {EXAMPLES}"),
-            told => format!("{text:?} is ambiguous: write {told}"),
+            suggestion if suggestion.is_empty() => format!("{text:?} is not a valid duration: {EXAMPLES}"),
+            suggestion => format!("{text:?} is ambiguous: write {suggestion}"),
         }
     })?;
     number
@@ -148,33 +141,21 @@ fn read(text: &str, number: &str, (name, unit): (&str, Unit), wanted: Unit) -> R
 }
 
 /// Parses a duration into seconds.
-///
-/// # Errors
-/// See [`parse_duration`].
 pub fn seconds(text: &str) -> Result<u64, String> {
     parse_duration(text, Unit::Second)
 }
 
 /// Parses a duration into milliseconds.
-///
-/// # Errors
-/// See [`parse_duration`].
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     parse_duration(text, Unit::Millisecond)
 }
 
 /// Deserializes seconds from a number or a duration string, for `deserialize_with`.
-///
-/// # Errors
-/// Fails if the value is neither a non-negative number nor a valid duration.
 pub fn seconds_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     deserializer.deserialize_any(DurationVisitor(Unit::Second))
 }
 
 /// Deserializes milliseconds from a number or a duration string, for `deserialize_with`.
-///
-/// # Errors
-/// Fails if the value is neither a non-negative number nor a valid duration.
 pub fn milliseconds_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     deserializer.deserialize_any(DurationVisitor(Unit::Millisecond))
 }
@@ -261,9 +242,9 @@ mod tests {
         #[test]
         fn what_is_told_to_write_is_taken(text in "[0-9]{1,4}[.,][0-9]{1,4} ?(ms|s|min|h|d)") {
             if let Err(wrong) = seconds(&text)
-                && let Some((_, told)) = wrong.split_once("write ")
+                && let Some((_, suggestion)) = wrong.split_once("write ")
             {
-                for remedy in told.split(" or ") {
+                for remedy in suggestion.split(" or ") {
                     prop_assert!(remedy.starts_with("a duration such as") || seconds(remedy).is_ok(), "{}", wrong);
                 }
             }

@@ -22,9 +22,6 @@ where
 }
 
 /// Deserializes an identifier with [`parse_identifier`], for `deserialize_with`.
-///
-/// # Errors
-/// See [`parse_identifier`].
 pub fn identifier_of<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

@@ -37,7 +37,7 @@ pub fn text(text: &str) -> String {
     if message(text) != text || text.contains(PEM_KEY) { MASK.to_owned() } else { without_user(text) }
 }
 
-/// Formats a path as the user entered it, before it was resolved. Masks it only if the whole value is a secret.
+/// Formats a path for output, as the user entered it. Masks it only if the whole value looks like a secret.
 pub fn given(path: &str) -> String {
     if is_secret(path) { MASK.to_owned() } else { path.to_owned() }
 }
@@ -159,8 +159,8 @@ mod tests {
     #[test]
     fn of_a_message_only_the_secret_is_masked() {
         let digits = "ab".repeat(32);
-        let said = format!("cannot open the seed file /etc/mux/{digits}: No such file");
-        assert_eq!(message(&said), "cannot open the seed file /etc/mux/***: No such file");
+        let output = format!("cannot open the seed file /etc/mux/{digits}: No such file");
+        assert_eq!(message(&output), "cannot open the seed file /etc/mux/***: No such file");
         for key in ["-----BEGIN PRIVATE KEY-----\nMIGH", r"-----BEGIN PRIVATE KEY-----\nMIGH"] {
             assert!(!message(&format!("it is {key:?}")).contains("MIGH"), "{key}");
         }
@@ -199,8 +199,8 @@ mod tests {
                 ];
                 for form in forms {
                     prop_assert!(is_secret(&form), "{}", form);
-                    for said in [form.clone(), format!("/etc/mux/{form}"), format!("seed_file={form}, it says")] {
-                        prop_assert!(!message(&said).contains(&form), "{}", said);
+                    for output in [form.clone(), format!("/etc/mux/{form}"), format!("seed_file={form}, it says")] {
+                        prop_assert!(!message(&output).contains(&form), "{}", output);
                     }
                     prop_assert_eq!(path(&Path::new("/etc/mux").join(&form)), MASK);
                 }

@@ -8,7 +8,6 @@ use std::path::Path;
 pub const NO_FILE_REMEDY: &str = "replace the directory with the file: Docker creates a directory if a file to mount is missing, so \
                                          remove that directory on the host first";
 
-/// Path of the kernel's mount table.
 const MOUNTS: &str = "/proc/self/mounts";
 
 /// Returns whether `mode` grants any permission to all users.

@@ -3,29 +3,27 @@
 
 /// An unambiguous decimal number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Number {
+pub(super) struct DecimalNumber {
     /// The digits before the decimal mark, possibly empty.
     whole: String,
     /// The digits after the decimal mark, possibly empty.
     fraction: String,
 }
 
-/// The meaning of a single comma or point that is followed by three digits, as in `1,500` and `1.500`.
+/// The meaning of a single comma or point that is followed by three digits, as in `1,500` and `1.500`. A number
+/// with an `Ambiguous` separator is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MarkMeaning {
-    /// A thousands separator.
-    Groups,
-    /// A decimal mark.
-    Divides,
-    /// Ambiguous, so the number is rejected.
-    Either,
+pub(super) enum SeparatorMeaning {
+    Thousands,
+    Decimal,
+    Ambiguous,
 }
 
-/// The meanings of a single comma and of a single point.
+/// How to interpret the comma in `1,500` and the point in `1.500`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MarkMeanings {
-    pub(super) comma: MarkMeaning,
-    pub(super) point: MarkMeaning,
+pub(super) struct SeparatorRules {
+    pub(super) comma: SeparatorMeaning,
+    pub(super) point: SeparatorMeaning,
 }
 
 /// The error for an ambiguous or malformed number.
@@ -35,9 +33,15 @@ pub(super) struct NumberError {
     pub(super) readings: Vec<String>,
 }
 
-impl Number {
+impl DecimalNumber {
+    /// Parses one of the `readings` of a [`NumberError`] and multiplies it by `factor`.
+    pub(super) fn reading_times(reading: &str, factor: u64) -> Option<u64> {
+        let rules = SeparatorRules { comma: SeparatorMeaning::Ambiguous, point: SeparatorMeaning::Decimal };
+        Self::read(reading, rules).ok()?.times(factor)
+    }
+
     /// Parses digits with separators. Underscores are ignored. Spaces and apostrophes must separate thousands.
-    pub(super) fn read(text: &str, marks: MarkMeanings) -> Result<Self, NumberError> {
+    pub(super) fn read(text: &str, marks: SeparatorRules) -> Result<Self, NumberError> {
         let nothing = || NumberError { readings: Vec::new() };
         let text = text.replace('_', "");
         let (text, spaced) = without_blanks(&text).ok_or_else(nothing)?;
@@ -49,8 +53,12 @@ impl Number {
         let last = text.rfind(['.', ',']).and_then(|at| text.get(at..).map(|rest| rest.starts_with(',')));
         match (points, commas, last) {
             (0, 0, _) => Ok(Self::new(&text, "")),
-            (1, 0, _) => Self::marked(&text, '.', if spaced { MarkMeaning::Divides } else { marks.point }),
-            (0, 1, _) => Self::marked(&text, ',', if spaced { MarkMeaning::Divides } else { marks.comma }),
+            (1, 0, _) => {
+                Self::marked(&text, '.', if spaced { SeparatorMeaning::Decimal } else { marks.point })
+            }
+            (0, 1, _) => {
+                Self::marked(&text, ',', if spaced { SeparatorMeaning::Decimal } else { marks.comma })
+            }
             (0, _, _) => ungrouped(&text, ',').map(|whole| Self::new(&whole, "")).ok_or_else(nothing),
             (_, 0, _) => ungrouped(&text, '.').map(|whole| Self::new(&whole, "")).ok_or_else(nothing),
             (1, _, Some(false)) => {
@@ -67,14 +75,14 @@ impl Number {
     }
 
     /// Parses a number that contains exactly one comma or point, `mark`.
-    fn marked(text: &str, mark: char, meaning: MarkMeaning) -> Result<Self, NumberError> {
+    fn marked(text: &str, mark: char, meaning: SeparatorMeaning) -> Result<Self, NumberError> {
         let (whole, fraction) = text.split_once(mark).unwrap_or((text, ""));
         let divided = format!("{whole}.{fraction}");
         let grouped = format!("{whole}{fraction}");
         match (is_grouped(&[whole, fraction]), meaning) {
             (_, _) if fraction.is_empty() => Ok(Self::new(whole, "")),
-            (true, MarkMeaning::Groups) => Ok(Self::new(&grouped, "")),
-            (true, MarkMeaning::Either) => Err(NumberError { readings: vec![grouped, divided] }),
+            (true, SeparatorMeaning::Thousands) => Ok(Self::new(&grouped, "")),
+            (true, SeparatorMeaning::Ambiguous) => Err(NumberError { readings: vec![grouped, divided] }),
             // Reject a decimal comma even when it is unambiguous. Accepting `1,5` would encourage the user to write
             // `1,500` for 1.5, which could be parsed as 1500.
             (_, _) if mark == ',' => Err(NumberError { readings: vec![divided] }),
@@ -133,10 +141,11 @@ fn is_grouped(groups: &[&str]) -> bool {
 mod tests {
     use super::*;
 
-    const DOUBTFUL: MarkMeanings = MarkMeanings { comma: MarkMeaning::Either, point: MarkMeaning::Either };
+    const DOUBTFUL: SeparatorRules =
+        SeparatorRules { comma: SeparatorMeaning::Ambiguous, point: SeparatorMeaning::Ambiguous };
 
     fn read(text: &str) -> Result<u64, Vec<String>> {
-        let number = Number::read(text, DOUBTFUL).map_err(|unclear| unclear.readings)?;
+        let number = DecimalNumber::read(text, DOUBTFUL).map_err(|unclear| unclear.readings)?;
         number.times(1_000).ok_or_else(Vec::new)
     }
 

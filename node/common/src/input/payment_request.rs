@@ -63,7 +63,7 @@ pub fn parse_payment_request(text: &str) -> Result<Bolt11Invoice, PaymentRequest
     if text.is_empty() {
         return Err(PaymentRequestError::Empty);
     }
-    if let Some((what, remedy)) = relative(&text, &lower) {
+    if let Some((what, remedy)) = related_format(&text, &lower) {
         return Err(PaymentRequestError::Other { what, remedy });
     }
     Err(match wrong {
@@ -92,7 +92,7 @@ fn bare(text: &str) -> String {
 
 /// Recognizes a format that is mistaken for a payment request, and returns its name and a remedy. `lower` is `text` in
 /// lower case.
-fn relative(text: &str, lower: &str) -> Option<(&'static str, &'static str)> {
+fn related_format(text: &str, lower: &str) -> Option<(&'static str, &'static str)> {
     let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let begins = |beginnings: &[&str]| beginnings.iter().any(|beginning| lower.starts_with(beginning));
     let (user, host) = lower.split_once('@').unwrap_or((lower, ""));
@@ -152,7 +152,7 @@ mod tests {
     fn what_is_pasted_by_mistake_is_called_by_its_name() {
         let key = format!("02{}", "ab".repeat(32));
         let lnurl = "LNURL1DP68GURN8GHJ7UM9WFMXJCM99E3K7MF0V9CXJ0M385EKVCENXC6R2C35XVUKXEFCV5MKVV34X5EKZD3EV56NYD3HXQURZEPEXEJXXEPNXSCRVWFNV9NXZCN9XQ6XYEFHVGCXXCMYXYMNSERXFQ5FNS";
-        for (text, told) in [
+        for (text, expected) in [
             ("", "the payment request is empty"),
             (lnurl, "this is an LNURL"),
             (&format!("lightning:{lnurl}"), "this is an LNURL"),
@@ -173,9 +173,9 @@ mod tests {
             (&DONATION.replacen("pvj", "pvk", 1), "wrong or missing"),
             ("abandon abandon ability", "this is not a payment request: a payment request begins with lnbc"),
         ] {
-            let said = parse_payment_request(text).unwrap_err().to_string();
-            assert!(said.contains(told), "{text}: {said}");
-            assert!(text.is_empty() || !said.contains(text), "it may be a secret: {said}");
+            let error = parse_payment_request(text).unwrap_err().to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+            assert!(text.is_empty() || !error.contains(text), "it may be a secret: {error}");
         }
     }
 

@@ -3,9 +3,6 @@
 use super::normalize::plain;
 
 /// Parses `true`, `yes`, `on` or `1`, and `false`, `no`, `off` or `0`, ignoring case.
-///
-/// # Errors
-/// Returns a message for the user if the text is none of these.
 pub fn switch(text: &str) -> Result<bool, String> {
     match plain(text).to_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),

@@ -8,7 +8,8 @@ use tracing_subscriber::filter::LevelFilter;
 /// Directives that cap the HTTP/2 crates at `info`. At `debug` and `trace` they log frames, which contain macaroons.
 const NEVER_BELOW_INFO: [&str; 4] = ["h2=info", "hyper=info", "hyper_util=info", "tonic=info"];
 
-/// The targets that log alarms. Targets match by prefix, so `muxd` includes every `muxd_*` crate.
+/// This project's log targets, whose `ALARM` lines must stay visible. Targets match by prefix, so `muxd` includes every
+/// `muxd_*` crate.
 const OWN: [&str; 2] = ["muxd", "mux_raft"];
 
 /// The other crate names that are recognized in a filter, rather than treated as typos.

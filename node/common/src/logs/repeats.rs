@@ -10,10 +10,9 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata};
 use tracing_subscriber::layer::{Context, Filter};
 
-/// Maximum number of lines per call site in one [`WINDOW`].
+/// Maximum number of lines per call site in one [`WINDOW`] of the rate limit.
 const LINES_MAX: u32 = 2;
 
-/// Length of the rate limit window.
 const WINDOW: Duration = Duration::from_secs(600);
 
 /// Prefix of the log targets that are rate-limited.
@@ -84,9 +83,9 @@ mod tests {
     use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 
     #[derive(Clone, Default)]
-    struct Lines(Arc<Mutex<Vec<u8>>>);
+    struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Lines {
+    impl Write for CapturedOutput {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -99,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_cause_has_a_few_lines_and_others_are_told_all_the_same() {
-        let lines = Lines::default();
+        let lines = CapturedOutput::default();
         let writer = lines.clone();
         let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone());
         let subscriber = tracing_subscriber::registry().with(layer.with_filter(RepeatFilter::default()));
@@ -123,9 +122,9 @@ mod tests {
     fn after_a_while_it_is_told_again() {
         let start = Instant::now();
         let mut window = RateLimitWindow { since: start, lines: 0 };
-        let told =
+        let is_logged =
             |window: &mut RateLimitWindow, seconds| window.lets_through(start + Duration::from_secs(seconds));
-        assert_eq!([0, 1, 2, 599].map(|seconds| told(&mut window, seconds)), [true, true, false, false]);
-        assert_eq!([600, 601, 602].map(|seconds| told(&mut window, seconds)), [true, true, false]);
+        assert_eq!([0, 1, 2, 599].map(|seconds| is_logged(&mut window, seconds)), [true, true, false, false]);
+        assert_eq!([600, 601, 602].map(|seconds| is_logged(&mut window, seconds)), [true, true, false]);
     }
 }

@@ -1,4 +1,5 @@
-//! The released [`Screener`] trait, which takes LND's wire types. Links use [`HtlcScreener`] internally.
+//! The [`Screener`] trait, which takes LND's protobuf types and is kept because it is part of the stable Rust API.
+//! Links use [`HtlcScreener`] instead.
 
 use super::{request_from_lnd, request_to_lnd};
 use mux_proto::routerrpc::ForwardHtlcInterceptRequest;

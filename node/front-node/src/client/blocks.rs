@@ -18,7 +18,9 @@ impl LndClient {
         let mut epochs = self.block_epochs().await?;
         let first = async {
             let epoch = epochs.message().await?;
-            epoch.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended without a block"))
+            epoch.map(Response::new).ok_or_else(|| {
+                Status::unavailable("LND closed the block subscription before it sent a block")
+            })
         };
         Ok(self.once("RegisterBlockEpochNtfn", first).await?.height)
     }

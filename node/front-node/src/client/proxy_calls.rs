@@ -8,13 +8,9 @@ use std::sync::atomic::Ordering;
 use tonic::Status;
 
 impl LndClient {
-    /// Waits until LND has received the earlier calls on this connection.
-    ///
-    /// For a proxy, any response from LND is enough, including an error: it can intercept even if LND stores no HTLC
-    /// resolutions or the macaroon may not read them. A replica needs the resolutions, so its call must succeed.
-    ///
-    /// # Errors
-    /// LND did not respond. For a replica, see [`Self::answers`].
+    /// Waits until LND has received the earlier calls on this connection. For a proxy, any response is enough,
+    /// including an error: it can intercept even if LND stores no HTLC resolutions or the macaroon may not read them. A
+    /// replica needs the resolutions, so its call must succeed.
     pub async fn hears(&self) -> Result<(), LndError> {
         if self.expected.is_some() {
             return self.answers().await;

@@ -79,7 +79,8 @@ pub struct InvoiceSpec {
     pub amount_msat: Msat,
     /// Description that the payer sees.
     pub description: InvoiceDescription,
-    /// Label in the payment secret, readable only by the cluster. Ignored for hold invoices.
+    /// A tag to embed in the payment secret, such as the invoice's Lightning address. Only the cluster can read it.
+    /// Ignored for hold invoices.
     pub label: Option<Label>,
     /// Seconds from now until the invoice expires, in 1..=[`EXPIRY_S_MAX`].
     pub expiry_s: u64,
@@ -142,7 +143,7 @@ pub enum InvoiceError {
     #[error("front node {0} or its scid appears twice among the route hints")]
     DuplicateHint(NodePubkey),
     /// A route hint has an invalid public key.
-    #[error("front node {0} has no valid public key")]
+    #[error("cannot add a route hint for front node {0}: its public key is invalid")]
     InvalidHint(NodePubkey),
     /// The timestamp is out of range, which means that the clock is wrong by millennia.
     #[error("the Unix time {0} s is out of range for an invoice: check the system clock")]
@@ -159,9 +160,6 @@ pub fn amount_msat(value: i64) -> Result<Msat, InvoiceError> {
 }
 
 /// Creates and signs an invoice. `now_s` is in seconds since the Unix epoch.
-///
-/// # Errors
-/// [`InvoiceError`] if `spec` is invalid.
 pub fn create(
     keys: &ClusterKeys,
     network: Network,
@@ -202,15 +200,13 @@ fn check(spec: &InvoiceSpec) -> Result<(), InvoiceError> {
     if spec.amount_msat.0 > SUPPLY_MSAT {
         return Err(InvoiceError::AmountTooLarge(spec.amount_msat.0));
     }
-    if let InvoiceDescription::Plain(text) = &spec.description
-        && text.len() > DESCRIPTION_BYTES_MAX
-    {
-        return Err(InvoiceError::DescriptionTooLong(text.len()));
-    }
-    if let InvoiceDescription::Plain(text) = &spec.description
-        && let Some(at) = text.find('\0')
-    {
-        return Err(InvoiceError::NulInDescription(at));
+    if let InvoiceDescription::Plain(text) = &spec.description {
+        if text.len() > DESCRIPTION_BYTES_MAX {
+            return Err(InvoiceError::DescriptionTooLong(text.len()));
+        }
+        if let Some(at) = text.find('\0') {
+            return Err(InvoiceError::NulInDescription(at));
+        }
     }
     if !(1..=EXPIRY_S_MAX).contains(&spec.expiry_s) {
         return Err(InvoiceError::Expiry(spec.expiry_s));

@@ -98,10 +98,10 @@ pub fn make_payable(spec: &mut InvoiceSpec, margin_blocks: u32) -> Vec<String> {
         ));
     }
     // Warn only if every hint is too expensive, because payers use the cheapest route that works.
-    let dear =
+    let fee_warning =
         |hint: &Hint| excessive_fee_warning(hint.policy.fee_base_msat, hint.policy.fee_ppm, spec.amount_msat);
-    let dear: Option<Vec<String>> = spec.hints.iter().map(dear).collect();
-    if let Some(wrong) = dear.and_then(|all| all.into_iter().next()) {
+    let fee_warning: Option<Vec<String>> = spec.hints.iter().map(fee_warning).collect();
+    if let Some(wrong) = fee_warning.and_then(|all| all.into_iter().next()) {
         warnings.push(format!(
             "{wrong} (check fee_base_msat and fee_ppm of every front node in the route hints)"
         ));
@@ -151,9 +151,9 @@ mod tests {
     fn what_is_sound_is_left_alone() {
         for sound in [spec(1_000, 60, 80, &[80]), spec(0, 3_600, 24, &[80, 40]), spec(5_000, 600, 928, &[80])]
         {
-            let mut made = sound.clone();
-            assert_eq!(make_payable(&mut made, 6), Vec::<String>::new());
-            assert_eq!(made, sound);
+            let mut invoice = sound.clone();
+            assert_eq!(make_payable(&mut invoice, 6), Vec::<String>::new());
+            assert_eq!(invoice, sound);
         }
     }
 
@@ -162,9 +162,9 @@ mod tests {
         for (margin, delta, expected) in
             [(6, 80, 144), (67, 80, 144), (68, 80, 145), (144, 80, 221), (6, 2, 161)]
         {
-            let mut made = spec(1_000, 3_600, 144, &[90, delta]);
-            assert_eq!(keep_hold_time(&mut made, margin).is_some(), expected != 144);
-            assert_eq!(made.min_final_cltv, expected);
+            let mut invoice = spec(1_000, 3_600, 144, &[90, delta]);
+            assert_eq!(keep_hold_time(&mut invoice, margin).is_some(), expected != 144);
+            assert_eq!(invoice.min_final_cltv, expected);
             let held_blocks =
                 u32::from(expected + delta) - MIN_FINAL_SLACK_BLOCKS - LND_INTERCEPT_DELTA - margin;
             assert!(held_blocks >= 144 - LND_HOLD_EXPIRY_DELTA);
@@ -173,12 +173,12 @@ mod tests {
 
     #[test]
     fn too_few_blocks_are_corrected_by_the_hop_that_has_fewest() {
-        let mut made = spec(1_000, 3_600, 24, &[80, 2]);
-        let warnings = make_payable(&mut made, 6);
-        assert_eq!(made.min_final_cltv, 38);
+        let mut invoice = spec(1_000, 3_600, 24, &[80, 2]);
+        let warnings = make_payable(&mut invoice, 6);
+        assert_eq!(invoice.min_final_cltv, 38);
         assert!(warnings.len() == 1 && warnings[0].contains("38 instead of 24"), "{warnings:?}");
         assert_eq!(
-            make_payable(&mut made, 6),
+            make_payable(&mut invoice, 6),
             Vec::<String>::new(),
             "the corrected invoice must cause no warning"
         );
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_hop_that_costs_more_than_payers_pay_is_told() {
-        for (base, ppm, amount_msat, told) in [
+        for (base, ppm, amount_msat, expected) in [
             (0, 0, 1, false),
             (1_000, 1, 1_000, false),
             (1_000, 100, 50_000_000, false),
@@ -197,26 +197,30 @@ mod tests {
             (1_000, 50, 0, false),
             (u32::MAX, u32::MAX, u64::MAX, true),
         ] {
-            let dear = excessive_fee_warning(base, ppm, Msat(amount_msat));
-            assert_eq!(dear.is_some(), told, "{base} msat, {ppm} ppm, {amount_msat} msat: {dear:?}");
+            let fee_warning = excessive_fee_warning(base, ppm, Msat(amount_msat));
+            assert_eq!(
+                fee_warning.is_some(),
+                expected,
+                "{base} msat, {ppm} ppm, {amount_msat} msat: {fee_warning:?}"
+            );
         }
-        let mut made = spec(5_000, 3_600, 80, &[80, 80]);
-        made.hints[0].policy.fee_base_msat = 4_000_000_000;
-        assert_eq!(make_payable(&mut made, 6), Vec::<String>::new(), "another route hint is affordable");
-        made.hints[1].policy.fee_ppm = 2_000_000;
-        let warnings = make_payable(&mut made, 6);
+        let mut invoice = spec(5_000, 3_600, 80, &[80, 80]);
+        invoice.hints[0].policy.fee_base_msat = 4_000_000_000;
+        assert_eq!(make_payable(&mut invoice, 6), Vec::<String>::new(), "another route hint is affordable");
+        invoice.hints[1].policy.fee_ppm = 2_000_000;
+        let warnings = make_payable(&mut invoice, 6);
         assert!(warnings.len() == 1 && warnings[0].contains("costs 4,000,000 sat for"), "{warnings:?}");
     }
 
     #[test]
     fn what_keeps_some_wallets_away_is_told() {
-        for (mut doubtful, told) in [
+        for (mut doubtful, expected) in [
             (spec(1_500, 3_600, 80, &[80]), "fractions"),
             (spec(1_000, 1, 80, &[80]), "expires after 1 s"),
             (spec(1_000, 3_600, 1_008, &[80]), "1088 blocks in total"),
         ] {
             let warnings = make_payable(&mut doubtful, 6);
-            assert!(warnings.len() == 1 && warnings[0].contains(told), "{warnings:?}");
+            assert!(warnings.len() == 1 && warnings[0].contains(expected), "{warnings:?}");
         }
     }
 }

@@ -99,7 +99,7 @@ impl ClusterKeys {
     /// Returns the key that signs a webhook's deliveries. Webhook ids are never reused, so each key is unique.
     #[must_use]
     pub fn webhook_key(&self, id: u64) -> Zeroizing<[u8; 32]> {
-        Zeroizing::new(hmac(&self.webhooks, &[&id.to_be_bytes()]))
+        Zeroizing::new(hmac(self.webhooks.as_slice(), &[&id.to_be_bytes()]))
     }
 
     /// Returns the seed's fingerprint. Replicas compare fingerprints when they connect.
@@ -147,7 +147,7 @@ impl fmt::Debug for ClusterKeys {
 }
 
 /// Computes HMAC-SHA256 over the concatenated parts. The caller must ensure that the concatenation is unambiguous.
-pub(super) fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> [u8; 32] {
+pub(crate) fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
     for part in parts {
         mac.update(part);

@@ -1,8 +1,8 @@
 //! The primitives of BOLT 4: keys derived from shared secrets, the ChaCha20 stream, HMAC-SHA256.
 
+pub(super) use crate::keys::hmac as mac;
 use chacha20::ChaCha20;
 use chacha20::cipher::{KeyIvInit as _, StreamCipher as _};
-use hmac::{Hmac, Mac as _};
 use secp256k1::ecdh;
 use secp256k1::{PublicKey, SecretKey};
 use sha2::{Digest as _, Sha256};
@@ -10,7 +10,7 @@ use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
 /// A 32-byte secret that is zeroized on drop.
-pub(super) type Secret = Zeroizing<[u8; 32]>;
+pub(super) type OnionSecret = Zeroizing<[u8; 32]>;
 
 /// The purpose of a derived key (BOLT 4, "Key Generation").
 #[derive(Clone, Copy)]
@@ -27,7 +27,7 @@ pub(super) enum KeyType {
     Pad,
 }
 
-pub(super) fn derive(key_type: KeyType, secret: &[u8; 32]) -> Secret {
+pub(super) fn derive(key_type: KeyType, secret: &[u8; 32]) -> OnionSecret {
     let label: &[u8] = match key_type {
         KeyType::Rho => b"rho",
         KeyType::Mu => b"mu",
@@ -39,12 +39,12 @@ pub(super) fn derive(key_type: KeyType, secret: &[u8; 32]) -> Secret {
 }
 
 /// Returns the SHA-256 of the compressed ECDH point.
-pub(super) fn shared_secret(public: &PublicKey, secret: &SecretKey) -> Secret {
+pub(super) fn shared_secret(public: &PublicKey, secret: &SecretKey) -> OnionSecret {
     Zeroizing::new(ecdh::SharedSecret::new(public, secret).secret_bytes())
 }
 
 /// Returns the factor that turns this hop's ephemeral key into the next hop's.
-pub(super) fn blinding_factor(ephemeral: &PublicKey, shared: &[u8; 32]) -> Secret {
+pub(super) fn blinding_factor(ephemeral: &PublicKey, shared: &[u8; 32]) -> OnionSecret {
     let digest = Sha256::new().chain_update(ephemeral.serialize()).chain_update(shared).finalize();
     Zeroizing::new(digest.into())
 }
@@ -54,19 +54,7 @@ pub(super) fn xor_stream(key: &[u8; 32], data: &mut [u8]) {
     ChaCha20::new(key.into(), &[0; 12].into()).apply_keystream(data);
 }
 
-pub(super) fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    hmac(key, parts).finalize().into_bytes().into()
-}
-
 /// Checks in constant time whether `expected` is the HMAC of the parts.
 pub(super) fn mac_matches(key: &[u8], parts: &[&[u8]], expected: &[u8]) -> bool {
     mac(key, parts).as_slice().ct_eq(expected).into()
-}
-
-fn hmac(key: &[u8], parts: &[&[u8]]) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
-    for part in parts {
-        mac.update(part);
-    }
-    mac
 }

@@ -1,4 +1,4 @@
-use super::cipher::{self, KeyType, Secret};
+use super::cipher::{self, KeyType, OnionSecret};
 use super::failure::FailureMessage;
 use std::fmt;
 
@@ -11,10 +11,10 @@ const MESSAGE_AND_PAD_BYTES: usize = 256;
 /// The secret shared with a payer, which encrypts the failures returned to that payer (BOLT 4, "Returning Errors"). It
 /// is zeroized on drop and never printed.
 #[derive(Clone)]
-pub struct FailureKey(Secret);
+pub struct FailureKey(OnionSecret);
 
 impl FailureKey {
-    pub(super) fn new(shared: Secret) -> Self {
+    pub(super) fn new(shared: OnionSecret) -> Self {
         Self(shared)
     }
 

@@ -2,9 +2,9 @@
 //! back. Used only in simulations and tests.
 
 use super::failure_key::FailureKey;
-use super::packet::{Layer, ONION_PACKET_BYTES, PeelError};
+use super::packet::{ONION_PACKET_BYTES, OnionLayer, PeelError};
 use super::payload::{PayloadError, PayloadFault, block_height};
-use super::tlv::Records;
+use super::tlv::TlvReader;
 use mux_raft::types::{BlockHeight, Msat, PaymentHash};
 use secp256k1::SecretKey;
 
@@ -35,7 +35,7 @@ pub struct ForwardPayload {
 /// # Errors
 /// The errors of [`super::peel`]. An invalid payload length gives [`PeelError::Length`].
 pub fn take_layer(secret: &SecretKey, hash: &PaymentHash, onion: &[u8]) -> Result<Hop, PeelError> {
-    let layer = Layer::open(secret, &hash.0, onion)?;
+    let layer = OnionLayer::open(secret, &hash.0, onion)?;
     let frame = layer.frame().map_err(|_| PeelError::Length(onion.len()))?;
     let (payload, next) = (frame.payload.to_vec(), layer.next_packet(&frame));
     Ok(Hop { payload, next, failure_key: FailureKey::new(layer.shared) })
@@ -48,7 +48,7 @@ impl Hop {
     /// The payload violates BOLT 1 or BOLT 4.
     pub fn forward_payload(&self) -> Result<ForwardPayload, PayloadError> {
         let (mut amount, mut cltv, mut scid) = (None, None, None);
-        let mut records = Records::new(&self.payload, 1);
+        let mut records = TlvReader::new(&self.payload, 1);
         while let Some(record) = records.next()? {
             match record.tlv_type {
                 2 => amount = Some(Msat(record.truncated(8)?)),

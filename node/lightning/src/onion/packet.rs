@@ -1,6 +1,6 @@
 //! One layer of an onion packet: version ‖ ephemeral key ‖ hop payloads ‖ HMAC.
 
-use super::cipher::{self, KeyType, Secret};
+use super::cipher::{self, KeyType, OnionSecret};
 use super::payload::{PayloadError, PayloadFault};
 use super::tlv::read_bigsize;
 use secp256k1::{PublicKey, SECP256K1, Scalar, SecretKey};
@@ -22,7 +22,7 @@ pub enum PeelError {
     #[error("unsupported onion version {0}")]
     Version(u8),
     /// The ephemeral key is not a valid curve point: `invalid_onion_key`.
-    #[error("the onion's key is not valid")]
+    #[error("the onion's ephemeral public key is not valid")]
     Key,
     /// The packet was altered, or is for another node or payment hash: `invalid_onion_hmac`.
     #[error("the onion's HMAC does not match")]
@@ -30,22 +30,22 @@ pub enum PeelError {
 }
 
 /// An onion layer that has been authenticated and decrypted.
-pub(super) struct Layer {
-    pub(super) shared: Secret,
+pub(super) struct OnionLayer {
+    pub(super) shared: OnionSecret,
     ephemeral: PublicKey,
     /// The decrypted hop payloads, followed by the keystream that pads the next packet.
     stream: Vec<u8>,
 }
 
-/// The location of this hop's payload in the decrypted stream.
-pub(super) struct Frame<'a> {
+/// This hop's payload and the HMAC for the next hop, within the decrypted onion.
+pub(super) struct HopFrame<'a> {
     pub(super) payload: &'a [u8],
     /// Byte offset of the payload in the decrypted stream.
     pub(super) offset: usize,
     pub(super) next_hmac: &'a [u8],
 }
 
-impl Layer {
+impl OnionLayer {
     pub(super) fn open(secret: &SecretKey, associated_data: &[u8], onion: &[u8]) -> Result<Self, PeelError> {
         // Check the version first, because another version may have a different length.
         match onion.first() {
@@ -70,8 +70,7 @@ impl Layer {
         Ok(Self { shared, ephemeral, stream })
     }
 
-    /// Locates this hop's payload.
-    pub(super) fn frame(&self) -> Result<Frame<'_>, PayloadError> {
+    pub(super) fn frame(&self) -> Result<HopFrame<'_>, PayloadError> {
         let fault = |fault| PayloadError { tlv_type: 0, offset: 0, fault };
         let decrypted = &self.stream[..HOP_PAYLOADS_BYTES];
         let mut rest = decrypted;
@@ -84,12 +83,12 @@ impl Layer {
         let length = usize::try_from(length).map_err(|_| fault(PayloadFault::Length))?;
         let payload = rest.get(..length).ok_or_else(|| fault(PayloadFault::Length))?;
         let next_hmac = rest[length..].get(..HMAC_BYTES).ok_or_else(|| fault(PayloadFault::Length))?;
-        Ok(Frame { payload, offset, next_hmac })
+        Ok(HopFrame { payload, offset, next_hmac })
     }
 
     /// Returns the packet for the next hop, padded to its full length. Returns `None` at the final hop, or if the next
     /// ephemeral key is invalid (probability 2^-128).
-    pub(super) fn next_packet(&self, frame: &Frame<'_>) -> Option<[u8; ONION_PACKET_BYTES]> {
+    pub(super) fn next_packet(&self, frame: &HopFrame<'_>) -> Option<[u8; ONION_PACKET_BYTES]> {
         if frame.is_last() {
             return None;
         }
@@ -102,7 +101,7 @@ impl Layer {
     }
 }
 
-impl Frame<'_> {
+impl HopFrame<'_> {
     /// Returns whether this is the final hop, which an all-zero HMAC indicates.
     pub(super) fn is_last(&self) -> bool {
         self.next_hmac.iter().all(|byte| *byte == 0)

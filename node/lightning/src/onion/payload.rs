@@ -1,6 +1,6 @@
 //! The onion payload for the final hop.
 
-use super::tlv::{Record, Records, truncated};
+use super::tlv::{TlvReader, TlvRecord, truncated};
 use mux_raft::types::{BlockHeight, Msat, PaymentSecret};
 
 const AMT_TO_FORWARD: u64 = 2;
@@ -57,22 +57,22 @@ pub struct PayloadError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadFault {
     /// The data is truncated, or a length field exceeds the remaining data.
-    #[error("wrong length")]
+    #[error("a TLV record or the payload has the wrong length")]
     Length,
     /// A BigSize integer is not minimally encoded.
-    #[error("integer not minimally encoded")]
+    #[error("a BigSize integer is not minimally encoded")]
     Encoding,
     /// The record types are not strictly increasing.
-    #[error("types out of order")]
+    #[error("the TLV types are not in increasing order")]
     Order,
     /// An even (required) type is unknown, or not allowed for this hop.
-    #[error("required record not understood")]
+    #[error("a TLV record has an unknown even (required) type")]
     UnknownEven,
     /// A value does not have the format that its type requires.
-    #[error("malformed value")]
+    #[error("a TLV record has a malformed value")]
     Value,
     /// A required record is missing.
-    #[error("record missing")]
+    #[error("a required TLV record is missing")]
     Missing,
 }
 
@@ -90,7 +90,7 @@ impl FinalPayload {
             has_amp: false,
             custom: Vec::new(),
         };
-        let mut records = Records::new(payload, base);
+        let mut records = TlvReader::new(payload, base);
         while let Some(record) = records.next()? {
             match record.tlv_type {
                 AMT_TO_FORWARD => amt_to_forward = Some(Msat(record.truncated(8)?)),
@@ -115,11 +115,11 @@ impl FinalPayload {
     }
 }
 
-pub(super) fn block_height(record: &Record<'_>) -> Result<BlockHeight, PayloadError> {
+pub(super) fn block_height(record: &TlvRecord<'_>) -> Result<BlockHeight, PayloadError> {
     BlockHeight::try_from(record.truncated(4)?).map_err(|_| record.error(PayloadFault::Value))
 }
 
-fn payment_data(record: &Record<'_>) -> Result<PaymentData, PayloadError> {
+fn payment_data(record: &TlvRecord<'_>) -> Result<PaymentData, PayloadError> {
     let (secret, total) =
         record.value.split_at_checked(32).ok_or_else(|| record.error(PayloadFault::Value))?;
     let mut bytes = [0; 32];

@@ -1,5 +1,5 @@
 use super::failure_key::FailureKey;
-use super::packet::{Layer, PeelError};
+use super::packet::{OnionLayer, PeelError};
 use super::payload::{FinalPayload, PayloadError};
 use mux_raft::types::PaymentHash;
 use secp256k1::SecretKey;
@@ -22,7 +22,7 @@ pub struct Peeled {
 /// # Errors
 /// [`PeelError`] if the onion is malformed or was not built for this key and hash.
 pub fn peel(secret: &SecretKey, hash: &PaymentHash, onion_blob: &[u8]) -> Result<Peeled, PeelError> {
-    let layer = Layer::open(secret, &hash.0, onion_blob)?;
+    let layer = OnionLayer::open(secret, &hash.0, onion_blob)?;
     let (payload, is_final) = match layer.frame() {
         Ok(frame) => (FinalPayload::parse(frame.payload, frame.offset), frame.is_last()),
         // Without a valid payload length the next HMAC cannot be found, so treat this hop as final.

@@ -2,15 +2,14 @@
 
 use super::payload::{PayloadError, PayloadFault};
 
-/// A TLV record.
-pub(super) struct Record<'a> {
+pub(super) struct TlvRecord<'a> {
     pub(super) tlv_type: u64,
     pub(super) value: &'a [u8],
     /// Offset of the record's first byte, as reported in failure messages.
     pub(super) offset: u16,
 }
 
-impl Record<'_> {
+impl TlvRecord<'_> {
     pub(super) fn error(&self, fault: PayloadFault) -> PayloadError {
         PayloadError { tlv_type: self.tlv_type, offset: self.offset, fault }
     }
@@ -22,20 +21,20 @@ impl Record<'_> {
 }
 
 /// A reader of TLV records that requires strictly increasing types and minimal encodings.
-pub(super) struct Records<'a> {
+pub(super) struct TlvReader<'a> {
     rest: &'a [u8],
     /// Offset of the end of the stream.
     end: usize,
     last_type: Option<u64>,
 }
 
-impl<'a> Records<'a> {
+impl<'a> TlvReader<'a> {
     /// Creates a reader. `base` is the offset of the stream's first byte.
     pub(super) fn new(stream: &'a [u8], base: usize) -> Self {
         Self { rest: stream, end: base.saturating_add(stream.len()), last_type: None }
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Record<'a>>, PayloadError> {
+    pub(super) fn next(&mut self) -> Result<Option<TlvRecord<'a>>, PayloadError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
@@ -54,7 +53,7 @@ impl<'a> Records<'a> {
         }
         let (value, rest) = self.rest.split_at(length);
         self.rest = rest;
-        Ok(Some(Record { tlv_type, value, offset }))
+        Ok(Some(TlvRecord { tlv_type, value, offset }))
     }
 }
 
@@ -82,7 +81,6 @@ pub(super) fn read_bigsize(input: &mut &[u8]) -> Result<u64, PayloadFault> {
     Ok(value)
 }
 
-/// Appends a BigSize.
 pub(super) fn write_bigsize(out: &mut Vec<u8>, value: u64) {
     let bytes = value.to_be_bytes();
     match value {
@@ -102,7 +100,6 @@ pub(super) fn write_bigsize(out: &mut Vec<u8>, value: u64) {
     }
 }
 
-/// Appends a record.
 pub(super) fn write_record(out: &mut Vec<u8>, tlv_type: u64, value: &[u8]) {
     write_bigsize(out, tlv_type);
     write_bigsize(out, value.len() as u64);
@@ -180,7 +177,7 @@ mod tests {
 
         #[test]
         fn any_bytes_end_in_records_or_an_error(bytes: Vec<u8>) {
-            let mut records = Records::new(&bytes, 3);
+            let mut records = TlvReader::new(&bytes, 3);
             let mut last = None;
             while let Ok(Some(record)) = records.next() {
                 prop_assert!(last < Some(record.tlv_type));

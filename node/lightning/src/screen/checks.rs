@@ -83,7 +83,7 @@ impl RejectCause {
 }
 
 /// A failed check, and the failure that the payer gets for it.
-enum Rejection {
+enum FailedCheck {
     Onion(PeelError),
     Message(RejectCause, FailureMessage),
     /// Reported as `incorrect_or_unknown_payment_details`.
@@ -107,13 +107,13 @@ pub fn screen(
         return if on_chain { Screened::Silent } else { Screened::Foreign };
     };
     let (rejection, failure_key) = match peel(keys.node_secret(), &htlc.hash, htlc.onion) {
-        Err(error) => (Rejection::Onion(error), None),
+        Err(error) => (FailedCheck::Onion(error), None),
         Ok(peeled) => {
             let checked = match &peeled.payload {
                 _ if !peeled.is_final => {
-                    Err(Rejection::Message(RejectCause::NotFinal, FailureMessage::UnknownNextPeer))
+                    Err(FailedCheck::Message(RejectCause::NotFinal, FailureMessage::UnknownNextPeer))
                 }
-                Err(error) => Err(Rejection::Message(
+                Err(error) => Err(FailedCheck::Message(
                     RejectCause::Payload,
                     FailureMessage::InvalidOnionPayload { tlv_type: error.tlv_type, offset: error.offset },
                 )),
@@ -138,32 +138,32 @@ fn check_payload(
     htlc: &InterceptedHtlc<'_>,
     policy: &FrontNodePolicy,
     payload: &FinalPayload,
-) -> Result<HtlcOffer, Rejection> {
+) -> Result<HtlcOffer, FailedCheck> {
     if payload.amt_to_forward > htlc.outgoing_amount_msat {
         let htlc_msat = htlc.outgoing_amount_msat;
         let message = FailureMessage::FinalIncorrectHtlcAmount { htlc_msat };
-        return Err(Rejection::Message(RejectCause::OnionAmount, message));
+        return Err(FailedCheck::Message(RejectCause::OnionAmount, message));
     }
     if payload.outgoing_cltv > htlc.outgoing_expiry {
         let cltv_expiry = htlc.outgoing_expiry;
         let message = FailureMessage::FinalIncorrectCltvExpiry { cltv_expiry };
-        return Err(Rejection::Message(RejectCause::OnionExpiry, message));
+        return Err(FailedCheck::Message(RejectCause::OnionExpiry, message));
     }
-    check_hop(htlc, policy).map_err(Rejection::IncorrectDetails)?;
+    check_hop(htlc, policy).map_err(FailedCheck::IncorrectDetails)?;
     if htlc.outgoing_amount_msat == Msat::ZERO {
-        return Err(Rejection::IncorrectDetails(RejectCause::ZeroAmount));
+        return Err(FailedCheck::IncorrectDetails(RejectCause::ZeroAmount));
     }
     if payload.has_keysend_preimage || payload.has_amp {
-        return Err(Rejection::IncorrectDetails(RejectCause::Spontaneous));
+        return Err(FailedCheck::IncorrectDetails(RejectCause::Spontaneous));
     }
     let Some(data) = &payload.payment_data else {
-        return Err(Rejection::IncorrectDetails(RejectCause::NoPaymentData));
+        return Err(FailedCheck::IncorrectDetails(RejectCause::NoPaymentData));
     };
     if data.total_msat == Msat::ZERO {
-        return Err(Rejection::IncorrectDetails(RejectCause::ZeroAmount));
+        return Err(FailedCheck::IncorrectDetails(RejectCause::ZeroAmount));
     }
     let terms = keys.secrets().open(&htlc.hash, &data.secret);
-    let terms = terms.ok_or(Rejection::IncorrectDetails(RejectCause::SecretNotGenuine))?;
+    let terms = terms.ok_or(FailedCheck::IncorrectDetails(RejectCause::SecretNotGenuine))?;
     Ok(HtlcOffer {
         chan_id: htlc.chan_id,
         htlc_id: htlc.htlc_id,
@@ -196,13 +196,13 @@ fn check_hop(htlc: &InterceptedHtlc<'_>, policy: &FrontNodePolicy) -> Result<(),
 }
 
 fn build_failure(
-    rejection: Rejection,
+    rejection: FailedCheck,
     key: Option<&FailureKey>,
     htlc: &InterceptedHtlc<'_>,
     height: Option<BlockHeight>,
 ) -> (Failure, RejectCause) {
     let (cause, message) = match rejection {
-        Rejection::Onion(error) => {
+        FailedCheck::Onion(error) => {
             let cause = match error {
                 PeelError::Length(_) => RejectCause::OnionLength,
                 PeelError::Version(_) => RejectCause::OnionVersion,
@@ -211,8 +211,8 @@ fn build_failure(
             };
             return (Failure::Code(error.into()), cause);
         }
-        Rejection::Message(cause, message) => (cause, message),
-        Rejection::IncorrectDetails(cause) => (
+        FailedCheck::Message(cause, message) => (cause, message),
+        FailedCheck::IncorrectDetails(cause) => (
             cause,
             height.map_or(FailureMessage::MppTimeout, |height| {
                 FailureMessage::IncorrectOrUnknownPaymentDetails {

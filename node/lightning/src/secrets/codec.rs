@@ -1,14 +1,13 @@
 use super::terms::{TermsError, pack, unpack};
-use hmac::{Hmac, Mac as _};
+use crate::keys::hmac;
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
 use rand::CryptoRng;
-use sha2::Sha256;
 use std::fmt;
 use subtle::{Choice, ConstantTimeEq as _};
 use zeroize::Zeroizing;
 
-type Key = Zeroizing<[u8; 32]>;
+type CodecKey = Zeroizing<[u8; 32]>;
 type PackedTerms = Zeroizing<[u8; 16]>;
 
 /// Length of a label in bytes: long enough that an unlabelled secret does not match a known label by chance. The other
@@ -23,14 +22,14 @@ pub struct Label([u8; LABEL_BYTES]);
 /// Creates and verifies payment secrets. Holds three independent keys, which are zeroized on drop.
 #[derive(Clone)]
 pub struct SecretCodec {
-    preimage: Key,
-    encryption: Key,
-    authentication: Key,
+    preimage: CodecKey,
+    encryption: CodecKey,
+    authentication: CodecKey,
 }
 
 impl SecretCodec {
     /// Creates a codec from its three independent keys.
-    pub fn new(preimage: Key, encryption: Key, authentication: Key) -> Self {
+    pub fn new(preimage: CodecKey, encryption: CodecKey, authentication: CodecKey) -> Self {
         Self { preimage, encryption, authentication }
     }
 
@@ -47,9 +46,6 @@ impl SecretCodec {
     }
 
     /// Issues a secret like [`Self::issue`], with an optional label that [`Self::label_of`] can recover.
-    ///
-    /// # Errors
-    /// The errors of [`Self::issue`].
     pub fn issue_labelled(
         &self,
         terms: &InvoiceTerms,
@@ -193,7 +189,7 @@ impl SecretCodec {
 
     /// Returns the one-time pad for an IV. Uses HMAC as the pseudo-random function because the IV is longer than a
     /// stream cipher's nonce. Only 16 bytes are needed.
-    fn pad(&self, iv: &[u8]) -> Key {
+    fn pad(&self, iv: &[u8]) -> CodecKey {
         mac(&self.encryption, &[b"terms pad v1", iv])
     }
 }
@@ -204,12 +200,8 @@ impl fmt::Debug for SecretCodec {
     }
 }
 
-fn mac(key: &Key, parts: &[&[u8]]) -> Key {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key.as_slice()).expect("HMAC takes keys of any length");
-    for part in parts {
-        mac.update(part);
-    }
-    Zeroizing::new(mac.finalize().into_bytes().into())
+fn mac(key: &CodecKey, parts: &[&[u8]]) -> CodecKey {
+    Zeroizing::new(hmac(key.as_slice(), parts))
 }
 
 #[cfg(test)]

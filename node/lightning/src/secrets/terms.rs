@@ -25,7 +25,9 @@ pub enum TermsError {
     #[error("an expiry of {0} ms since the epoch does not fit into a payment secret")]
     Expiry(u64),
     /// The key epoch is not [`KEY_EPOCH`].
-    #[error("key epoch {0} is not supported")]
+    #[error(
+        "cannot issue a payment secret for key epoch {0} (the key rotation counter): only 0 is supported"
+    )]
     KeyEpoch(u8),
     /// The wrong function was called for this invoice kind: only hold invoices use a client-supplied hash.
     #[error(

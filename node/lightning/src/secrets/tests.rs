@@ -122,7 +122,7 @@ fn hashes_never_repeat_and_terms_are_hidden() {
     for _ in 0..1000 {
         let (secret, hash) = codec.issue(&terms(InvoiceKind::Stored), &mut rand::rng()).unwrap();
         assert!(hashes.insert(hash));
-        assert!(sealed.insert(secret.0[16..].to_vec()), "equal terms must not look equal");
+        assert!(sealed.insert(secret.0[16..].to_vec()), "equal terms must give different ciphertexts");
     }
 }
 
@@ -196,7 +196,7 @@ fn only_the_cluster_reads_a_label() {
         let (secret, hash) = issue(Some(label));
         assert_eq!((codec.open(&hash, &secret), codec.label_of(&secret)), (Some(terms), label));
         assert_ne!(self::codec(2).label_of(&secret), label);
-        assert!(ends.insert(secret.0[9..16].to_vec()), "it looks random");
+        assert!(ends.insert(secret.0[9..16].to_vec()), "the masked label must differ in every secret");
         assert_ne!(codec.label_of(&issue(None).0), label);
     }
 }

@@ -15,8 +15,9 @@ impl HtlcRouter {
         }
     }
 
-    /// Returns the active replica, which is the one with the latest claim. Without claims, an exclusive client is
-    /// active, or else the replica that connected first, so that a newcomer does not take over work in progress.
+    /// Returns the active replica: the one that most recently became the link owner. If none reports that it is the
+    /// owner, a [`ClientRole::Exclusive`] client is active, or else the replica that connected first, so that a
+    /// newcomer does not take over work in progress.
     pub(super) fn served(&self) -> Option<ClientId> {
         let rank = |(client, role): (&ClientId, &ClientRole)| match role {
             ClientRole::Replica { .. } if planted(Mutant::ProxyServesFirst) => {

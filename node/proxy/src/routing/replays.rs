@@ -40,7 +40,7 @@ impl HtlcRouter {
 
     /// Returns whether the HTLC is known to have been added during this stream.
     pub(super) fn came_meanwhile(&self, key: HtlcId) -> bool {
-        self.numbers.came_meanwhile(key)
+        self.tracker.came_meanwhile(key)
     }
 
     /// Returns whether the caller must request a channel list now. If so, the query is recorded as in flight.
@@ -60,7 +60,7 @@ impl HtlcRouter {
         let is_needed = !self.list_query.is_first_over || self.htlcs.iter().any(waits);
         if is_needed {
             self.list_query.since = Some(now);
-            self.numbers.asked();
+            self.tracker.asked();
         }
         is_needed
     }
@@ -90,7 +90,7 @@ impl HtlcRouter {
         let pending = listing.pending.iter().flat_map(|(chan_id, there)| {
             there.keys().map(|htlc_id| HtlcId { chan_id: *chan_id, htlc_id: *htlc_id })
         });
-        self.numbers.answered(listing.clone(), pending);
+        self.tracker.answered(listing.clone(), pending);
         self.recheck_unseen(asked);
         // Do not respond. LND holds the stale request until its auto-fail height, and a response could stop LND from
         // replaying another HTLC of the same channel.
@@ -113,7 +113,7 @@ impl HtlcRouter {
 
     /// Handles a channel's new commitment, which may prove that waiting HTLCs are new.
     pub(in super::super) fn committed(&mut self, now: Duration, chan_id: u64, commitment: &Commitment) {
-        self.numbers.committed(chan_id, commitment);
+        self.tracker.committed(chan_id, commitment);
         let of_channel = HtlcId { chan_id, htlc_id: 0 }..=HtlcId { chan_id, htlc_id: u64::MAX };
         let waiting =
             self.htlcs.range(of_channel).filter(|(_, htlc)| matches!(htlc.stage, HtlcStage::Unverified));
@@ -125,14 +125,14 @@ impl HtlcRouter {
         }
     }
 
-    /// Clears `is_unseen` for the cluster's HTLCs that may predate this stream, because a replica may have seen them on
-    /// an earlier one.
+    /// Marks the cluster's HTLCs that may predate this stream as seen, because a replica may have received them on an
+    /// earlier stream.
     fn recheck_unseen(&mut self, asked: Duration) {
         for (key, found) in &mut self.htlcs {
             if let HtlcStage::Cluster { is_unseen } = &mut found.stage
                 && found.since <= asked
             {
-                *is_unseen &= self.numbers.came_meanwhile(*key);
+                *is_unseen &= self.tracker.came_meanwhile(*key);
             }
         }
     }

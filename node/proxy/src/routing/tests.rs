@@ -28,8 +28,8 @@ impl RouterFixture {
         Self { router, now: Duration::ZERO, clients: 0, served: Vec::new() }
     }
 
-    /// Creates a rig in which HTLCs count as new: the first channel list is empty, and the channel has a later
-    /// commitment.
+    /// Creates a fixture in which HTLCs count as new rather than as replays: the first channel list is empty, and the
+    /// channel has a later commitment.
     fn up() -> Self {
         let mut rig = Self::new();
         rig.list(&[], &[]);
@@ -53,7 +53,7 @@ impl RouterFixture {
     }
 
     fn list(&mut self, pending: &[u64], forwarded: &[u64]) -> Vec<OutputSummary> {
-        assert!(self.try_list(pending, forwarded), "nobody asks");
+        assert!(self.try_list(pending, forwarded), "the router did not request a channel list");
         self.sent()
     }
 
@@ -91,7 +91,7 @@ impl RouterFixture {
     }
 }
 
-/// A summary of an output.
+/// A `RouterOutput` reduced to what the tests compare.
 #[derive(Clone, Debug, PartialEq)]
 enum OutputSummary {
     Lnd(u64, ActionKind),
@@ -114,7 +114,7 @@ impl From<RouterOutput> for OutputSummary {
             }
             RouterOutput::Offer(client, offer) => Self::Offer(client, offer.id.unwrap().htlc_id),
             RouterOutput::End(client, status) => Self::End(client, status.message().to_owned()),
-            RouterOutput::Served(..) => unreachable!("see `RouterFixture::sent`"),
+            RouterOutput::Served(..) => unreachable!("`RouterFixture::sent` filters out these notifications"),
         }
     }
 }
@@ -230,13 +230,13 @@ fn htlcs_wait_for_who_is_required_and_pass_who_is_not() {
     assert_eq!(rig.pass(LIMIT * 100), []);
     let opener = rig.connect(OPENER);
     assert_eq!(rig.sent(), [Offer(opener, 1)]);
-    assert_eq!(rig.answer(opener, resume(1)), [Lnd(1, Resume)], "the firewall is away");
+    assert_eq!(rig.answer(opener, resume(1)), [Lnd(1, Resume)], "the optional interceptor is disconnected");
     let firewall = rig.connect(FIREWALL);
     rig.offer(foreign(2));
     assert_eq!(rig.answer(opener, resume(2)), [Offer(firewall, 2)]);
     assert_eq!(rig.pass(LIMIT / 2), []);
-    assert_eq!(rig.pass(LIMIT / 2), [Lnd(2, Resume)], "its time is over");
-    assert_eq!(rig.answer(firewall, fail(2)), [], "too late, and no reason to end its stream");
+    assert_eq!(rig.pass(LIMIT / 2), [Lnd(2, Resume)], "the optional interceptor timed out");
+    assert_eq!(rig.answer(firewall, fail(2)), [], "a late response is ignored without an error");
     // HTLCs wait for a required interceptor that disconnects, and skip an optional one.
     rig.offer(foreign(3));
     rig.router.disconnect(rig.now, opener);
@@ -252,7 +252,7 @@ fn htlcs_wait_for_who_is_required_and_pass_who_is_not() {
 fn htlcs_for_the_virtual_node_are_the_replicas_alone() {
     let mut rig = RouterFixture::new();
     let opener = rig.connect(OPENER);
-    assert_eq!(rig.offer(ours(1)), [], "also before LND has told what it has");
+    assert_eq!(rig.offer(ours(1)), [], "no interceptor gets the cluster's HTLC");
     let replica = rig.connect(ClientRole::Replica { claim: 5 });
     assert_eq!(rig.sent(), [Offer(replica, 1)]);
     let unknown = "forward does not exist: (Chan ID=0:0:7, HTLC ID=1)".to_owned();
@@ -268,17 +268,17 @@ fn the_latest_claim_counts_and_who_was_replaced_may_only_settle() {
         rig.offer(ours(id));
     }
     let standby = rig.connect(ClientRole::Replica { claim: 3 });
-    assert_eq!(rig.sent(), [], "an earlier claim");
+    assert_eq!(rig.sent(), [], "a former link owner gets no HTLCs");
     let second = rig.connect(ClientRole::Replica { claim: 9 });
     assert_eq!(rig.sent(), [1, 2, 3, 4].map(|id| Offer(second, id)));
     assert_eq!(rig.answer(first, fail(1)), []);
     assert_eq!(rig.answer(first, resume(1)), []);
     assert_eq!(rig.answer(first, settle(2)), [Lnd(2, Settle)]);
-    assert_eq!(rig.answer(second, settle(2)), [], "it could not know");
+    assert_eq!(rig.answer(second, settle(2)), [], "a duplicate SETTLE is not an error");
     assert_eq!(rig.answer(second, settle(1)), [Lnd(1, Settle)]);
-    assert_eq!(rig.answer(first, settle(1)), [], "LND has it");
+    assert_eq!(rig.answer(first, settle(1)), [], "LND already received the preimage");
     rig.router.disconnect(rig.now, second);
-    assert_eq!(rig.sent(), [3, 4].map(|id| Offer(first, id)), "at once");
+    assert_eq!(rig.sent(), [3, 4].map(|id| Offer(first, id)), "the next replica takes over immediately");
     rig.router.disconnect(rig.now, first);
     assert_eq!(rig.sent(), [3, 4].map(|id| Offer(standby, id)));
 }
@@ -289,7 +289,7 @@ fn whoever_has_no_claim_is_served_only_while_nobody_has_one() {
     let standby = ClientRole::Replica { claim: 0 };
     let [first, second, third] = [(); 3].map(|()| rig.connect(standby));
     rig.offer(ours(1));
-    assert_eq!(std::mem::take(&mut rig.served), [(first, true)], "who came later takes nothing away");
+    assert_eq!(std::mem::take(&mut rig.served), [(first, true)], "the first replica stays active");
     rig.router.claimed(third, 7);
     assert_eq!(rig.sent(), [Offer(third, 1)]);
     assert_eq!(std::mem::take(&mut rig.served), [(first, false), (third, true)]);
@@ -307,8 +307,8 @@ fn there_is_one_of_each() {
     let standby = rig.connect(ClientRole::Replica { claim: 0 });
     let alone = rig.connect(ClientRole::Exclusive);
     rig.offer(ours(1));
-    assert_eq!(rig.sent(), [], "it was sent already");
-    assert_eq!(rig.served, [(standby, true), (standby, false)], "one of an older version holds the link");
+    assert_eq!(rig.sent(), [], "the HTLC is delivered only once");
+    assert_eq!(rig.served, [(standby, true), (standby, false)], "the exclusive client takes over");
     let refused = |rig: &mut RouterFixture, role| {
         let refusal = rig.router.connect(rig.now, ClientId(99), role).unwrap_err();
         assert_eq!(refusal.message(), "interceptor already exists");
@@ -326,13 +326,17 @@ fn nothing_that_was_let_through_is_failed() {
     let mut rig = RouterFixture::new();
     let (opener, firewall) = (rig.connect(OPENER), rig.connect(FIREWALL));
     for id in 1..=2 {
-        assert_eq!(rig.offer(foreign(id)), [], "before LND has told what it has");
+        assert_eq!(rig.offer(foreign(id)), [], "a forward waits for the first channel list");
     }
-    assert_eq!(rig.list(&[1, 2], &[1]), [Guard(1), Offer(opener, 2)], "nobody is asked about the first");
-    assert_eq!(rig.answer(opener, fail(2)), [Offer(firewall, 2)], "it may have been let through");
+    assert_eq!(
+        rig.list(&[1, 2], &[1]),
+        [Guard(1), Offer(opener, 2)],
+        "forwarded HTLC 1 skips the interceptors"
+    );
+    assert_eq!(rig.answer(opener, fail(2)), [Offer(firewall, 2)], "a possible replay is not failed");
     assert_eq!(rig.answer(firewall, fail(2)), [Guard(2)]);
     rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1, 2, 3] });
-    assert_eq!(rig.offer(foreign(3)), [Offer(opener, 3)], "that one is new");
+    assert_eq!(rig.offer(foreign(3)), [Offer(opener, 3)], "a new HTLC needs no channel list");
     assert_eq!(rig.answer(opener, resume(3)), [Offer(firewall, 3)]);
     assert_eq!(rig.answer(firewall, resume(3)), [Lnd(3, Resume)]);
     // The channel reconnects, and LND replays the HTLC.
@@ -347,7 +351,7 @@ fn a_preimage_beats_the_refusal_of_who_was_asked_before_if_an_htlc_comes_again()
     let (first, second) = (rig.connect(OPENER), rig.connect(FIREWALL));
     rig.offer(foreign(1));
     assert_eq!(rig.list(&[1], &[]), [Offer(first, 1)]);
-    assert_eq!(rig.answer(first, fail(1)), [Offer(second, 1)], "who may have paid for it before");
+    assert_eq!(rig.answer(first, fail(1)), [Offer(second, 1)], "the second may have the preimage");
     assert_eq!(rig.answer(second, settle(1)), [Lnd(1, Settle)]);
     // No interceptor can have paid for a new HTLC yet, so the first failure counts.
     rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![2] });
@@ -383,7 +387,7 @@ fn htlcs_for_others_go_on_when_lnd_does_not_say_what_it_has() {
     rig.offer(foreign(1));
     assert_eq!(rig.pass(UNVERIFIED_TIMEOUT - Duration::from_secs(1)), []);
     assert_eq!(rig.pass(Duration::from_secs(1)), [Offer(opener, 1)]);
-    assert!(!rig.router.asks_for_list(rig.now), "it is asked already");
+    assert!(!rig.router.asks_for_list(rig.now), "a channel list query is already in flight");
     assert_eq!(rig.answer(opener, resume(1)), [Guard(1)]);
 }
 
@@ -392,7 +396,7 @@ fn what_may_have_been_let_through_goes_on_before_lnd_fails_it() {
     let mut rig = RouterFixture::new();
     rig.offer(foreign(1));
     rig.offer(foreign(2));
-    assert_eq!(rig.list(&[1, 2], &[2]), [Guard(2)], "the opener is required, and away");
+    assert_eq!(rig.list(&[1, 2], &[2]), [Guard(2)], "HTLC 1 waits for the required interceptor");
     rig.router.block(EXPIRY - 22);
     assert_eq!(rig.sent(), []);
     rig.router.block(EXPIRY - 21);
@@ -412,7 +416,7 @@ fn a_refusal_that_ended_lnds_stream_twice_is_not_sent_again() {
     let replica = rig.connect(ClientRole::Replica { claim: 1 });
     rig.offer(ours(1));
     let message = Resolution::new(key(1), HtlcAction::Fail(Some(Failure::Message(Box::new([0; 292])))));
-    assert_eq!(rig.answer(replica, message), [Lnd(1, Fail)], "LND needs no update for that");
+    assert_eq!(rig.answer(replica, message), [Lnd(1, Fail)], "an encrypted failure is always sent");
 }
 
 #[test]
@@ -433,7 +437,7 @@ fn a_new_stream_of_lnd_begins_anew_for_all() {
     rig.router.stream_ended(rig.now, &Status::unavailable("LND is gone"));
     let gone = |client| End(client, "LND is gone".into());
     assert_eq!(rig.sent(), [gone(opener), gone(replica)]);
-    assert_eq!(rig.answer(replica, settle(2)), [], "it was meant for the stream that has ended");
+    assert_eq!(rig.answer(replica, settle(2)), [], "a response for the previous stream is dropped");
     rig.connect(OPENER);
     assert_eq!(rig.offer(foreign(1)), []);
     assert_eq!(rig.list(&[1], &[1]), [Guard(1)]);
@@ -456,7 +460,7 @@ fn near_the_end_only_a_preimage_is_passed_on() {
     assert_eq!(rig.answer(replica, fail(11)), []);
     assert_eq!(rig.answer(replica, settle(11)), [Lnd(11, Settle)]);
     rig.router.block(EXPIRY - 19);
-    assert_eq!(rig.answer(replica, fail(12)), [], "LND has failed it, and nobody's stream ends for that");
+    assert_eq!(rig.answer(replica, fail(12)), [], "a response to an auto-failed HTLC is ignored");
     assert!(rig.router.htlcs.is_empty());
 }
 
@@ -467,14 +471,14 @@ fn on_chain_everybody_may_settle_and_nobody_can_do_anything_else() {
     let replica = rig.connect(ClientRole::Replica { claim: 1 });
     rig.offer(foreign(1));
     assert_eq!(rig.offer(on_chain(foreign(1))), [Offer(opener, 1), Offer(firewall, 1)]);
-    assert_eq!(rig.answer(opener, resume(1)), [], "it was on its way");
+    assert_eq!(rig.answer(opener, resume(1)), [], "the off-chain response was in flight");
     let refusal = "cannot resume held htlc in the on-chain flow".to_owned();
     assert_eq!(rig.answer(opener, resume(1)), [End(opener, refusal)]);
     assert_eq!(rig.answer(firewall, settle(1)), [Lnd(1, Settle)]);
     rig.offer(ours(2));
     assert_eq!(rig.offer(on_chain(ours(2))), [Offer(firewall, 2), Offer(replica, 2)]);
     rig.router.block(EXPIRY - 1);
-    assert_eq!(rig.answer(replica, fail(2)), [], "it was on its way");
+    assert_eq!(rig.answer(replica, fail(2)), [], "the off-chain response was in flight");
     assert_eq!(rig.answer(replica, settle(2)), [Lnd(2, Settle)]);
 }
 
@@ -507,7 +511,7 @@ fn a_wrong_answer_ends_its_own_stream_in_lnds_words() {
         let [End(client, why)] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!(*client, opener);
         let again = rig.connect(OPENER);
-        assert_eq!(rig.sent(), [Offer(again, 1)], "nothing is lost");
+        assert_eq!(rig.sent(), [Offer(again, 1)], "the HTLC is delivered again");
         assert_eq!(rig.answer(again, resume(1)), [Offer(firewall, 1)]);
         why.clone()
     };

@@ -4,9 +4,6 @@ use muxd_lightning::htlc::{HtlcAction, HtlcId, HtlcRequest};
 use tonic::Status;
 
 /// Checks that LND can apply this action to the HTLC.
-///
-/// # Errors
-/// The error that LND would return.
 pub(super) fn check(action: &HtlcAction, offer: &HtlcRequest, is_on_chain: bool) -> Result<(), Status> {
     match action {
         HtlcAction::Settle(preimage) if preimage.payment_hash().0[..] != offer.payment_hash[..] => {

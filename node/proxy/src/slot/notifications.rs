@@ -1,8 +1,7 @@
 use super::retries::RETRY;
 use mux_proto::lnrpc::Channel;
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
-use muxd_front_node::{ChannelSnapshot, Commitment, LoggedErrors, commitment, listing};
-use muxd_front_node::{LndClient, LocalLnd};
+use muxd_front_node::{ChannelSnapshot, Commitment, LndClient, LocalLnd, LoggedErrors, commitment, listing};
 use muxd_lightning::htlc::HtlcId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,16 +33,16 @@ pub(super) async fn follow(
     ask: Arc<Notify>,
 ) {
     let blocks = async {
-        let mut troubles = LoggedErrors::default();
+        let mut logged_errors = LoggedErrors::default();
         loop {
             match client.block_epochs().await {
                 Ok(mut epochs) => {
-                    troubles.forget();
+                    logged_errors.forget();
                     while let Ok(Some(epoch)) = epochs.message().await {
                         let _ = notifications.send(LndNotification::Block(epoch.height)).await;
                     }
                 }
-                Err(error) if troubles.is_news(&error.to_string()) => {
+                Err(error) if logged_errors.is_news(&error.to_string()) => {
                     tracing::warn!(%error, "cannot subscribe to LND's blocks, so the proxy cannot detect responses that would reach LND too late; retrying");
                 }
                 Err(_) => {}
@@ -59,21 +58,21 @@ pub(super) async fn follow(
         }
     };
     let lists = async {
-        let mut troubles = LoggedErrors::default();
+        let mut logged_errors = LoggedErrors::default();
         loop {
             ask.notified().await;
             let (channels, took) = loop {
-                let asked = Instant::now();
+                let started = Instant::now();
                 match client.list_channels_patiently().await {
-                    Ok(channels) => break (channels, asked.elapsed()),
-                    Err(error) if troubles.is_news(&error.to_string()) => {
+                    Ok(channels) => break (channels, started.elapsed()),
+                    Err(error) if logged_errors.is_news(&error.to_string()) => {
                         tracing::warn!(%error, "cannot list LND's channels, so forwarded HTLCs may be delayed; retrying");
                     }
                     Err(_) => {}
                 }
                 sleep(RETRY).await;
             };
-            troubles.forget();
+            logged_errors.forget();
             let _ = notifications
                 .send(LndNotification::Listed(took, listing(&channels), forwarded(&channels)))
                 .await;

@@ -6,15 +6,14 @@
 use super::notifications::{LndNotification, follow};
 use super::retries::{RETRY, SlotBackoff, connect};
 use super::{
-    ClientMessage, ClientSession, CloseReason, EVENTS_MAX, OFFERS_MAX, SlotStatus, TaskEvent, lnd_unavailable,
+    ClientMessage, ClientSession, CloseReason, EVENTS_MAX, OFFERS_MAX, SlotStatus, SlotTaskEvent,
+    lnd_unavailable,
 };
 use crate::routing::{ClientId, HtlcRouter, RouterOutput, SharedRequest};
 use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
-use muxd_front_node::{LndClient, LndError, LocalLnd, Refusal};
-use muxd_front_node::{
-    LoggedErrors, stream::Answers as LndAnswers, stream::Stream as Interception, stream::StreamItem,
-};
+use muxd_front_node::stream::{Answers, Stream, StreamItem};
+use muxd_front_node::{LndClient, LndError, LocalLnd, LoggedErrors, Refusal};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +32,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(1);
 pub(super) struct SlotTask {
     pub(super) router: HtlcRouter,
     /// The sender that is cloned for each client that attaches.
-    pub(super) events: mpsc::Sender<TaskEvent>,
+    pub(super) events: mpsc::Sender<SlotTaskEvent>,
     pub(super) clients: BTreeMap<ClientId, (mpsc::Sender<ClientMessage>, CloseReason)>,
     pub(super) last_client: u64,
     pub(super) began: Instant,
@@ -43,16 +42,16 @@ pub(super) struct SlotTask {
     pub(super) logged_errors: LoggedErrors,
     /// The time at which the slot was acquired. It is cleared after [`SETTLED_AFTER`].
     pub(super) settles_since: Option<Instant>,
-    pub(super) measure: ProxyMetrics,
+    pub(super) metrics: ProxyMetrics,
 }
 
 /// A connection to LND, with its interceptor stream (open or being opened) and its notifications.
 struct LndConnection {
     client: LndClient,
-    stream: Interception,
+    stream: Stream,
     /// Completes when the interceptor stream has closed.
     closed: oneshot::Receiver<()>,
-    news: mpsc::Receiver<LndNotification>,
+    notifications: mpsc::Receiver<LndNotification>,
     /// Triggers a request for LND's list of pending HTLCs.
     ask: Arc<Notify>,
     /// Starts the notification task once the slot is held. No other call may be in flight before the interceptor stream
@@ -61,12 +60,21 @@ struct LndConnection {
     _follower: AbortOnDropHandle<()>,
 }
 
+impl LndConnection {
+    /// Closes the interceptor stream, and returns once LND has received the close.
+    async fn leave(self) {
+        drop(self.stream);
+        let _ = self.closed.await;
+        let _ = self.client.hears().await;
+    }
+}
+
 impl SlotTask {
     pub(super) async fn run(
         mut self,
         lnd: LocalLnd,
         client: Option<LndClient>,
-        mut events: mpsc::Receiver<TaskEvent>,
+        mut events: mpsc::Receiver<SlotTaskEvent>,
     ) {
         let mut connecting = match client {
             Some(client) => Box::pin(std::future::ready(Ok(client))),
@@ -86,7 +94,7 @@ impl SlotTask {
                         connecting = connect(lnd.clone(), RETRY, is_unusable);
                     }
                 },
-                Some(heard) = next_input(&mut up) => match heard {
+                Some(input) = next_input(&mut up) => match input {
                     LndInput::Stream(StreamItem::Held) => {
                         self.held(&mut up);
                         self.ask_for_list(up.as_ref());
@@ -104,10 +112,10 @@ impl SlotTask {
                         self.lost(&Refusal::InterceptorNotRequired.into());
                         connecting = connect(lnd.clone(), RETRY, true);
                     }
-                    LndInput::Notification(news) => self.handle_notification(news),
+                    LndInput::Notification(other) => self.handle_notification(other),
                 },
                 event = events.recv() => match event {
-                    Some(TaskEvent::Resign(free)) => {
+                    Some(SlotTaskEvent::Resign(free)) => {
                         if let Some(up) = up.take() {
                             up.leave().await;
                         }
@@ -123,7 +131,7 @@ impl SlotTask {
                 _ = tick.tick() => {
                     let now = self.began.elapsed();
                     self.router.tick(now);
-                    self.measure.update_gauges(&self.router, now);
+                    self.metrics.update_gauges(&self.router, now);
                     self.settle();
                     self.ask_for_list(up.as_ref());
                 }
@@ -131,32 +139,21 @@ impl SlotTask {
             self.send(up.as_ref().map(|up| &up.stream.answers));
         }
     }
-}
 
-impl LndConnection {
-    /// Closes the interceptor stream, and returns once LND has received the close.
-    async fn leave(self) {
-        drop(self.stream);
-        let _ = self.closed.await;
-        let _ = self.client.hears().await;
-    }
-}
-
-impl SlotTask {
     /// Requests the interceptor slot on a new connection. The subscriptions start only after the slot is held.
     fn request_slot(&self, client: LndClient, lnd: LocalLnd) -> LndConnection {
-        let (told, news) = mpsc::channel(EVENTS_MAX);
+        let (sender, notifications) = mpsc::channel(EVENTS_MAX);
         let ask = Arc::new(Notify::new());
-        let follower = Box::pin(follow(client.clone(), lnd, told, Arc::clone(&ask)));
+        let follower = Box::pin(follow(client.clone(), lnd, sender, Arc::clone(&ask)));
         let slot_held = Arc::new(Notify::new());
         let slot_acquired = Arc::clone(&slot_held);
         let (open, closed) = oneshot::channel();
         *self.lnd.write() = Some(client.clone());
         LndConnection {
-            stream: Interception::open(client.clone(), open),
+            stream: Stream::open(client.clone(), open),
             client,
             closed,
-            news,
+            notifications,
             ask,
             slot_held,
             _follower: AbortOnDropHandle::new(tokio::spawn(async move {
@@ -170,7 +167,7 @@ impl SlotTask {
     /// requested only after this.
     fn held(&mut self, up: &mut Option<LndConnection>) {
         if let Some(up) = up {
-            self.measure.slot_held(true);
+            self.metrics.slot_held(true);
             self.settles_since = Some(Instant::now());
             up.stream.held = true;
             up.slot_held.notify_one();
@@ -206,7 +203,7 @@ impl SlotTask {
 
     /// Records that the slot is not held. Each distinct error is logged once, even if several alternate.
     fn record_not_held(&mut self, error: &LndError) {
-        self.measure.slot_held(false);
+        self.metrics.slot_held(false);
         self.settles_since = None;
         let why = match error {
             LndError::Refused(_) => SlotStatus::Refused(error.to_string()),
@@ -218,9 +215,9 @@ impl SlotTask {
         }
     }
 
-    fn handle_notification(&mut self, news: LndNotification) {
+    fn handle_notification(&mut self, notification: LndNotification) {
         let now = self.began.elapsed();
-        match news {
+        match notification {
             LndNotification::Block(height) => self.router.block(height),
             LndNotification::Listed(took, listing, forwarded) => {
                 self.router.listed(now, took, (&listing, &forwarded))
@@ -234,34 +231,34 @@ impl SlotTask {
                 self.status_sender.send_replace(SlotStatus::HeldWithoutCluster(why.to_string()));
             }
             LndNotification::NoRecords => {}
-            LndNotification::NotRequired => unreachable!("see `run`"),
+            LndNotification::NotRequired => unreachable!("`SlotTask::run` handles this case itself"),
         }
     }
 
-    fn event(&mut self, event: TaskEvent, is_held: bool) {
+    fn event(&mut self, event: SlotTaskEvent, is_held: bool) {
         let now = self.began.elapsed();
         match event {
-            TaskEvent::Attach { role, reply } => {
+            SlotTaskEvent::Attach { role, reply } => {
                 self.last_client = self.last_client.saturating_add(1);
                 let id = ClientId(self.last_client);
                 let attached =
                     if is_held { self.router.connect(now, id, role) } else { Err(lnd_unavailable()) };
-                let place = attached.map(|()| {
-                    let (send_to_client, told) = mpsc::channel(OFFERS_MAX);
+                let session = attached.map(|()| {
+                    let (send_to_client, messages) = mpsc::channel(OFFERS_MAX);
                     let end = CloseReason::default();
                     self.clients.insert(id, (send_to_client, Arc::clone(&end)));
-                    ClientSession { id, events: self.events.clone(), told, end }
+                    ClientSession { id, events: self.events.clone(), messages, end }
                 });
                 // If the client has already disconnected, dropping the session detaches it.
-                let _ = reply.send(place);
+                let _ = reply.send(session);
             }
-            TaskEvent::Answered(client, answer, came) => {
+            SlotTaskEvent::Answered(client, answer, came) => {
                 self.router.answered(now, client, answer);
                 ProxyMetrics::record_latency(came);
             }
-            TaskEvent::Claimed(client, at) => self.router.claimed(client, at),
-            TaskEvent::Left(client) => self.left(client),
-            TaskEvent::Resign(_) => unreachable!("see `run`"),
+            SlotTaskEvent::Claimed(client, at) => self.router.claimed(client, at),
+            SlotTaskEvent::Left(client) => self.left(client),
+            SlotTaskEvent::Resign(_) => unreachable!("`SlotTask::run` handles this case itself"),
         }
     }
 
@@ -271,7 +268,7 @@ impl SlotTask {
     }
 
     /// Sends the router's pending outputs without blocking.
-    fn send(&mut self, answers: Option<&LndAnswers>) {
+    fn send(&mut self, answers: Option<&Answers>) {
         loop {
             let outputs = self.router.take_outputs();
             if outputs.is_empty() {
@@ -296,8 +293,8 @@ impl SlotTask {
     }
 
     fn send_to_client(&mut self, client: ClientId, what: ClientMessage) {
-        let Some((told, _)) = self.clients.get(&client) else { return };
-        if let Err(mpsc::error::TrySendError::Full(_)) = told.try_send(what) {
+        let Some((messages, _)) = self.clients.get(&client) else { return };
+        if let Err(mpsc::error::TrySendError::Full(_)) = messages.try_send(what) {
             let why = "the client has too many unread HTLCs: read the stream without blocking";
             self.close_client(client, Status::resource_exhausted(why));
             self.router.disconnect(self.began.elapsed(), client);
@@ -321,7 +318,6 @@ fn compact(offer: SharedRequest) -> SharedRequest {
     Arc::new(offer)
 }
 
-/// An input from LND.
 enum LndInput {
     Stream(StreamItem),
     Notification(LndNotification),
@@ -329,10 +325,10 @@ enum LndInput {
 
 /// Waits for the next input from LND. Returns `None` if there is no connection.
 async fn next_input(up: &mut Option<LndConnection>) -> Option<LndInput> {
-    let LndConnection { stream, news, .. } = up.as_mut()?;
+    let LndConnection { stream, notifications, .. } = up.as_mut()?;
     tokio::select! {
         Some(item) = stream.items.recv() => Some(LndInput::Stream(item)),
-        Some(news) = news.recv() => Some(LndInput::Notification(news)),
+        Some(notification) = notifications.recv() => Some(LndInput::Notification(notification)),
         else => None,
     }
 }
@@ -355,7 +351,7 @@ mod tests {
     }
 
     /// Creates a task with two required interceptors.
-    fn task(events: mpsc::Sender<TaskEvent>) -> SlotTask {
+    fn task(events: mpsc::Sender<SlotTaskEvent>) -> SlotTask {
         SlotTask {
             router: HtlcRouter::new(vec![WaitPolicy::Required; 2], false),
             events,
@@ -366,7 +362,7 @@ mod tests {
             status_sender: watch::channel(SlotStatus::Held).0,
             logged_errors: LoggedErrors::default(),
             settles_since: None,
-            measure: ProxyMetrics::new(Vec::new()),
+            metrics: ProxyMetrics::new(Vec::new()),
         }
     }
 
@@ -374,23 +370,23 @@ mod tests {
     async fn troubles_are_told_once_until_the_seat_is_had_for_good() {
         let mut task = task(mpsc::channel(1).0);
         let taken = LndError::from_status("HtlcInterceptor", "a:1", &Status::unknown("it is taken"));
-        let is_told_again = |task: &mut SlotTask| task.logged_errors.is_news(&taken.to_string());
+        let is_logged_again = |task: &mut SlotTask| task.logged_errors.is_news(&taken.to_string());
         task.record_not_held(&taken);
         task.settles_since = Some(Instant::now());
         task.settle();
-        assert!(!is_told_again(&mut task), "LND's rejection may still be in flight");
+        assert!(!is_logged_again(&mut task), "LND's rejection may still be in flight");
         tokio::time::sleep(SETTLED_AFTER).await;
         task.settle();
-        assert!(is_told_again(&mut task));
+        assert!(is_logged_again(&mut task));
     }
 
     #[tokio::test]
     async fn one_that_does_not_read_is_shown_out_and_stops_nobody_else() {
-        let (events, _heard) = mpsc::channel(EVENTS_MAX);
+        let (events, _receiver) = mpsc::channel(EVENTS_MAX);
         let mut task = task(events);
-        let mut attach = |place| {
+        let mut attach = |index| {
             let (reply, mut attached) = oneshot::channel();
-            task.event(TaskEvent::Attach { role: ClientRole::Interceptor(place), reply }, true);
+            task.event(SlotTaskEvent::Attach { role: ClientRole::Interceptor(index), reply }, true);
             attached.try_recv().unwrap().unwrap()
         };
         let (slow, mut quick) = (attach(0), attach(1));
@@ -398,7 +394,7 @@ mod tests {
             assert!(slow.end.read().is_none(), "the client's queue has space for HTLC {number}");
             task.router.offered(Duration::ZERO, offer(number));
             task.send(None);
-            assert!(matches!(quick.told.try_recv(), Ok(ClientMessage::Offer(_))), "{number}");
+            assert!(matches!(quick.messages.try_recv(), Ok(ClientMessage::Offer(_))), "{number}");
         }
         assert_eq!(slow.end.read().as_ref().map(Status::code), Some(Code::ResourceExhausted));
         assert!(quick.end.read().is_none());

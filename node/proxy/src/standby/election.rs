@@ -1,7 +1,7 @@
 //! How a starting process or a standby becomes the active proxy.
 
 use super::{ParentProcess, StandbyMode, is_same_user, message, socket_name, socket_path};
-use crate::run::{Listeners, local_lnd};
+use crate::run::{BoundListeners, local_lnd};
 use crate::{Proxy, ProxyConfig, ProxyError};
 use metrics_exporter_prometheus::PrometheusHandle;
 use muxd_front_node::{LndClient, LndError, LocalLnd};
@@ -22,8 +22,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the proxy, after waiting as a standby if another process is active.
 ///
-/// Returns `None` to a spawned standby that is no longer needed because a third process has replaced its parent. Dropping the future
-/// stops an orphan that this process was waiting to replace.
+/// Returns `None` to a spawned standby that is no longer needed because a third process has replaced its parent. If this
+/// process is waiting to replace an active proxy that no service manager tracks, dropping the future stops that proxy.
 pub async fn become_active(
     config: &ProxyConfig,
     metrics: PrometheusHandle,
@@ -50,11 +50,11 @@ pub async fn become_active(
             } else if greeting == message::ORPHANED {
                 replace_orphan(&mut active, &mut lnd).await;
             } else {
-                break Listeners::bind(config, false)?;
+                break BoundListeners::bind(config, false)?;
             }
             since = Instant::now();
         }
-        match Listeners::bind(config, false) {
+        match BoundListeners::bind(config, false) {
             Err(ProxyError::Listen(_, error))
                 if error.kind() == ErrorKind::AddrInUse && since.elapsed() < BIND_TIMEOUT =>
             {

@@ -133,9 +133,6 @@ impl PreimageArg {
     }
 
     /// Returns the preimage.
-    ///
-    /// # Errors
-    /// Returns [`Failure::Usage`] if the argument was not a valid preimage.
     pub fn get(self) -> Result<Preimage, Failure> {
         self.0.map_err(|wrong| Failure::Usage(format!("--preimage: {wrong}")))
     }

@@ -1,4 +1,5 @@
-//! Replays and force-closes, whose timing a peer controls, and HTLCs that share the cluster's scid range.
+//! Router tests for replays and force-closes, whose timing a channel peer controls, and for forwards whose scid is in
+//! the range of virtual scids.
 
 use super::*;
 
@@ -44,7 +45,7 @@ fn an_htlc_that_a_replica_resumes_reaches_the_interceptors() {
         assert_eq!(rig.answer(replica, resumed.clone()), [Offer(opener, 1)]);
         assert_eq!(rig.answer(opener, resume(1)), [Lnd(1, Resume)]);
 
-        assert_eq!(rig.offer(ours(1)), [Offer(replica, 1)], "a replay");
+        assert_eq!(rig.offer(ours(1)), [Offer(replica, 1)], "LND replays the HTLC");
         rig.answer(replica, resumed);
         rig.pass(LIMIT);
         assert_eq!(rig.list(&[1], &[]), [Offer(opener, 1)]);
@@ -75,10 +76,10 @@ fn after_a_restart_the_clusters_htlcs_wait_for_a_replica_indefinitely() {
     rig.offer(ours(3));
     rig.pass(FAIL_BACK_AFTER / 2);
     rig.list(&[2, 3], &[]);
-    assert_eq!(rig.pass(FAIL_BACK_AFTER * 100), [Lnd(3, Fail)], "only the new one");
+    assert_eq!(rig.pass(FAIL_BACK_AFTER * 100), [Lnd(3, Fail)], "only the new HTLC is failed back");
     rig.router.block(EXPIRY - 20);
     let replica = rig.connect(OWNER);
-    assert_eq!(rig.sent(), [1, 2].map(|id| Offer(replica, id)), "listed or not");
+    assert_eq!(rig.sent(), [1, 2].map(|id| Offer(replica, id)), "both older HTLCs were kept");
 }
 
 #[test]
